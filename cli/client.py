@@ -125,7 +125,7 @@ class Api:
     @classmethod
     def of(cls, args: Args) -> Api:
         """Create a client from the flags and the environment."""
-        query = {mode: "" for mode in ("stale", "consistent") if args.on(mode)}
+        query = {mode: "" for mode in ("stale", "consistent") if args.boolean(mode)}
         if len(query) > 1:
             raise UsageError("-stale and -consistent are mutually exclusive; use only one")
         address = setting(args, "http-addr") or DEFAULT_ADDRESS
@@ -139,7 +139,7 @@ class Api:
             query=query,
             datacenter=args.text("datacenter"),
             basic_auth=basic_auth(),
-            prints_json=args.on("json"),
+            prints_json=args.boolean("json"),
         )
 
     @cached_property

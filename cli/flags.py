@@ -134,17 +134,17 @@ class Args:
         """Return a flag's number from 0 to 1."""
         return float(self._values.get(name, 0.0))
 
-    def on(self, name: str) -> bool:
+    def boolean(self, name: str) -> bool:
         """Return the value of a boolean flag."""
         return bool(self._values.get(name, False))
 
-    def many(self, name: str) -> list[str]:
+    def texts(self, name: str) -> list[str]:
         """Return every value of a flag that may be repeated."""
         return [str(value) for value in self._values.get(name, ())]
 
     def pairs(self, name: str) -> dict[str, str]:
         """Return the ``KEY=VALUE`` pairs of a flag that may be repeated. Raises :class:`UsageError`."""
-        return split_pairs(name, self.many(name), "=")
+        return split_pairs(name, self.texts(name), "=")
 
 
 def split_pairs(name: str, texts: Iterable[str], separator: str) -> dict[str, str]:

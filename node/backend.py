@@ -3,7 +3,7 @@
 A value is either a model object, or plain dicts and lists with Consul's field names (*builtins*).
 :class:`QueryResult` provides both forms, whether the value was read on this node or came over RPC.
 
-The RPCs that `Backend.operator` runs are in `node.verbs`.
+The RPCs that `Backend.operator` runs are in `node.operator_rpcs`.
 """
 
 from __future__ import annotations
@@ -161,7 +161,7 @@ class Reads(Protocol):
         Raises NoLeader, TimedOut, BadRequest (unknown query or parameter).
         """
 
-    async def newer(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
+    async def wait_for_change(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
         """Return when the query's index may exceed `min_index` on this node, or after `wait_s`.
 
         A blocking query waits here between its reads. Many readers of one query can share one call. Raises the
@@ -171,8 +171,8 @@ class Reads(Protocol):
     def contact(self) -> Contact:
         """Return whether this node knows a leader, and the age of its state."""
 
-    async def operator(self, verb: str, params: Mapping[str, Any] | None = None) -> Any:
-        """Run an operator RPC by name and parameters; `node.verbs.call_verb` is the typed equivalent."""
+    async def operator(self, rpc_name: str, params: Mapping[str, Any] | None = None) -> Any:
+        """Run an operator RPC by name and parameters; `node.operator_rpcs.call_operator` is the typed equivalent."""
 
 
 class Backend(Reads, Protocol):

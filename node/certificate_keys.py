@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from node.errors import BadRequest
-from node.verbs import SealKey, call_verb
+from node.operator_rpcs import SealKey, call_operator
 from raftstate.chain.key_material import SECRET_FIELDS, field_of, sanitized, with_field, without_secrets
 from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
 from raftstate.chain.kinds.certificates import INLINE_CERTIFICATE
@@ -39,7 +39,7 @@ async def with_sealed_keys(backend: Reads, command: Any) -> Any:
         key = str((stored or {}).get(FIELD) or "")
         if not key:
             raise BadRequest(f"{command.kind} {command.name!r}: {FIELD} must not be empty: no key is stored yet")
-    key = await call_verb(backend, SealKey(command.name, str(command.entry.get("Certificate", "")), key))
+    key = await call_operator(backend, SealKey(command.name, str(command.entry.get("Certificate", "")), key))
     return msgspec.structs.replace(command, entry={**command.entry, FIELD: key})
 
 
@@ -53,7 +53,7 @@ async def _with_sealed_secrets(backend: Reads, command: SetConfigEntry) -> SetCo
             stored = (await backend.query("config.get", {"kind": command.kind, "name": command.name})).value
             if not (key := field_of(stored or {}, path)):
                 raise BadRequest(f"{command.kind} {command.name!r}: {path} must not be empty: none is stored yet")
-        entry = with_field(entry, path, await call_verb(backend, SealKey(command.name, key=key, account=True)))
+        entry = with_field(entry, path, await call_operator(backend, SealKey(command.name, key=key, account=True)))
     return msgspec.structs.replace(command, entry=entry)
 
 

@@ -29,7 +29,7 @@ def needed_by_encoded(command: bytes | msgspec.Raw) -> RequiredLevel:
 
 
 def check_leader(needed: RequiredLevel, leader_level: int | None) -> None:
-    """Raise Refused if the leader is too old. ``leader_level`` is its response to `node.verbs.RaiseFeatureLevel`.
+    """Raise Refused if the leader is too old. ``leader_level`` is its response to `RaiseFeatureLevel`.
 
     The leader checks the levels of the other servers but not its own, so that is done here. A 0.3.0 leader responds
     with None, and supports level 1.

@@ -21,10 +21,10 @@ from node.host.inherited_listeners import LISTENERS
 from node.host.logs import set_log_level, setup_logging
 from node.host.service_manager import notify_ready
 from node.join_port.discovery import AgentInfo
+from node.operator_rpcs import GetRaftConfiguration, call_operator
 from node.reload import Changes, reloaded
 from node.state_ownership import open_data_dir
 from node.tasks import Tasks
-from node.verbs import GetRaftConfiguration, call_verb
 from proxy.net.descriptors import raise_limit
 from raftstate.clock import boot_clock
 from raftstate.errors import RaftError
@@ -63,7 +63,7 @@ async def servers_of(backend: Backend) -> tuple[AgentInfo, ...]:
     """Return the cluster's current servers. Raises NodeError."""
     try:
         async with asyncio.timeout(MEMBERS_TIMEOUT_S):
-            members = await call_verb(backend, GetRaftConfiguration())
+            members = await call_operator(backend, GetRaftConfiguration())
     except TimeoutError:
         raise NoLeader from None
     addresses = {row["Node"]: row["Address"].rpartition(":") for row in members["Servers"]}

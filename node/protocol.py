@@ -95,9 +95,9 @@ class SignRequest(_Body, frozen=True):
 
 
 class OperatorRequest(_Body, frozen=True):
-    """A request to run an operator RPC, or *verb* (`node.verbs`)."""
+    """A request to run an operator RPC (`node.operator_rpcs`)."""
 
-    verb: str
+    rpc_name: str = msgspec.field(name="verb")
     params: dict[str, Any] = {}
     forwarded: bool = False
     token: str | None = None
@@ -215,7 +215,7 @@ SERVERS_ONLY = frozenset({
 any identity, or give itself a management token. Batches may contain such commands, so they use ``batch.write``."""
 QUERIES_SERVERS_ONLY = frozenset({"internal.ca_signing_material", "acl.tokens"})
 """Queries that a client agent may not run, because they return the CA's encrypted key or tokens."""
-VERBS_SERVERS_ONLY = frozenset({"raft.add_peer", "raft.leave", "raft.standing"})
+OPERATOR_RPCS_SERVERS_ONLY = frozenset({"raft.add_peer", "raft.leave", "raft.standing"})
 """Operator RPCs that a client agent may not use. A joining server adds itself, using a server certificate."""
 
 TOKEN_QUERIES = ("kv.", "acl.token", "acl.list")

@@ -113,7 +113,7 @@ def _run_on_new_cluster(args: Args, directory: Path, options: Options, out: Path
     finally:
         mesh.stop(layout.workloads)
         supervisor.stop(supervisor.names)
-        if code and not args.on("discard"):
+        if code and not args.boolean("discard"):
             _save_artifacts(directory, out / "cluster")
         disks.unmount()
         remove(layout)

@@ -48,14 +48,14 @@ def check(args: Args) -> int:
     if node is not None and not setting(args, "http-addr") and node.http_port:
         api = replace(api, address=node.http_endpoint)
     findings, agent_reachable = [], True
-    report = (lambda _: None) if args.on("json") else _print_finding
+    report = (lambda _: None) if args.boolean("json") else _print_finding
     for finding in _run_checks(api, config, node):
         findings.append(finding)
         report(finding)
         agent_reachable = agent_reachable and finding.name != NO_AGENT
     failures = sum(item.status == FAILED for item in findings)
     code = EXIT_FAILED if failures else 0 if agent_reachable else EXIT_NO_AGENT
-    if args.on("json"):
+    if args.boolean("json"):
         rows = [{"Name": item.name, "Status": item.status, "Text": item.text, "Hint": item.hint} for item in findings]
         print_json({"Status": code, "Findings": rows})
         return code

@@ -147,7 +147,10 @@ def _plan(args: Args) -> Plan:
     """Return the nodes and ports that the flags specify. Raises :class:`UsageError` if they are invalid."""
     offset = args.value("port-offset") if args.given("port-offset") else 0
     plan = Plan(
-        args.number("servers", DEFAULT_SERVERS), args.number("clients", DEFAULT_CLIENTS), offset or 0, args.on("ipv6")
+        args.number("servers", DEFAULT_SERVERS),
+        args.number("clients", DEFAULT_CLIENTS),
+        offset or 0,
+        args.boolean("ipv6"),
     )
     if offset is None:
         return replace(plan, port_offset=free_offset(plan.servers, plan.clients, standard=False))
@@ -182,7 +185,7 @@ def _conflicts(args: Args, supervisor: Supervisor) -> Iterator[str]:
     for flag, count in (("servers", servers), ("clients", clients)):
         if args.given(flag) and args.number(flag) != count:
             yield f"describes {count} {flag}, not {args.number(flag)}"
-    if args.on("ipv6") and not any(":" in node.http_address for node in supervisor.config.nodes.values()):
+    if args.boolean("ipv6") and not any(":" in node.http_address for node in supervisor.config.nodes.values()):
         yield "describes a cluster on IPv4"
     offset = args.value("port-offset") if args.given("port-offset") else None
     current_ports = {name: node.http_port for name, node in supervisor.config.nodes.items()}
@@ -221,7 +224,7 @@ def status(args: Args) -> int:
     supervisor = _supervisor(args)
     nodes, workloads = supervisor.status(), _mesh(supervisor).status()
     states = {node.name: node.state for node in nodes} | {workload.name: workload.state for workload in workloads}
-    if args.on("json"):
+    if args.boolean("json"):
         print_json([*map(asdict, nodes), *map(asdict, workloads)])
     else:
         rows = [
@@ -248,7 +251,7 @@ _ON_NODES = (cluster_dir_flag, *TOKEN_FLAGS)
 )
 def start(args: Args) -> None:
     """Start stopped nodes, services or gateways."""
-    supervisor, wait = _supervisor(args), not args.on("no-wait")
+    supervisor, wait = _supervisor(args), not args.boolean("no-wait")
     names = supervisor.find_all(args.positional)
     try:
         started_names = supervisor.start(name for name in names if name in supervisor.names)
@@ -323,7 +326,7 @@ def logs(args: Args) -> None:
     path = supervisor.layout.log(name)
     position = path.stat().st_size if path.exists() else 0
     echo(supervisor.log_tail(name, args.number("n", 40)))
-    while args.on("f"):
+    while args.boolean("f"):
         if path.exists() and path.stat().st_size > position:
             with path.open("rb") as file:
                 file.seek(position)
@@ -343,9 +346,9 @@ def down(args: Args) -> None:
         killed_names += stop_all({name: layout.pid(name) for name in names}, STOP_TIMEOUT_S)
     if killed_names:
         echo(f"Killed after a timeout: {', '.join(killed_names)}")
-    if args.on("remove"):
+    if args.boolean("remove"):
         remove(layout)
-    echo(f"The cluster in {layout.directory} is down" + (", its data removed." if args.on("remove") else "."))
+    echo(f"The cluster in {layout.directory} is down" + (", its data removed." if args.boolean("remove") else "."))
 
 
 def _stop_order(layout: Layout) -> list[list[str]]:

@@ -78,8 +78,8 @@ def read(args: Args) -> None:
     row = rows.get(args.text("name"))
     if row is None:
         raise CliError(f"no templated policy {args.text('name')!r}; see: lictor acl templated-policy list")
-    fields = row if args.on("json") else {"Name": row["TemplateName"], **row, "Rules": row["Template"]}
-    for name in () if args.on("json") else ("TemplateName", "Template", "Schema"):
+    fields = row if args.boolean("json") else {"Name": row["TemplateName"], **row, "Rules": row["Template"]}
+    for name in () if args.boolean("json") else ("TemplateName", "Template", "Schema"):
         del fields[name]
     print_row(fields, args)
 

@@ -155,7 +155,7 @@ def _policy(args: Args, old: dict[str, Any]) -> dict[str, Any]:
         "Rules": resolve_text_argument(args.text("rules"), if_empty=if_empty)
         if args.given("rules")
         else old.get("Rules", ""),
-        "Datacenters": args.many("valid-datacenter") or old.get("Datacenters", []),
+        "Datacenters": args.texts("valid-datacenter") or old.get("Datacenters", []),
     }
 
 
@@ -180,7 +180,7 @@ def _method(args: Args, old: dict[str, Any]) -> dict[str, Any]:
         "max-token-ttl": "MaxTokenTTL",
         "token-locality": "TokenLocality",
     }
-    body = {"Type": old["Type"]} if args.on("no-merge") else dict(old)
+    body = {"Type": old["Type"]} if args.boolean("no-merge") else dict(old)
     if args.given("config"):
         body["Config"] = parse_text(resolve_text_argument(args.text("config")), JSON, "-config")
     return body | _fields_from_flags(args, fields)
@@ -194,7 +194,7 @@ def _rule(args: Args, old: dict[str, Any]) -> dict[str, Any]:
         "selector": "Selector",
         "description": "Description",
     }
-    body = {"BindType": "service"} | ({} if args.on("no-merge") else old) | _fields_from_flags(args, fields)
+    body = {"BindType": "service"} | ({} if args.boolean("no-merge") else old) | _fields_from_flags(args, fields)
     if args.given("bind-vars"):
         body["BindVars"] = args.pairs("bind-vars")
     elif body["BindType"] != "templated-policy":

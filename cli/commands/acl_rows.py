@@ -36,7 +36,7 @@ def print_row(row: dict[str, Any], args: Args) -> None:
 
 def print_rows(args: Args, objects: list[dict[str, Any]], columns: rows.Columns, *, policies: bool = False) -> None:
     """Print a table, or JSON. Set ``policies`` if the rows are policies, whose rules the list API omits."""
-    text = format_objects(objects, policies=policies) if called_as_consul() and not args.on("json") else None
+    text = format_objects(objects, policies=policies) if called_as_consul() and not args.boolean("json") else None
     if text is None:
         rows.print_rows(args, objects, columns)
     else:
@@ -89,14 +89,14 @@ def links(args: Args, prefix: str = "") -> dict[str, list[Any]]:
     """Return the links that a token's or role's flags describe; ``prefix`` is a prefix of the flag names."""
 
     def named(what: str) -> list[Any]:
-        by_name, by_id = args.many(f"{prefix}{what}-name"), args.many(f"{prefix}{what}-id")
+        by_name, by_id = args.texts(f"{prefix}{what}-name"), args.texts(f"{prefix}{what}-id")
         return [{"Name": name} for name in by_name] + [{"ID": id} for id in by_id]
 
     return {
         "Policies": named("policy"),
         "Roles": named("role"),
-        "ServiceIdentities": [_service_identity(text) for text in args.many(f"{prefix}service-identity")],
-        "NodeIdentities": [_node_identity(text) for text in args.many(f"{prefix}node-identity")],
+        "ServiceIdentities": [_service_identity(text) for text in args.texts(f"{prefix}service-identity")],
+        "NodeIdentities": [_node_identity(text) for text in args.texts(f"{prefix}node-identity")],
         "TemplatedPolicies": _templated_policies(args, prefix),
     }
 
@@ -108,7 +108,7 @@ def changed_links(args: Args, old: dict[str, Any]) -> dict[str, list[Any]]:
     """
     replacements, additions = links(args), links(args, "append-")
     for name, flag in MERGES.items():
-        if args.on(flag):
+        if args.boolean(flag):
             additions[name], replacements[name] = replacements[name] + additions[name], []
     return {name: _append_missing(replacements[name] or old.get(name, []), additions[name]) for name in replacements}
 
@@ -124,12 +124,12 @@ def _service_identity(text: str) -> dict[str, Any]:
 
 
 def _templated_policies(args: Args, prefix: str) -> list[dict[str, Any]]:
-    specs, file = args.many(f"{prefix}templated-policy"), f"{prefix}templated-policy-file"
+    specs, file = args.texts(f"{prefix}templated-policy"), f"{prefix}templated-policy-file"
     if args.given(file) and specs:
         raise UsageError(f"give either -{prefix}templated-policy or -{file}")
     if args.given(file):
         return templated_policies(args.text(file))
-    if args.many("var") and not any(args.many(f"{item}templated-policy") for item in ("", "append-")):
+    if args.texts("var") and not any(args.texts(f"{item}templated-policy") for item in ("", "append-")):
         raise UsageError("-var requires -templated-policy")
     return [_templated_policy(text, variables(args)) for text in specs]
 
@@ -137,7 +137,7 @@ def _templated_policies(args: Args, prefix: str) -> list[dict[str, Any]]:
 def variables(args: Args) -> dict[str, str]:
     """Return the variables set with ``-var``, as NAME:VALUE or NAME=VALUE. Raises :class:`UsageError`."""
     result: dict[str, str] = {}
-    for text in args.many("var"):
+    for text in args.texts("var"):
         name, separator, value = re.split("([:=])", text, maxsplit=1) if re.search("[:=]", text) else (text, "", "")
         if not name or not separator:
             raise UsageError(f"-var must be NAME:VALUE, not {text!r}")

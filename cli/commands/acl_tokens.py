@@ -69,7 +69,7 @@ def create(args: Args) -> None:
     # Generate the ids here, so that a retried request creates the same token.
     body["AccessorID"] = args.text("accessor") or str(uuid.uuid4())
     body["SecretID"] = args.text("secret") or str(uuid.uuid4())
-    if args.on("local"):
+    if args.boolean("local"):
         body["Local"] = True
     if args.given("expires-ttl"):
         body["ExpirationTTL"] = args.text("expires-ttl")
@@ -93,10 +93,10 @@ def list_tokens(args: Args) -> None:
 def read(args: Args) -> None:
     """Show one token."""
     api = Api.of(args)
-    if args.on("self") == args.given("accessor-id"):
+    if args.boolean("self") == args.given("accessor-id"):
         raise UsageError("give either -accessor-id or -self")
-    path = "self" if args.on("self") else quote(_accessor(args, api))
-    params = {"expanded": ""} if args.on("expanded") else {}
+    path = "self" if args.boolean("self") else quote(_accessor(args, api))
+    params = {"expanded": ""} if args.boolean("expanded") else {}
     print_row(api.get(f"/v1/acl/token/{path}", params).json(), args)
 
 

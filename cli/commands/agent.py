@@ -44,7 +44,9 @@ def run(args: Args) -> int:
     A cluster.toml holds every setting except the node name. Otherwise the flags and files are those of a Consul
     agent: each key is applied, logged with the reason why it is not needed, or rejected.
     """
-    cluster_files = [] if args.given("config-format") else [item for item in args.many("config") if _is_cluster(item)]
+    cluster_files = (
+        [] if args.given("config-format") else [item for item in args.texts("config") if _is_cluster(item)]
+    )
     if not cluster_files and not _joins_with_token(args):
         return run_consul(args)
     from node.main import run_agent
@@ -52,7 +54,7 @@ def run(args: Args) -> int:
 
     if cluster_files:
         _require_only(args, ("config", "node"), f"all settings come from {cluster_files[0]}")
-        if len(args.many("config")) > 1:
+        if len(args.texts("config")) > 1:
             raise UsageError("lictor agent: a cluster.toml cannot be combined with other configuration files")
         if not args.given("node"):
             raise UsageError("lictor agent: -node is missing: specify which node in the file to run")
@@ -111,7 +113,7 @@ def _join(args: Args, node: str) -> Path:
         if given_flags := [name for name in _PORTS if args.given(name)]:
             raise UsageError(f"lictor agent: this host has already joined; change its {given_flags[0]} in {file}")
         return file
-    servers = args.many("join")
+    servers = args.texts("join")
     host, colon, port = servers[0].rpartition(":") if len(servers) == 1 else ("", "", "")
     if not colon or not port.isdigit():
         raise UsageError(

@@ -34,7 +34,7 @@ READY = "Consul agent running!"
 def config_files(args: Args) -> Iterator[Path]:
     """Yield the configuration files that the flags name; a directory may be empty."""
     suffixes = () if args.given("config-format") else SUFFIXES
-    for path in map(Path, args.many("config")):
+    for path in map(Path, args.texts("config")):
         yield from files_in(path, suffixes) if os.path.isdir(path) else (path,)
 
 
@@ -44,7 +44,7 @@ def ignored_files(args: Args) -> list[Path]:
         return []
     return [
         file
-        for path in map(Path, args.many("config"))
+        for path in map(Path, args.texts("config"))
         if os.path.isdir(path)
         for file in skipped_files(path, SUFFIXES)
     ]
@@ -58,11 +58,11 @@ def configuration(args: Args) -> dict[str, Any]:
 
     if args.text("config-format", "hcl") not in ("hcl", "json"):
         raise UsageError("lictor agent: -config-format must be hcl or json")
-    parts: list[Mapping[str, Any]] = [DEV if args.on("dev") else {}, list_settings(args)]
+    parts: list[Mapping[str, Any]] = [DEV if args.boolean("dev") else {}, list_settings(args)]
     parts += [read_object(str(file), "a configuration", may_be_empty=True) for file in config_files(args)]
     parts.append(override_settings(args))
     try:
-        parts += [hcl_to_dict(text) for text in args.many("hcl")]
+        parts += [hcl_to_dict(text) for text in args.texts("hcl")]
     except BadSyntax as error:
         raise UsageError(f"flag -hcl is not valid HCL: {error}") from None
     return merge(parts)
@@ -72,7 +72,7 @@ def run_consul(args: Args) -> int:
     """Run the agent until a signal stops it."""
     from node.consul_config.translate import translate
 
-    dev = args.on("dev")
+    dev = args.boolean("dev")
     host = this_host()
 
     def read() -> ConsulAgent:

@@ -85,7 +85,7 @@ def list_settings(args: Args) -> dict[str, Any]:
     settings: dict[str, Any] = {}
     for name, key, kind, _ in _ALL:
         if kind == "list" and args.given(name):
-            _put(settings, key, [*settings.get(key, []), *args.many(name)])
+            _put(settings, key, [*settings.get(key, []), *args.texts(name)])
     return settings
 
 
@@ -96,7 +96,7 @@ def override_settings(args: Args) -> dict[str, Any]:
         if kind == "list" or not args.given(name):
             continue
         if kind == "map":
-            _put(settings, key, split_pairs(name, args.many(name), ":"))
+            _put(settings, key, split_pairs(name, args.texts(name), ":"))
         else:
             _put(settings, key, args.value(name))
     return settings

@@ -38,29 +38,29 @@ commands = Commands()
 )
 def apply(args: Args) -> int:
     """Apply intentions, configuration entries, policies, roles and keys from files, atomically."""
-    sources = [*args.many("f"), *args.positional]
+    sources = [*args.texts("f"), *args.positional]
     if not sources:
         raise UsageError("lictor apply: no files given; for example: -f mesh.hcl")
-    if args.on("detailed-exitcode") and not args.on("dry-run"):
+    if args.boolean("detailed-exitcode") and not args.boolean("dry-run"):
         raise UsageError("lictor apply: -detailed-exitcode requires -dry-run")
     api = Api.of(args)
-    desired = read_desired_state(sources, api, prune=args.on("prune"))
-    existing = current_rows(api, desired, prune=args.on("prune"))
+    desired = read_desired_state(sources, api, prune=args.boolean("prune"))
+    existing = current_rows(api, desired, prune=args.boolean("prune"))
     desired.changed_secrets = changed_secrets(api, desired, existing)
-    changes = plan_with_entry_jwts(api, desired, existing, prune=args.on("prune"))
+    changes = plan_with_entry_jwts(api, desired, existing, prune=args.boolean("prune"))
     _reject_conflicts(changes, existing)
-    if not args.on("json"):
+    if not args.boolean("json"):
         print_changes(changes)
     _warn(api, desired, changes)
-    if changes and args.on("dry-run"):
+    if changes and args.boolean("dry-run"):
         _check(api, changes)
     elif changes:
         write(api, changes)
-        if not args.on("json"):
+        if not args.boolean("json"):
             echo("Applied.")
-    if args.on("json"):
-        print_json({"Changes": [_json(change) for change in changes], "Applied": not args.on("dry-run")})
-    return EXIT_DIFFERENT if changes and args.on("detailed-exitcode") else 0
+    if args.boolean("json"):
+        print_json({"Changes": [_json(change) for change in changes], "Applied": not args.boolean("dry-run")})
+    return EXIT_DIFFERENT if changes and args.boolean("detailed-exitcode") else 0
 
 
 def read_desired_state(paths: Iterable[str], api: Api, *, prune: bool) -> DesiredState:

@@ -19,7 +19,7 @@ def roots(args: Args) -> None:
     response = Api.of(args).get("/v1/connect/ca/roots").json()
     if print_if_json(args, response):
         return
-    if args.on("pem"):
+    if args.boolean("pem"):
         echo("".join(root["RootCert"].rstrip() + "\n" for root in response["Roots"]), end="")
         return
     echo(f"Trust domain: {response['TrustDomain']}")

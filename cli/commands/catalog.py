@@ -49,7 +49,7 @@ def nodes(args: Args) -> None:
         node_rows = list({row["Node"]: row | {"Meta": row.get("NodeMeta")} for row in rows}.values())
     else:
         node_rows = api.rows("/v1/catalog/nodes", params)
-    if not node_rows and not args.on("json"):
+    if not node_rows and not args.boolean("json"):
         note("No nodes match the given query - try expanding your search.")
         return
     columns: Columns = {
@@ -58,7 +58,7 @@ def nodes(args: Args) -> None:
         "Address": "Address",
         "DC": "Datacenter",
     }
-    if args.on("detailed"):
+    if args.boolean("detailed"):
         pairs = {name: partial(_pairs, name) for name in ("TaggedAddresses", "Meta")}
         columns = {**columns, "ID": "ID", **pairs}
     print_rows(args, node_rows, columns)
@@ -88,7 +88,7 @@ def services(args: Args) -> None:
     if not tags_by_service:
         note("No services match the given query - try expanding your search.")
     for name, tags in sorted(tags_by_service.items()):
-        echo(f"{name}  {','.join(sorted(set(tags)))}" if tags and args.on("tags") else name)
+        echo(f"{name}  {','.join(sorted(set(tags)))}" if tags and args.boolean("tags") else name)
 
 
 def not_registered(service: str) -> str:

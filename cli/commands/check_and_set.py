@@ -27,7 +27,7 @@ def cas_flags(what: str) -> tuple[Flag, Flag]:
 
 def cas_params(args: Args) -> dict[str, str]:
     """Return the request's parameters. Raises :class:`UsageError` for an index without ``-cas``."""
-    if args.on("cas"):
+    if args.boolean("cas"):
         return {"cas": str(args.number("modify-index"))}
     if args.given("modify-index"):
         raise UsageError("-modify-index requires -cas: add -cas, or remove -modify-index")

@@ -76,7 +76,7 @@ def list_names(args: Args) -> None:
         from raftstate.chain import stored_kinds  # takes a moment to load
 
         entries = [entry for kind in stored_kinds() for entry in api.rows(_path(kind))]
-    if args.on("json"):
+    if args.boolean("json"):
         print_json(entries)
     elif not kind:
         rows = [(entry["Kind"], entry["Name"]) for entry in entries]
@@ -105,7 +105,7 @@ def delete(args: Args) -> None:
     else:
         kind, name = _required(args, "kind"), _required(args, "name")
     succeeded = Api.of(args).write("DELETE", _path(kind, name), params=cas_params(args)).json()
-    require_cas_success(args, succeeded or not args.on("cas"), f"{kind}/{name}", "deleted")
+    require_cas_success(args, succeeded or not args.boolean("cas"), f"{kind}/{name}", "deleted")
     echo(f"Config entry deleted: {kind}/{name}")
 
 
@@ -113,7 +113,7 @@ def delete(args: Args) -> None:
 def chain(args: Args) -> None:
     """Show a service's discovery chain: the routes, splits and targets that result from all entries."""
     response = Api.of(args).get(f"/v1/discovery-chain/{quote(args.positional[0])}").json()
-    if args.on("json"):
+    if args.boolean("json"):
         print_json(response)
     else:
         echo("\n".join(format_chain(response["Chain"])))

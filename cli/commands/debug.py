@@ -161,7 +161,7 @@ def debug(args: Args) -> int:
     Values that look like secrets are redacted, and only you can read the file. Review it before you share it.
     The exit code is 1 if any part could not be collected.
     """
-    capture_names = args.many("capture") or list(CAPTURES)
+    capture_names = args.texts("capture") or list(CAPTURES)
     if unknown := [name for name in capture_names if name not in CAPTURES]:
         raise UsageError(f"lictor debug: -capture must be one of {', '.join(CAPTURES)}, not {unknown[0]!r}")
     duration_s, interval_s = args.seconds("duration", DURATION_S), args.seconds("interval", INTERVAL_S)

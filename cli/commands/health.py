@@ -38,12 +38,12 @@ def show(args: Args) -> None:
         print_rows(args, api.rows("/v1/health/state/any"), columns)
         return
     name = args.positional[0]
-    entries = api.rows(f"/v1/health/service/{quote(name)}", {"passing": "1"} if args.on("passing") else {})
+    entries = api.rows(f"/v1/health/service/{quote(name)}", {"passing": "1"} if args.boolean("passing") else {})
     if print_if_json(args, entries):
         return
-    instances = instance_rows(api, name, entries, passing=args.on("passing"))
+    instances = instance_rows(api, name, entries, passing=args.boolean("passing"))
     none_passing = f"No instance of {name!r} passes its checks. To list all instances: lictor health {name}"
-    print_table(INSTANCE_COLUMNS, instances, empty=none_passing if args.on("passing") else not_registered(name))
+    print_table(INSTANCE_COLUMNS, instances, empty=none_passing if args.boolean("passing") else not_registered(name))
 
 
 INSTANCE_COLUMNS = ("ID", "Node", "Address", "Status", "Reason")

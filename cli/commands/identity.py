@@ -70,7 +70,7 @@ def restore(args: Args) -> None:
 def list_revocations(args: Args) -> None:
     """List the revoked identities."""
     rows = Api.of(args).rows(REVOCATIONS)
-    if not rows and not args.on("json"):
+    if not rows and not args.boolean("json"):
         echo("Nothing is revoked.")
         return
     columns = {name: name for name in ("Kind", "Value", "Service")}

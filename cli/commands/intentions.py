@@ -57,11 +57,11 @@ def _pair(source: str, destination: str) -> dict[str, str]:
 
 def body_from_flags(args: Args) -> dict[str, Any]:
     """Return the request body: the action that the flags specify, or the permissions for ``-verb``."""
-    if args.on("allow") and args.on("deny"):
+    if args.boolean("allow") and args.boolean("deny"):
         raise UsageError("lictor intentions create: -allow and -deny are mutually exclusive")
-    body: dict[str, Any] = {"Action": "deny" if args.on("deny") else "allow"}
+    body: dict[str, Any] = {"Action": "deny" if args.boolean("deny") else "allow"}
     if args.given("verb"):
-        if args.on("deny"):
+        if args.boolean("deny"):
             raise UsageError(
                 "lictor intentions create: -verb lists the allowed methods, so it cannot be used with -deny"
             )
@@ -77,14 +77,14 @@ def body_from_flags(args: Args) -> dict[str, Any]:
             body = {"Permissions": msgspec.to_builtins(permissions)}
     if args.given("description"):
         body["Description"] = args.text("description")
-    if args.many("meta"):
+    if args.texts("meta"):
         body["Meta"] = args.pairs("meta")
     return body
 
 
 def _intentions_to_create(args: Args) -> list[tuple[str, str, dict[str, Any]]]:
     """Return (source, destination, body) for each intention to create, from flags or files."""
-    if not args.on("file"):
+    if not args.boolean("file"):
         return [(*_source_and_destination(args, "create"), body_from_flags(args))]
     args.reject(_DEFINITION_FLAGS, "set this in the file, or omit -file")
     intentions = []
@@ -110,7 +110,7 @@ def create(args: Args) -> None:
     """Allow or deny calls from a source to a destination."""
     rows, api = _intentions_to_create(args), Api.of(args)
     for source, destination, body in rows:
-        _create(api, source, destination, body, replace=args.on("replace"))
+        _create(api, source, destination, body, replace=args.boolean("replace"))
 
 
 def _create(api: Api, source: str, destination: str, body: dict[str, Any], *, replace: bool) -> None:
@@ -265,9 +265,9 @@ def check(args: Args) -> int:
 )
 def match(args: Args) -> None:
     """List the intentions that apply to a service."""
-    if args.on("source") and args.on("destination"):
+    if args.boolean("source") and args.boolean("destination"):
         raise UsageError("lictor intentions match: give -source or -destination, not both")
-    by, name = "source" if args.on("source") else "destination", args.positional[0]
+    by, name = "source" if args.boolean("source") else "destination", args.positional[0]
     result = Api.of(args).get("/v1/connect/intentions/match", {"by": by, "name": name}).json()
     if print_if_json(args, result):
         return

@@ -57,12 +57,12 @@ def learn(args: Args) -> None:
     from node.mesh.learn import learned_intentions
     from raftstate.model.intention import Intention
 
-    kind = JSON if args.on("json") else args.text("format")
+    kind = JSON if args.boolean("json") else args.text("format")
     if kind and kind not in SUFFIXES.values():
         raise UsageError(f"lictor intentions learn: -format must be hcl, yaml or json, not {kind!r}")
-    if args.on("apply") and kind:
+    if args.boolean("apply") and kind:
         raise UsageError(f"lictor intentions learn: -apply prints a diff, so it cannot be used with {kind.upper()}")
-    if args.on("prune") and not args.on("apply"):
+    if args.boolean("prune") and not args.boolean("apply"):
         raise UsageError("lictor intentions learn: -prune requires -apply")
     api = Api.of(args)
     _request_fresh_reports(api)
@@ -73,12 +73,12 @@ def learn(args: Args) -> None:
     existing = [intention_from_api(row) for row in stored_intentions]
     if kind:
         echo(write_document(to_document(rows) or {"Intentions": []}, kind), end="")
-    elif not args.on("apply"):
+    elif not args.boolean("apply"):
         _print_learned(rows, existing, traffic)
-    for text in _notes(traffic, since, rows, existing, pruned=args.on("prune")):
+    for text in _notes(traffic, since, rows, existing, pruned=args.boolean("prune")):
         note(f"Note: {text}")
-    if args.on("apply"):
-        changes = plan(DesiredState(rows, {INTENTION}), existing, prune=args.on("prune"))
+    if args.boolean("apply"):
+        changes = plan(DesiredState(rows, {INTENTION}), existing, prune=args.boolean("prune"))
         print_changes(changes)
         if changes:
             write(api, changes)
@@ -173,19 +173,19 @@ def simulate(args: Args) -> int:
     if not args.positional and not default:
         raise UsageError("lictor intentions simulate: name a file with intentions, or give -default deny")
     api = Api.of(args)
-    desired = read_desired_state(args.positional, api, prune=args.on("prune"))
+    desired = read_desired_state(args.positional, api, prune=args.boolean("prune"))
     if args.positional and INTENTION not in desired.kinds:
         raise UsageError(f"{', '.join(args.positional)} has no intentions")
     _request_fresh_reports(api)
     desired.rows = [row for row in desired.rows if row.kind == INTENTION]
-    changes = plan(desired, intentions(api), prune=args.on("prune"))
+    changes = plan(desired, intentions(api), prune=args.boolean("prune"))
     request = {
         "Intentions": [batch_operation(change.after)["Intention"] for change in changes if change.after is not None],
         "Delete": [change.before.id for change in changes if change.after is None and change.before is not None],
         "Default": default,
     }
     effects = api.put("/v1/mesh/simulate", request).json()
-    if args.on("json"):
+    if args.boolean("json"):
         print_json(effects)
     elif not effects:
         echo("No observed call would be blocked or newly allowed.")
@@ -200,4 +200,8 @@ def simulate(args: Args) -> int:
                 for row in effects
             ],
         )  # fmt: skip
-    return EXIT_WOULD_BLOCK if args.on("detailed-exitcode") and any(row["Effect"] == "cut" for row in effects) else 0
+    return (
+        EXIT_WOULD_BLOCK
+        if args.boolean("detailed-exitcode") and any(row["Effect"] == "cut" for row in effects)
+        else 0
+    )

@@ -24,7 +24,7 @@ commands = Commands()
 def _format_value(row: dict[str, Any], args: Args) -> bytes:
     """Return a key's value, in base64 if the flags ask for it."""
     value = row["Value"] or ""
-    return value.encode() if args.on("base64") else base64.b64decode(value)
+    return value.encode() if args.boolean("base64") else base64.b64decode(value)
 
 
 @commands.add(
@@ -42,28 +42,28 @@ def get(args: Args) -> None:
     """Print a key's value."""
     key = args.positional[0] if args.positional else ""
     api = Api.of(args)
-    if not key and not (args.on("recurse") or args.on("keys")):
+    if not key and not (args.boolean("recurse") or args.boolean("keys")):
         raise UsageError("lictor kv get: expects KEY (or -recurse, -keys). See: lictor kv get -help")
-    if args.on("keys"):
+    if args.boolean("keys"):
         _print_names(api, key, args)
         return
-    response = api.get(key_path(key), {"recurse": ""} if args.on("recurse") else {}, allow_404=True)
+    response = api.get(key_path(key), {"recurse": ""} if args.boolean("recurse") else {}, allow_404=True)
     api.report_filtered(response, is_empty=response.status == 404)
     if response.status == 404:
-        if args.on("recurse") and called_as_consul():
+        if args.boolean("recurse") and called_as_consul():
             return
-        raise CliError(f"no key begins with {key!r}" if args.on("recurse") else f"No key exists at: {key}")
+        raise CliError(f"no key begins with {key!r}" if args.boolean("recurse") else f"No key exists at: {key}")
     rows = response.json()
-    if args.on("json"):
+    if args.boolean("json"):
         print_json(rows)
-    elif args.on("detailed"):
+    elif args.boolean("detailed"):
         for position, row in enumerate(rows):
             if position:
                 echo("")
             for field in ("CreateIndex", "Flags", "Key", "LockIndex", "ModifyIndex", "Session"):
                 echo(f"{field:<16} {one_line(row.get(field, '-'))}")
             print_value(_format_value(row, args), f"{'Value':<16} ")
-    elif args.on("recurse"):
+    elif args.boolean("recurse"):
         for row in rows:
             print_value(_format_value(row, args), f"{one_line(row['Key'])}:")
     else:
@@ -84,7 +84,7 @@ def _separator(args: Args) -> dict[str, str]:
     """Return the separator parameter for listing keys: none by default, or ``/`` when run as ``consul``."""
     if args.given("separator"):
         return {"separator": args.text("separator")}
-    return {"separator": "/"} if called_as_consul() and not args.on("recurse") else {}
+    return {"separator": "/"} if called_as_consul() and not args.boolean("recurse") else {}
 
 
 @commands.add(
@@ -112,13 +112,13 @@ def put(args: Args) -> None:
         value = read_bytes(text[1:])
     else:
         value = text.encode(errors="surrogateescape")
-    if args.on("base64"):
+    if args.boolean("base64"):
         value = _decoded(value, key)
     params = cas_params(args)
     if args.given("flags"):
         params["flags"] = str(args.number("flags"))
     for verb in ("acquire", "release"):
-        if args.on(verb):
+        if args.boolean(verb):
             if not args.text("session"):
                 raise UsageError(f"lictor kv put: -{verb} needs -session ID. See: lictor session create")
             params[verb] = args.text("session")
@@ -128,7 +128,7 @@ def put(args: Args) -> None:
     if not succeeded and params.keys() & {"acquire", "release"}:
         raise CliError(f"{key} was not written: another session holds its lock, or it was released a moment ago")
     require_cas_success(args, succeeded, key, "written")
-    echo(f"Success! {_SUCCESS_MESSAGES[next((verb for verb in _SUCCESS_MESSAGES if args.on(verb)), '')]}: {key}")
+    echo(f"Success! {_SUCCESS_MESSAGES[next((verb for verb in _SUCCESS_MESSAGES if args.boolean(verb)), '')]}: {key}")
 
 
 _SUCCESS_MESSAGES = {"acquire": "Lock acquired on", "release": "Lock released on", "": "Data written to"}
@@ -151,12 +151,12 @@ def _decoded(value: bytes | str, key: str) -> bytes:
 )
 def delete(args: Args) -> None:
     """Delete a key."""
-    if not args.positional and not args.on("recurse"):
+    if not args.positional and not args.boolean("recurse"):
         raise UsageError("lictor kv delete: expects KEY (or -recurse: all keys). See: lictor kv delete -help")
     key = args.positional[0] if args.positional else ""
-    params = cas_params(args) | ({"recurse": ""} if args.on("recurse") else {})
+    params = cas_params(args) | ({"recurse": ""} if args.boolean("recurse") else {})
     require_cas_success(args, Api.of(args).write("DELETE", key_path(key), params=params).json(), key, "deleted")
-    echo(f"Success! Deleted key{'s with prefix' if args.on('recurse') else ''}: {key}")
+    echo(f"Success! Deleted key{'s with prefix' if args.boolean('recurse') else ''}: {key}")
 
 
 @commands.add("kv export", *QUERY_FLAGS, arguments="[PREFIX]", example="config/ > config.json")

@@ -98,7 +98,7 @@ def program(args: Args) -> list[str]:
     """Return the command to run, wrapped in a shell if ``-shell`` is set or it is one string with spaces."""
     command = args.rest
     is_shell_string = len(command) == 1 and len(command[0].split()) > 1 and not os.path.exists(command[0])
-    if command and (args.on("shell") if args.given("shell") else is_shell_string):
+    if command and (args.boolean("shell") if args.given("shell") else is_shell_string):
         return [os.environ.get("SHELL") or "/bin/sh", "-c", " ".join(command)]
     return command
 
@@ -159,7 +159,7 @@ def lock(args: Args) -> int:
     if limit < 1:
         raise UsageError("lictor lock: flag -n must be at least 1")
     deadline = time.monotonic() + (args.seconds("timeout", 0.0) or float("inf"))
-    log_step = note if args.on("verbose") else lambda text: None
+    log_step = note if args.boolean("verbose") else lambda text: None
     child: list[subprocess.Popen[bytes]] = []
     with _forward_signals(child):
         api, name = Api.of(args), args.text("name", f"lictor lock for {prefix}")
@@ -173,12 +173,14 @@ def lock(args: Args) -> int:
             session_lock.open()
             session_lock.acquire(deadline)
             log_step("The lock is held")
-            code = _run(session_lock, command, child, stdin=args.on("pass-stdin") or not args.given("pass-stdin"))
+            code = _run(
+                session_lock, command, child, stdin=args.boolean("pass-stdin") or not args.given("pass-stdin")
+            )
         finally:
             session_lock.release()
             log_step("The lock is released")
     if args.given("child-exit-code") or called_as_consul():
         if code:
             note(f"{command[0]} exited with code {code}")
-        return CHILD_FAILED if code and args.on("child-exit-code") else 0
+        return CHILD_FAILED if code and args.boolean("child-exit-code") else 0
     return code

@@ -26,7 +26,7 @@ def maint(args: Args) -> None:
 
     Without -enable or -disable, it lists what is in maintenance mode. The mode persists across agent restarts.
     """
-    enable, disable = args.on("enable"), args.on("disable")
+    enable, disable = args.boolean("enable"), args.boolean("disable")
     if enable and disable:
         raise UsageError("lictor maint: -enable and -disable are mutually exclusive; use only one")
     if args.given("reason") and not enable:

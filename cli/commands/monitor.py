@@ -39,7 +39,7 @@ def split_lines(chunks: Iterable[bytes]) -> Iterator[str]:
 )
 def monitor(args: Args) -> int:
     """Stream the agent's log until Ctrl-C."""
-    format_params = {"logjson": "true"} if args.on("log-json") else {}
+    format_params = {"logjson": "true"} if args.boolean("log-json") else {}
     for line in log_lines(Api.of(args), args.text("log-level", "info"), **format_params):
         echo(line)
     raise CliError("the agent closed the log stream: it stopped or restarted")
@@ -60,7 +60,7 @@ def logs(args: Args) -> None:
     NAME is a service, an instance or a gateway on the host of the agent you connect to. The agent keeps the last 300
     lines of each proxy, even after it has exited, until the agent restarts.
     """
-    follow, follow_params = args.on("follow"), {} if args.on("follow") else {"follow": "false"}
+    follow, follow_params = args.boolean("follow"), {} if args.boolean("follow") else {"follow": "false"}
     proxy = {"proxy": args.positional[0]} if args.positional else {}
     lines = str(args.number("lines", 100))
     for line in log_lines(Api.of(args), args.text("log-level", "info"), recent=lines, **follow_params, **proxy):

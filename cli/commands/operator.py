@@ -148,7 +148,7 @@ def transfer(args: Args) -> None:
 def autopilot(args: Args) -> int:
     """Show server health and failure tolerance (exit code 1 if a server is unhealthy)."""
     response = Api.of(args).get("/v1/operator/autopilot/health", accepted=(429,)).json()
-    if args.on("json"):
+    if args.boolean("json"):
         print_json(response)
     else:
         echo(f"Healthy:           {_lower(response['Healthy'])}")
@@ -207,7 +207,7 @@ def set_config(args: Args) -> None:
     """
     settings: dict[str, bool | int] = {}
     if args.given("cleanup-dead-servers"):
-        settings["CleanupDeadServers"] = args.on("cleanup-dead-servers")
+        settings["CleanupDeadServers"] = args.boolean("cleanup-dead-servers")
     for key, flag in (("MaxTrailingLogs", "max-trailing-logs"), ("MinQuorum", "min-quorum")):
         if args.given(flag):
             settings[key] = args.number(flag)
@@ -224,7 +224,7 @@ def set_config(args: Args) -> None:
 def usage(args: Args) -> None:
     """Show the number of nodes and services."""
     response = Api.of(args).get("/v1/operator/usage").json()
-    if args.on("json"):
+    if args.boolean("json"):
         print_json(response)
     else:
         rows = [(datacenter, row["Nodes"], row["Services"]) for datacenter, row in response["Usage"].items()]

@@ -14,9 +14,9 @@ Columns = Mapping[str, str | Callable[[dict[str, Any]], object]]
 
 def print_if_json(args: Args, value: Any) -> bool:
     """Print a value as JSON if ``-json`` was given; return whether it was printed."""
-    if args.on("json"):
+    if args.boolean("json"):
         print_json(value)
-    return args.on("json")
+    return args.boolean("json")
 
 
 def print_rows(args: Args, rows: Sequence[dict[str, Any]], columns: Columns, *, empty: str = "") -> None:

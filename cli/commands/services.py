@@ -77,11 +77,11 @@ def definition_from_flags(args: Args) -> dict[str, Any]:
             definition[field] = args.text(flag)
     if args.given("port"):
         definition["Port"] = args.number("port")
-    if args.many("tag"):
-        definition["Tags"] = [tag.strip() for text in args.many("tag") for tag in text.split(",") if tag.strip()]
-    if args.many("meta"):
+    if args.texts("tag"):
+        definition["Tags"] = [tag.strip() for text in args.texts("tag") for tag in text.split(",") if tag.strip()]
+    if args.texts("meta"):
         definition["Meta"] = args.pairs("meta")
-    if args.many("tagged-address"):
+    if args.texts("tagged-address"):
         definition["TaggedAddresses"] = {name: _address(text) for name, text in args.pairs("tagged-address").items()}
     return definition
 
@@ -187,7 +187,7 @@ def show(args: Args) -> None:
     ]
     callers = [pair for pair in traffic["Pairs"] if pair["Destination"] == name]
     upstreams = [pair for pair in traffic["Pairs"] if pair["Source"] == name]
-    if args.on("json"):
+    if args.boolean("json"):
         print_json({
             "Service": name, "Defaults": entry, "Instances": instances, "Troubles": problems, "CalledBy": callers,
             "Calls": upstreams,

@@ -81,7 +81,7 @@ def create(args: Args) -> None:
     if args.given("lock-delay"):
         body["LockDelay"] = args.text("lock-delay")
     if args.given("check"):
-        body["NodeChecks"] = [check for check in args.many("check") if check]
+        body["NodeChecks"] = [check for check in args.texts("check") if check]
     echo(Api.of(args).put("/v1/session/create", body).json()["ID"])
 
 

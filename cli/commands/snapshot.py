@@ -130,7 +130,7 @@ def restore(args: Args) -> None:
     path = Path(args.positional[0])
     summary = _verify(path)
     with path.open("rb") as file:
-        Api.of(args).put_file("/v1/snapshot" + ("?foreign=true" if args.on("foreign") else ""), file)
+        Api.of(args).put_file("/v1/snapshot" + ("?foreign=true" if args.boolean("foreign") else ""), file)
     echo(f"Restored snapshot of index {summary.header.index}")
 
 
@@ -178,7 +178,7 @@ def inspect(args: Args) -> None:
     if called_as_consul():
         contents = Contents()
         header = _read(path, contents.count).header
-        print_consul_snapshot(header, path.stat().st_size, contents, as_json=args.on("json"))
+        print_consul_snapshot(header, path.stat().st_size, contents, as_json=args.boolean("json"))
         return
     domains: list[str] = []
     summary = _read(path, lambda chunk: domains.append(trust_domain_in(chunk)))
@@ -194,7 +194,7 @@ def inspect(args: Args) -> None:
         "StateBytes": summary.bytes,
         "SHA256": summary.sha256,
     }
-    if args.on("json"):
+    if args.boolean("json"):
         print_json(metadata)
     else:
         print_table(("Snapshot", "verified, complete"), metadata.items())

@@ -37,14 +37,14 @@ def members(args: Args) -> int:
         pattern = re.compile(args.text("status", ".*"))
     except re.error as error:
         raise UsageError(f"lictor members: -status is not a regular expression: {error}") from None
-    agents = Api.of(args).rows("/v1/agent/members", {"wan": "1"} if args.on("wan") else {})
+    agents = Api.of(args).rows("/v1/agent/members", {"wan": "1"} if args.boolean("wan") else {})
     agents = [item for item in agents if pattern.search(_state(item))]
     if print_if_json(args, agents):
         return 0
     if not agents:
         return EXIT_USAGE  # as Consul does, for scripts
     agents.sort(key=lambda item: str(item["Name"]))
-    if args.on("detailed"):
+    if args.boolean("detailed"):
         rows = [(item["Name"], _address(item), _state(item), _tags(item.get("Tags") or {})) for item in agents]
         print_table(("Node", "Address", "Status", "Tags"), rows)
         return 0
@@ -95,12 +95,12 @@ def status(args: Args) -> int:
     """Show the Raft leader, its peers, and the cluster's problems, worst first."""
     api = Api.of(args)
     leader, peers = api.get("/v1/status/leader").json(), api.get("/v1/status/peers").json()
-    wants_mesh = args.on("check") or args.on("all") or not called_as_consul()
-    if not args.on("json"):
+    wants_mesh = args.boolean("check") or args.boolean("all") or not called_as_consul()
+    if not args.boolean("json"):
         echo(f"Leader: {leader or '(none)'}")
         echo(f"Peers:  {', '.join(peers)}")
-    mesh = mesh_status(api, objects=args.on("all")) if wants_mesh else {}
-    if args.on("json"):
+    mesh = mesh_status(api, objects=args.boolean("all")) if wants_mesh else {}
+    if args.boolean("json"):
         verdict = {"Healthy": is_healthy(mesh)} if wants_mesh else {}
         print_json({"Leader": leader, "Peers": peers} | mesh | verdict)
     elif wants_mesh:
@@ -110,7 +110,7 @@ def status(args: Args) -> int:
             print_table(("Object", "State", "Details"), rows)
     if not leader:
         return EXIT_NO_LEADER
-    return EXIT_FAILED if args.on("check") and not is_healthy(mesh) else 0
+    return EXIT_FAILED if args.boolean("check") and not is_healthy(mesh) else 0
 
 
 def _is_healthy(sidecar: dict[str, Any]) -> bool:
@@ -193,7 +193,7 @@ def force_leave(args: Args) -> None:
     lictor operator raft remove-peer -id NODE
     """
     name = args.positional[0]
-    Api.of(args).put(f"/v1/agent/force-leave/{quote(name)}", params={"prune": ""} if args.on("prune") else {})
+    Api.of(args).put(f"/v1/agent/force-leave/{quote(name)}", params={"prune": ""} if args.boolean("prune") else {})
     echo(f"Removed from the cluster: {name}")
 
 

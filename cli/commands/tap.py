@@ -38,7 +38,7 @@ def tap(args: Args) -> int:
     for line in split_lines(api.read_stream(f"/v1/mesh/tap/{quote(service)}", params)):
         if not line:
             continue
-        if args.on("json"):
+        if args.boolean("json"):
             echo(line)
             continue
         call = json.loads(line)

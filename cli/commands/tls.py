@@ -40,7 +40,7 @@ def rotate_ca(args: Args) -> None:
 def ca_status(args: Args) -> None:
     """Show the progress of a node CA rotation, and which nodes it is waiting for."""
     status = Api.of(args).get("/v1/operator/node-ca").json()
-    if args.on("json"):
+    if args.boolean("json"):
         print_json(status)
     elif not status["Step"]:
         echo("One CA signs the nodes' certificates. No rotation is in progress.")
@@ -63,7 +63,7 @@ def create_https_cert(args: Args) -> None:
     from node.tls.certificates import issue_https_cert
 
     directory, node = Path(args.text("dir", DEFAULT_DIR)), args.text("node")
-    names = (*args.many("additional-dnsname"), *args.many("additional-ipaddress"))
+    names = (*args.texts("additional-dnsname"), *args.texts("additional-ipaddress"))
     cert, key = issue_https_cert(directory, node, names)
     echo(f"Created {cert} and {key}: copy them to the node, and set https_cert_file and https_key_file")
     echo(f"Clients need {directory / 'ca.pem'}: CONSUL_CACERT, or -ca-file")
@@ -84,7 +84,7 @@ def create_https_cert(args: Args) -> None:
 )
 def create_cert(args: Args) -> None:
     """Create a node's key and certificate."""
-    if args.on("https"):
+    if args.boolean("https"):
         if given_flags := [name for name in ("role", "server", "client", "dc") if args.given(name)]:
             raise UsageError(f"lictor tls cert create: -{given_flags[0]} cannot be used with -https")
         create_https_cert(args)
@@ -94,8 +94,8 @@ def create_cert(args: Args) -> None:
     from node.tls.certificates import issue_node_cert
 
     role = args.text("role")
-    if args.on("server") or args.on("client"):
-        given_flags = [word for word in ("server", "client") if args.on(word)]
+    if args.boolean("server") or args.boolean("client"):
+        given_flags = [word for word in ("server", "client") if args.boolean(word)]
         if len(given_flags) > 1 or (role and role != given_flags[0]):
             raise UsageError("lictor tls cert create: the role is given twice; give one of -server, -client, -role")
         role = given_flags[0]

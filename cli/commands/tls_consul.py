@@ -73,7 +73,7 @@ def create_cert(args: Args) -> None:
     from node.host.files import write_private, write_public
     from node.tls.certificates import issue_named_cert
 
-    roles = [role for role in ("server", "client", "cli") if args.on(role)]
+    roles = [role for role in ("server", "client", "cli") if args.boolean(role)]
     if len(roles) != 1:
         raise UsageError("consul tls cert create: give one of -server, -client and -cli")
     role, domain, dc = roles[0], args.text("domain", "consul"), args.text("dc", "dc1")
@@ -86,7 +86,7 @@ def create_cert(args: Args) -> None:
     name = f"{role}.{dc}.{domain}"
     default_names = [name, "localhost", *(["127.0.0.1"] if role != "cli" else [])]
     names = [*([f"{args.text('node')}.{name}"] if args.given("node") else []), *default_names]
-    names += [*args.many("additional-dnsname"), *args.many("additional-ipaddress")]
+    names += [*args.texts("additional-dnsname"), *args.texts("additional-ipaddress")]
     cert, key = next(
         pair for number in itertools.count()
         if not any((pair := _paths(f"{dc}-{role}-{domain}-{number}"))[side].exists() for side in (0, 1))

@@ -138,11 +138,11 @@ def top(args: Args) -> None:
     results and latency are known only for HTTP and gRPC.
     """
     api = Api.of(args)
-    if args.on("json") or args.on("once") or not has_terminal():
+    if args.boolean("json") or args.boolean("once") or not has_terminal():
         views = _views(api, REPORT_WAIT_S)
         next(views)  # may be stale: sidecars report less often while nobody is watching
         view = next(views)
-        if args.on("json"):
+        if args.boolean("json"):
             print_json({
                 "Leader": view.leader, "Services": view.services, "Refused": view.denied, "Silent": view.unreported
             })  # fmt: skip

@@ -27,7 +27,7 @@ def ui(args: Args) -> None:
     api.get("/v1/status/leader")  # fails with a clear error if the agent is unreachable
     address = f"{api.endpoint.url}/ui/"
     echo(address)
-    if args.on("print"):
+    if args.boolean("print"):
         return
     if not any(os.environ.get(name) for name in _DISPLAY_VARIABLES) or not webbrowser.open(address):
         note(

@@ -163,7 +163,7 @@ def upgrade(args: Args) -> int:
     api, timeout_s = Api.of(args), args.seconds("within", HEALTH_TIMEOUT_S)
     progress = Progress(Path(args.text("progress", PROGRESS_FILE)), command)
     members, _ = list_members(api)
-    selected = args.many("node")
+    selected = args.texts("node")
     if unknown := set(selected) - {member.name for member in members}:
         raise UsageError(f"lictor upgrade: no node is named {', '.join(sorted(unknown))}. See: lictor members")
     plan = upgrade_order([member for member in members if not selected or member.name in selected])
@@ -177,7 +177,7 @@ def upgrade(args: Args) -> int:
         "The next node starts once all nodes respond, the servers are healthy, and no new check fails on the "
         "last node."
     )
-    if args.on("dry-run"):
+    if args.boolean("dry-run"):
         return 0
     remaining = [item for item in plan if item.name not in progress.done]
     try:

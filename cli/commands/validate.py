@@ -222,6 +222,6 @@ def validate(args: Args) -> int:
         warn_of_routing_differences(rows)
     for problem in problems:
         note(problem)
-    if not problems and not args.on("quiet"):
+    if not problems and not args.boolean("quiet"):
         echo("Configuration is valid!")
     return EXIT_FAILED if problems else 0

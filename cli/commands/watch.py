@@ -57,9 +57,9 @@ def build_query(args: Args) -> Query:
         raise UsageError(f"lictor watch: -{unexpected[0]} cannot be used with -type {kind}")
     if kind == "checks" and args.text("service"):
         path = "/v1/health/checks/{service}"
-    params = [("tag", tag) for tag in args.many("tag")]
+    params = [("tag", tag) for tag in args.texts("tag")]
     params += [("name", args.text("name"))] if args.text("name") else []
-    params += [("passing", "1")] if args.on("passingonly") else []
+    params += [("passing", "1")] if args.boolean("passingonly") else []
     params += [("recurse", "")] if kind == "keyprefix" else []
     path_values = {flag: quote(args.text(flag)) for flag in (*required, *optional) if args.given(flag)}
     return path.format_map({"state": "any", **path_values}), params

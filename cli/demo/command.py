@@ -55,7 +55,7 @@ def run(args: Args) -> int:
         echo(Styled("All steps passed", "green"), f"after {time.monotonic() - started:.0f} s. Measured:")
         for what, value in walkthrough.measurements:
             echo(f"   {what:<58} {value}")
-        if args.on("keep"):
+        if args.boolean("keep"):
             walkthrough.keep_calling()
             running = [background for background in runner.backgrounds if background.process.poll() is None]
             print_instructions(runner.hosts, walkthrough.address, runner.directory, running)

@@ -64,32 +64,32 @@ def run(args: Args) -> int:
     old: Source
     new = Api.of(args)
     if is_snapshot(args.text("from")):
-        if args.on("watch"):
+        if args.boolean("watch"):
             raise UsageError("lictor import: -watch needs a running cluster, but -from is a file")
         old = read_snapshot(args.text("from"))
     else:
         old = _source_api(args)
         _require_distinct(old, new)
-    if args.on("watch"):
-        if args.on("dry-run") or args.on("json"):
+    if args.boolean("watch"):
+        if args.boolean("dry-run") or args.boolean("json"):
             raise UsageError("lictor import: -watch cannot be used with -dry-run or -json")
         assert isinstance(old, Api)
         return _watch(args, old, new)
     skipped = read_unsupported(old)
     source, destination = read_content(old), read_content(new)
     warn_of_routing_differences(source.rows)
-    changes, absent = compare(source, destination, prune=args.on("prune"))
+    changes, absent = compare(source, destination, prune=args.boolean("prune"))
     rejected: list[Skipped] = []
-    if not args.on("dry-run"):
+    if not args.boolean("dry-run"):
         note(f"Writing {len(changes)} rows")
         rejected = write_changes(new, changes)
     not_written = {(item.kind, item.name) for item in rejected}
     written = [change for change in changes if (change.row.kind, change.row.name) not in not_written]
     skipped += [*source.skipped, *absent, *rejected]
-    if args.on("json"):
-        print_json(_json(written, skipped, applied=not args.on("dry-run")))
+    if args.boolean("json"):
+        print_json(_json(written, skipped, applied=not args.boolean("dry-run")))
     else:
-        _report(source, written, skipped, dry_run=args.on("dry-run"))
+        _report(source, written, skipped, dry_run=args.boolean("dry-run"))
     return 1 if any(item.failed for item in skipped) else 0
 
 
@@ -187,7 +187,7 @@ class ContinuousImporter:
 def _watch(args: Args, old: Api, new: Api) -> int:
     """Import until the command is stopped."""
     importer, interval_s = (
-        ContinuousImporter(old, new, prune=args.on("prune")),
+        ContinuousImporter(old, new, prune=args.boolean("prune")),
         args.seconds("every", DEFAULT_INTERVAL_S),
     )
     _print_pass((), read_unsupported(old))

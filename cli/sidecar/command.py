@@ -81,9 +81,9 @@ def _ensure_service(
                 f"{where}, but {args.text('proxy')} specifies port {entry.port}. Correct one of them, or: lictor "
                 f"services deregister -id {instance}"
             )
-        from_earlier_run = args.on("register") and _has_check(api, instance, APP_CHECK, SIDECAR_CHECK)
+        from_earlier_run = args.boolean("register") and _has_check(api, instance, APP_CHECK, SIDECAR_CHECK)
         return str(registration["Service"]), int(registration["Port"]), from_earlier_run
-    if not args.on("register"):
+    if not args.boolean("register"):
         raise CliError(
             f"the agent has no service {instance}. Register it first (lictor services register -name NAME -port PORT"
             f" -id {instance}), or add -register"
@@ -242,7 +242,7 @@ def connect(args: Args) -> int:
         deregister_app=registered_here and bool(args.rest),
         has_ttl_check=needs_ttl_check,
     )
-    return run_sidecar(plan, Api.of(args), verbose=args.on("verbose"))
+    return run_sidecar(plan, Api.of(args), verbose=args.boolean("verbose"))
 
 
 @commands.add(

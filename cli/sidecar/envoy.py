@@ -257,7 +257,9 @@ def _admin(args: Args, *, fixed_port: bool) -> Admin:
     picks_port = fixed_port and not number
     if picks_port:
         number = free_port(host, ADMIN_PORT)
-    return Admin(host, number, args.text("admin-access-log-path"), reserved=picks_port and not args.on("bootstrap"))
+    return Admin(
+        host, number, args.text("admin-access-log-path"), reserved=picks_port and not args.boolean("bootstrap")
+    )
 
 
 def envoy(args: Args) -> int:
@@ -269,7 +271,7 @@ def envoy(args: Args) -> int:
     if gateway_only := next((name for name in _GATEWAY_FLAGS if args.given(name)), ""):
         raise UsageError(f"lictor connect envoy: -{gateway_only} requires -gateway. {_SIDECAR_HINT}")
     api = Api.of(args)
-    if not args.on("bootstrap"):  # printing a bootstrap should fail rather than wait
+    if not args.boolean("bootstrap"):  # printing a bootstrap should fail rather than wait
         api = RetryingApi.from_args(api, args)
     proxy_id = args.text("proxy-id") or os.environ.get("CONNECT_PROXY_ID", "")
     if proxy_id and (kind := (fetch_registration(api, proxy_id) or {}).get("Kind")) in ALL_GATEWAYS:
@@ -288,7 +290,7 @@ def envoy(args: Args) -> int:
         cert_file=args.text("prometheus-cert-file"),
         key_file=args.text("prometheus-key-file"),
     )
-    print_only = args.on("bootstrap")
+    print_only = args.boolean("bootstrap")
     admin = _admin(args, fixed_port=print_only or needs_admin_port(config))
     envoy_config = bootstrap(registration, agent, admin, api.token, config, metrics, ca_pem)
     if print_only:

@@ -39,7 +39,7 @@ def expose(args: Args) -> None:
         listeners.append(listener)
     elif (listener.get("Protocol") or "tcp").lower() != protocol:
         raise CliError(f"the listener on port {number} uses {listener.get('Protocol') or 'tcp'}, not {protocol}")
-    service_entry = {"Name": service, "Hosts": args.many("host")}
+    service_entry = {"Name": service, "Hosts": args.texts("host")}
     listener["Services"] = [*(item for item in listener["Services"] if item["Name"] != service), service_entry]
     if not api.put("/v1/config", entry, {"cas": str(entry.get("ModifyIndex", 0))}).json():
         raise CliError(f"{INGRESS_GATEWAY.name} {gateway} was changed concurrently: try again")

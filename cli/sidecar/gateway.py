@@ -178,7 +178,7 @@ def run_gateway(
         gateway=kind,
         has_ttl_check=True,
     )
-    return run_sidecar(plan, Api.of(args), verbose=args.on("verbose"))
+    return run_sidecar(plan, Api.of(args), verbose=args.boolean("verbose"))
 
 
 _KINDS = {"api": KIND_API_GATEWAY, "ingress": KIND_INGRESS_GATEWAY, "terminating": KIND_TERMINATING_GATEWAY}
@@ -205,8 +205,8 @@ def gateway_as_consul(args: Args, kind: str | None = None) -> int:
     if sidecar_flag := next((name for name in _SIDECAR_ONLY_FLAGS if args.given(name)), ""):
         raise UsageError(f"lictor connect envoy: -{sidecar_flag} applies only to sidecars, not to gateways")
     name, proxy_id = args.text("service") or kind, args.text("proxy-id") or os.environ.get("CONNECT_PROXY_ID", "")
-    if args.on("bootstrap"):
-        if args.on("register") or not proxy_id:
+    if args.boolean("bootstrap"):
+        if args.boolean("register") or not proxy_id:
             raise UsageError(
                 "lictor connect envoy: only a registered gateway has a bootstrap: use -proxy-id instead of -register,"
                 " or omit -bootstrap"
@@ -217,13 +217,15 @@ def gateway_as_consul(args: Args, kind: str | None = None) -> int:
     if unused or args.rest:
         note(f"Lictor's gateway does not use Envoy; ignoring {', '.join((*unused, *args.rest))}")
     host, _, number = args.text("address").rpartition(":")
-    if not args.on("register") and not proxy_id:
+    if not args.boolean("register") and not proxy_id:
         raise UsageError(
             f"lictor connect envoy: -gateway {kind_flag} needs -register, or -proxy-id of a registered gateway"
         )
-    bind_hosts = [text.partition("=")[2].rpartition(":")[0].strip("[]") for text in args.many("bind-address")]
+    bind_hosts = [text.partition("=")[2].rpartition(":")[0].strip("[]") for text in args.texts("bind-address")]
     if len(set(bind_hosts)) > 1 or not all(map(is_ip, bind_hosts)):
         raise UsageError("lictor connect envoy: -bind-address must be NAME=IP:PORT, with one IP for all listeners")
     address = Address(host.strip("[]"), int(number or 0), next(iter(bind_hosts), ""))
     deregister_after = args.text("deregister-after-critical")
-    return run_gateway(args, name, proxy_id or name, address, deregister_after, kind, registers=args.on("register"))
+    return run_gateway(
+        args, name, proxy_id or name, address, deregister_after, kind, registers=args.boolean("register")
+    )

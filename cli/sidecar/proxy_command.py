@@ -25,7 +25,7 @@ def entry_from_flags(args: Args) -> dict[str, Any]:
         host, entry["public_port"] = _address("listen", args.text("listen"))
         if args.text("listen").rpartition(":")[0]:
             entry["public_address"] = host
-    entry["upstreams"] = [_upstream(text) for text in args.many("upstream")]
+    entry["upstreams"] = [_upstream(text) for text in args.texts("upstream")]
     return entry
 
 

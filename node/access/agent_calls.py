@@ -13,13 +13,13 @@ from typing import Any
 
 import msgspec
 
-from node import verbs as v
+from node import operator_rpcs as rpcs
 from node.access.commands import RunQuery, required_permissions
 from node.access.permissions import ANY, Permission, denial_message, first_missing
 from node.access.readable import visible_keys
 from node.acl_tokens import TokenResolver, lookup_key
 from node.errors import Refused
-from node.external.verbs import AGENT_VERBS, ListExternal
+from node.external.rpcs import AGENT_RPCS, ListExternal
 from node.mesh import reports as mesh
 from node.protocol import TOKEN_QUERIES
 from raftstate.acl import DENY, READ, WRITE, Authorizer, compile_rules, node_rules, parse_rules
@@ -32,15 +32,22 @@ COORDINATES = "_lictor/coordinates/"
 """The key prefix of node coordinates."""
 _SHARED_PREFIXES = (EVENTS, COORDINATES)
 """Key prefixes that every agent may read."""
-_UNRESTRICTED_VERBS = frozenset({
-    v.LeaderAddress.verb, v.PeerAddresses.verb, v.GetRaftStatus.verb, v.GetKnownServers.verb,
-    v.RaiseFeatureLevel.verb, v.WriteAcl.verb, v.OpenSecrets.verb, v.WriteBatch.verb, v.SealKey.verb, v.OpenKeys.verb,
-    v.ShareLimits.verb, v.Login.verb, v.Logout.verb, v.LoginUrl.verb, v.LoginCallback.verb, mesh.REPORT, mesh.TRAFFIC,
-    mesh.ROUTES, mesh.HISTORY, mesh.CALLS, mesh.PROBE, mesh.PROBE_RESULTS, ListExternal.verb, *AGENT_VERBS,
+_UNRESTRICTED_RPCS = frozenset({
+    rpcs.LeaderAddress.rpc_name, rpcs.PeerAddresses.rpc_name, rpcs.GetRaftStatus.rpc_name,
+    rpcs.GetKnownServers.rpc_name, rpcs.RaiseFeatureLevel.rpc_name, rpcs.WriteAcl.rpc_name, rpcs.OpenSecrets.rpc_name,
+    rpcs.WriteBatch.rpc_name, rpcs.SealKey.rpc_name, rpcs.OpenKeys.rpc_name, rpcs.ShareLimits.rpc_name,
+    rpcs.Login.rpc_name, rpcs.Logout.rpc_name, rpcs.LoginUrl.rpc_name, rpcs.LoginCallback.rpc_name, mesh.REPORT,
+    mesh.TRAFFIC, mesh.ROUTES, mesh.HISTORY, mesh.CALLS, mesh.PROBE, mesh.PROBE_RESULTS, ListExternal.rpc_name,
+    *AGENT_RPCS,
 })  # fmt: skip
 """Operator RPCs that need no permission, or check a token themselves."""
-_READ_VERBS = frozenset(
-    {v.GetRaftConfiguration.verb, v.GetAutopilotHealth.verb, v.GetAutopilotSettings.verb, mesh.SEEN}
+_READ_RPCS = frozenset(
+    {
+        rpcs.GetRaftConfiguration.rpc_name,
+        rpcs.GetAutopilotHealth.rpc_name,
+        rpcs.GetAutopilotSettings.rpc_name,
+        mesh.SEEN,
+    }
 )
 _KV_PREFIX_QUERIES = frozenset({"kv.list", "kv.keys", "kv.locked"})
 
@@ -122,10 +129,10 @@ class RpcAuthorizer:
             return
         await self._require(node, token, [Permission("service", WRITE, service)])
 
-    async def operate(self, node: str, token: str | None, verb: str) -> None:
-        """Authorize the operator RPC named ``verb``. Raises Refused (403)."""
-        if self.is_checked(token) and verb not in _UNRESTRICTED_VERBS:
-            await self._require(node, token, [Permission("operator", READ if verb in _READ_VERBS else WRITE)])
+    async def operate(self, node: str, token: str | None, rpc_name: str) -> None:
+        """Authorize the operator RPC named ``rpc_name``. Raises Refused (403)."""
+        if self.is_checked(token) and rpc_name not in _UNRESTRICTED_RPCS:
+            await self._require(node, token, [Permission("operator", READ if rpc_name in _READ_RPCS else WRITE)])
 
     async def tap(self, node: str, token: str | None, params: Mapping[str, Any]) -> None:
         """Authorize a tap on a service's live calls, whose paths may be sensitive. Raises Refused (403)."""

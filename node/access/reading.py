@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from node import verbs as v
+from node import operator_rpcs as rpcs
 from node.access.permissions import Permission, denial_message, first_missing
 from node.access.readable import rule_of
 from node.acl_tokens import Principal
@@ -32,9 +32,9 @@ APPLIED_AFTER_FILTERING = {
     "catalog.services": ("node_meta",),
 }
 """By query: the parameters that are applied after ACL filtering, because their effect could reveal hidden rows."""
-UNRESTRICTED_VERBS = frozenset({
-    v.LeaderAddress.verb, v.PeerAddresses.verb, v.GetKnownServers.verb, v.WriteAcl.verb, v.OpenSecrets.verb,
-    v.Logout.verb, v.WriteBatch.verb, PROBE,
+UNRESTRICTED_RPCS = frozenset({
+    rpcs.LeaderAddress.rpc_name, rpcs.PeerAddresses.rpc_name, rpcs.GetKnownServers.rpc_name, rpcs.WriteAcl.rpc_name,
+    rpcs.OpenSecrets.rpc_name, rpcs.Logout.rpc_name, rpcs.WriteBatch.rpc_name, PROBE,
 })  # fmt: skip
 """Operator RPCs that reveal nothing hidden, or check the token themselves."""
 
@@ -180,20 +180,20 @@ class FilteredBackend:
         except BadEntry as error:
             return Plan(service, default=False, error=str(error))
 
-    async def newer(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
-        """See Reads.newer."""
-        await self._backend.newer(name, params, min_index, wait_s)
+    async def wait_for_change(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
+        """See Reads.wait_for_change."""
+        await self._backend.wait_for_change(name, params, min_index, wait_s)
         await self._reader.refresh()
 
     def contact(self) -> Contact:
         """See Reads.contact."""
         return self._backend.contact()
 
-    async def operator(self, verb: str, params: Mapping[str, Any] | None = None) -> Any:
+    async def operator(self, rpc_name: str, params: Mapping[str, Any] | None = None) -> Any:
         """See Reads.operator.
 
         An RPC that reveals data needs the operator permission, unless its endpoint overrides that requirement.
         """
-        if verb not in UNRESTRICTED_VERBS:
+        if rpc_name not in UNRESTRICTED_RPCS:
             self._reader.require(Permission("operator", WRITE))
-        return await self._backend.operator(verb, params)
+        return await self._backend.operator(rpc_name, params)

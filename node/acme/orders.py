@@ -22,9 +22,9 @@ from msgspec.structs import replace
 from node.acme import schedule, self_check
 from node.acme.accounts import account_for, account_id
 from node.errors import NodeError, Refused
+from node.operator_rpcs import AcmeRenewal, RenewAcmeCertificate
 from node.tasks import Tasks
 from node.tls.served_certificates import key_problem
-from node.verbs import AcmeRenewal, RenewAcmeCertificate
 from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE, DNS_01, AcmeEntry, challenge_for
 from raftstate.chain.kinds.acme_dns import DnsSettings
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, GatewayEntry, Listener

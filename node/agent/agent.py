@@ -32,8 +32,8 @@ from node.config import NodeConfig
 from node.errors import NodeError
 from node.external.assignment import CAPABILITIES_META
 from node.host.data_dir import node_id
+from node.operator_rpcs import GetAutopilotHealth, RemovePeer, TransferLeader, call_operator
 from node.tasks import Tasks
-from node.verbs import GetAutopilotHealth, RemovePeer, TransferLeader, call_verb
 from node.version import LICTOR_VERSION
 from raftstate.model.catalog import ALL_GATEWAYS, ENVOY_DRAIN_REASON, NODE_WARNING, VERSION_META, WARNING, Node
 
@@ -216,7 +216,7 @@ async def leave_raft(server: str, backend: Backend, deregister: Callable[[], Awa
 
     Return why the server is still a peer; empty if it was removed or is the only voter. Raises NodeError.
     """
-    health = await call_verb(backend, GetAutopilotHealth())
+    health = await call_operator(backend, GetAutopilotHealth())
     own_id = next((row["ID"] for row in health["Servers"] if row["Name"] == server), server)
     others = [row for row in health["Servers"] if row["Voter"] and row["ID"] != own_id]
     if not others:
@@ -226,6 +226,6 @@ async def leave_raft(server: str, backend: Backend, deregister: Callable[[], Awa
         return f"only {healthy} of the other {len(others)} servers are healthy, too few for a quorum"
     await deregister()
     if any(row["ID"] == own_id and row["Leader"] for row in health["Servers"]):
-        await call_verb(backend, TransferLeader())  # otherwise the others would wait for an election timeout
-    await call_verb(backend, RemovePeer(own_id))
+        await call_operator(backend, TransferLeader())  # otherwise the others would wait for an election timeout
+    await call_operator(backend, RemovePeer(own_id))
     return ""

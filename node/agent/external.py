@@ -22,10 +22,10 @@ from node.agent.options import AgentOptions
 from node.backend import Backend
 from node.errors import NodeError
 from node.external.assignment import CHECKS, INTERNAL_ADDRESSES, NODE_HEALTH, PING
-from node.external.verbs import AssignedCheck, AssignedChecks, GetAssignedChecks, RemoveInstance, ReportResult
+from node.external.rpcs import AssignedCheck, AssignedChecks, GetAssignedChecks, RemoveInstance, ReportResult
 from node.input.consul_json import BadJson, convert
+from node.operator_rpcs import call_operator
 from node.tasks import Tasks
-from node.verbs import call_verb
 from raftstate.model.catalog import CRITICAL, Check
 
 log = logging.getLogger("lictor.agent.external")
@@ -125,7 +125,7 @@ class ExternalChecker:
     async def _fetch(self) -> None:
         try:
             response = (
-                await call_verb(self._backend, GetAssignedChecks(self._options.node)) if self._announced else {}
+                await call_operator(self._backend, GetAssignedChecks(self._options.node)) if self._announced else {}
             )
             assignment = msgspec.convert(response, AssignedChecks)
         except NodeError as error:
@@ -210,7 +210,7 @@ class ExternalChecker:
         node, check_id = key
         try:
             report = ReportResult(node, check_id, result.status, result.output, by=self._options.node)
-            written = await call_verb(self._backend, report)
+            written = await call_operator(self._backend, report)
         except NodeError as error:
             log.info("node %s: cannot write the result of check %s, will retry: %s", node, check_id, error)
         if written:
@@ -225,7 +225,7 @@ class ExternalChecker:
     async def _remove(self, key: tuple[str, str]) -> None:
         """Deregister an instance that has been critical for longer than its check allows."""
         try:
-            await call_verb(self._backend, RemoveInstance(*key, by=self._options.node))
+            await call_operator(self._backend, RemoveInstance(*key, by=self._options.node))
         except NodeError as error:
             log.info("node %s: cannot deregister the service of check %s, will retry: %s", *key, error)
 

@@ -13,8 +13,8 @@ from node.agent.cache.saved_view import certificate_of
 from node.agent.leaf import LeafEntry
 from node.agent.views import View, ViewSet
 from node.errors import NodeError
+from node.operator_rpcs import OpenKeys
 from node.tasks import Tasks
-from node.verbs import OpenKeys
 from raftstate.chain.ingress import INGRESS
 from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
 from raftstate.chain.kinds.api_gateway import CertificateRef, Listener

@@ -309,7 +309,7 @@ class SidecarFeed:
                 certificates = self._certificates = GatewayCertificates(
                     service,
                     self._options.node,
-                    self._views.call_verb,
+                    self._views.call_operator,
                     self._view_set,
                     self._wake.set,
                     leaf,

@@ -17,9 +17,9 @@ import msgspec
 from node.agent.observable import Observable
 from node.backend import Backend, ViewEvent
 from node.errors import BadRequest, NodeError
+from node.operator_rpcs import A, OperatorRpc, call_operator
 from node.reads.views import Rows, canonical, merge
 from node.tasks import Tasks
-from node.verbs import A, Verb, call_verb
 
 log = logging.getLogger("lictor.agent.views")
 
@@ -144,9 +144,9 @@ class Views:
     def __len__(self) -> int:
         return len(self._views)
 
-    async def call_verb(self, verb: Verb[A]) -> A:
+    async def call_operator(self, rpc: OperatorRpc[A]) -> A:
         """Make an RPC to the servers, for data that no view has. Raises the errors of :mod:`node.errors`."""
-        return await call_verb(self._backend, verb)
+        return await call_operator(self._backend, rpc)
 
     def acquire(self, name: str, params: Mapping[str, Any] | None = None) -> View:
         """Return the view, held until :meth:`release`."""

@@ -31,6 +31,16 @@ from node.client.server_link import ServerLink
 from node.errors import BadRequest, Busy, NodeError, NoLeader, Refused, Stopped, TimedOut, UnknownOutcome, Unreachable
 from node.levels import check_leader, level_error, needed_by_encoded
 from node.mesh.reports import PROBE, REPORT
+from node.operator_rpcs import (
+    Block,
+    GetKnownServers,
+    RaiseFeatureLevel,
+    RotateRoot,
+    WriteAcl,
+    WriteBatch,
+    call_operator,
+    decode_rpc,
+)
 from node.protocol import (
     TOKEN_QUERIES,
     ApplyReply,
@@ -49,16 +59,6 @@ from node.reads.replies import SIGN_TIMEOUT_S, as_applied, as_result
 from node.reads.views import Rows, as_delta, merge
 from node.rpc.client import ClientConnection
 from node.simulated_partitions import FaultFilter
-from node.verbs import (
-    Block,
-    GetKnownServers,
-    RaiseFeatureLevel,
-    RotateRoot,
-    WriteAcl,
-    WriteBatch,
-    call_verb,
-    decode_verb,
-)
 from raftstate.model.levels import RequiredLevel
 from raftstate.model.wire import to_msgpack
 from raftstate.state.levels import required_level
@@ -156,7 +156,7 @@ class RpcBackend:
         """
         if needed.level:
             try:
-                check_leader(needed, await call_verb(self, RaiseFeatureLevel(needed.level, needed.feature)))
+                check_leader(needed, await call_operator(self, RaiseFeatureLevel(needed.level, needed.feature)))
             except BadRequest:
                 raise level_error(
                     needed.feature, [f"{self.link.server} or the leader runs an older release"]
@@ -190,8 +190,8 @@ class RpcBackend:
                 return (await self._query_server(name, params, mode, min_index, remaining_s))[0]
             await cached.newer_than(min_index, remaining_s)
 
-    async def newer(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
-        """See Backend.newer."""
+    async def wait_for_change(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
+        """See Backend.wait_for_change."""
         cached = self.cache.get(name, params, _cache_token(name), follow=True)
         if cached is None:
             await self._query_server(name, params, "stale", min_index, wait_s)
@@ -299,28 +299,28 @@ class RpcBackend:
         )
         return response.decode()
 
-    async def operator(self, verb: str, params: Mapping[str, Any] | None = None) -> Any:
+    async def operator(self, rpc_name: str, params: Mapping[str, Any] | None = None) -> Any:
         """See Backend.operator. RPCs about this node are handled locally."""
         params = dict(params or {})
-        if verb == Block.verb:
-            request = decode_verb(Block, params)
+        if rpc_name == Block.rpc_name:
+            request = decode_rpc(Block, params)
             return {"Blocked": self._faults.block(request.peers, one_way=request.one_way)}
-        if verb == GetKnownServers.verb:
+        if rpc_name == GetKnownServers.rpc_name:
             servers = [{"Node": name, "Address": address} for name, address in self.link.known.current().items()]
             return {"Servers": servers, "Connected": self.link.server}
-        if verb in (WriteAcl.verb, WriteBatch.verb):
+        if rpc_name in (WriteAcl.rpc_name, WriteBatch.rpc_name):
             await self._require_level(needed_by_encoded(params["command"]))
-        if verb == RotateRoot.verb:
+        if rpc_name == RotateRoot.rpc_name:
             params.setdefault("request_id", uuid.uuid4().hex)  # so that a retry does not rotate twice
-        body = encode(OperatorRequest(verb, params, token=self._token()))
+        body = encode(OperatorRequest(rpc_name, params, token=self._token()))
         response = await self._retry(
             lambda connection, remaining_s: connection.call(protocol.OPERATOR, body, remaining_s),
-            OPERATOR_TIMEOUT_S if verb.startswith(("raft.", "ca.", REPORT, PROBE)) else QUERY_TIMEOUT_S,
-            write=verb.startswith(("raft.add", "raft.remove", "raft.transfer", "ca.", "acl.", "batch.")),
-            once=verb == "raft.transfer_leader" and not params.get("id"),
+            OPERATOR_TIMEOUT_S if rpc_name.startswith(("raft.", "ca.", REPORT, PROBE)) else QUERY_TIMEOUT_S,
+            write=rpc_name.startswith(("raft.add", "raft.remove", "raft.transfer", "ca.", "acl.", "batch.")),
+            once=rpc_name == "raft.transfer_leader" and not params.get("id"),
         )
         value = msgspec.msgpack.decode(response)
-        if verb in (WriteAcl.verb, WriteBatch.verb):
+        if rpc_name in (WriteAcl.rpc_name, WriteBatch.rpc_name):
             self._seen_index = max(self._seen_index, value["index"])
         return value
 

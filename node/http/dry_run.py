@@ -7,9 +7,9 @@ from collections.abc import Mapping
 from node.certificate_keys import with_sealed_keys
 from node.http.context import Context
 from node.http.errors import BadRequest
+from node.operator_rpcs import RaiseFeatureLevel, call_operator
 from node.server.admission import require_within_limits
 from node.server.key_admission import require_loadable_cas
-from node.verbs import RaiseFeatureLevel, call_verb
 from raftstate.chain import INTENTIONS, BadEntry
 from raftstate.model.intention import Intention
 from raftstate.state import commands as c
@@ -27,7 +27,7 @@ async def validate_batch(ctx: Context, command: c.Batch, policies: Mapping[str, 
     ``policies`` maps the IDs of the stored ACL policies to their names.
     """
     if (needed := required_level(command)).level:
-        await call_verb(ctx.unfiltered, RaiseFeatureLevel(needed.level, needed.feature))
+        await call_operator(ctx.unfiltered, RaiseFeatureLevel(needed.level, needed.feature))
     command = await with_sealed_keys(ctx.backend, command)
     store = scratch_store(
         ctx.agent.options.datacenter,

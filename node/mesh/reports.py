@@ -15,24 +15,24 @@ from raftstate.model.sidecar import ProbeResult
 from raftstate.model.traffic import NO_CAUSE, EjectedInstance, ObservedRequest, Refusal, RefusalCause, Tap, TappedCall
 
 REPORT = "mesh.report"
-"""The RPC verb for an agent's report. The reply is a :class:`ReportInstructions`, sent when the next report is
+"""The RPC for an agent's report. The reply is a :class:`ReportInstructions`, sent when the next report is
 due."""
 TRAFFIC = "mesh.traffic"
-"""The RPC verb that returns the traffic of the whole mesh."""
+"""The RPC that returns the traffic of the whole mesh."""
 SEEN = "mesh.seen"
-"""The RPC verb that returns all recorded calls, with method and path where known."""
+"""The RPC that returns all recorded calls, with method and path where known."""
 ROUTES = "mesh.routes"
-"""The RPC verb that returns the traffic of the gateways' routes."""
+"""The RPC that returns the traffic of the gateways' routes."""
 HISTORY = "mesh.history"
-"""The RPC verb that returns the last hour of a service's traffic."""
+"""The RPC that returns the last hour of a service's traffic."""
 CALLS = "mesh.calls"
-"""The RPC verb with which an agent forwards tapped calls."""
+"""The RPC with which an agent forwards tapped calls."""
 TAP = "mesh.tap"
-"""The RPC verb that returns the calls matching a tap, and keeps the tap active."""
+"""The RPC that returns the calls matching a tap, and keeps the tap active."""
 PROBE = "mesh.try"
-"""The RPC verb that asks another node's agent to run probes."""
+"""The RPC that asks another node's agent to run probes."""
 PROBE_RESULTS = "mesh.tried"
-"""The RPC verb with which an agent returns probe results."""
+"""The RPC with which an agent returns probe results."""
 CALLS_MAX = 2000
 """Maximum number of calls waiting to be forwarded or read. Beyond it, the oldest are dropped."""
 PAIRS_MAX = 5000

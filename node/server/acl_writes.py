@@ -22,8 +22,8 @@ from node.acl_tokens import TokenResolver, hash_secret
 from node.backend import Applied, Backend
 from node.errors import BadRequest, Refused
 from node.host.text_files import NotText, read_text
+from node.operator_rpcs import OpenSecrets, Outcome, WriteAcl, call_operator
 from node.server.token_secrets import TokenSecrets, method_name, query_name
-from node.verbs import OpenSecrets, Outcome, WriteAcl, call_verb
 from raftstate.acl import WRITE
 from raftstate.state import commands as c
 
@@ -146,7 +146,7 @@ class AclWrites:
 
 async def open_secrets(backend: Backend, token: str, sealed: Mapping[str, bytes]) -> dict[str, str]:
     """Decrypt secrets by name, if the caller's ``token`` may write tokens. Any node can call this."""
-    return await call_verb(backend, OpenSecrets(token, dict(sealed))) if sealed else {}
+    return await call_operator(backend, OpenSecrets(token, dict(sealed))) if sealed else {}
 
 
 async def write_acl(
@@ -156,4 +156,4 @@ async def write_acl(
 
     ``secret``: the secret of the token that the command writes.
     """
-    return unwrap_outcome(await call_verb(backend, encode_write(token, command, request_id or "", secret)))
+    return unwrap_outcome(await call_operator(backend, encode_write(token, command, request_id or "", secret)))

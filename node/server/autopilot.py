@@ -11,7 +11,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
 from node.config import Liveness
-from node.verbs import AutopilotHealth, AutopilotServer, AutopilotSettings
+from node.operator_rpcs import AutopilotHealth, AutopilotServer, AutopilotSettings
 from raftstate.model.autopilot import AutopilotConfig
 from raftstate.model.durations import format_duration
 

@@ -31,7 +31,7 @@ from raftstate.model.wire import to_msgpack
 
 if TYPE_CHECKING:
     from node.ca.authority import MeshCa
-    from node.server.operator_verbs import OperatorVerbs
+    from node.server.operator_handlers import OperatorHandlers
     from raftstate.replica.replica import Replica
     from raftstate.replica.types import ReadStamp
     from raftstate.state.commands import Command
@@ -47,7 +47,7 @@ class ServerBackend:
         self.replica, self.route, self.node = replica, route, node
         self.reads = StoreReads(replica.machine, replica.watches, lambda: replica.applied_index)
         self.authority: MeshCa | None = None
-        self.verbs: OperatorVerbs | None = None
+        self.handlers: OperatorHandlers | None = None
         self.writes = ServerWrites(replica, route)
         self._read_index = 0
         """The highest index that other servers have returned for this server's reads."""
@@ -95,8 +95,8 @@ class ServerBackend:
                 return result
             await self.reads.park(name, params, min_index, remaining_s)
 
-    async def newer(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
-        """Wait until the query's index may exceed ``min_index``, or for ``wait_s``. See Backend.newer."""
+    async def wait_for_change(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
+        """Wait until the query's index may exceed ``min_index``, or for ``wait_s``. See Backend.wait_for_change."""
         await self.reads.park(name, params, min_index, wait_s)
 
     async def _read(self, name: str, params: Mapping[str, Any], mode: ReadMode) -> QueryResult:
@@ -230,19 +230,19 @@ class ServerBackend:
             index = self.reads.query("catalog.node", params).index
             await self.reads.park("catalog.node", params, index, CATCH_UP_TIMEOUT_S)
 
-    async def operator(self, verb: str, params: Mapping[str, Any] | None = None) -> Any:
+    async def operator(self, rpc_name: str, params: Mapping[str, Any] | None = None) -> Any:
         """See Backend.operator."""
-        assert self.verbs is not None, "the verbs are set when the server starts"
-        body = await self.verbs.run(OperatorRequest(verb, dict(params or {})))
+        assert self.handlers is not None, "the handlers are set when the server starts"
+        body = await self.handlers.run(OperatorRequest(rpc_name, dict(params or {})))
         return msgspec.msgpack.decode(body)
 
     async def snapshot_save(self) -> AsyncIterator[bytes]:
         """See Backend.snapshot_save."""
-        assert self.verbs is not None, "the verbs are set when the server starts"
-        async for chunk in self.verbs.snapshot_save(forwarded=False):
+        assert self.handlers is not None, "the handlers are set when the server starts"
+        async for chunk in self.handlers.snapshot_save(forwarded=False):
             yield chunk
 
     async def snapshot_restore(self, chunks: AsyncIterator[bytes], *, foreign: bool = False) -> None:
         """See Backend.snapshot_restore."""
-        assert self.verbs is not None, "the verbs are set when the server starts"
-        await self.verbs.snapshot_restore(chunks, forwarded=False, foreign=foreign)
+        assert self.handlers is not None, "the handlers are set when the server starts"
+        await self.handlers.snapshot_restore(chunks, forwarded=False, foreign=foreign)

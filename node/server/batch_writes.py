@@ -15,8 +15,8 @@ from node.access.permissions import denial_message, first_missing
 from node.acl_tokens import TokenResolver
 from node.backend import Applied, Backend
 from node.errors import BadRequest, Refused
+from node.operator_rpcs import Outcome, WriteBatch, call_operator
 from node.server.acl_writes import to_outcome, unwrap_outcome
-from node.verbs import Outcome, WriteBatch, call_verb
 from raftstate.state import commands as c
 
 _ACL_CHANGES = (c.UpsertPolicy, c.DeletePolicy, c.UpsertRole, c.DeleteRole)
@@ -29,7 +29,7 @@ def decode_batch(request: WriteBatch) -> c.Batch:
     try:
         return _decoder.decode(request.command)
     except (msgspec.MsgspecError, RecursionError) as error:
-        raise BadRequest(f"{request.verb}: not a batch: {error}") from None
+        raise BadRequest(f"{request.rpc_name}: not a batch: {error}") from None
 
 
 class BatchWrites:
@@ -54,4 +54,4 @@ class BatchWrites:
 
 async def write_batch(backend: Backend, token: str, command: c.Batch, request_id: str | None = None) -> Any:
     """Write a batch from any node; return its value. Raises Refused."""
-    return unwrap_outcome(await call_verb(backend, WriteBatch(token, _encoder.encode(command), request_id or "")))
+    return unwrap_outcome(await call_operator(backend, WriteBatch(token, _encoder.encode(command), request_id or "")))

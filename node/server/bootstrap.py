@@ -19,7 +19,7 @@ from typing import Literal
 
 import msgspec
 
-from node.verbs import Verb
+from node.operator_rpcs import OperatorRpc
 from raftstate.raft.membership import Member
 
 EMPTY, BOOTSTRAPPED, JOINING, MEMBER = "empty", "founded", "joining", "member"
@@ -44,10 +44,10 @@ class BootstrapStatus(msgspec.Struct, frozen=True):
         return any(member.id == server and member.voter for member in self.members)
 
 
-class GetBootstrapStatus(Verb[BootstrapStatus], frozen=True):
+class GetBootstrapStatus(OperatorRpc[BootstrapStatus], frozen=True):
     """Return a server's bootstrap status. Servers request it from each other before they bootstrap or join."""
 
-    verb = "raft.standing"
+    rpc_name = "raft.standing"
 
 
 @dataclass(frozen=True)

@@ -15,9 +15,9 @@ import msgspec
 
 from node.errors import BadRequest, NodeError, Refused
 from node.levels import check_leader, level_error, needed_by_encoded
+from node.operator_rpcs import GetFeatureLevel, RaiseFeatureLevel
 from node.protocol import OPERATOR, OperatorRequest, encode
 from node.server.peers import PeerConnections
-from node.verbs import GetFeatureLevel, RaiseFeatureLevel
 from raftstate.errors import RaftError
 from raftstate.model.levels import LEVEL, RequiredLevel
 from raftstate.replica.replica import Replica
@@ -70,7 +70,8 @@ class FeatureLevel:
         """Return once the cluster has reached a level. Raises Refused, naming the servers that do not support it."""
         try:
             check_leader(
-                needed, await self._operator(RaiseFeatureLevel.verb, {"level": needed.level, "by": needed.feature})
+                needed,
+                await self._operator(RaiseFeatureLevel.rpc_name, {"level": needed.level, "by": needed.feature}),
             )
         except BadRequest:  # the leader is older and does not know this RPC
             raise level_error(
@@ -170,7 +171,9 @@ class FeatureLevel:
         """Return the level that a server supports: 0 for an older release, None if it does not respond."""
         try:
             connection = await self._peers.get(server, address)
-            response = await connection.call(OPERATOR, encode(OperatorRequest(GetFeatureLevel.verb)), QUERY_TIMEOUT_S)
+            response = await connection.call(
+                OPERATOR, encode(OperatorRequest(GetFeatureLevel.rpc_name)), QUERY_TIMEOUT_S
+            )
             return msgspec.msgpack.decode(response, type=int)
         except BadRequest:
             return 0

@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterator
 import msgspec
 
 from node.errors import BadRequest, Refused
+from node.operator_rpcs import OpenKeys, SealKey
 from node.server.token_secrets import TokenSecrets
 from node.tls.served_certificates import key_problem
-from node.verbs import OpenKeys, SealKey
 from raftstate.chain.key_material import SECRET_FIELDS
 from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, CertificateRef, GatewayEntry

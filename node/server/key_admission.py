@@ -13,9 +13,9 @@ import msgspec
 from msgspec.structs import replace
 
 from node.errors import BadRequest
+from node.operator_rpcs import SealKey
 from node.server.gateway_keys import GatewayKeys
 from node.tls.served_certificates import ca_problem
-from node.verbs import SealKey
 from raftstate.chain import INTENTIONS, KINDS, BadEntry, key_material
 from raftstate.chain.checks import body_fields
 from raftstate.chain.form import shape_of

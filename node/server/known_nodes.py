@@ -6,9 +6,9 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from node.config import Liveness
+from node.operator_rpcs import AutopilotHealth, AutopilotSettings
 from node.server.autopilot import DEFAULTS, health, settings_response
 from node.server_names import SERVER_SERVICE, node_names
-from node.verbs import AutopilotHealth, AutopilotSettings
 from node.version import LICTOR_VERSION
 from raftstate.errors import RaftError
 from raftstate.model.address import host_port

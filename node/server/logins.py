@@ -28,8 +28,8 @@ from node.login.binding import Bindings, bind, check_rule
 from node.login.checks import check_method
 from node.login.claims import identity_of
 from node.login.provider import Provider
+from node.operator_rpcs import Login, LoginCallback, LoginUrl, Logout, NewToken
 from node.server.token_secrets import TokenSecrets, method_name
-from node.verbs import Login, LoginCallback, LoginUrl, Logout, NewToken
 from raftstate.clock import utc_now
 from raftstate.model.acl import Policy, Role, Token
 from raftstate.model.auth_method import GLOBAL, OIDC, AuthMethod, BindingRule

@@ -268,17 +268,17 @@ class MeshTraffic:
         self,
         node: str,
         address: str,
-        verb: str,
+        rpc_name: str,
         params: dict[str, Any],
         kind: type[T],
         wait_s: float = PEER_TIMEOUT_S,
     ) -> T | None:
         """Return another server's response, or None if it is unreachable; its agents then move to other servers."""
         try:
-            body = encode(OperatorRequest(verb, params, forwarded=True))
+            body = encode(OperatorRequest(rpc_name, params, forwarded=True))
             return msgspec.msgpack.decode(await self._call_server(node, address, body, wait_s), type=kind)
         except (NodeError, msgspec.MsgspecError) as error:
-            log.debug("server: %s did not respond to %s: %s", node, verb, error)
+            log.debug("server: %s did not respond to %s: %s", node, rpc_name, error)
             return None
 
     @staticmethod

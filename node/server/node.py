@@ -18,9 +18,27 @@ from node.acme.orders import CertificateOrders
 from node.ca.authority import MeshCa
 from node.config import SERVER, ClusterConfig, NodeConfig
 from node.errors import NodeError, OlderRelease, PkiError
-from node.external.verbs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
+from node.external.rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
 from node.host.data_dir import node_id
 from node.mesh.reports import CALLS, HISTORY, PROBE, PROBE_RESULTS, REPORT, ROUTES, SEEN, TAP, TRAFFIC
+from node.operator_rpcs import (
+    CreateJoinToken,
+    GetFeatureLevel,
+    GetRotationStatus,
+    Login,
+    LoginCallback,
+    LoginUrl,
+    Logout,
+    OpenKeys,
+    OpenSecrets,
+    RaiseFeatureLevel,
+    RenewAcmeCertificate,
+    RotateNodeCa,
+    SealKey,
+    ShareLimits,
+    WriteAcl,
+    WriteBatch,
+)
 from node.protocol import CERTIFICATE, OPERATOR, CertificateReply, Heartbeat
 from node.rpc.listener import JoinEndpoint, Listener
 from node.server.acl_writes import AclWrites
@@ -42,7 +60,7 @@ from node.server.limit_shares import SharedLimits
 from node.server.logins import Logins
 from node.server.mesh_traffic import MeshTraffic
 from node.server.node_certificates import NodeCertificates
-from node.server.operator_verbs import OperatorVerbs
+from node.server.operator_handlers import OperatorHandlers
 from node.server.peers import PeerConnections
 from node.server.raft_names import local_raft_id, stored_members, with_raft_ids
 from node.server.rejoin import RejoinMarker
@@ -67,24 +85,6 @@ from node.tls.contexts import (
 from node.tls.expiry import read_certificates
 from node.tls.node_warnings import NodeWarnings
 from node.tls.renewal import CertificateRenewal
-from node.verbs import (
-    CreateJoinToken,
-    GetFeatureLevel,
-    GetRotationStatus,
-    Login,
-    LoginCallback,
-    LoginUrl,
-    Logout,
-    OpenKeys,
-    OpenSecrets,
-    RaiseFeatureLevel,
-    RenewAcmeCertificate,
-    RotateNodeCa,
-    SealKey,
-    ShareLimits,
-    WriteAcl,
-    WriteBatch,
-)
 from raftstate.errors import RaftError
 from raftstate.model.levels import RAFT_PROTOCOLS, negotiated_level
 from raftstate.raft.config import RaftConfig
@@ -162,7 +162,7 @@ class ServerNode:
         route = LeaderRoute(self.replica, self.peers, unreachable=self.transport.unreachable)
         self.backend = ServerBackend(self.replica, route, node=node.name)
         self.backend.authority = authority = self._make_ca(cluster_key)
-        self.backend.verbs = verbs = OperatorVerbs(
+        self.backend.handlers = handlers = OperatorHandlers(
             self.replica,
             route,
             authority,
@@ -171,16 +171,16 @@ class ServerNode:
             autopilot=self.nodes.autopilot_settings,
             names=self.nodes.server_names,
         )
-        verbs.add(GetBootstrapStatus, startup.bootstrap_status)
-        self.level = self._make_feature_level(verbs)
-        self.mesh = self._make_mesh(verbs)
+        handlers.add(GetBootstrapStatus, startup.bootstrap_status)
+        self.level = self._make_feature_level(handlers)
+        self.mesh = self._make_mesh(handlers)
         secrets = TokenSecrets(cluster_key)
-        access = self._make_access(verbs, secrets)
+        access = self._make_access(handlers, secrets)
         keys = GatewayKeys(lambda: self.nodes.store, secrets)
         self.backend.writes.admission.keys = KeyAdmission(lambda: self.nodes.store, keys)
-        verbs.add(SealKey, keys.seal)
-        verbs.add(OpenKeys, keys.open)
-        verbs.add(ShareLimits, SharedLimits().run, on_leader=True)
+        handlers.add(SealKey, keys.seal)
+        handlers.add(OpenKeys, keys.open)
+        handlers.add(ShareLimits, SharedLimits().run, on_leader=True)
         self.duties = LeaderDuties(
             self.backend,
             self.replica,
@@ -189,17 +189,17 @@ class ServerNode:
             first_token=initial_management_token(config, secrets.seal),
         )
         orders = self._make_acme_orders(secrets, keys)
-        verbs.add(RenewAcmeCertificate, orders.renew, on_leader=True)
-        self.certificates = self._make_certificates(cluster_key, verbs)
+        handlers.add(RenewAcmeCertificate, orders.renew, on_leader=True)
+        self.certificates = self._make_certificates(cluster_key, handlers)
         self.renewal = CertificateRenewal(
             files, id, self._renew, self._use_renewed_certificate, spread_s=config.liveness.node_ttl_s
         )
         self.reports = AgentReports(
             QUIET_TTLS * max(config.liveness.node_ttl_s, REPORT_INTERVAL_S), self.certificates.trust
         )
-        self.rpc = ServerRpc(self.backend, verbs, self.duties, self.reports, access)
+        self.rpc = ServerRpc(self.backend, handlers, self.duties, self.reports, access)
         self.rpc.methods.add(CERTIFICATE, self.certificates.renew)
-        self.external = self._make_external_checks(verbs)
+        self.external = self._make_external_checks(handlers)
         self.rpc.external = self.external.version
         self.rpc.clock.node = node.name
         self.node_warnings = NodeWarnings(self.renewal, self.rpc.clock)
@@ -225,7 +225,7 @@ class ServerNode:
             self._track_rollouts(),
             self.renewal.run(),
             startup.complete(),
-            keep_address_current(member, self.replica, verbs),
+            keep_address_current(member, self.replica, handlers),
             assign_cluster_id(self.replica, self.peers),
             self.level.keep_current(self.transport.drop_rejected),
             orders.run(),
@@ -294,50 +294,50 @@ class ServerNode:
         status = self.replica.status()
         return status.applied_index >= status.commit_index
 
-    def _make_feature_level(self, verbs: OperatorVerbs) -> FeatureLevel:
-        level = verbs.level = self.backend.writes.level = FeatureLevel(
+    def _make_feature_level(self, handlers: OperatorHandlers) -> FeatureLevel:
+        level = handlers.level = self.backend.writes.level = FeatureLevel(
             self.replica, self.peers, self.backend.apply, self.backend.operator
         )
-        verbs.add(GetFeatureLevel, level.supported_level)
-        verbs.add(RaiseFeatureLevel, level.reach, on_leader=True)
+        handlers.add(GetFeatureLevel, level.supported_level)
+        handlers.add(RaiseFeatureLevel, level.reach, on_leader=True)
         return level
 
-    def _make_mesh(self, verbs: OperatorVerbs) -> MeshTraffic:
+    def _make_mesh(self, handlers: OperatorHandlers) -> MeshTraffic:
         mesh = MeshTraffic(self.node.name, self._run_on_server, self.nodes.other_servers, self.nodes.agents)
-        verbs.add_raw(REPORT, mesh.report)
-        verbs.add_raw(TRAFFIC, mesh.traffic)
-        verbs.add_raw(SEEN, mesh.observed_calls)
-        verbs.add_raw(CALLS, mesh.record_calls)
-        verbs.add_raw(ROUTES, mesh.routes)
-        verbs.add_raw(HISTORY, mesh.history)
-        verbs.add_raw(TAP, mesh.tap)
-        verbs.add_raw(PROBE, mesh.probe)
-        verbs.add_raw(PROBE_RESULTS, mesh.probes.record_result)
+        handlers.add_raw(REPORT, mesh.report)
+        handlers.add_raw(TRAFFIC, mesh.traffic)
+        handlers.add_raw(SEEN, mesh.observed_calls)
+        handlers.add_raw(CALLS, mesh.record_calls)
+        handlers.add_raw(ROUTES, mesh.routes)
+        handlers.add_raw(HISTORY, mesh.history)
+        handlers.add_raw(TAP, mesh.tap)
+        handlers.add_raw(PROBE, mesh.probe)
+        handlers.add_raw(PROBE_RESULTS, mesh.probes.record_result)
         return mesh
 
-    def _make_external_checks(self, verbs: OperatorVerbs) -> ExternalChecks:
+    def _make_external_checks(self, handlers: OperatorHandlers) -> ExternalChecks:
         external = ExternalChecks(lambda: self.nodes.store, self.backend.apply)
-        verbs.add(GetAssignedChecks, external.assigned)
-        verbs.add(ReportResult, external.record_result)
-        verbs.add(RemoveInstance, external.remove)
-        verbs.add(ListExternal, external.list_nodes)
+        handlers.add(GetAssignedChecks, external.assigned)
+        handlers.add(ReportResult, external.record_result)
+        handlers.add(RemoveInstance, external.remove)
+        handlers.add(ListExternal, external.list_nodes)
         return external
 
-    def _make_access(self, verbs: OperatorVerbs, secrets: TokenSecrets) -> RpcAuthorizer | None:
+    def _make_access(self, handlers: OperatorHandlers, secrets: TokenSecrets) -> RpcAuthorizer | None:
         """Add the RPCs for ACL-protected writes. Return the authorizer for agents' calls, if ACLs are enabled."""
         config, apply = self.config, self.backend.apply
         tokens = create_token_resolver(config, self.backend) if config.acl_enabled else None
-        verbs.add(WriteBatch, BatchWrites(apply, tokens, self._query_locally).run)
+        handlers.add(WriteBatch, BatchWrites(apply, tokens, self._query_locally).run)
         if tokens is None:
             return None
         logins = Logins(self.backend, secrets, config.datacenter)
         writes = AclWrites(apply, tokens, secrets, self.node.data_dir, self._query_locally, logins.check)
-        verbs.add(WriteAcl, writes.run)
-        verbs.add(OpenSecrets, writes.secrets)
-        verbs.add(Login, logins.login)
-        verbs.add(Logout, logins.logout)
-        verbs.add(LoginUrl, logins.url)
-        verbs.add(LoginCallback, logins.callback)
+        handlers.add(WriteAcl, writes.run)
+        handlers.add(OpenSecrets, writes.secrets)
+        handlers.add(Login, logins.login)
+        handlers.add(Logout, logins.logout)
+        handlers.add(LoginUrl, logins.url)
+        handlers.add(LoginCallback, logins.callback)
         self.tokens_required = TokenRequirement(lambda: self.nodes.store, apply)
         return RpcAuthorizer(tokens, self._query_locally, tokens_required=self.tokens_required.is_required)
 
@@ -352,7 +352,7 @@ class ServerNode:
             self.node.acme_dns_hook,
         )
 
-    def _make_certificates(self, cluster_key: bytes, verbs: OperatorVerbs) -> NodeCertificates:
+    def _make_certificates(self, cluster_key: bytes, handlers: OperatorHandlers) -> NodeCertificates:
         certificates = NodeCertificates(
             self.config,
             cluster_key,
@@ -361,9 +361,9 @@ class ServerNode:
             alive=self.nodes.is_taken,
             shared_key=self._shared_key,
         )
-        verbs.add(CreateJoinToken, certificates.create_join_token, on_leader=True)
-        verbs.add(RotateNodeCa, certificates.rotate, on_leader=True)
-        verbs.add(GetRotationStatus, certificates.status, on_leader=True)
+        handlers.add(CreateJoinToken, certificates.create_join_token, on_leader=True)
+        handlers.add(RotateNodeCa, certificates.rotate, on_leader=True)
+        handlers.add(GetRotationStatus, certificates.status, on_leader=True)
         return certificates
 
     def _make_listener(self) -> Listener:

@@ -17,6 +17,14 @@ from node.ca.sealing import SealError
 from node.config import CLIENT, ROLES, SERVER, ClusterConfig
 from node.errors import BadRequest, PkiError, Refused
 from node.host.files import write_private
+from node.operator_rpcs import (
+    CreateJoinToken,
+    GetRotationStatus,
+    JoinTokenAnswer,
+    RotateNodeCa,
+    RotationAnswer,
+    RotationStatus,
+)
 from node.protocol import CertificateReply, CertificateRequest, JoinHello, JoinReply, JoinRequest, decode, encode
 from node.rpc.server import Call, Methods
 from node.server.agent_reports import LaggingNodes
@@ -25,14 +33,6 @@ from node.tls.contexts import TlsFiles
 from node.tls.expiry import read_certificates
 from node.tls.join_tokens import JoinToken, create_token, derive_token
 from node.tls.node_ca import NodeCa
-from node.verbs import (
-    CreateJoinToken,
-    GetRotationStatus,
-    JoinTokenAnswer,
-    RotateNodeCa,
-    RotationAnswer,
-    RotationStatus,
-)
 from raftstate.clock import utc_now
 from raftstate.model.kv import INTERNAL_PREFIX, KVEntry
 from raftstate.state.commands import KVCas

@@ -16,12 +16,13 @@ from node.access.agent_calls import RpcAuthorizer
 from node.backend import READ_MODES, QueryResult, ReadMode
 from node.config import SERVER
 from node.errors import BadRequest, NodeError, Refused
-from node.external.verbs import AGENT_VERBS
+from node.external.rpcs import AGENT_RPCS
 from node.mesh.reports import REPORT, TAP
+from node.operator_rpcs import Block, CreateJoinToken, OpenKeys, ShareLimits
 from node.protocol import (
+    OPERATOR_RPCS_SERVERS_ONLY,
     QUERIES_SERVERS_ONLY,
     SERVERS_ONLY,
-    VERBS_SERVERS_ONLY,
     AgentsReport,
     ApplyRequest,
     HeartbeatReply,
@@ -40,10 +41,9 @@ from node.server.agent_reports import AgentReports, parse_heartbeat
 from node.server.backend import ServerBackend
 from node.server.leader_duties import LeaderDuties
 from node.server.liveness import heartbeat_interval_s
-from node.server.operator_verbs import OperatorVerbs
+from node.server.operator_handlers import OperatorHandlers
 from node.tasks import Tasks
 from node.tls.clock import HostClock
-from node.verbs import Block, CreateJoinToken, OpenKeys, ShareLimits
 from raftstate.errors import RaftError
 from raftstate.state.envelope import any_command
 
@@ -61,15 +61,15 @@ class ServerRpc:
     def __init__(
         self,
         backend: ServerBackend,
-        verbs: OperatorVerbs,
+        handlers: OperatorHandlers,
         duties: LeaderDuties,
         reports: AgentReports,
         access: RpcAuthorizer | None = None,
     ) -> None:
         """``access``: authorizes the calls of client agents; None if ACLs are disabled."""
-        self._backend, self._verbs, self._duties, self._reports, self._access = (
+        self._backend, self._handlers, self._duties, self._reports, self._access = (
             backend,
-            verbs,
+            handlers,
             duties,
             reports,
             access,
@@ -204,37 +204,41 @@ class ServerRpc:
     async def operator(self, call: Call) -> bytes:
         """Run an operator RPC."""
         request = decode(call.body, OperatorRequest)
-        _check_servers_only(call, request.verb, VERBS_SERVERS_ONLY)
-        if request.verb == Block.verb:
+        _check_servers_only(call, request.rpc_name, OPERATOR_RPCS_SERVERS_ONLY)
+        if request.rpc_name == Block.rpc_name:
             raise BadRequest("faults must be set through each node's own API, not over RPC")
         access = self._authorizer_for(call)
         is_authorized = call.peer.role == SERVER or (access is not None and access.is_checked(request.token))
-        if request.verb == CreateJoinToken.verb and request.params.get("role") == SERVER and not is_authorized:
+        if (
+            request.rpc_name == CreateJoinToken.rpc_name
+            and request.params.get("role") == SERVER
+            and not is_authorized
+        ):
             # Otherwise an agent's certificate could be traded for a server's, and for the cluster key.
             raise Refused(
                 "without ACLs, a join token for a server must be created on a server: point -http-addr at one",
                 http_status=403,
             )
-        if access is not None and request.verb == TAP:
+        if access is not None and request.rpc_name == TAP:
             await access.tap(call.peer.node, request.token, request.params)
         elif access is not None:
-            await access.operate(call.peer.node, request.token, request.verb)
-        if access is not None and request.verb == OpenKeys.verb:
+            await access.operate(call.peer.node, request.token, request.rpc_name)
+        if access is not None and request.rpc_name == OpenKeys.rpc_name:
             await access.sign(call.peer.node, request.token, str(request.params.get("gateway", "")), "")
         is_limit_report = (
-            request.verb == ShareLimits.verb and call.peer.role != SERVER
+            request.rpc_name == ShareLimits.rpc_name and call.peer.role != SERVER
         )  # servers forward it to the leader
-        if is_limit_report or request.verb in (REPORT, OpenKeys.verb):  # an agent may act only for itself
+        if is_limit_report or request.rpc_name in (REPORT, OpenKeys.rpc_name):  # an agent may act only for itself
             request = msgspec.structs.replace(request, params={**request.params, "node": call.peer.node})
-        if request.verb in AGENT_VERBS:
+        if request.rpc_name in AGENT_RPCS:
             request = msgspec.structs.replace(request, params={**request.params, "by": call.peer.node})
-        return await self._verbs.run(request)
+        return await self._handlers.run(request)
 
     async def snapshot_save(self, call: Call) -> AsyncGenerator[bytes, None]:
         """Stream a snapshot."""
         if (access := self._authorizer_for(call)) is not None:
             await access.snapshot(call.peer.node, _body(call, SaveRequest).token)
-        async for chunk in self._verbs.snapshot_save(forwarded=call.peer.role == SERVER):
+        async for chunk in self._handlers.snapshot_save(forwarded=call.peer.role == SERVER):
             yield chunk
 
     async def snapshot_restore(self, call: Call) -> bytes:
@@ -243,7 +247,7 @@ class ServerRpc:
         if (access := self._authorizer_for(call)) is not None:
             await access.snapshot(call.peer.node, request.token)
         forwarded = call.peer.role == SERVER
-        await self._verbs.snapshot_restore(call.upload(), forwarded=forwarded, foreign=request.foreign)
+        await self._handlers.snapshot_restore(call.upload(), forwarded=forwarded, foreign=request.foreign)
         return encode(True)
 
     # -- heartbeats ------------------------------------------------------------------------------------------------

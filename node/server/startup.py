@@ -11,6 +11,7 @@ import msgspec
 
 from node.config import ClusterConfig, NodeConfig
 from node.errors import BadRequest, NodeError
+from node.operator_rpcs import GetRaftStatus
 from node.protocol import OPERATOR, OperatorRequest, decode, encode
 from node.server.bootstrap import (
     BOOTSTRAPPED,
@@ -25,7 +26,6 @@ from node.server.bootstrap import (
 from node.server.joining import join_if_unknown, leave_before_rejoin, wait_until_voter
 from node.server.peers import PeerConnections
 from node.server.rejoin import JOIN, LEAVE, Marker, RejoinMarker
-from node.verbs import GetRaftStatus
 from raftstate.errors import RaftError
 from raftstate.raft.membership import Member, Members, decode_members
 from raftstate.raft.pysyncobj_adapter import CLUSTER_ID, MEMBERS
@@ -166,12 +166,14 @@ class RaftStartup:
         connection = await self._peers.get(server.name, server.rpc_endpoint)
         try:
             return decode(
-                await connection.call(OPERATOR, encode(OperatorRequest(GetBootstrapStatus.verb)), QUERY_TIMEOUT_S),
+                await connection.call(
+                    OPERATOR, encode(OperatorRequest(GetBootstrapStatus.rpc_name)), QUERY_TIMEOUT_S
+                ),
                 BootstrapStatus,
             )
         except BadRequest:
             # Version 0.1.0 does not know this RPC. Such a server always has cluster state.
-            body = await connection.call(OPERATOR, encode(OperatorRequest(GetRaftStatus.verb)), QUERY_TIMEOUT_S)
+            body = await connection.call(OPERATOR, encode(OperatorRequest(GetRaftStatus.rpc_name)), QUERY_TIMEOUT_S)
             rows = msgspec.msgpack.decode(body)["members"]
             return BootstrapStatus(
                 MEMBER, members=tuple(Member(row["id"], row["address"], row["voter"]) for row in rows)

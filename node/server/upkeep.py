@@ -11,7 +11,7 @@ from node.config import NodeConfig
 from node.errors import NodeError
 from node.protocol import OPERATOR, OperatorRequest, encode
 from node.server.bootstrap import GetBootstrapStatus
-from node.server.operator_verbs import OperatorVerbs
+from node.server.operator_handlers import OperatorHandlers
 from node.server.peers import PeerConnections
 from node.server.startup import QUERY_TIMEOUT_S
 from raftstate.errors import RaftError
@@ -22,7 +22,7 @@ log = logging.getLogger("lictor.server")
 CHECK_INTERVAL_S = 1.0
 
 
-async def keep_address_current(node: NodeConfig, replica: Replica, verbs: OperatorVerbs) -> None:
+async def keep_address_current(node: NodeConfig, replica: Replica, handlers: OperatorHandlers) -> None:
     """Keep this server's address in the membership current, in case an operator changes it. Runs forever."""
     while True:
         await asyncio.sleep(CHECK_INTERVAL_S * random.uniform(0.5, 1.5))
@@ -31,7 +31,7 @@ async def keep_address_current(node: NodeConfig, replica: Replica, verbs: Operat
             if replica.leader is None or member is None or member.address == node.rpc_endpoint:
                 continue
             log.info("server: %s has moved from %s to %s", node.name, member.address, node.rpc_endpoint)
-            await verbs.run(OperatorRequest("raft.add_peer", {"id": node.name, "address": node.rpc_endpoint}))
+            await handlers.run(OperatorRequest("raft.add_peer", {"id": node.name, "address": node.rpc_endpoint}))
         except (NodeError, RaftError) as error:
             log.debug("server: cannot update the address of %s yet: %s", node.name, error)
 
@@ -49,7 +49,9 @@ async def assign_cluster_id(replica: Replica, peers: PeerConnections) -> None:
             for member in replica.members():
                 if member.id != replica.id:
                     connection = await peers.get(member.id, member.address)
-                    await connection.call(OPERATOR, encode(OperatorRequest(GetBootstrapStatus.verb)), QUERY_TIMEOUT_S)
+                    await connection.call(
+                        OPERATOR, encode(OperatorRequest(GetBootstrapStatus.rpc_name)), QUERY_TIMEOUT_S
+                    )
             cluster_id = str(uuid.uuid4())
             await replica.set_cluster_id(cluster_id)
             log.info("server: assigned the cluster id %s", cluster_id)

@@ -18,9 +18,9 @@ import pytest
 from node.backend import Backend
 from node.client.backend import RpcBackend
 from node.errors import NodeError, NoLeader, Refused, Stopped, TimedOut, UnknownOutcome, Unreachable
+from node.operator_rpcs import TransferLeader, call_operator
 from node.protocol import APPLY, ApplyReply, ApplyRequest, decode, encode
 from node.server.node import ServerNode
-from node.verbs import TransferLeader, call_verb
 from raftstate.model.intention import Intention
 from raftstate.model.levels import LEVEL
 from raftstate.model.wire import to_msgpack
@@ -174,7 +174,7 @@ async def test_rolling_upgrade_under_writes(
             async with asyncio.timeout(PATIENCE_S):
                 while any(server.replica.leader != NAMES[-1] for server in running.servers.values()):
                     with suppress(NodeError):
-                        await call_verb(client, TransferLeader(NAMES[-1]))
+                        await call_operator(client, TransferLeader(NAMES[-1]))
                     await asyncio.sleep(0.05)
             await rejected_for_old_servers(client, list(old))
             for server in running.servers.values():

@@ -91,7 +91,7 @@ async def test_rejections_and_bad_requests_keep_their_type_over_rpc(tmp_path: Pa
             with pytest.raises(Refused) as large:
                 await backend.apply(KVSet("big", b"x" * 600_000))
             assert large.value.http_status == 413
-            with pytest.raises(BadRequest, match="unknown operator verb"):
+            with pytest.raises(BadRequest, match="unknown operator RPC"):
                 await backend.operator("format.disk")
         # The authority's keys: a server asks its own store, an agent's certificate is turned away at the door.
         with pytest.raises(BadRequest, match="internal to the servers"):

@@ -35,4 +35,4 @@ def test_lists_of_names_refer_to_tags_that_exist() -> None:
     assert tags >= protocol.SERVERS_ONLY
     assert tags >= {tag for listed in writes._CONSUL_METRIC_NAMES.values() for tag in listed}
     assert families.queries().keys() >= protocol.QUERIES_SERVERS_ONLY
-    assert formats().keys() >= {f"verb {name}" for name in protocol.VERBS_SERVERS_ONLY}
+    assert formats().keys() >= {f"verb {name}" for name in protocol.OPERATOR_RPCS_SERVERS_ONLY}

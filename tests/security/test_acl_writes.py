@@ -12,8 +12,8 @@ import pytest
 
 from node.acl_tokens import TokenResolver, hash_secret
 from node.errors import BadRequest, Refused
+from node.operator_rpcs import WriteAcl, call_operator, decode_rpc
 from node.server.acl_writes import RESET_FILE, AclCommand, AclWrites, encode_write, write_acl
-from node.verbs import WriteAcl, call_verb, decode_verb
 from raftstate.acl import WRITE
 from raftstate.model.acl import MANAGEMENT_ID, Bootstrap, Policy, Role, Token
 from raftstate.model.auth_method import AuthMethod, BindingRule, MethodConfig
@@ -75,7 +75,7 @@ async def test_other_commands_are_refused_by_acl_write(tmp_path: Path) -> None:
         {"token": "", "command": "", "request_id": ""},
     ):
         with pytest.raises(BadRequest):
-            await writes.run(decode_verb(WriteAcl, params))
+            await writes.run(decode_rpc(WriteAcl, params))
     await backend.close()
 
 
@@ -117,14 +117,14 @@ async def test_an_agent_writes_through_any_server_and_reads_what_it_wrote(tmp_pa
         for number, backend in enumerate((agent, follower.backend, leader.backend)):
             mine = str(uuid.uuid4())
             row = Token(str(uuid.uuid4()), hash_secret(mine), policies=(MANAGEMENT_ID,))
-            told = await call_verb(backend, encode_write(SECRET, c.UpsertToken(row), f"request-{number}"))
+            told = await call_operator(backend, encode_write(SECRET, c.UpsertToken(row), f"request-{number}"))
             assert (told["value"], told["refusal"]) == (True, None)
-            again = await call_verb(backend, encode_write(SECRET, c.UpsertToken(row), f"request-{number}"))
+            again = await call_operator(backend, encode_write(SECRET, c.UpsertToken(row), f"request-{number}"))
             assert again["index"] == told["index"], "a write that is sent again happens once"
             assert (await tokens.resolve(mine)).authorizer.allows_everything
             with pytest.raises(Refused, match=r"acl:write|ACL not found"):
-                await call_verb(backend, encode_write("wrong", c.DeleteToken(row.accessor_id), ""))
-            await call_verb(backend, encode_write(mine, c.DeleteToken(row.accessor_id), ""))
+                await call_operator(backend, encode_write("wrong", c.DeleteToken(row.accessor_id), ""))
+            await call_operator(backend, encode_write(mine, c.DeleteToken(row.accessor_id), ""))
             assert await asyncio.wait_for(_until_refused(tokens, mine), PATIENCE_S) == "ACL not found"
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from node.access.agent_calls import RpcAuthorizer
 from node.errors import NodeError, Refused
-from node.external.verbs import AGENT_VERBS
+from node.external.rpcs import AGENT_RPCS
 from node.protocol import ApplyRequest, OperatorRequest, QueryRequest, SubscribeRequest, encode
 from node.rpc.server import Call
 from node.server.rpc_methods import ServerRpc
@@ -91,11 +91,11 @@ async def test_agents_can_call_the_methods_that_local_commands_need(method: str,
         await ask(method, body, AGENT)
 
 
-@pytest.mark.parametrize("verb", sorted(AGENT_VERBS))
-async def test_an_agent_reports_on_external_nodes_only_as_itself_and_needs_no_token(verb: str) -> None:
+@pytest.mark.parametrize("rpc_name", sorted(AGENT_RPCS))
+async def test_an_agent_reports_on_external_nodes_only_as_itself_and_needs_no_token(rpc_name: str) -> None:
     asked: list[dict[str, Any]] = []
 
-    class Verbs:
+    class Handlers:
         async def run(self, request: OperatorRequest) -> bytes:
             asked.append(request.params)
             return b""
@@ -105,7 +105,7 @@ async def test_an_agent_reports_on_external_nodes_only_as_itself_and_needs_no_to
 
     anything = cast(Any, Anything())
     access = RpcAuthorizer(anything, no_state, tokens_required=lambda: True)
-    rpc = ServerRpc(anything, cast(Any, Verbs()), anything, anything, access)
-    body = OperatorRequest(verb, {"by": "client-2"}, token="")
+    rpc = ServerRpc(anything, cast(Any, Handlers()), anything, anything, access)
+    body = OperatorRequest(rpc_name, {"by": "client-2"}, token="")
     await rpc.operator(Call(AGENT, encode(body), asyncio.get_running_loop().time() + 5))
     assert asked == [{"by": "client-1"}]

@@ -11,13 +11,13 @@ from cryptography.hazmat.primitives.asymmetric import dsa, ec, rsa
 
 from node.errors import Refused
 from node.mesh import credentials
+from node.operator_rpcs import SealKey
 from node.queries.gateways import entries_of
 from node.server.batch_writes import write_batch
 from node.server.gateway_keys import GatewayKeys
 from node.server.key_repair import KeyRepair
 from node.server.token_secrets import TokenSecrets
 from node.tls.served_certificates import key_problem
-from node.verbs import SealKey
 from raftstate.model.exposed_key import ExposedKey
 from raftstate.model.intention import Intention
 from raftstate.state import commands as c

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Any, cast
 
 from msgspec import to_builtins
 
-from node import verbs as v
+from node import operator_rpcs as rpcs
 from node.backend import APPLY_TIMEOUT_S, Applied, Contact, OnApplied, QueryResult, ReadMode, ViewEvent
 from node.errors import Refused, Unreachable
-from node.external.verbs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
+from node.external.rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
 from node.mesh.reports import CALLS, HISTORY, REPORT, ROUTES, SEEN, TAP, TRAFFIC
 from node.reads.store_reads import StoreReads, outcome
 from node.server.acl_writes import decode_write
@@ -57,11 +57,11 @@ class LocalBackend:
         self._node, self._address = node, address
         self.mesh = MeshTraffic(node, _no_server, tuple, tuple)
         self.external = ExternalChecks(lambda: self.machine.store, self.apply)
-        self._external: dict[str, tuple[type[v.Verb[Any]], Any]] = {
-            GetAssignedChecks.verb: (GetAssignedChecks, self.external.assigned),
-            ReportResult.verb: (ReportResult, self.external.record_result),
-            RemoveInstance.verb: (RemoveInstance, self.external.remove),
-            ListExternal.verb: (ListExternal, self.external.list_nodes),
+        self._external: dict[str, tuple[type[rpcs.OperatorRpc[Any]], Any]] = {
+            GetAssignedChecks.rpc_name: (GetAssignedChecks, self.external.assigned),
+            ReportResult.rpc_name: (ReportResult, self.external.record_result),
+            RemoveInstance.rpc_name: (RemoveInstance, self.external.remove),
+            ListExternal.rpc_name: (ListExternal, self.external.list_nodes),
         }
         self._index = 1  # as raft's own first entry: an empty query's index is 1, and a first command must exceed it
 
@@ -105,8 +105,8 @@ class LocalBackend:
             answer = self.reads.query(name, params or {})
         return QueryResult(answer.index, True, 0, answer.value, mode, _ALL)
 
-    async def newer(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
-        """See Backend.newer."""
+    async def wait_for_change(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
+        """See Backend.wait_for_change."""
         await self.reads.park(name, params, min_index, wait_s)
 
     def contact(self) -> Contact:
@@ -126,53 +126,57 @@ class LocalBackend:
         """Not supported by this backend."""
         raise Refused("no certificate authority in this process", http_status=501)
 
-    async def operator(self, verb: str, params: Mapping[str, Any] | None = None) -> Any:
+    async def operator(self, rpc_name: str, params: Mapping[str, Any] | None = None) -> Any:
         """Run the operator commands that make sense for a single process."""
-        if verb == "status.leader":
+        if rpc_name == "status.leader":
             return self._address
-        if verb == "acl.write":
-            asked = v.decode_verb(v.WriteAcl, params or {})
+        if rpc_name == "acl.write":
+            asked = rpcs.decode_rpc(rpcs.WriteAcl, params or {})
             command = decode_write(asked, self.secrets)
             if isinstance(command, UpsertAuthMethod | UpsertBindingRule):
                 await self.logins.check(command)
             return acl_outcome(await self.apply(command, request_id=asked.request_id or None))
-        if verb == "acl.secrets":
-            return self.secrets.open(v.decode_verb(v.OpenSecrets, params or {}).sealed)
-        if verb == v.SealKey.verb:
+        if rpc_name == "acl.secrets":
+            return self.secrets.open(rpcs.decode_rpc(rpcs.OpenSecrets, params or {}).sealed)
+        if rpc_name == rpcs.SealKey.rpc_name:
             return await GatewayKeys(lambda: self.machine.store, self.secrets).seal(
-                v.decode_verb(v.SealKey, params or {})
+                rpcs.decode_rpc(rpcs.SealKey, params or {})
             )
-        if verb == v.OpenKeys.verb:
+        if rpc_name == rpcs.OpenKeys.rpc_name:
             keys = GatewayKeys(lambda: self.machine.store, self.secrets)
-            return await keys.open(v.decode_verb(v.OpenKeys, params or {}))
+            return await keys.open(rpcs.decode_rpc(rpcs.OpenKeys, params or {}))
         logins = {
-            v.Login: self.logins.login,
-            v.Logout: self.logins.logout,
-            v.LoginUrl: self.logins.url,
-            v.LoginCallback: self.logins.callback,
+            rpcs.Login: self.logins.login,
+            rpcs.Logout: self.logins.logout,
+            rpcs.LoginUrl: self.logins.url,
+            rpcs.LoginCallback: self.logins.callback,
         }
-        if (kind := next((one for one in logins if one.verb == verb), None)) is not None:
-            return await cast(Any, logins[kind])(v.decode_verb(kind, params or {}))
-        if verb == "batch.write":
-            written = v.decode_verb(v.WriteBatch, params or {})
+        if (kind := next((one for one in logins if one.rpc_name == rpc_name), None)) is not None:
+            return await cast(Any, logins[kind])(rpcs.decode_rpc(kind, params or {}))
+        if rpc_name == "batch.write":
+            written = rpcs.decode_rpc(rpcs.WriteBatch, params or {})
             return acl_outcome(await self.apply(decode_batch(written), request_id=written.request_id or None))
-        if verb == REPORT:
+        if rpc_name == REPORT:
             return to_builtins(await self.mesh.report(dict(params or {})))
-        if verb in (TRAFFIC, SEEN):
-            return await (self.mesh.traffic if verb == TRAFFIC else self.mesh.observed_calls)({})
-        if verb in (ROUTES, HISTORY):
-            return to_builtins(await (self.mesh.routes if verb == ROUTES else self.mesh.history)(dict(params or {})))
-        if verb in (CALLS, TAP):
-            return to_builtins(await (self.mesh.record_calls if verb == CALLS else self.mesh.tap)(dict(params or {})))
-        if (external := self._external.get(verb)) is not None:
+        if rpc_name in (TRAFFIC, SEEN):
+            return await (self.mesh.traffic if rpc_name == TRAFFIC else self.mesh.observed_calls)({})
+        if rpc_name in (ROUTES, HISTORY):
+            return to_builtins(
+                await (self.mesh.routes if rpc_name == ROUTES else self.mesh.history)(dict(params or {}))
+            )
+        if rpc_name in (CALLS, TAP):
+            return to_builtins(
+                await (self.mesh.record_calls if rpc_name == CALLS else self.mesh.tap)(dict(params or {}))
+            )
+        if (external := self._external.get(rpc_name)) is not None:
             kind_of_ask, run = external
-            return from_msgpack(to_msgpack(await run(v.decode_verb(kind_of_ask, params or {}))), object)
-        if verb == v.RaiseFeatureLevel.verb:
+            return from_msgpack(to_msgpack(await run(rpcs.decode_rpc(kind_of_ask, params or {}))), object)
+        if rpc_name == rpcs.RaiseFeatureLevel.rpc_name:
             return None
-        if verb == "status.peers":
+        if rpc_name == "status.peers":
             return [self._address]
         raise Refused(
-            f"operator verb {verb!r} needs a cluster; this process is a single local backend", http_status=501
+            f"operator RPC {rpc_name!r} needs a cluster; this process is a single local backend", http_status=501
         )
 
     async def snapshot_save(self) -> AsyncIterator[bytes]:

@@ -43,19 +43,19 @@ class SiteBackend(SigningBackend):
     def contact(self) -> Contact:
         return Contact(not self.lost, 0)
 
-    async def operator(self, verb: str, params: Mapping[str, Any] | None = None) -> Any:
-        if verb == TRAFFIC:
+    async def operator(self, rpc_name: str, params: Mapping[str, Any] | None = None) -> Any:
+        if rpc_name == TRAFFIC:
             return self.traffic
-        if verb == ROUTE_TRAFFIC:
+        if rpc_name == ROUTE_TRAFFIC:
             return to_builtins(self.routes)
-        if verb == HISTORY:
+        if rpc_name == HISTORY:
             return to_builtins(meshes.history(self._call_rate((params or {})["service"])))
-        if verb == SEEN:
+        if rpc_name == SEEN:
             pairs = [pair | {"Requests": []} for pair in self.traffic["Pairs"]]
             return {"Pairs": pairs, "Since": {}, "Silent": []}
-        if verb == "autopilot.health":
+        if rpc_name == "autopilot.health":
             return self.health
-        return await super().operator(verb, params)
+        return await super().operator(rpc_name, params)
 
     def _call_rate(self, service: str) -> float:
         calls = [pair["CallsPerSecond"] for pair in self.traffic["Pairs"] if pair["Destination"] == service]

@@ -22,9 +22,9 @@ from node.agent.local import LocalState
 from node.agent.options import AgentOptions
 from node.agent.views import View, Views
 from node.backend import Backend
+from node.operator_rpcs import A, OperatorRpc
 from node.reads.views import canonical
 from node.tasks import Tasks
-from node.verbs import A, Verb
 
 FOLDER = "sidecars"
 RESTORING_POLL_S = 0.1
@@ -188,9 +188,9 @@ class SidecarViews:
         self._refcounts = Counter[View]()
         self._changed = False
 
-    async def call_verb(self, verb: Verb[A]) -> A:
-        """See :meth:`Views.call_verb`."""
-        return await self._cache.views.call_verb(verb)
+    async def call_operator(self, rpc: OperatorRpc[A]) -> A:
+        """See :meth:`Views.call_operator`."""
+        return await self._cache.views.call_operator(rpc)
 
     def acquire(self, name: str, params: Mapping[str, Any] | None = None) -> View:
         """Return the view, held until :meth:`release`."""

@@ -10,7 +10,7 @@ import msgspec
 from node.agent.streams.connected import ConnectedSidecar, ConnectedSidecars
 from node.backend import Backend
 from node.errors import BadRequest, NodeError, Refused
-from node.verbs import ProxyDemands, ShareLimits, call_verb
+from node.operator_rpcs import ProxyDemands, ShareLimits, call_operator
 from raftstate.model.request_limits import LimitShare, limit_ids, merge_demands
 from raftstate.model.sidecar import SidecarAck
 
@@ -39,7 +39,7 @@ class LimitShares:
             delay_s = REPORT_INTERVAL_S
             if demands := self._collect():
                 try:
-                    response = await call_verb(backend, ShareLimits(node, demands))
+                    response = await call_operator(backend, ShareLimits(node, demands))
                 except (BadRequest, Refused) as error:
                     log.debug("agent: the servers do not support shared rate limits: %s", error)
                     delay_s = UNSUPPORTED_RETRY_S

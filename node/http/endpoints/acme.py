@@ -6,7 +6,7 @@ from aiohttp import web
 
 from node.http.context import OPERATOR_READ, OPERATOR_WRITE, Context, Routes
 from node.http.respond import json_response
-from node.verbs import AcmeRenewal, RenewAcmeCertificate, call_verb
+from node.operator_rpcs import AcmeRenewal, RenewAcmeCertificate, call_operator
 
 routes = Routes("gateways", read=OPERATOR_READ, write=OPERATOR_WRITE)
 
@@ -14,4 +14,4 @@ routes = Routes("gateways", read=OPERATOR_READ, write=OPERATOR_WRITE)
 @routes.add("PUT", "/v1/operator/acme/renew/{name:.*}", response=AcmeRenewal)
 async def renew(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Order the certificate of an ``acme-certificate`` entry now. Does not wait for the CA."""
-    return json_response(await call_verb(ctx.backend, RenewAcmeCertificate(request.match_info["name"])))
+    return json_response(await call_operator(ctx.backend, RenewAcmeCertificate(request.match_info["name"])))

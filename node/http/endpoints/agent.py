@@ -19,9 +19,9 @@ from node.http.reading import filtered
 from node.http.respond import empty, filtered_by_acls, json_response
 from node.http.responses.agent import AgentHost, AgentSelf, AgentVersion, Coordinate, MemberRow
 from node.http.writing import body_as, write
+from node.operator_rpcs import A, GetKnownServers, GetRaftStatus, LeaderAddress, OperatorRpc, call_operator
 from node.reload import Changes
 from node.server_names import SERVER_SERVICE, node_names
-from node.verbs import A, GetKnownServers, GetRaftStatus, LeaderAddress, Verb, call_verb
 from node.version import CONSUL_BUILD_DATE, CONSUL_VERSION, ENVOY_VERSIONS
 from raftstate.model.address import host_port
 from raftstate.model.catalog import CRITICAL, NODE_WARNING, VERSION_META, WARNING, CatalogService, Check, Node
@@ -37,11 +37,11 @@ SERF_PORT = 8301
 NO_LEADER = "this agent knows of no leader, so the status of the other nodes may be stale"
 
 
-async def try_verb(ctx: Context, verb: Verb[A]) -> A | None:
-    """Run an RPC verb with a short timeout. Return None if it fails or times out."""
+async def try_operator(ctx: Context, rpc: OperatorRpc[A]) -> A | None:
+    """Run an RPC with a short timeout. Return None if it fails or times out."""
     with suppress(NodeError, TimeoutError):
         async with asyncio.timeout(LOOKUP_TIMEOUT_S):
-            return await call_verb(ctx.backend, verb)
+            return await call_operator(ctx.backend, rpc)
     return None
 
 
@@ -83,7 +83,7 @@ async def _by_node(ctx: Context, servers: dict[str, str]) -> dict[str, str]:
 
 async def members(ctx: Context) -> list[MemberRow]:
     """Return every readable node that runs an agent. This node is always included."""
-    local_view = await try_verb(ctx, GetKnownServers())  # works without a leader or a token
+    local_view = await try_operator(ctx, GetKnownServers())  # works without a leader or a token
     servers = {server["Node"]: server["Address"] for server in local_view["Servers"]} if local_view else {}
     local_node = ctx.agent.node_row()
     nodes, failed, warnings = {local_node.node: local_node}, set[str](), dict[str, list[str]]()
@@ -118,9 +118,9 @@ async def members(ctx: Context) -> list[MemberRow]:
 async def self_(ctx: Context, request: web.Request) -> web.StreamResponse:
     """This agent's configuration and membership information."""
     options = ctx.agent.options
-    leader, all_members = await asyncio.gather(try_verb(ctx, LeaderAddress()), members(ctx))
+    leader, all_members = await asyncio.gather(try_operator(ctx, LeaderAddress()), members(ctx))
     member = next(item for item in all_members if item.name == options.node)
-    raft = await try_verb(ctx, GetRaftStatus()) if options.is_server else None
+    raft = await try_operator(ctx, GetRaftStatus()) if options.is_server else None
     servers = sum(1 for item in all_members if item.tags["role"] == "consul")
     body: AgentSelf = {
         "Config": {

@@ -17,7 +17,7 @@ from node.http.respond import json_response
 from node.http.responses.connect import CAConfigRow, RootRow, Roots
 from node.http.writing import body_as, request_id, write
 from node.input.consul_json import is_neutral
-from node.verbs import RotateRoot, call_verb
+from node.operator_rpcs import RotateRoot, call_operator
 from raftstate.model.certificates import CAConfig, CARoot, CARoots, Revocation
 from raftstate.model.durations import parse_duration_s
 from raftstate.model.wire import Wire, from_fields_of
@@ -119,7 +119,7 @@ def _require_ttl(text: Any) -> None:
 @routes.add("PUT", "/v1/connect/ca/rotate", response=CARoot)
 async def rotate(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Rotate the root certificate. The new root is cross-signed by the old one (Lictor extension)."""
-    return json_response(await call_verb(ctx.backend, RotateRoot(request_id(request) or "")))
+    return json_response(await call_operator(ctx.backend, RotateRoot(request_id(request) or "")))
 
 
 def _revocations(result: ReadResult) -> list[Revocation]:

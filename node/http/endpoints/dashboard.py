@@ -26,7 +26,7 @@ from raftstate.model.external import GatewayLink
 
 routes = Routes("dashboard", read=FILTER)
 EXTERNAL = "external"
-_UNKNOWN_VERB = (BadRequest, Refused)
+_UNKNOWN_RPC = (BadRequest, Refused)
 """What an older server returns for an unknown RPC: BadRequest if ACLs are disabled, and Refused otherwise."""
 
 
@@ -36,7 +36,7 @@ async def history(ctx: Context, request: web.Request) -> web.StreamResponse:
     params = {"service": path_part(request, "service", "service name")}
     try:
         return json_response(await ctx.unfiltered.operator(HISTORY, params))
-    except _UNKNOWN_VERB:
+    except _UNKNOWN_RPC:
         return json_response(ServiceHistory())
 
 
@@ -96,7 +96,7 @@ async def _views(ctx: Context, entries: Entries, gateway: str) -> GatewayViews:
     """Collect the states and the traffic of one gateway, or of all."""
     services = sorted((await ctx.backend.query("catalog.services", {}, mode="stale")).raw)
     traffic: dict[str, list[RouteTraffic]] = {}
-    with contextlib.suppress(*_UNKNOWN_VERB):
+    with contextlib.suppress(*_UNKNOWN_RPC):
         reply = await ctx.unfiltered.operator(ROUTES, {"gateway": gateway})
         traffic = msgspec.convert(reply, dict[str, list[RouteTraffic]])
     if ctx.backend.contact().known_leader:

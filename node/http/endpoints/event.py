@@ -111,7 +111,7 @@ async def list_all(ctx: Context, request: web.Request) -> web.StreamResponse:
         remaining_s = deadline - loop.time()
         if index != options.min_index or remaining_s <= 0:
             break
-        await ctx.backend.newer("kv.list", {"prefix": PREFIX}, result.index, remaining_s)
+        await ctx.backend.wait_for_change("kv.list", {"prefix": PREFIX}, result.index, remaining_s)
     return json_response(events, headers={"X-Consul-Index": str(index), **filtered_by_acls(hidden)})
 
 

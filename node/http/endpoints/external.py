@@ -5,10 +5,10 @@ from __future__ import annotations
 import msgspec
 from aiohttp import web
 
-from node.external.verbs import ExternalNode, ListExternal
+from node.external.rpcs import ExternalNode, ListExternal
 from node.http.context import FILTER, Context, Routes
 from node.http.respond import filtered_by_acls, json_response
-from node.verbs import call_verb
+from node.operator_rpcs import call_operator
 
 routes = Routes("external nodes", read=FILTER)
 
@@ -16,7 +16,7 @@ routes = Routes("external nodes", read=FILTER)
 @routes.add("GET", "/v1/mesh/external", response=list[ExternalNode])
 async def external(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The nodes registered with ``external-node``, and which agent runs each check or why none does."""
-    nodes = msgspec.convert(await call_verb(ctx.unfiltered, ListExternal()), list[ExternalNode])
+    nodes = msgspec.convert(await call_operator(ctx.unfiltered, ListExternal()), list[ExternalNode])
     visible = [_readable(ctx, node) for node in nodes if ctx.may_read("node", node.node)]
     hidden = visible != nodes
     return json_response(visible, headers=filtered_by_acls(hidden))

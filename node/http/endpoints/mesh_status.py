@@ -13,16 +13,16 @@ from aiohttp import web
 from node.config import is_loopback
 from node.diagnosis.report import Report, diagnose
 from node.errors import BadRequest, NodeError, NoLeader
-from node.external.verbs import NO_AGENT, ExternalNode, ListExternal
+from node.external.rpcs import NO_AGENT, ExternalNode, ListExternal
 from node.http.context import FILTER, Context, Routes
 from node.http.evidence import collect_evidence, may_diagnose
 from node.http.instances import CatalogInstances
 from node.http.respond import filtered_by_acls, json_response
 from node.http.responses.mesh import MeshStatus
 from node.mesh.problems import STOPPED, Mesh, find_problems
+from node.operator_rpcs import GetAutopilotHealth, call_operator
 from node.queries.gateways import certificate_statuses_of, entries_of
 from node.server_names import SERVER_SERVICE
-from node.verbs import GetAutopilotHealth, call_verb
 from proxy.authz import compile_policy
 from raftstate.model.catalog import (
     CRITICAL,
@@ -163,7 +163,7 @@ async def _external(ctx: Context) -> list[ExternalNode]:
     """Return the external nodes; none if the servers do not respond."""
     try:
         async with asyncio.timeout(TIMEOUT_S):
-            nodes = msgspec.convert(await call_verb(ctx.unfiltered, ListExternal()), list[ExternalNode])
+            nodes = msgspec.convert(await call_operator(ctx.unfiltered, ListExternal()), list[ExternalNode])
     except (NodeError, TimeoutError):
         return []
     return [node for node in nodes if ctx.may_read("node", node.node)]
@@ -186,7 +186,7 @@ async def _unreachable_servers(ctx: Context) -> frozenset[str]:
     """Return the servers that the leader has lost contact with. Their checks turn critical a few seconds later."""
     try:
         async with asyncio.timeout(TIMEOUT_S):
-            health = await call_verb(ctx.unfiltered, GetAutopilotHealth())
+            health = await call_operator(ctx.unfiltered, GetAutopilotHealth())
     except (NodeError, TimeoutError):
         return frozenset()  # fall back on the health checks
     return frozenset(

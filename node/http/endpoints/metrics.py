@@ -13,11 +13,11 @@ from typing import Any
 from aiohttp import web
 
 from node.http.context import AGENT_READ, Context, Routes
-from node.http.endpoints.agent import try_verb
+from node.http.endpoints.agent import try_operator
 from node.http.endpoints.exposition import Sample, as_json, prometheus
 from node.http.respond import json_response
 from node.http.responses.agent import AgentMetrics
-from node.verbs import AutopilotHealth, GetAutopilotHealth, GetRaftStatus, GetRowCounts
+from node.operator_rpcs import AutopilotHealth, GetAutopilotHealth, GetRaftStatus, GetRowCounts
 from raftstate.model.acme import AcmeCertificate
 
 routes = Routes("metrics", read=AGENT_READ)
@@ -80,10 +80,10 @@ async def gauges(ctx: Context) -> list[Sample]:
     """Return the current values of this node's gauges."""
     samples = [*_agent_gauges(ctx), *_process_gauges(ctx)]
     if ctx.agent.options.is_server:
-        status, rows = await asyncio.gather(try_verb(ctx, GetRaftStatus()), try_verb(ctx, GetRowCounts()))
+        status, rows = await asyncio.gather(try_operator(ctx, GetRaftStatus()), try_operator(ctx, GetRowCounts()))
         samples += [*_raft_gauges(status or {}), *_state_gauges(rows or {})]
         if status and status["state"] == "leader":
-            samples += _autopilot_gauges(await try_verb(ctx, GetAutopilotHealth()))
+            samples += _autopilot_gauges(await try_operator(ctx, GetAutopilotHealth()))
             certificates = await ctx.unfiltered.query("public_certificates.list", {}, mode="stale")
             samples += _acme_gauges(certificates.decode(list[AcmeCertificate]))
     return samples

@@ -9,14 +9,14 @@ from node.http.context import OPERATOR_READ, OPERATOR_WRITE, Context, Routes
 from node.http.errors import BadRequest
 from node.http.respond import json_response
 from node.http.writing import body_as
-from node.verbs import (
+from node.operator_rpcs import (
     CreateJoinToken,
     GetRotationStatus,
     JoinTokenAnswer,
     RotateNodeCa,
     RotationAnswer,
     RotationStatus,
-    call_verb,
+    call_operator,
 )
 from raftstate.model.durations import parse_duration_s
 from raftstate.model.wire import Wire
@@ -39,16 +39,16 @@ async def join_token(ctx: Context, request: web.Request) -> web.StreamResponse:
         ttl_s = parse_duration_s(body.ttl)
     except ValueError as error:
         raise BadRequest(f"TTL: {error}") from None
-    return json_response(await call_verb(ctx.backend, CreateJoinToken(body.role, ttl_s)))
+    return json_response(await call_operator(ctx.backend, CreateJoinToken(body.role, ttl_s)))
 
 
 @routes.add("PUT", "/v1/operator/node-ca/rotate", response=RotationAnswer)
 async def rotate(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Start rotating the node CA. Nodes switch to the new CA without a restart."""
-    return json_response(await call_verb(ctx.backend, RotateNodeCa()))
+    return json_response(await call_operator(ctx.backend, RotateNodeCa()))
 
 
 @routes.add("GET", "/v1/operator/node-ca", response=RotationStatus)
 async def rotation_status(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The progress of a node CA rotation, and the nodes that it is waiting for."""
-    return json_response(await call_verb(ctx.backend, GetRotationStatus()))
+    return json_response(await call_operator(ctx.backend, GetRotationStatus()))

@@ -19,9 +19,7 @@ from node.http.respond import freshness, json_response
 from node.http.responses.common import FreshnessRow
 from node.http.writing import body_as, write
 from node.input.consul_json import is_neutral
-from node.server.autopilot import DEFAULTS, state
-from node.server.raft_servers import raft_servers
-from node.verbs import (
+from node.operator_rpcs import (
     AddPeer,
     AutopilotHealth,
     AutopilotSettings,
@@ -34,8 +32,10 @@ from node.verbs import (
     RaftConfiguration,
     RemovePeer,
     TransferLeader,
-    call_verb,
+    call_operator,
 )
+from node.server.autopilot import DEFAULTS, state
+from node.server.raft_servers import raft_servers
 from raftstate.model.autopilot import AutopilotConfig
 from raftstate.model.catalog import Node
 from raftstate.model.wire import Wire, consul_name
@@ -100,11 +100,11 @@ routes = Routes("operator", read=OPERATOR_READ, write=OPERATOR_WRITE)
 async def configuration(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The Raft peers. With ``?stale``, any server responds, even without a leader."""
     if "stale" in request.query:
-        status = await call_verb(ctx.backend, GetRaftStatus())
+        status = await call_operator(ctx.backend, GetRaftStatus())
         members = ((member["id"], member["address"], member["voter"]) for member in status["members"])
         names = {member["id"]: member.get("node", member["id"]) for member in status["members"]}
         return json_response({"Servers": raft_servers(members, status["leader"], names), "Index": 0})
-    raft_configuration = await call_verb(ctx.backend, GetRaftConfiguration())
+    raft_configuration = await call_operator(ctx.backend, GetRaftConfiguration())
     return json_response(raft_configuration | {"Index": 0})  # Consul's is always 0
 
 
@@ -115,7 +115,7 @@ async def remove_peer(ctx: Context, request: web.Request) -> web.StreamResponse:
     if len(provided) != 1:
         raise BadRequest("Must specify either ?id with the server's ID or ?address with IP:port of peer to remove")
     try:
-        await call_verb(ctx.backend, RemovePeer(**provided))
+        await call_operator(ctx.backend, RemovePeer(**provided))
     except NodeError as error:
         if error.http_status != 404:
             raise
@@ -133,28 +133,28 @@ async def add_peer(ctx: Context, request: web.Request) -> web.StreamResponse:
     provided = {name: request.query.get(name, "") for name in ("id", "address")}
     if not all(provided.values()):
         raise BadRequest("Must specify ?id with the server's node name and ?address with its RPC host:port")
-    await call_verb(ctx.backend, AddPeer(**provided))
+    await call_operator(ctx.backend, AddPeer(**provided))
     return json_response(True)
 
 
 @routes.add("POST PUT", "/v1/operator/raft/transfer-leader", response=TransferResponse)
 async def transfer_leader(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Transfer leadership to another server."""
-    await call_verb(ctx.backend, TransferLeader(request.query.get("id", "")))
+    await call_operator(ctx.backend, TransferLeader(request.query.get("id", "")))
     return json_response({"Success": True})
 
 
 @routes.add("GET", "/v1/operator/autopilot/health", response=AutopilotHealth, statuses=(200, 429))
 async def autopilot_health(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The servers' health and failure tolerance. Returns 429 if the cluster is unhealthy."""
-    health = await call_verb(ctx.backend, GetAutopilotHealth())
+    health = await call_operator(ctx.backend, GetAutopilotHealth())
     return json_response(health, status=200 if health.get("Healthy") else 429)
 
 
 @routes.add("GET", "/v1/operator/autopilot/state", response=AutopilotState)
 async def autopilot_state(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The autopilot state: the leader, the voters, and each server's health."""
-    body = state(await call_verb(ctx.backend, GetAutopilotHealth()))
+    body = state(await call_operator(ctx.backend, GetAutopilotHealth()))
     nodes = await ctx.backend.query("catalog.nodes", {}, mode="stale")
     node_ids = {row.node: row.id or row.node for row in nodes.decode(list[Node])}
     ids = {id: node_ids.get(row["Name"], id) for id, row in body["Servers"].items()}
@@ -167,7 +167,7 @@ async def autopilot_state(ctx: Context, request: web.Request) -> web.StreamRespo
 @routes.add("GET", "/v1/operator/autopilot/configuration", response=AutopilotSettings)
 async def autopilot_configuration(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The autopilot configuration: dead server cleanup and health thresholds."""
-    return json_response(await call_verb(ctx.backend, GetAutopilotSettings()))
+    return json_response(await call_operator(ctx.backend, GetAutopilotSettings()))
 
 
 class AutopilotBody(IndexedBody, frozen=True):
@@ -202,7 +202,7 @@ async def set_autopilot_configuration(ctx: Context, request: web.Request) -> web
     Fields that cannot be changed must have their current value.
     """
     body = await body_as(ctx, request, AutopilotBody)
-    current: Mapping[str, Any] = await call_verb(ctx.backend, GetAutopilotSettings())
+    current: Mapping[str, Any] = await call_operator(ctx.backend, GetAutopilotSettings())
     for field, reason in _READ_ONLY_FIELDS.items():
         name, provided = consul_name(field), getattr(body, field)
         if provided != current[name] and not is_neutral(provided):
@@ -251,6 +251,6 @@ async def partition(ctx: Context, request: web.Request) -> web.StreamResponse:
         raise HttpError(403, "fault injection is off: set fault_injection = true in cluster.toml")
     body = await body_as(ctx, request, Partition, optional=True)
     try:
-        return json_response(await call_verb(ctx.backend, Block(list(body.peers), body.one_way)))
+        return json_response(await call_operator(ctx.backend, Block(list(body.peers), body.one_way)))
     except NodeError as error:
         raise HttpError(error.http_status, str(error)) from error

@@ -6,7 +6,7 @@ from aiohttp import web
 
 from node.http.context import OPEN, Context, Routes
 from node.http.respond import json_response
-from node.verbs import LeaderAddress, PeerAddresses, call_verb
+from node.operator_rpcs import LeaderAddress, PeerAddresses, call_operator
 
 routes = Routes("status", read=OPEN)
 
@@ -14,10 +14,10 @@ routes = Routes("status", read=OPEN)
 @routes.add("GET", "/v1/status/leader", response=str)
 async def leader(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The leader's RPC address, empty when there is none."""
-    return json_response(await call_verb(ctx.backend, LeaderAddress()) or "")
+    return json_response(await call_operator(ctx.backend, LeaderAddress()) or "")
 
 
 @routes.add("GET", "/v1/status/peers", response=list[str])
 async def peers(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The RPC addresses of all servers."""
-    return json_response(list(await call_verb(ctx.backend, PeerAddresses())))
+    return json_response(list(await call_operator(ctx.backend, PeerAddresses())))

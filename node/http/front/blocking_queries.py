@@ -30,8 +30,8 @@ log = logging.getLogger("lictor.http")
 RESPONSES_PER_ITERATION = 50
 """Responses sent per event loop iteration. Each takes about 50 us, mostly in the kernel."""
 
-Newer = Callable[[str, Mapping[str, Any], int, float], Awaitable[None]]
-"""`Backend.newer`."""
+WaitForChange = Callable[[str, Mapping[str, Any], int, float], Awaitable[None]]
+"""`Backend.wait_for_change`."""
 
 
 class Group:
@@ -50,8 +50,8 @@ class Group:
 class ParkedQueries:
     """All parked requests of a listener."""
 
-    def __init__(self, newer: Newer) -> None:
-        self._newer = newer
+    def __init__(self, wait_for_change: WaitForChange) -> None:
+        self._wait_for_change = wait_for_change
         self._groups: dict[bytes, Group] = {}
         self._by_reader: dict[Client, Group] = {}
         self._tasks = Tasks("parked queries")
@@ -109,7 +109,7 @@ class ParkedQueries:
         while group.readers:
             may_block = True
             try:
-                await self._newer(parked.name, parked.params, parked.min_index, WAIT_S_MAX)
+                await self._wait_for_change(parked.name, parked.params, parked.min_index, WAIT_S_MAX)
             except NodeError as error:
                 log.debug("http: waiting for %s: %s", parked.name, error)
                 may_block = False

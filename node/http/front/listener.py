@@ -12,7 +12,7 @@ from aiohttp import web
 from node.backend import QueryResult
 from node.http.body import Body
 from node.http.context import CONTEXT
-from node.http.front.blocking_queries import Newer, ParkedQueries
+from node.http.front.blocking_queries import ParkedQueries, WaitForChange
 from node.http.front.client import Client
 from node.http.front.guards import Admission, Deadlines, FrontOptions
 from node.http.front.heads import Head, HeadCache
@@ -39,7 +39,7 @@ class HttpListener:
         options: FrontOptions,
         streams: tuple[str, ...],
         stale_read: StaleRead | None,
-        newer: Newer,
+        wait_for_change: WaitForChange,
         writes: FastWrites | None,
         *,
         acls_disabled: bool,
@@ -52,7 +52,7 @@ class HttpListener:
         self._create_request = cast(Any, server.request_factory)
         self.caches_reads = stale_read is not None
         self.stale_read: StaleRead = stale_read or _no_stale_read
-        self.parking = ParkedQueries(newer)
+        self.parking = ParkedQueries(wait_for_change)
         self.writes = writes
         self.request_log = app[CONTEXT].request_log
         self.heads = HeadCache(streams)

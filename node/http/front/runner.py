@@ -73,7 +73,7 @@ class FrontRunner(web.AppRunner):
             self._options,
             self._streams,
             stale_read,
-            backend.newer,
+            backend.wait_for_change,
             writes,
             acls_disabled=acls_disabled,
         )

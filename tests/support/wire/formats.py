@@ -1,7 +1,7 @@
 """Everything that Lictor stores or sends to another process, by a name that does not depend on Python names.
 
-Commands, queries, tables, entry kinds, verbs and RPC methods come from their registries. Add a line to `_MESSAGES` or
-`_FILES` for a new message or file that no listed type contains.
+Commands, queries, tables, entry kinds, operator RPCs and RPC methods come from their registries. Add a line to
+`_MESSAGES` or `_FILES` for a new message or file that no listed type contains.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import Any, Literal
 import msgspec
 
 from cli.compiled import PACKAGES, ROOT
-from node import configured, protocol, verbs
+from node import configured, operator_rpcs, protocol
 from node.agent import store as agent_store
 from node.agent.checks import ttl_states
 from node.http.endpoints.event import Event
@@ -106,10 +106,10 @@ def formats() -> dict[str, Any]:
     found |= {f"rpc method {name}": None for name in _string_constants(protocol)}
     found |= {f"verb {name}": None for name in _string_constants(reports)}
     found["agent folders"] = Literal[agent_store.SavedService.folder, agent_store.SavedCheck.folder]
-    for verb in structs():
-        if issubclass(verb, verbs.Verb) and "verb" in vars(verb):
-            found[f"verb {verb.verb}"] = verb
-            found[f"verb {verb.verb} result"] = typing.get_args(vars(verb)["__orig_bases__"][0])[0]
+    for rpc in structs():
+        if issubclass(rpc, operator_rpcs.OperatorRpc) and "rpc_name" in vars(rpc):
+            found[f"verb {rpc.rpc_name}"] = rpc
+            found[f"verb {rpc.rpc_name} result"] = typing.get_args(vars(rpc)["__orig_bases__"][0])[0]
     return found
 
 

@@ -47,7 +47,7 @@ def _command(**more: object) -> Command:
 )
 def test_both_dash_forms_mean_the_same(typed: list[str]) -> None:
     args = parse(_command(), "do", typed)
-    assert (args.text("name"), args.number("port"), args.on("register")) == ("web", 80, True)
+    assert (args.text("name"), args.number("port"), args.boolean("register")) == ("web", 80, True)
 
 
 def test_a_value_may_look_like_a_flag() -> None:
@@ -79,7 +79,7 @@ def test_the_last_of_a_repeated_flag_wins_and_the_warning_shows_no_value() -> No
     typed = ["-from", "s3cret", "-register", "-port=1", "-source", "other", "-register=false", "-port=1"]
     with WarningsTo(warnings.append):
         args = parse(_command(), "do", typed)
-    assert (args.text("from"), args.on("register"), args.number("port")) == ("other", False, 1)
+    assert (args.text("from"), args.boolean("register"), args.number("port")) == ("other", False, 1)
     assert warnings == [
         f"lictor do: flag -{name} is given more than once; the last value is used" for name in ("source", "register")
     ]
@@ -113,7 +113,7 @@ def test_flags_may_follow_the_key(typed: str, words: str, flag: str) -> None:
 
 def test_repeated_and_aliased_flags() -> None:
     args = parse(_command(), "do", ["-tag", "a", "-tag=b", "-source", "web"])
-    assert args.many("tag") == ["a", "b"]
+    assert args.texts("tag") == ["a", "b"]
     assert args.text("from") == "web"
 
 
@@ -268,6 +268,6 @@ def test_version_imports_no_heavy_module() -> None:
 
 def test_args_defaults() -> None:
     args = Args({}, [], [])
-    assert (args.text("x", "d"), args.number("x", 3), args.seconds("x", 1.5), args.on("x"), args.many("x")) == (
+    assert (args.text("x", "d"), args.number("x", 3), args.seconds("x", 1.5), args.boolean("x"), args.texts("x")) == (
         "d", 3, 1.5, False, [],
     )  # fmt: skip

@@ -18,7 +18,7 @@ from node.agent.options import AgentOptions
 from node.backend import Applied
 from node.errors import Refused
 from node.external.assignment import CAPABILITIES_META, NODE_HEALTH
-from node.external.verbs import ExternalCheck, ListExternal, RemoveInstance, ReportResult
+from node.external.rpcs import ExternalCheck, ListExternal, RemoveInstance, ReportResult
 from node.server import external_checks
 from raftstate.model.catalog import CRITICAL, PASSING, SERF_HEALTH, Check, Node, ServiceInstance
 from raftstate.state.commands import CatalogRegister, RegisterCheck, Txn

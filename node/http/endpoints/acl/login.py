@@ -12,7 +12,7 @@ from node.http.endpoints.acl.tokens import respond_with_token
 from node.http.respond import json_response
 from node.http.responses.acl import AuthUrlRow, TokenRow
 from node.http.writing import body_as
-from node.verbs import Login, LoginCallback, LoginUrl, Logout, NewToken, Verb, call_verb
+from node.operator_rpcs import Login, LoginCallback, LoginUrl, Logout, NewToken, OperatorRpc, call_operator
 from raftstate.model.wire import Wire
 
 routes = Routes("login", when_enabled, write=OPEN_UNFILTERED)
@@ -44,8 +44,8 @@ class CallbackBody(Wire, frozen=True):
     client_nonce: str = ""
 
 
-async def _token(ctx: Context, request: web.Request, verb: Verb[NewToken]) -> web.Response:
-    token = await call_verb(ctx.backend, verb)
+async def _token(ctx: Context, request: web.Request, rpc: OperatorRpc[NewToken]) -> web.Response:
+    token = await call_operator(ctx.backend, rpc)
     with using_token(token["secret"]):
         return await respond_with_token(ctx, request, token["accessor_id"], token["secret"])
 
@@ -60,15 +60,15 @@ async def login(ctx: Context, request: web.Request) -> web.StreamResponse:
 @routes.add("POST", "/v1/acl/logout", response=bool)
 async def logout(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Delete the request's own token, if it was created by a login."""
-    return json_response(await call_verb(ctx.backend, Logout(request_token(request))))
+    return json_response(await call_operator(ctx.backend, Logout(request_token(request))))
 
 
 @routes.add("POST", "/v1/acl/oidc/auth-url", body=AuthUrlBody, response=AuthUrlRow)
 async def auth_url(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Return the URL at which a browser logs in to an auth method's OIDC provider."""
     body = await body_as(ctx, request, AuthUrlBody)
-    verb = LoginUrl(body.auth_method, body.redirect_uri, body.client_nonce, body.meta or {})
-    return json_response({"AuthURL": await call_verb(ctx.backend, verb)})
+    rpc = LoginUrl(body.auth_method, body.redirect_uri, body.client_nonce, body.meta or {})
+    return json_response({"AuthURL": await call_operator(ctx.backend, rpc)})
 
 
 @routes.add("POST", "/v1/acl/oidc/callback", body=CallbackBody, response=TokenRow)

@@ -19,9 +19,9 @@ from node.acme import directory, orders, self_check
 from node.acme.orders import CertificateOrders
 from node.acme.schedule import hosts_failed, parse_timestamp
 from node.errors import Refused
+from node.operator_rpcs import RenewAcmeCertificate
 from node.server.gateway_keys import key_problem
 from node.server.token_secrets import TokenSecrets
-from node.verbs import RenewAcmeCertificate
 from raftstate.errors import RaftError
 from raftstate.model.acme import AcmeCertificate, certificate_key_name
 from raftstate.state.acme_certificates import AcmeAccounts, AcmeCertificates

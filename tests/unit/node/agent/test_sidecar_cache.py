@@ -16,8 +16,8 @@ from node.agent import sidecars
 from node.agent.cache import files
 from node.backend import Contact, ViewEvent
 from node.errors import NoLeader
+from node.operator_rpcs import OpenKeys, decode_rpc
 from node.server.gateway_keys import GatewayKeys
-from node.verbs import OpenKeys, decode_verb
 from raftstate.model.acme import AcmeCertificate, certificate_key_name
 from raftstate.model.sidecar import ListenerCertificate
 from raftstate.state import commands
@@ -56,12 +56,12 @@ class Servers(SigningBackend):
         async for event in super().subscribe(name, params):
             yield event
 
-    async def operator(self, verb: str, params: Mapping[str, Any] | None = None) -> Any:
-        if verb != OpenKeys.verb:
-            return await super().operator(verb, params)
+    async def operator(self, rpc_name: str, params: Mapping[str, Any] | None = None) -> Any:
+        if rpc_name != OpenKeys.rpc_name:
+            return await super().operator(rpc_name, params)
         if not (self.up.is_set() and self.opens_keys):
             raise NoLeader
-        return await GatewayKeys(lambda: self.machine.store, self.secrets).open(decode_verb(OpenKeys, params or {}))
+        return await GatewayKeys(lambda: self.machine.store, self.secrets).open(decode_rpc(OpenKeys, params or {}))
 
 
 @pytest.fixture

@@ -75,4 +75,6 @@ async def test_a_rotation_is_retried_with_the_same_request_id() -> None:
 
 async def test_a_wait_ends_when_the_servers_refuse_its_token() -> None:
     async with asyncio.timeout(PATIENCE_S):
-        await backend(Unreachable(), Refused("ACL not found")).newer("kv.get", {"key": "a"}, 1, 2 * PATIENCE_S)
+        await backend(Unreachable(), Refused("ACL not found")).wait_for_change(
+            "kv.get", {"key": "a"}, 1, 2 * PATIENCE_S
+        )

@@ -285,8 +285,8 @@ class Leaderless(LocalBackend):
     def contact(self) -> Contact:
         return Contact(False, 9000)
 
-    async def operator(self, verb: str, params: Mapping[str, Any] | None = None) -> Any:
-        if verb == "node.servers":
+    async def operator(self, rpc_name: str, params: Mapping[str, Any] | None = None) -> Any:
+        if rpc_name == "node.servers":
             return {
                 "Servers": [{"Node": "s1", "Address": "10.0.0.1:8300"}, {"Node": "n1", "Address": "10.0.0.2:8300"}]
             }

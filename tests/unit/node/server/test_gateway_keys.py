@@ -73,7 +73,7 @@ async def test_a_key_is_encrypted_stored_and_decrypted_for_its_gateway(tmp_path:
         views = Views(one)
         held = ViewSet(views, changed.set)
         certificates = GatewayCertificates(
-            "edge", "client-1", views.call_verb, held, changed.set, LeafEntry("edge", "edge")
+            "edge", "client-1", views.call_operator, held, changed.set, LeafEntry("edge", "edge")
         )
         async with asyncio.timeout(PATIENCE_S):
             while (found := certificates.for_listener(LISTENER)) is None:
@@ -105,7 +105,7 @@ async def test_gateways_serve_the_certificates_that_the_leader_ordered(tmp_path:
         views = Views(one)
         held = ViewSet(views, changed.set)
         certificates = GatewayCertificates(
-            "edge", "client-1", views.call_verb, held, changed.set, LeafEntry("edge", "edge")
+            "edge", "client-1", views.call_operator, held, changed.set, LeafEntry("edge", "edge")
         )
         challenges = GatewayChallenges(held)
         for number in range(2):

@@ -6,8 +6,8 @@ from typing import Any
 
 import msgspec
 
+from node.operator_rpcs import ProxyDemands, ShareLimits, decode_rpc
 from node.server.limit_shares import SharedLimits
-from node.verbs import ProxyDemands, ShareLimits, decode_verb
 from raftstate.model.request_limits import Demand
 
 LIMIT = "request-limits 'edge' 0"
@@ -19,7 +19,7 @@ async def test_shares_follow_demand_at_each_agents_sidecars_and_workers() -> Non
     async def report(node: str, *asked: float) -> Any:
         demands = tuple(Demand(LIMIT, "10.0.0.9", one, one, 1.0, worker) for worker, one in enumerate(asked))
         given = msgspec.to_builtins(ShareLimits(node, {"edge": ProxyDemands((LIMIT,), demands)}))
-        return msgspec.to_builtins(await limits.run(decode_verb(ShareLimits, given)))
+        return msgspec.to_builtins(await limits.run(decode_rpc(ShareLimits, given)))
 
     assert await report("one", 4.0) == {"shares": {"edge": ()}, "every_s": 0.5}, "it admits the whole alone"
     two = (await report("two", 9.0, 3.0))["shares"]["edge"]

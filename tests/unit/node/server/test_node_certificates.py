@@ -15,6 +15,7 @@ import pytest
 from node.backend import Applied
 from node.config_file import load_config
 from node.errors import Refused
+from node.operator_rpcs import CreateJoinToken, GetRotationStatus, RotateNodeCa
 from node.protocol import JoinReply, JoinRequest, decode, encode
 from node.rpc.server import Call
 from node.server.agent_reports import LaggingNodes
@@ -22,7 +23,6 @@ from node.server.node_certificates import NodeCertificates
 from node.tls.certificates import create_csr, create_node_ca
 from node.tls.contexts import Peer
 from node.tls.join_tokens import create_token
-from node.verbs import CreateJoinToken, GetRotationStatus, RotateNodeCa
 from raftstate.model.kv import KVEntry
 from raftstate.state.commands import KVCas
 

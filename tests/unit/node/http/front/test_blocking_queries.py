@@ -185,12 +185,12 @@ class Reader:
 
 
 class Query:
-    """What `newer` waits for."""
+    """What `wait_for_change` waits for."""
 
     def __init__(self) -> None:
         self.calls: list[asyncio.Future[None]] = []
 
-    async def newer(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
+    async def wait_for_change(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
         self.calls.append(asyncio.get_running_loop().create_future())
         await self.calls[-1]
 
@@ -208,7 +208,7 @@ def parked(wait_s: float = 60.0) -> Parked:
 async def test_a_spurious_wakeup_keeps_requests_parked_until_their_timeout() -> None:
     query, log = Query(), list[str]()
     outcomes: list[bytes | Parked] = [parked(), b"new"]
-    lot, head = ParkedQueries(query.newer), head_of()
+    lot, head = ParkedQueries(query.wait_for_change), head_of()
     patient, hasty = (cast(Connection, Reader(name, log, outcomes)) for name in ("patient", "hasty"))
     lot.park(patient, head, parked())
     lot.park(hasty, head, parked(0.0))
@@ -239,7 +239,7 @@ async def test_an_error_while_waiting_is_answered_and_not_retried() -> None:
 
 async def test_a_request_that_arrives_while_a_response_is_built_waits_for_the_next() -> None:
     query, log = Query(), list[str]()
-    lot, head = ParkedQueries(query.newer), head_of()
+    lot, head = ParkedQueries(query.wait_for_change), head_of()
     late = cast(Connection, Reader("late", log, [b"second"]))
 
     class Slow(Reader):
@@ -259,7 +259,7 @@ async def test_a_request_that_arrives_while_a_response_is_built_waits_for_the_ne
 
 async def test_the_event_loop_runs_between_batches_of_responses() -> None:
     query, log = Query(), list[str]()
-    lot, head = ParkedQueries(query.newer), head_of()
+    lot, head = ParkedQueries(query.wait_for_change), head_of()
     count = parking.RESPONSES_PER_ITERATION * 10
     for number in range(count):
         lot.park(cast(Connection, Reader(str(number), log, [b"x"] * 2)), head, parked())

@@ -1,6 +1,6 @@
-"""Operator RPCs (*verbs*): every server operation other than reading and writing the state store.
+"""Operator RPCs: every server operation other than reading and writing the state store.
 
-Each verb is a type whose fields are its parameters. It is sent as a name and a map of those fields
+Each RPC is a type whose fields are its parameters. It is sent as a name and a map of those fields
 (`node.protocol.OperatorRequest`), because servers of other releases may know fewer or more fields. The RPCs for mesh
 traffic are in `node.mesh.reports`.
 """
@@ -21,27 +21,27 @@ Result = TypeVar("Result", covariant=True)
 Text = Annotated[str, msgspec.Meta(min_length=1)]
 
 
-class Verb(msgspec.Struct, Generic[Result], frozen=True, omit_defaults=True):
+class OperatorRpc(msgspec.Struct, Generic[Result], frozen=True, omit_defaults=True):
     """Base class of all operator RPCs. ``Result`` is the result type."""
 
-    verb: ClassVar[str]
+    rpc_name: ClassVar[str]
 
 
-V = TypeVar("V", bound=Verb[Any])
+V = TypeVar("V", bound=OperatorRpc[Any])
 
 
-async def call_verb(backend: Reads, request: Verb[A]) -> A:
+async def call_operator(backend: Reads, request: OperatorRpc[A]) -> A:
     """Run an operator RPC, on the leader if it requires that. Raises NodeError."""
-    response: A = await backend.operator(request.verb, msgspec.to_builtins(request, builtin_types=(bytes,)))
+    response: A = await backend.operator(request.rpc_name, msgspec.to_builtins(request, builtin_types=(bytes,)))
     return response
 
 
-def decode_verb(kind: type[V], params: Mapping[str, Any]) -> V:
-    """Decode a received verb. Raises BadRequest, which names the invalid field."""
+def decode_rpc(kind: type[V], params: Mapping[str, Any]) -> V:
+    """Decode a received RPC. Raises BadRequest, which names the invalid field."""
     try:
         request: V = msgspec.convert(dict(params), kind)
     except msgspec.ValidationError as error:
-        raise BadRequest(f"{kind.verb}: {error}") from None
+        raise BadRequest(f"{kind.rpc_name}: {error}") from None
     return request
 
 
@@ -66,43 +66,43 @@ class RaftConfiguration(TypedDict):
     Index: int
 
 
-class GetRaftConfiguration(Verb[RaftConfiguration], frozen=True):
+class GetRaftConfiguration(OperatorRpc[RaftConfiguration], frozen=True):
     """Return the servers, as the leader knows them."""
 
-    verb = "raft.configuration"
+    rpc_name = "raft.configuration"
     consistent: bool = False
     """Whether a quorum must confirm the leadership first."""
 
 
-class AddPeer(Verb[None], frozen=True):
+class AddPeer(OperatorRpc[None], frozen=True):
     """Add a server. It becomes a voter once it has caught up."""
 
-    verb = "raft.add_peer"
+    rpc_name = "raft.add_peer"
     id: Text
     address: Text
 
 
-class RemovePeer(Verb[None], frozen=True):
+class RemovePeer(OperatorRpc[None], frozen=True):
     """Remove a server, by its id, its node's name or its address."""
 
-    verb = "raft.remove_peer"
+    rpc_name = "raft.remove_peer"
     id: str = ""
     address: str = ""
     asked: str = ""
     """On a retry after a lost response: the leader that received the previous attempt."""
 
 
-class Leave(Verb[None], frozen=True):
+class Leave(OperatorRpc[None], frozen=True):
     """Remove the calling server; completes when a quorum has committed the removal."""
 
-    verb = "raft.leave"
+    rpc_name = "raft.leave"
     id: Text
 
 
-class TransferLeader(Verb[None], frozen=True):
+class TransferLeader(OperatorRpc[None], frozen=True):
     """Transfer leadership to the given server, or to any."""
 
-    verb = "raft.transfer_leader"
+    rpc_name = "raft.transfer_leader"
     id: str = ""
     asked: str = ""
     """As in `RemovePeer`."""
@@ -137,22 +137,22 @@ class RaftStatus(TypedDict):
     members: list[RaftMember]
 
 
-class GetRaftStatus(Verb[RaftStatus], frozen=True):
+class GetRaftStatus(OperatorRpc[RaftStatus], frozen=True):
     """Return the responding server's own view of Raft."""
 
-    verb = "raft.status"
+    rpc_name = "raft.status"
 
 
-class LeaderAddress(Verb[str], frozen=True):
+class LeaderAddress(OperatorRpc[str], frozen=True):
     """The leader's address, IP:PORT; empty if there is none."""
 
-    verb = "status.leader"
+    rpc_name = "status.leader"
 
 
-class PeerAddresses(Verb[list[str]], frozen=True):
+class PeerAddresses(OperatorRpc[list[str]], frozen=True):
     """The addresses of the voters."""
 
-    verb = "status.peers"
+    rpc_name = "status.peers"
 
 
 class KnownServer(TypedDict):
@@ -169,16 +169,16 @@ class KnownServers(TypedDict):
     Connected: str
 
 
-class GetKnownServers(Verb[KnownServers], frozen=True):
+class GetKnownServers(OperatorRpc[KnownServers], frozen=True):
     """Return the servers that the receiving node knows; never forwarded."""
 
-    verb = "node.servers"
+    rpc_name = "node.servers"
 
 
-class GetRowCounts(Verb[dict[str, int]], frozen=True):
+class GetRowCounts(OperatorRpc[dict[str, int]], frozen=True):
     """Return the row counts of the larger tables in a server's state."""
 
-    verb = "state.rows"
+    rpc_name = "state.rows"
 
 
 class Blocked(TypedDict):
@@ -187,28 +187,28 @@ class Blocked(TypedDict):
     Blocked: list[str]
 
 
-class Block(Verb[Blocked], frozen=True):
+class Block(OperatorRpc[Blocked], frozen=True):
     """Drop all frames to and from these nodes, or only those from them. Affects only the receiving node."""
 
-    verb = "faults.block"
+    rpc_name = "faults.block"
     peers: list[str] = []
     one_way: bool = False
 
 
-class GetFeatureLevel(Verb[int], frozen=True):
+class GetFeatureLevel(OperatorRpc[int], frozen=True):
     """Return the feature level that a server supports. Older releases do not implement this RPC."""
 
-    verb = "level.known"
+    rpc_name = "level.known"
 
 
-class RaiseFeatureLevel(Verb[int | None], frozen=True):
+class RaiseFeatureLevel(OperatorRpc[int | None], frozen=True):
     """Raise the cluster's feature level now, because a write needs it. A rejection names the older servers.
 
     The result is the level that the leader itself supports, which the caller must check: see
     `node.levels.check_leader`.
     """
 
-    verb = "level.reach"
+    rpc_name = "level.reach"
     level: int
     by: str
     """The feature that needs the level."""
@@ -258,22 +258,22 @@ class AutopilotSettings(TypedDict):
     ModifyIndex: int
 
 
-class GetAutopilotHealth(Verb[AutopilotHealth], frozen=True):
+class GetAutopilotHealth(OperatorRpc[AutopilotHealth], frozen=True):
     """Return the health of the servers."""
 
-    verb = "autopilot.health"
+    rpc_name = "autopilot.health"
 
 
-class GetAutopilotSettings(Verb[AutopilotSettings], frozen=True):
+class GetAutopilotSettings(OperatorRpc[AutopilotSettings], frozen=True):
     """Return autopilot's effective settings."""
 
-    verb = "autopilot.configuration"
+    rpc_name = "autopilot.configuration"
 
 
-class RotateRoot(Verb[dict[str, Any]], frozen=True):
+class RotateRoot(OperatorRpc[dict[str, Any]], frozen=True):
     """Create a new root for the mesh CA and return the ``CARoot``. Idempotent for the same request ID."""
 
-    verb = "ca.rotate"
+    rpc_name = "ca.rotate"
     request_id: str = ""
 
 
@@ -285,10 +285,10 @@ class JoinTokenAnswer(TypedDict):
     ExpirationTime: str
 
 
-class CreateJoinToken(Verb[JoinTokenAnswer], frozen=True):
+class CreateJoinToken(OperatorRpc[JoinTokenAnswer], frozen=True):
     """Create a join token for new hosts."""
 
-    verb = "join.token"
+    rpc_name = "join.token"
     role: str | None = None
     """``client`` (the default) or ``server``."""
     ttl_s: float | None = None
@@ -300,10 +300,10 @@ class RotationAnswer(TypedDict):
     Trusted: int
 
 
-class RotateNodeCa(Verb[RotationAnswer], frozen=True):
+class RotateNodeCa(OperatorRpc[RotationAnswer], frozen=True):
     """Start a rotation of the node CA."""
 
-    verb = "node_ca.rotate"
+    rpc_name = "node_ca.rotate"
 
 
 class RotationStatus(TypedDict):
@@ -319,10 +319,10 @@ class RotationStatus(TypedDict):
     """The earliest time at which the old CA is dropped; empty unless the step is ``retire``."""
 
 
-class GetRotationStatus(Verb[RotationStatus], frozen=True):
+class GetRotationStatus(OperatorRpc[RotationStatus], frozen=True):
     """Return the progress of the node CA rotation."""
 
-    verb = "node_ca.status"
+    rpc_name = "node_ca.status"
 
 
 # -- access control ------------------------------------------------------------------------------------------------
@@ -335,36 +335,36 @@ class NewToken(TypedDict):
     secret: str
 
 
-class Login(Verb[NewToken], frozen=True):
+class Login(OperatorRpc[NewToken], frozen=True):
     """Exchange another system's token for an ACL token. ``meta`` appears in its description."""
 
-    verb = "acl.login"
+    rpc_name = "acl.login"
     method: str
     bearer_token: str
     meta: dict[str, str] = {}
 
 
-class Logout(Verb[bool], frozen=True):
+class Logout(OperatorRpc[bool], frozen=True):
     """Delete a token that was created by a login."""
 
-    verb = "acl.logout"
+    rpc_name = "acl.logout"
     token: str = ""
 
 
-class LoginUrl(Verb[str], frozen=True):
+class LoginUrl(OperatorRpc[str], frozen=True):
     """Return the URL for a browser login. The client sends the same ``client_nonce`` to start and to finish it."""
 
-    verb = "acl.oidc_url"
+    rpc_name = "acl.oidc_url"
     method: str
     redirect_uri: str
     client_nonce: str = ""
     meta: dict[str, str] = {}
 
 
-class LoginCallback(Verb[NewToken], frozen=True):
+class LoginCallback(OperatorRpc[NewToken], frozen=True):
     """Finish a browser login with the values that the provider returned."""
 
-    verb = "acl.oidc_callback"
+    rpc_name = "acl.oidc_callback"
     method: str
     state: str
     code: str
@@ -379,10 +379,10 @@ class Outcome(TypedDict):
     refusal: tuple[str, str, int] | None
 
 
-class WriteAcl(Verb[Outcome], frozen=True):
+class WriteAcl(OperatorRpc[Outcome], frozen=True):
     """Write a MessagePack-encoded ACL command, if the caller's token allows it (`node.server.acl_writes`)."""
 
-    verb = "acl.write"
+    rpc_name = "acl.write"
     token: str
     command: bytes
     request_id: str
@@ -390,19 +390,19 @@ class WriteAcl(Verb[Outcome], frozen=True):
     """The secret of the token that the command writes."""
 
 
-class WriteBatch(Verb[Outcome], frozen=True):
+class WriteBatch(OperatorRpc[Outcome], frozen=True):
     """Write a MessagePack-encoded batch, if the caller's token allows all of it (`node.server.batch_writes`)."""
 
-    verb = "batch.write"
+    rpc_name = "batch.write"
     token: str
     command: bytes
     request_id: str
 
 
-class OpenSecrets(Verb[dict[str, str]], frozen=True):
+class OpenSecrets(OperatorRpc[dict[str, str]], frozen=True):
     """Decrypt the ``sealed`` secrets and return them under the same keys. Requires permission to write ACL tokens."""
 
-    verb = "acl.secrets"
+    rpc_name = "acl.secrets"
     token: str
     sealed: dict[str, bytes]
 
@@ -410,10 +410,10 @@ class OpenSecrets(Verb[dict[str, str]], frozen=True):
 # -- certificates of gateways --------------------------------------------------------------------------------------
 
 
-class SealKey(Verb[str], frozen=True):
+class SealKey(OperatorRpc[str], frozen=True):
     """Encrypt a certificate's private key, or the key of an ACME external account."""
 
-    verb = "certificate.seal"
+    rpc_name = "certificate.seal"
     name: str = ""
     certificate: str = ""
     key: str = ""
@@ -421,10 +421,10 @@ class SealKey(Verb[str], frozen=True):
     """Whether this is an account key."""
 
 
-class OpenKeys(Verb[dict[str, str]], frozen=True):
+class OpenKeys(OperatorRpc[dict[str, str]], frozen=True):
     """Return the keys of the certificates that a gateway's listeners use. Only for the node that runs the gateway."""
 
-    verb = "certificate.open"
+    rpc_name = "certificate.open"
     gateway: str = ""
     node: str = ""
     names: tuple[str, ...] = ()
@@ -438,10 +438,10 @@ class AcmeRenewal(TypedDict):
     """False if an order was in flight already."""
 
 
-class RenewAcmeCertificate(Verb[AcmeRenewal], frozen=True):
+class RenewAcmeCertificate(OperatorRpc[AcmeRenewal], frozen=True):
     """Order the certificate of an ``acme-certificate`` entry now."""
 
-    verb = "acme.renew"
+    rpc_name = "acme.renew"
     name: str = ""
 
 
@@ -464,10 +464,10 @@ class LimitAllocation(TypedDict):
     """Seconds until the next report is due."""
 
 
-class ShareLimits(Verb[LimitAllocation], frozen=True):
+class ShareLimits(OperatorRpc[LimitAllocation], frozen=True):
     """Report the demand at an agent's sidecars, and return each sidecar's share of the shared limits."""
 
-    verb = "mesh.limits"
+    rpc_name = "mesh.limits"
     node: str
     proxies: dict[str, ProxyDemands] = msgspec.field(name="places")
     """The demand, by sidecar ID."""

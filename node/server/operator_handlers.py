@@ -1,4 +1,4 @@
-"""The operator RPCs (*verbs*) that a server implements, and which of them run on the leader. See `node.verbs`."""
+"""The operator RPCs that a server implements, and which of them run on the leader. See `node.operator_rpcs`."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from node import operator_rpcs as rpcs
 from node import protocol
-from node import verbs as v
 from node.ca.sealing import SealError
 from node.errors import BadRequest, NoLeader, Refused, TimedOut, UnknownOutcome, Unreachable
 from node.protocol import OperatorRequest, RestoreRequest, encode
@@ -33,7 +33,9 @@ if TYPE_CHECKING:
 OPERATOR_TIMEOUT_S = 30.0
 ADD_TIMEOUT_S = 60.0
 SNAPSHOT_TIMEOUT_S = 600.0
-READ_ONLY_VERBS = frozenset({v.GetRaftConfiguration.verb, v.GetAutopilotHealth.verb, v.GetAutopilotSettings.verb})
+READ_ONLY_RPCS = frozenset(
+    {rpcs.GetRaftConfiguration.rpc_name, rpcs.GetAutopilotHealth.rpc_name, rpcs.GetAutopilotSettings.rpc_name}
+)
 """The leader's read-only RPCs."""
 _COUNTED_TABLES = ("nodes", "services", "checks", "intentions", "kv", "sessions", "config_entries", "tokens")
 
@@ -41,7 +43,7 @@ Handler = Callable[[dict[str, Any]], Awaitable[Any]]
 """Runs an RPC, given its parameters by name."""
 
 
-class OperatorVerbs:
+class OperatorHandlers:
     """Runs operator RPCs on this server, or on the leader if they require it."""
 
     def __init__(
@@ -51,8 +53,8 @@ class OperatorVerbs:
         authority: MeshCa,
         faults: FaultFilter,
         *,
-        health: Callable[[], v.AutopilotHealth],
-        autopilot: Callable[[], v.AutopilotSettings],
+        health: Callable[[], rpcs.AutopilotHealth],
+        autopilot: Callable[[], rpcs.AutopilotSettings],
         names: Callable[[], dict[str, str]] = dict,
     ) -> None:
         """``names`` returns the servers' node names by Raft ID."""
@@ -60,49 +62,49 @@ class OperatorVerbs:
         self._health, self._autopilot, self._names = health, autopilot, names
         self.level: FeatureLevel | None = None
         """The cluster's feature level."""
-        self._leader_verbs: dict[str, Handler] = {}
-        self._local_verbs: dict[str, Handler] = {}
-        self.add(v.GetRaftConfiguration, self._configuration, on_leader=True)
-        self.add(v.AddPeer, self._add_peer, on_leader=True)
-        self.add(v.RemovePeer, self._remove_peer, on_leader=True)
-        self.add(v.Leave, self._leave, on_leader=True)
-        self.add(v.TransferLeader, self._transfer_leader, on_leader=True)
-        self.add(v.GetAutopilotHealth, self._autopilot_health, on_leader=True)
-        self.add(v.GetAutopilotSettings, self._autopilot_settings, on_leader=True)
-        self.add(v.RotateRoot, self._rotate_root, on_leader=True)
-        self.add(v.GetRaftStatus, self._raft_status)
-        self.add(v.LeaderAddress, self._leader_address)
-        self.add(v.PeerAddresses, self._peer_addresses)
-        self.add(v.Block, self._block)
-        self.add(v.GetKnownServers, self._servers)
-        self.add(v.GetRowCounts, self._state_rows)
+        self._leader_handlers: dict[str, Handler] = {}
+        self._local_handlers: dict[str, Handler] = {}
+        self.add(rpcs.GetRaftConfiguration, self._configuration, on_leader=True)
+        self.add(rpcs.AddPeer, self._add_peer, on_leader=True)
+        self.add(rpcs.RemovePeer, self._remove_peer, on_leader=True)
+        self.add(rpcs.Leave, self._leave, on_leader=True)
+        self.add(rpcs.TransferLeader, self._transfer_leader, on_leader=True)
+        self.add(rpcs.GetAutopilotHealth, self._autopilot_health, on_leader=True)
+        self.add(rpcs.GetAutopilotSettings, self._autopilot_settings, on_leader=True)
+        self.add(rpcs.RotateRoot, self._rotate_root, on_leader=True)
+        self.add(rpcs.GetRaftStatus, self._raft_status)
+        self.add(rpcs.LeaderAddress, self._leader_address)
+        self.add(rpcs.PeerAddresses, self._peer_addresses)
+        self.add(rpcs.Block, self._block)
+        self.add(rpcs.GetKnownServers, self._servers)
+        self.add(rpcs.GetRowCounts, self._state_rows)
 
-    def add(self, kind: type[v.V], run: Callable[[v.V], Awaitable[Any]], *, on_leader: bool = False) -> None:
+    def add(self, kind: type[rpcs.V], run: Callable[[rpcs.V], Awaitable[Any]], *, on_leader: bool = False) -> None:
         """Add an RPC that runs on any server, or with ``on_leader`` only on the leader."""
-        self.add_raw(kind.verb, lambda params: run(v.decode_verb(kind, params)), on_leader=on_leader)
+        self.add_raw(kind.rpc_name, lambda params: run(rpcs.decode_rpc(kind, params)), on_leader=on_leader)
 
     def add_raw(self, name: str, run: Handler, *, on_leader: bool = False) -> None:
         """Add an RPC that decodes its own parameters."""
-        (self._leader_verbs if on_leader else self._local_verbs)[name] = run
+        (self._leader_handlers if on_leader else self._local_handlers)[name] = run
 
     async def run(self, request: OperatorRequest) -> bytes:
         """Run an RPC; return its value as MessagePack. Raises BadRequest for an unknown one."""
-        if (local := self._local_verbs.get(request.verb)) is not None:
+        if (local := self._local_handlers.get(request.rpc_name)) is not None:
             try:
                 return to_msgpack(await local(request.params))
             except RaftError as error:
                 raise translate(error) from None
-        verb = self._leader_verbs.get(request.verb)
-        if verb is None:
-            known = ", ".join(sorted((*self._local_verbs, *self._leader_verbs)))
-            raise BadRequest(f"unknown operator verb {request.verb!r}; known: {known}")
+        handler = self._leader_handlers.get(request.rpc_name)
+        if handler is None:
+            known = ", ".join(sorted((*self._local_handlers, *self._leader_handlers)))
+            raise BadRequest(f"unknown operator RPC {request.rpc_name!r}; known: {known}")
 
         params = dict(request.params)
-        if request.verb == v.RotateRoot.verb:
+        if request.rpc_name == rpcs.RotateRoot.rpc_name:
             params.setdefault("request_id", uuid.uuid4().hex)
 
         async def run_locally(remaining_s: float) -> bytes:
-            return to_msgpack(await verb(params))
+            return to_msgpack(await handler(params))
 
         async def forward_to_leader(leader: ClientConnection, remaining_s: float) -> bytes:
             forward = encode(msgspec.structs.replace(request, params=params, forwarded=True))
@@ -115,8 +117,8 @@ class OperatorVerbs:
         return await self._route.run(
             run_locally,
             forward_to_leader,
-            timeout_s=ADD_TIMEOUT_S if request.verb == v.AddPeer.verb else OPERATOR_TIMEOUT_S,
-            write=request.verb not in READ_ONLY_VERBS,
+            timeout_s=ADD_TIMEOUT_S if request.rpc_name == rpcs.AddPeer.rpc_name else OPERATOR_TIMEOUT_S,
+            write=request.rpc_name not in READ_ONLY_RPCS,
             forwarded=request.forwarded,
         )
 
@@ -127,20 +129,20 @@ class OperatorVerbs:
 
     # -- leader RPCs -----------------------------------------------------------------------------------------------
 
-    async def _configuration(self, request: v.GetRaftConfiguration) -> v.RaftConfiguration:
+    async def _configuration(self, request: rpcs.GetRaftConfiguration) -> rpcs.RaftConfiguration:
         await self._replica.reads.barrier("consistent" if request.consistent else "default")
         members = ((member.id, member.address, member.voter) for member in self._replica.members())
         servers = raft_servers(members, self._replica.leader, self._names())
         return {"Servers": servers, "Index": self._replica.status().commit_index}
 
-    async def _add_peer(self, request: v.AddPeer) -> None:
+    async def _add_peer(self, request: rpcs.AddPeer) -> None:
         if self.level is not None:
             await self.level.admit(request.id, request.address)
         await self._replica.membership.add(request.id, request.address, ADD_TIMEOUT_S)
 
-    async def _remove_peer(self, request: v.RemovePeer) -> None:
+    async def _remove_peer(self, request: rpcs.RemovePeer) -> None:
         if not request.id and not request.address:
-            raise BadRequest(f"{request.verb} needs id or address")
+            raise BadRequest(f"{request.rpc_name} needs id or address")
         members = self._replica.members()
         if request.id:
             matches = [member for member in members if member.id == self._id_of(request.id)]
@@ -153,12 +155,12 @@ class OperatorVerbs:
             raise Refused(f"no such server in the raft configuration, which has {known}", http_status=404)
         await self._replica.membership.remove(matches[0].id)
 
-    async def _leave(self, request: v.Leave) -> None:
+    async def _leave(self, request: rpcs.Leave) -> None:
         """Return only once a quorum confirms that this server's removal is committed."""
         await self._replica.reads.barrier("consistent")
         await self._replica.membership.remove(request.id)
 
-    async def _transfer_leader(self, request: v.TransferLeader) -> None:
+    async def _transfer_leader(self, request: rpcs.TransferLeader) -> None:
         target = self._id_of(request.id) if request.id else None
         voters = [member.id for member in self._replica.members() if member.voter]
         if target is not None and target not in voters:
@@ -169,20 +171,20 @@ class OperatorVerbs:
         if not already_transferred and target != self._replica.leader:
             await self._replica.membership.transfer_leadership(target)
 
-    async def _autopilot_health(self, request: v.GetAutopilotHealth) -> v.AutopilotHealth:
+    async def _autopilot_health(self, request: rpcs.GetAutopilotHealth) -> rpcs.AutopilotHealth:
         await self._replica.reads.barrier("default")
         return self._health()
 
-    async def _autopilot_settings(self, request: v.GetAutopilotSettings) -> v.AutopilotSettings:
+    async def _autopilot_settings(self, request: rpcs.GetAutopilotSettings) -> rpcs.AutopilotSettings:
         await self._replica.reads.barrier("default")
         return self._autopilot()
 
-    async def _rotate_root(self, request: v.RotateRoot) -> Any:
+    async def _rotate_root(self, request: rpcs.RotateRoot) -> Any:
         return await self._authority.rotate(request_id=request.request_id)
 
     # -- local RPCs ------------------------------------------------------------------------------------------------
 
-    async def _raft_status(self, request: v.GetRaftStatus) -> v.RaftStatus:
+    async def _raft_status(self, request: rpcs.GetRaftStatus) -> rpcs.RaftStatus:
         replica, names = self._replica, self._names()
         if replica.started:
             status = replica.status()
@@ -214,23 +216,23 @@ class OperatorVerbs:
             ],
         }
 
-    async def _leader_address(self, request: v.LeaderAddress) -> str:
+    async def _leader_address(self, request: rpcs.LeaderAddress) -> str:
         leader = self._replica.leader
         return (self._route.address_of(leader) or "") if leader is not None else ""
 
-    async def _peer_addresses(self, request: v.PeerAddresses) -> list[str]:
+    async def _peer_addresses(self, request: rpcs.PeerAddresses) -> list[str]:
         return [member.address for member in self._replica.members() if member.voter]
 
-    async def _block(self, request: v.Block) -> v.Blocked:
+    async def _block(self, request: rpcs.Block) -> rpcs.Blocked:
         return {"Blocked": self._faults.block(list(map(self._id_of, request.peers)), one_way=request.one_way)}
 
-    async def _state_rows(self, request: v.GetRowCounts) -> dict[str, int]:
+    async def _state_rows(self, request: rpcs.GetRowCounts) -> dict[str, int]:
         """Return the row counts of the state's larger tables."""
         machine = self._replica.machine
         assert isinstance(machine, StateMachine)
         return {table: len(getattr(machine.store, table).rows) for table in _COUNTED_TABLES}
 
-    async def _servers(self, request: v.GetKnownServers) -> v.KnownServers:
+    async def _servers(self, request: rpcs.GetKnownServers) -> rpcs.KnownServers:
         names = self._names()
         return {
             "Servers": [

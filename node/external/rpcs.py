@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from node.verbs import Text, Verb
+from node.operator_rpcs import OperatorRpc, Text
 from raftstate.model.catalog import Check
 
 NO_AGENT = "all agents have external_checks off or run an older release"
@@ -33,17 +33,17 @@ class AssignedChecks(msgspec.Struct, frozen=True):
     checks: tuple[AssignedCheck, ...] = ()
 
 
-class GetAssignedChecks(Verb[dict[str, Any]], frozen=True):
+class GetAssignedChecks(OperatorRpc[dict[str, Any]], frozen=True):
     """Return the calling agent's `AssignedChecks`."""
 
-    verb = "external.assigned"
+    rpc_name = "external.assigned"
     by: str = ""
 
 
-class ReportResult(Verb[bool], frozen=True):
+class ReportResult(OperatorRpc[bool], frozen=True):
     """Write a check's result. Returns False if the check has changed; the agent then refetches its assignment."""
 
-    verb = "external.result"
+    rpc_name = "external.result"
     node: Text
     check_id: Text
     status: Text
@@ -51,23 +51,23 @@ class ReportResult(Verb[bool], frozen=True):
     by: str = ""
 
 
-class RemoveInstance(Verb[bool], frozen=True):
+class RemoveInstance(OperatorRpc[bool], frozen=True):
     """Deregister the instance of a check that has been critical for longer than its definition allows."""
 
-    verb = "external.remove"
+    rpc_name = "external.remove"
     node: Text
     check_id: Text
     by: str = ""
 
 
-AGENT_VERBS = frozenset({GetAssignedChecks.verb, ReportResult.verb, RemoveInstance.verb})
+AGENT_RPCS = frozenset({GetAssignedChecks.rpc_name, ReportResult.rpc_name, RemoveInstance.rpc_name})
 """RPCs whose ``by`` field is the calling agent."""
 
 
-class ListExternal(Verb[list[dict[str, Any]]], frozen=True):
+class ListExternal(OperatorRpc[list[dict[str, Any]]], frozen=True):
     """List all external nodes with their checks and assigned agents, as `ExternalNode`."""
 
-    verb = "external.list"
+    rpc_name = "external.list"
 
 
 class ExternalCheck(msgspec.Struct, frozen=True, rename="pascal"):

@@ -11,7 +11,7 @@ import pytest
 from node.errors import NodeError, Refused, TimedOut, UnknownOutcome, Unreachable
 from node.protocol import OperatorRequest
 from node.server.leader_route import LeaderRoute
-from node.server.operator_verbs import OperatorVerbs
+from node.server.operator_handlers import OperatorHandlers
 from tests.unit.node.server.test_leader_route import FakePeers, FakeReplica
 
 
@@ -68,11 +68,11 @@ class Rotations:
         self.ids.append(request_id)
 
 
-def verbs(then: str, error: NodeError) -> tuple[OperatorVerbs, Replica, Leader, Rotations]:
+def handlers(then: str, error: NodeError) -> tuple[OperatorHandlers, Replica, Leader, Rotations]:
     replica, peers, authority = Replica("s2"), Peers(), Rotations()
     peers.leader = Leader(replica, then, error)
     route = LeaderRoute(cast(Any, replica), cast(Any, peers))
-    made = OperatorVerbs(
+    made = OperatorHandlers(
         cast(Any, replica), route, cast(Any, authority), cast(Any, None), health=dict, autopilot=dict
     )
     return made, replica, peers.leader, authority
@@ -80,17 +80,17 @@ def verbs(then: str, error: NodeError) -> tuple[OperatorVerbs, Replica, Leader, 
 
 @pytest.mark.parametrize("error", [Unreachable(), TimedOut(), UnknownOutcome()])
 async def test_a_transfer_with_a_lost_response_is_not_reversed(error: NodeError) -> None:
-    made, replica, leader, _ = verbs("s1", error)
+    made, replica, leader, _ = handlers("s1", error)
     await made.run(OperatorRequest("raft.transfer_leader"))
     assert len(leader.params) == 1
     assert replica.transfers == [], "s1 leads since: leadership has moved"
 
 
 async def test_the_new_leader_learns_which_server_was_asked_before() -> None:
-    made, _, leader, _ = verbs("s3", Unreachable())
+    made, _, leader, _ = handlers("s3", Unreachable())
     await made.run(OperatorRequest("raft.transfer_leader"))
     assert [params.get("asked") for params in leader.params] == [None, "s2"]
-    there, new, _, _ = verbs("s1", Unreachable())
+    there, new, _, _ = handlers("s1", Unreachable())
     new.elect("s1")
     await there.run(OperatorRequest("raft.transfer_leader", leader.params[1], forwarded=True))
     assert new.transfers == []
@@ -99,22 +99,22 @@ async def test_the_new_leader_learns_which_server_was_asked_before() -> None:
 
 
 async def test_a_transfer_to_a_named_server_is_retried_until_it_leads() -> None:
-    made, replica, _, _ = verbs("s1", Unreachable())
+    made, replica, _, _ = handlers("s1", Unreachable())
     await made.run(OperatorRequest("raft.transfer_leader", {"id": "s3"}))
     assert replica.transfers == ["s3"]
 
 
 async def test_a_retried_rotation_keeps_its_request_id() -> None:
-    made, _, leader, authority = verbs("s1", Unreachable())
+    made, _, leader, authority = handlers("s1", Unreachable())
     await made.run(OperatorRequest("ca.rotate"))
     assert authority.ids == [leader.params[0]["request_id"]]
 
 
 async def test_a_retried_removal_succeeds_if_the_lost_attempt_removed_the_server() -> None:
-    made, _, leader, _ = verbs("s1", Unreachable())
+    made, _, leader, _ = handlers("s1", Unreachable())
     await made.run(OperatorRequest("raft.remove_peer", {"id": "s9"}))
     assert len(leader.params) == 1
-    made, replica, _, _ = verbs("s1", Unreachable())
+    made, replica, _, _ = handlers("s1", Unreachable())
     replica.elect("s1")
     with pytest.raises(Refused, match="no such server"):
         await made.run(OperatorRequest("raft.remove_peer", {"id": "s9"}))
