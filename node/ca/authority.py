@@ -82,7 +82,7 @@ class MeshCa:
         return roots
 
     def leaf_ttl_s(self) -> float:
-        """Return the lifetime of a leaf: from the stored configuration, or else from the file."""
+        """Return the lifetime of a leaf: from the stored CA configuration, or else from this node's settings."""
         config = self._config()
         text = config.config.get("LeafCertTTL") if config is not None else None
         try:

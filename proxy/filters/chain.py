@@ -35,14 +35,14 @@ from proxy.filters.context import FilterContext, FilterFactory
 from proxy.http.pipeline import Pipeline
 
 FILTERS: list[FilterFactory] = [
-    # Observe, and remove what a client must not be able to forge.
+    # Telemetry, and removal of headers that a client could forge.
     tracing.build,
     access_log.build,
     conceal_errors.build,
     forwarded_headers.build,
     claim_headers.build,
     request_normalization.build,
-    # Decide.
+    # Routing, authorization and limits.
     acme_challenge.build,
     misdirected.build,
     client_concurrency.build,
@@ -59,7 +59,7 @@ FILTERS: list[FilterFactory] = [
     rate_limit.build,
     redirect.build,
     no_route.build,
-    # Edit what is forwarded.
+    # Edits to the forwarded request.
     session_affinity.build,
     path_rewrite.build,
     header_edits.build,

@@ -15,7 +15,7 @@ from proxy.filters.context import FilterContext
 from proxy.http.errors import BadRequest
 from proxy.http.exchange import Exchange
 from proxy.http.pipeline import Filter
-from proxy.matching.method_override import is_override_header
+from proxy.matching.method_override import OVERRIDE_NAMES
 from proxy.message.headers import HeaderNames, Headers, folded, headers_of
 from proxy.message.local_reply import LocalReply
 from proxy.router.ingress_client import IngressClient
@@ -76,7 +76,7 @@ class ForwardedHeadersFilter(Filter):
         return None
 
     def allows_trailer(self, exchange: Exchange, name: bytes) -> bool:
-        return not FORWARDING_HEADERS.includes(name) and not is_override_header(name)
+        return not FORWARDING_HEADERS.includes(name) and not OVERRIDE_NAMES.includes(name)
 
 
 def _with_trusted_headers(client: IngressClient, received: Headers) -> Headers:

@@ -12,7 +12,7 @@ from proxy.filters.context import FilterContext, RequestAuthorizer
 from proxy.filters.key_wait import pause_for_keys
 from proxy.http.exchange import Exchange
 from proxy.http.pipeline import Filter, Pause
-from proxy.matching.method_override import is_override_header
+from proxy.matching.method_override import OVERRIDE_NAMES
 from proxy.message.local_reply import BAD_REQUEST, INTENTION_DENIED, LocalReply
 from raftstate.model.normalization import RequestNormalization
 
@@ -48,7 +48,7 @@ class IntentionsFilter(Filter):
         return None
 
     def allows_trailer(self, exchange: Exchange, name: bytes) -> bool:
-        return not is_override_header(name)
+        return not OVERRIDE_NAMES.includes(name)
 
     def on_policy_change(self, exchange: Exchange) -> LocalReply | None:
         """Authorize again. If permissions now match on paths, the app must have received the normalized target."""

@@ -4,22 +4,18 @@ from __future__ import annotations
 
 from typing import Final
 
-from proxy.message.headers import HeaderNames, Headers, folded
+from proxy.message.headers import HeaderNames, Headers
 
 OVERRIDE_HEADERS: Final = (b"x-http-method-override", b"x-http-method", b"x-method-override")
 OVERRIDES_MAX: Final = 4
 """If a rule depends on the method, a request with more override methods than this is denied."""
-_OVERRIDE_NAMES: Final = HeaderNames(OVERRIDE_HEADERS)
-
-
-def is_override_header(name: bytes) -> bool:
-    """Whether an app may read this name as one of the override headers."""
-    return folded(name) in OVERRIDE_HEADERS
+OVERRIDE_NAMES: Final = HeaderNames(OVERRIDE_HEADERS)
+"""Matches every spelling that an app may read as one of these headers."""
 
 
 def overriding_methods(method: str, headers: Headers) -> list[str]:
     """Return the methods other than ``method`` that an app may execute. Apps ignore their case."""
-    if not headers.has_any(_OVERRIDE_NAMES):
+    if not headers.has_any(OVERRIDE_NAMES):
         return []
     methods: set[bytes] = set()
     for name in OVERRIDE_HEADERS:

@@ -56,7 +56,7 @@ class WorkerProcess:
         parent_sock, worker_sock = socket.socketpair()
         path = os.environ.get("PYTHONPATH")
         try:
-            process = subprocess.Popen(  # noqa: ASYNC220 - a fork, milliseconds, once per worker
+            process = subprocess.Popen(  # noqa: ASYNC220 - blocks for milliseconds, once per worker
                 [sys.executable, "-P", "-m", "proxy.workers.worker", str(worker_sock.fileno())],
                 stdin=subprocess.DEVNULL,
                 pass_fds=(worker_sock.fileno(), public_fd, *upstream_fds.values()),

@@ -110,7 +110,7 @@ class UpstreamConnection(ChannelProtocol):
         self._out: list[bytes] = []
         self._error: BadResponse | None = None
         self._incomplete_bytes = 0
-        self._send_chunked = self._until_eof = self._switched = self._informational = self._interim = False
+        self._send_chunked = self._until_eof = self._switched = self._informational = False
         self._requests_ended = False
         self._tunnel: list[bytes] | None = None
         """After the server agreed to a CONNECT: the first bytes of the tunnel."""
@@ -144,7 +144,7 @@ class UpstreamConnection(ChannelProtocol):
         self.busy = True
         self.keep_client = keep_client
         self.request_count += 1
-        self._send_chunked = self._until_eof = self._interim = False
+        self._send_chunked = self._until_eof = False
         self._head_text = b""
 
     def remove_framing(self) -> list[bytes]:
@@ -436,7 +436,6 @@ class UpstreamConnection(ChannelProtocol):
                 self._out.append(head.serialize(extra=b"connection: upgrade\r\nupgrade: " + head.upgrade + b"\r\n"))
                 return
             self._informational = True
-            self._interim = True
             if self._translated:
                 self.informational.append(head)
                 self._out.append(b"")
