@@ -22,7 +22,7 @@ ListenerKey = tuple[str, str, str]
 
 
 class ProxyState(Wire, frozen=True):
-    """A row of ``Sidecars`` in the mesh's traffic. Servers of older releases omit the last three fields."""
+    """A row of ``Sidecars`` in the mesh's traffic. Servers of older releases omit the last four fields."""
 
     service: str
     instance: str
@@ -32,6 +32,7 @@ class ProxyState(Wire, frozen=True):
     kind: str = ""
     observations: ProxyObservations | None = None
     dependencies: Dependencies | None = None
+    reports_calls: bool = True
 
     @property
     def display_name(self) -> str:

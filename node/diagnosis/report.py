@@ -15,7 +15,16 @@ from node.diagnosis.entries import jwt_providers, missing_entries, other_entries
 from node.diagnosis.evidence import Evidence
 from node.diagnosis.failures import Failure
 from node.diagnosis.gateways import Gateways
-from node.diagnosis.objects import FAILING, WORKING, DeclaredObject, ObjectState, failing, states_of
+from node.diagnosis.objects import (
+    FAILING,
+    SERVICE,
+    WORKING,
+    DeclaredObject,
+    ObjectState,
+    failing,
+    object_id,
+    states_of,
+)
 from node.diagnosis.reachability import unreachable
 from node.diagnosis.services import services, upstreams
 from node.mesh.problems import INFO, STOPPED, Problem, find_problems, named, worst_first
@@ -58,7 +67,12 @@ def diagnose(evidence: Evidence) -> Report:
     problems = _merged(known_problems, declared.values(), access)
     for failure in sustained_failures:
         if _add_failure(problems, failure, states) and failure.problem.level == STOPPED:
-            _mark(declared, failure)
+            _mark(declared, failure.subject, failure.problem)
+            destination = failure.streak.destination
+            if not failure.streak.entry and not all(
+                proxy.reports_calls for proxy in evidence.proxies_of(destination)
+            ):
+                _mark(declared, object_id(SERVICE, destination), failure.problem)  # only its callers can report it
     problems += closed_ports(evidence, declared)
     notes = [*_unobserved(evidence), *failures.notes(streaks)]
     return Report(worst_first(problems), states_of(declared.values()), notes[:NOTES_MAX])
@@ -151,9 +165,9 @@ def _add_failure(problems: list[Problem], failure: Failure, states: dict[str, Ob
     return True
 
 
-def _mark(declared: dict[str, DeclaredObject], failure: Failure) -> None:
-    """Mark the subject of a failure as failing, if it is currently considered working."""
-    item, problem = declared.get(failure.subject), failure.problem
+def _mark(declared: dict[str, DeclaredObject], id: str, problem: Problem) -> None:
+    """Mark an object as failing, if it is currently considered working."""
+    item = declared.get(id)
     if item is not None and item.finding.state == WORKING:
         declared[item.id] = replace(item, finding=failing(problem.cause, problem.text, problem.remedy, None))
 

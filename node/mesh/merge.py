@@ -8,22 +8,21 @@ from typing import Any
 
 import msgspec
 
+from node.mesh.caller_side import pairs_by_key, reports_calls
 from node.mesh.pairs import errors_per_s, refusals_per_s
 from node.mesh.reports import AgentTraffic, PairTraffic
 from raftstate.model.external import ExternalState
 from raftstate.model.traffic import LATENCY_BOUNDS_S, merge_requests
 
 
-def traffic_of(reports: Iterable[tuple[str, AgentTraffic]], silent: Iterable[str]) -> dict[str, Any]:
+def traffic_of(reports: Sequence[tuple[str, AgentTraffic]], silent: Iterable[str]) -> dict[str, Any]:
     """Return the body of ``/v1/mesh/traffic``.
 
     ``reports`` is by node; ``silent`` lists nodes with no recent report.
     """
-    pairs: dict[tuple[str, str], list[PairTraffic]] = {}
+    pairs = pairs_by_key([report for _, report in reports])
     sidecars = []
     for node, report in reports:
-        for pair in report.pairs:
-            pairs.setdefault((pair.source, pair.destination), []).append(pair)
         sidecars += [
             {
                 "Service": sidecar.service,
@@ -31,6 +30,7 @@ def traffic_of(reports: Iterable[tuple[str, AgentTraffic]], silent: Iterable[str
                 "Node": node,
                 "Kind": sidecar.kind,
                 "Ready": sidecar.ready,
+                "ReportsCalls": reports_calls(sidecar),
                 "CertificateExpires": sidecar.certificate_expires,
                 "Trouble": sidecar.error,
                 "Intentions": sidecar.mode,

@@ -95,6 +95,7 @@ class RouteTraffic(_Row, frozen=True):
     client_errors_per_s: float = 0.0
     latency: tuple[int, ...] = ()
     last_call: float = 0.0
+    last_error: float = 0.0
 
 
 class SidecarState(_Row, frozen=True):
@@ -130,6 +131,8 @@ class SidecarState(_Row, frozen=True):
     """The kind of gateway; empty for a sidecar."""
     routes: tuple[RouteTraffic, ...] = ()
     """Ingress gateways only: the routes that have had requests."""
+    outbound: tuple[RouteTraffic, ...] = ()
+    """The requests that it has sent to each service, whose name is in ``route``."""
 
 
 class AgentTraffic(_Row, frozen=True):

@@ -18,11 +18,12 @@ REPORTS_MAX = 32
 
 
 class RouteWindow:
-    """The recent requests of one connected gateway."""
+    """The recent requests of one connected proxy, by route or by destination."""
 
     def __init__(self) -> None:
         self._totals: dict[tuple[str, str], tuple[RouteCounts, RouteCounts, float]] = {}
         """By listener and route: its last report, its increase since the first report, and when it last changed."""
+        self._failed_at: dict[tuple[str, str], float] = {}
         self._increases: deque[tuple[float, float, list[RouteCounts]]] = deque(maxlen=REPORTS_MAX)
         """The start and end of each interval between two reports, and its requests."""
         self._reported_at: float | None = None
@@ -37,9 +38,13 @@ class RouteWindow:
             previous, total, _ = self._totals.pop(key, (zero, zero, 0.0))
             increase = counts.since(previous) if self._reported_at is not None else zero
             self._totals[key] = counts, total.plus(increase), at
+            if increase.errors:
+                self._failed_at[key] = at
             increases.append(increase)
         while len(self._totals) > KNOWN_ROUTES_MAX:
-            del self._totals[next(iter(self._totals))]
+            oldest = next(iter(self._totals))
+            del self._totals[oldest]
+            self._failed_at.pop(oldest, None)
         if self._reported_at is not None:
             self._increases.append((self._reported_at, now, increases))
             while self._increases[0][1] <= now - WINDOW_S:
@@ -68,6 +73,7 @@ class RouteWindow:
                     client_errors_per_s=client_errors_per_s,
                     latency=recent.latency,
                     last_call=changed_at,
+                    last_error=self._failed_at.get(key, 0.0),
                 )
             )
         return tuple(rows)

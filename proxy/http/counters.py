@@ -29,10 +29,12 @@ GRPC_METHODS_MAX = 256
 The rest count as ``other``, because a caller can send any number of different names.
 """
 GRPC_METHOD_BYTES_MAX = 256
+DESTINATIONS_MAX: Final = 5000
+"""How many destinations are counted for one listener or upstream."""
 
 
 class RouteCounters:
-    """The request counts of one route at a gateway's listener."""
+    """The request counts of one route at a gateway's listener, or of one destination."""
 
     def __init__(self) -> None:
         self._latency_buckets = [0] * (_BUCKETS + 1)
@@ -78,6 +80,8 @@ class HttpCounters:
         self.latency_sum_s = 0.0
         self.latency_count = 0
         self.failures = FailureLog()
+        self.by_destination: dict[str, RouteCounters] = {}
+        """The requests that were sent to an instance, by their route's service; ``""`` if they had no route."""
         self.on_success: Callable[[str, RequestView, float], bool] | None = None
         """Receives the service, head and start of each request with a status below 400, until it returns False."""
         self.on_client_error: Callable[[RequestView], str] | None = None
@@ -111,6 +115,15 @@ class HttpCounters:
         self.latency_sum_s += seconds
         self.latency_count += 1
         return bucket
+
+    def forwarded(self, service: str, code: int, grpc_status: bytes, bucket: int) -> None:
+        """Also count the request for the service that it was sent to."""
+        counters = self.by_destination.get(service)
+        if counters is None:
+            if len(self.by_destination) >= DESTINATIONS_MAX:
+                return
+            counters = self.by_destination[service] = RouteCounters()
+        counters.request(code, grpc_status, bucket)
 
     def _flush_run(self) -> None:
         if self._run:

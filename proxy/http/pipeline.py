@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from proxy.http.exchange import Exchange
 from proxy.message.head import ResponseHead
-from proxy.message.local_reply import APP, FILTER_FAILED, LocalReply
+from proxy.message.local_reply import APP, FILTER_FAILED, UPSTREAM_UNAVAILABLE, LocalReply
 from proxy.net.mypyc_hints import mypyc_attr
 from raftstate.model.observations import ABANDONED, APP_BAD_REQUEST, APP_CLIENT_ERROR
 from raftstate.model.traffic import SERVER_ERROR
@@ -175,6 +175,9 @@ class Pipeline:
         route = exchange.route
         if route is not None and route.counters is not None:
             route.counters.request(exchange.status, exchange.grpc_status, bucket)
+        if exchange.instance and _counts_as_call(exchange):
+            service = route.service if route is not None else ""
+            counters.forwarded(service, exchange.status, exchange.grpc_status, bucket)
         if exchange.received.grpc:
             counters.grpc(exchange.received.target, exchange.grpc_status, exchange.origin)
         if exchange.local_reply is not None or not 0 < exchange.status < 500 or exchange.status == 400:
@@ -190,6 +193,17 @@ class Pipeline:
         """Let the filters release what the request holds."""
         for item in self._close:
             item.on_close(exchange)
+
+
+def _counts_as_call(exchange: Exchange) -> bool:
+    """Whether a request counts as a call to its destination.
+
+    Excluded are those that may be reported as rejected (a 403, or no instance), and those that the client abandoned.
+    """
+    reply = exchange.local_reply
+    if reply is not None:
+        return reply.reason is not UPSTREAM_UNAVAILABLE
+    return exchange.status != 0 and exchange.status != 403
 
 
 def _sample_success(exchange: Exchange) -> None:

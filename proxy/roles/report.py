@@ -34,7 +34,7 @@ class ProxyReport(msgspec.Struct, frozen=True, kw_only=True):
     """Connections from other proxies."""
     observations: ProxyObservations = msgspec.field(default_factory=ProxyObservations)
     routes: tuple[RouteCounts, ...] = ()
-    """The requests to an ingress gateway, by listener and route."""
+    """The requests to an ingress gateway, by listener and route, and the outbound requests by destination."""
 
 
 def merged(reports: Sequence[ProxyReport]) -> ProxyReport:

@@ -18,6 +18,7 @@ from proxy.router.mirror import Mirrors
 from proxy.telemetry.calls import CallTelemetry
 from proxy.telemetry.metrics import Labels, Metrics
 from raftstate.model.observations import FailureStreak, ProxyObservations
+from raftstate.model.route_traffic import BY_DESTINATION, RouteCounts
 
 
 class Upstreams:
@@ -137,7 +138,7 @@ class Upstreams:
         return sum(len(upstream.connections) for upstream in self._all())
 
     def report(self) -> ProxyReport:
-        """Return the calls that were rejected locally, the ejected instances and the current failures."""
+        """Return the calls that were rejected locally, the ejected instances, the failures and the request counts."""
         now, unix_now = asyncio.get_running_loop().time(), time.time()
         upstreams = self.by_name.values()
         return ProxyReport(
@@ -148,6 +149,7 @@ class Upstreams:
             observations=ProxyObservations(
                 tuple(failure for upstream in upstreams for failure in _failures(upstream))
             ),
+            routes=tuple(counts for upstream in upstreams for counts in _destination_counts(upstream)),
         )
 
     def http_counters(self) -> Iterable[tuple[Labels, HttpCounters]]:
@@ -191,6 +193,12 @@ class Upstreams:
 def _failures(upstream: Upstream) -> Iterable[FailureStreak]:
     requests = upstream.http_counters
     return upstream.router.telemetry.failures(requests.failures, requests.latency_count)
+
+
+def _destination_counts(upstream: Upstream) -> Iterable[RouteCounts]:
+    default = upstream.spec.service if upstream.spec is not None else ""
+    by_destination = upstream.http_counters.by_destination
+    return [counters.counts(BY_DESTINATION, service or default) for service, counters in by_destination.items()]
 
 
 def _terminate_all(upstream: Upstream, reason: str) -> None:

@@ -1,4 +1,4 @@
-"""The requests that an ingress gateway counts for each of its routes."""
+"""The requests that an ingress gateway counts for each route, and that any proxy counts for each destination."""
 
 from __future__ import annotations
 
@@ -9,6 +9,8 @@ from raftstate.model.wire import Wire
 
 NO_ROUTE = ""
 """The route name for requests that matched no route, and for the connections of a TCP listener."""
+BY_DESTINATION = ""
+"""The listener name for the requests that a proxy has sent to a service. Their ``route`` is that service."""
 
 
 class RouteCounts(Wire, frozen=True, omit_defaults=True):

@@ -157,7 +157,7 @@ class SidecarTraffic(Wire, frozen=True, omit_defaults=True):
     observations: ProxyObservations | None = None
     """Sent only if the agent sets ``Watch.reason_codes``. Envoy has none."""
     routes: tuple[RouteCounts, ...] = ()
-    """An ingress gateway's routes whose counts changed. Sent only if the agent sets ``Watch.reason_codes``."""
+    """The routes and destinations whose counts changed. Sent only if the agent sets ``Watch.reason_codes``."""
 
 
 class Tap(Wire, frozen=True):

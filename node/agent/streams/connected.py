@@ -50,6 +50,8 @@ class ConnectedSidecar:
     """None until its first report, and for Envoy and sidecars of releases before 0.4.0."""
     routes: RouteWindow = field(default_factory=RouteWindow)
     """An ingress gateway's recent requests."""
+    outbound: RouteWindow = field(default_factory=RouteWindow)
+    """Its recent requests by destination."""
 
 
 ConnectedSidecars = Mapping[str, ConnectedSidecar]

@@ -13,6 +13,7 @@ from node.mesh.reports import EJECTED_MAX, MESSAGE_CHARS_MAX, PairTraffic, Sidec
 from raftstate.model.external import STATES_MAX
 from raftstate.model.intention import AUDIT, ENFORCE
 from raftstate.model.observations import merged_observations
+from raftstate.model.route_traffic import BY_DESTINATION
 from raftstate.model.sidecar import SidecarAck, Watch
 from raftstate.model.traffic import TappedCall
 
@@ -60,7 +61,9 @@ class TrafficReports:
         sidecar.ejected = ack.traffic.ejected
         if ack.traffic.observations is not None:
             sidecar.observations = merged_observations([ack.traffic.observations])  # applies the size limits
-        sidecar.routes.record(ack.traffic.routes, sidecar.acked_at, time.time())
+        counts, times = ack.traffic.routes, (sidecar.acked_at, time.time())
+        sidecar.routes.record([item for item in counts if item.listener != BY_DESTINATION], *times)
+        sidecar.outbound.record([item for item in counts if item.listener == BY_DESTINATION], *times)
         if self.ledger.record(sidecar.id, sidecar.service, ack.traffic, sidecar.acked_at):
             self.on_failure()
         if ack.traffic.whole:
@@ -104,4 +107,5 @@ class TrafficReports:
             observations=sidecar.observations,
             dependencies=sidecar.feed.dependencies(),
             routes=() if sidecar.unresponsive else sidecar.routes.rows(),  # its last rates are stale
+            outbound=() if sidecar.unresponsive else sidecar.outbound.rows(),
         )

@@ -73,6 +73,8 @@ class SidecarState(TypedDict):
     Node: str
     Kind: str
     Ready: bool
+    ReportsCalls: bool
+    """False for Envoy. The pairs of its service then have only the HTTP requests that Lictor's proxies send to it."""
     CertificateExpires: str
     Trouble: str
     Intentions: str

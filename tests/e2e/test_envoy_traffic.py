@@ -1,0 +1,70 @@
+"""Envoy does not report the calls that it allows, so the callers' counters stand in for it."""
+
+from __future__ import annotations
+
+import sys
+from http.server import ThreadingHTTPServer
+from typing import Any
+
+from cli.demo.stage import wait_until
+from tests.e2e.support_e2e import Mesh, running
+from tests.e2e.support_envoy import ENVOY, LICTOR, TIMEOUT_S, allow, http_call, stand, upstream
+from tests.support.apps import QuietHandler, serving
+from tests.support.ports import free_ports
+
+
+class Status(QuietHandler):
+    """Responds with the status at the end of the path."""
+
+    def do_GET(self) -> None:
+        self.answer(int(self.path[-3:]), b"null")
+
+
+def route(service: str) -> dict[str, Any]:
+    rule = {"Matches": [{"Path": {"Match": "prefix", "Value": f"/{service}"}}], "Services": [{"Name": service}]}
+    return {"Kind": "http-route", "Name": service, "Parents": [{"Name": "edge"}], "Rules": [rule]}
+
+
+def test_a_failing_service_behind_envoy_is_reported_by_its_callers(stage: Mesh) -> None:
+    api, (listener,) = stage.api(), free_ports(1)
+    for entry in (
+        *({"Kind": "service-defaults", "Name": name, "Protocol": "http"} for name in ("store", "blog")),
+        {"Kind": "api-gateway", "Name": "edge", "Listeners": [{"Name": "web", "Port": listener, "Protocol": "http"}]},
+        route("store"),
+        route("blog"),
+    ):
+        api.put("/v1/config", entry)
+    for pair in (("edge", "store"), ("edge", "blog"), ("shop", "store")):
+        allow(stage, *pair)
+    gateway = [sys.executable, "-m", "cli", "gateway", "edge"]
+    with serving(ThreadingHTTPServer(("127.0.0.1", 0), Status)) as port, running(gateway, env=stage.environment()):
+        stand(stage, ENVOY, "store", port)
+        stand(stage, LICTOR, "blog", port)
+        stand(stage, LICTOR, "shop", 0, "-upstreams", "store")
+        edge, store = f"127.0.0.1:{listener}", upstream(stage, "shop-1", "store")
+
+        def pairs_after_calls(status: int) -> dict[tuple[str, str], Any]:
+            for address in (edge, store):
+                http_call(address, "GET", f"/store/{status}")
+            for _ in range(9):  # most of the listener's requests succeed
+                http_call(edge, "GET", "/blog/200")
+            return {(row["Source"], row["Destination"]): row for row in api.get("/v1/mesh/traffic").json()["Pairs"]}
+
+        def failing_after_calls() -> set[str]:
+            pairs_after_calls(500)
+            objects = api.get("/v1/mesh/status", {"objects": ""}).json()["Objects"]
+            return {item["ID"] for item in objects if item["State"] == "failing"}
+
+        expected = {"service/store", "http-route/store", "upstream/shop/store"}
+        assert wait_until(lambda: failing_after_calls() == expected, TIMEOUT_S), failing_after_calls()
+        assert wait_until(lambda: len(pairs_after_calls(500)) == 3, TIMEOUT_S)
+        pairs = pairs_after_calls(500)
+        assert (pairs["edge", "blog"]["Errors"], pairs["shop", "store"]["FailureReason"]) == (0, "server-error")
+        reporting = {row["Service"]: row["ReportsCalls"] for row in api.get("/v1/mesh/traffic").json()["Sidecars"]}
+        assert (reporting["store"], reporting["blog"]) == (False, True)
+
+        def has_recovered() -> bool:
+            pair = pairs_after_calls(200)["edge", "store"]
+            return pair["CallsPerSecond"] > 0 == pair["ErrorsPerSecond"]
+
+        assert wait_until(has_recovered, TIMEOUT_S)
