@@ -53,7 +53,7 @@ class Counts:
         """Return no demand for a rate limit."""
         return ()
 
-    def unknown_keys(self) -> tuple[()]:
+    def providers_to_refresh(self) -> tuple[()]:
         """Return no JWT key that is missing."""
         return ()
 

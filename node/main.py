@@ -84,12 +84,12 @@ class NodeProcess:
         node: NodeConfig,
         *,
         on_stop: Callable[[str], None],
-        silent_since: float | None = None,
+        data_dir_locked_at: float | None = None,
         consul: ConsulFiles | None = None,
     ) -> None:
-        """`silent_since`: when this process locked the node's data directory, on `boot_clock`; see `RaftCore`."""
+        """`data_dir_locked_at`: a `boot_clock` time; see `RaftCore`."""
         self.config, self.node = config, node
-        self._on_stop, self._silent_since = on_stop, silent_since
+        self._on_stop, self._data_dir_locked_at = on_stop, data_dir_locked_at
         self._consul, self._tasks = consul, Tasks("node")
         self._configured: ConfiguredAgent | None = None
         self._cleanups: list[Callable[[], Any]] = [self._tasks.close]
@@ -119,7 +119,7 @@ class NodeProcess:
                 node,
                 shared_key=port.join_key if port is not None else b"",
                 on_failure=self._raft_failed,
-                silent_since=self._silent_since,
+                data_dir_locked_at=self._data_dir_locked_at,
             )
             self.member = server
             self._hand_over = server.hand_over
@@ -239,7 +239,7 @@ def remedy(error: OSError) -> str:
     return _REMEDIES.get(error.errno or 0, "") if "bind on address" in str(error) else ""
 
 
-async def _run(config: ClusterConfig, node: NodeConfig, silent_since: float, consul: ConsulFiles | None) -> int:
+async def _run(config: ClusterConfig, node: NodeConfig, data_dir_locked_at: float, consul: ConsulFiles | None) -> int:
     loop = asyncio.get_running_loop()
     stop_reason: asyncio.Future[str] = loop.create_future()
 
@@ -249,7 +249,7 @@ async def _run(config: ClusterConfig, node: NodeConfig, silent_since: float, con
 
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, end, f"{number.name} received")
-    process = NodeProcess(config, node, on_stop=end, silent_since=silent_since, consul=consul)
+    process = NodeProcess(config, node, on_stop=end, data_dir_locked_at=data_dir_locked_at, consul=consul)
     tasks = Tasks("reload")
     loop.add_signal_handler(signal.SIGHUP, lambda: tasks.spawn(process.reload_or_log()))
     try:
@@ -316,11 +316,11 @@ def run_agent(config: ClusterConfig, node: NodeConfig, consul: ConsulFiles | Non
         add_log_files(consul.agent.log)
         _log_warnings(consul.agent)
     data_dir = open_data_dir(config, node)
-    silent_since = boot_clock()
+    data_dir_locked_at = boot_clock()
     raise_limit()  # each blocking query and each sidecar needs a socket
     try:
         with WarningsTo(log.warning), asyncio.Runner(loop_factory=_loop_factory()) as runner:
-            return runner.run(_run(config, node, silent_since, consul))
+            return runner.run(_run(config, node, data_dir_locked_at, consul))
     except RaftError as error:
         raise NodeError(str(error)) from error
     finally:

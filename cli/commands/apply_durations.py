@@ -12,7 +12,7 @@ from typing import Any
 import msgspec.inspect as shape
 
 from raftstate.chain import KINDS
-from raftstate.chain.form import Duration, shape_of
+from raftstate.chain.schema import Duration, type_info_of
 from raftstate.model.durations import format_duration, parse_duration_s
 from raftstate.model.input_warnings import warn
 
@@ -21,7 +21,7 @@ _PLAUSIBLE_NS_MIN = 1_000_000
 
 def with_units(kind: str, entry: Mapping[str, Any]) -> dict[str, Any]:
     """Return a stored entry in which every duration is a string with a unit."""
-    result: dict[str, Any] = _replace_numbers(entry, shape_of(KINDS[kind].form), _with_unit)
+    result: dict[str, Any] = _replace_numbers(entry, type_info_of(KINDS[kind].schema), _with_unit)
     return result
 
 
@@ -35,7 +35,7 @@ def warn_missing_units(kind: str, entry: Mapping[str, Any]) -> None:
                 f' {_with_unit(number)}. If that is wrong, write it again as "{number}s" or "{number}ms"'
             )
 
-    _replace_numbers(entry, shape_of(KINDS[kind].form), check)
+    _replace_numbers(entry, type_info_of(KINDS[kind].schema), check)
 
 
 def _with_unit(nanoseconds: float) -> str:
@@ -44,7 +44,7 @@ def _with_unit(nanoseconds: float) -> str:
 
 def _replace_numbers(value: Any, type_info: shape.Type, replace: Callable[[float], Any]) -> Any:
     """Return a copy of a value in which ``replace`` is applied to each duration that is a number."""
-    if type_info == shape_of(Duration):
+    if type_info == type_info_of(Duration):
         return replace(value) if type(value) in (int, float) else value
     match type_info, value:
         case shape.UnionType(), _:

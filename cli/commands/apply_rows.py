@@ -18,10 +18,10 @@ from cli.errors import UsageError
 from node.input.given_entries import stored_entry
 from raftstate.chain import INTENTIONS, KINDS, stored_kinds
 from raftstate.chain.coercion import normalized_entry
-from raftstate.chain.form import convert_entry, shape_of
 from raftstate.chain.key_material import without_secrets
 from raftstate.chain.kinds import unknown_kind
-from raftstate.chain.parts import input_problems_of
+from raftstate.chain.schema import convert_entry, type_info_of
+from raftstate.chain.validation import input_problems_of
 from raftstate.model.acl import MANAGEMENT_ID, READ_ONLY_ID, NodeIdentity, ServiceIdentity, TemplatedPolicy
 from raftstate.model.input_warnings import warn
 from raftstate.model.intention import DENY, Permission
@@ -139,7 +139,7 @@ class _InvalidRow(ValueError):
 
 def _convert(value: Mapping[str, Any], kind: type[Any], name: str) -> Any:
     """Convert a mapping with case-insensitive keys to a struct. Raises BadEntry, which names the field."""
-    return convert_entry(normalized_entry(value, shape_of(kind), name, name), kind, name, name)
+    return convert_entry(normalized_entry(value, type_info_of(kind), name, name), kind, name, name)
 
 
 def _sections(document: _Document, written: Mapping[str, Any], is_stored: IsStored) -> DesiredState:

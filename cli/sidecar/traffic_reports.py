@@ -146,7 +146,9 @@ class TrafficReports:
         """
         sidecar = self._sidecar
         ack = SidecarAck(
-            traffic=self.report_if_due(now), calls=self.take_calls(), unknown_keys=sidecar.unknown_keys()
+            traffic=self.report_if_due(now),
+            calls=self.take_calls(),
+            providers_to_refresh=sidecar.providers_to_refresh(),
         )
         if not self.accepts_details:
             return ack

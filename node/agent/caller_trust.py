@@ -28,9 +28,9 @@ class CallerTrustFeed:
         self._trust: CallerTrust | None = None
 
     @property
-    def known(self) -> bool:
+    def is_loaded(self) -> bool:
         """Whether a server has responded, even if only to report that it does not support the query."""
-        return self._view.known
+        return self._view.is_loaded
 
     def current(self, external: Sequence[ExternalService]) -> CallerTrust | None:
         """Return the trusted callers; None until a server of release 0.4.0 or later has sent them.

@@ -55,10 +55,10 @@ class ExternalServices:
 
     def hosts(self) -> tuple[str, ...] | None:
         """Return the addresses of the mesh's hosts (nodes with an agent); None until they are known."""
-        if not (self._agents.known and self._nodes.known):
+        if not (self._agents.is_loaded and self._nodes.is_loaded):
             return None
         if not self._hosts_are_current():
-            same_agents, same_nodes = self._agents.unchanged_test(), self._nodes.unchanged_test()
+            same_agents, same_nodes = self._agents.unchanged_check(), self._nodes.unchanged_check()
             self._hosts_are_current = lambda: same_agents() and same_nodes()
             agent_nodes = {check.node for check in self._agents.typed(Check)}
             rows = [node for node in self._nodes.typed(Node) if node.node in agent_nodes]
@@ -68,18 +68,18 @@ class ExternalServices:
 
     def includes(self, service: str) -> bool:
         """Whether the gateway forwards to this external service."""
-        return self._links.known and service in self._links.by_key(GatewayLink)
+        return self._links.is_loaded and service in self._links.by_key(GatewayLink)
 
     def services(self, proxy_defaults: Entry | None, rules: RequestRules) -> tuple[ExternalService, ...] | None:
         """Return the services sorted by name; None until all are known."""
-        if not self._links.known:
+        if not self._links.is_loaded:
             return None
         self._set_links(self._links.by_key(GatewayLink))
         self._stale.update(name for name in rules.changed_services() if name in self._linked)
         if proxy_defaults is not self._proxy_defaults:
             self._proxy_defaults = proxy_defaults
             self._stale.update(self._linked)
-        if not all(view.known for name in self._stale for view in self._views[name][0]):
+        if not all(view.is_loaded for name in self._stale for view in self._views[name][0]):
             return None
         while self._stale:
             name = self._stale.pop()

@@ -130,7 +130,7 @@ class GatewayCertificates:
         Returns None while the certificate or its key has yet to arrive.
         """
         view = self._view(ref)
-        if not view.known:
+        if not view.is_loaded:
             return None
         self._missing_keys.pop(ref, None)
         if not (certificate := certificate_of(view)):

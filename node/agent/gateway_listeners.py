@@ -69,9 +69,9 @@ class GatewayListeners:
         self._retained: GatewayEntry | None = None
 
     @property
-    def known(self) -> bool:
+    def is_loaded(self) -> bool:
         """Whether the entry has been received, or is known not to exist."""
-        return self._entry.known and self._ingress_entry.known
+        return self._entry.is_loaded and self._ingress_entry.is_loaded
 
     def feeds(self) -> Iterable[UpstreamFeed]:
         """Return the upstream of each listener."""

@@ -61,7 +61,7 @@ class JwtProviders:
         for name in names:
             if name not in self._entries:
                 self._entries[name] = self._views.acquire("config.get", {"kind": JWT_PROVIDER.name, "name": name})
-        if not all(view.known for view in self._entries.values()):
+        if not all(view.is_loaded for view in self._entries.values()):
             return None
         return tuple(self._provider(name) for name in names)
 

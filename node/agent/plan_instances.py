@@ -64,13 +64,13 @@ class PlanInstances:
     def update(self, targets: Mapping[str, Target]) -> bool:
         """Apply a plan's targets and all instance changes. Return False while some instances are unknown."""
         self._set_targets(targets)
-        if not all(self._views[service][0].known for service in self._stale if service in self._by_service):
+        if not all(self._views[service][0].is_loaded for service in self._stale if service in self._by_service):
             return False
         endpoints: dict[str, tuple[Endpoint, ...] | None] = dict.fromkeys(self._dropped)
         changed_targets: dict[str, Target | None] = dict.fromkeys(self._dropped)
         for service in sorted(self._stale):
             view = self._views[service][0]
-            if view.known:
+            if view.is_loaded:
                 self._registered[service] = instances_by_key(view)
             for id, target in self._by_service.get(service, {}).items():
                 protocol = self._protocols[service] = registered_protocol(view)

@@ -10,7 +10,9 @@ from node.agent.views import View
 from node.reads.views import SEPARATOR, SINGLE_ROW_KEY
 from raftstate.chain.flat_plan import flat_plan
 from raftstate.model.keyed_changes import changed_items, with_items
-from raftstate.model.plan import TABLES, Plan
+from raftstate.model.plan import ROW_PREFIXES, TABLES, Plan
+
+_TABLE_BY_PREFIX = {prefix: table for table, prefix in ROW_PREFIXES.items()}
 
 
 class PlanView:
@@ -33,8 +35,8 @@ class PlanView:
         changes: dict[str, dict[str, Any]] = {table: {} for table in TABLES}
         for row_key, value in changed_items(self._rows, rows).items():
             if row_key != SINGLE_ROW_KEY:
-                table, _, key = row_key.partition(SEPARATOR)
-                changes[table][key] = value
+                prefix, _, key = row_key.partition(SEPARATOR)
+                changes[_TABLE_BY_PREFIX[prefix]][key] = value
         self._rows = rows
         self._tables = {table: with_items(self._tables[table], changes[table]) for table in TABLES}
         self._plan = rows.get(SINGLE_ROW_KEY)
@@ -45,4 +47,6 @@ class PlanView:
 def _decode_row(key: str, row: Any) -> Any:
     if isinstance(row, msgspec.Struct):
         return row  # the server runs in this process
-    return msgspec.convert(row, Plan if key == SINGLE_ROW_KEY else TABLES[key.partition(SEPARATOR)[0]])
+    return msgspec.convert(
+        row, Plan if key == SINGLE_ROW_KEY else TABLES[_TABLE_BY_PREFIX[key.partition(SEPARATOR)[0]]]
+    )

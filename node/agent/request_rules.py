@@ -26,9 +26,9 @@ class RequestRules:
         self._last_rows: tuple[dict[str, Any], dict[str, Any]] = {}, {}
 
     @property
-    def known(self) -> bool:
+    def is_loaded(self) -> bool:
         """Whether both views have been received."""
-        return self._limits.known and self._tests.known
+        return self._limits.is_loaded and self._tests.is_loaded
 
     def changed_services(self) -> list[str]:
         """Return the services whose entries have changed since the last call."""
@@ -51,7 +51,7 @@ class RequestRules:
 
     def mirror_targets(self, service: str, now: float) -> list[str]:
         """Return the services that a service's requests are mirrored to. ``now`` is in seconds since the epoch."""
-        tests = [test for test in self.tests(service) if now < test.until] if self._tests.known else []
+        tests = [test for test in self.tests(service) if now < test.until] if self._tests.is_loaded else []
         return sorted({mirror.service for test in tests for mirror in test.mirrors})
 
     def tested_services(self) -> list[str]:

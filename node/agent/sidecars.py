@@ -385,27 +385,27 @@ class SidecarFeed:
         return SidecarUpdate(version=self._version, **sections)
 
     def _sections(self, leaf: LeafEntry) -> dict[str, Any]:
-        service, rules = self._proxy.destination_service_name, self._known_rules
+        service, rules = self._proxy.destination_service_name, self._loaded_rules
         bundle = next(iter(self._roots.typed(CARoots)), None)
         intentions, revocations = self._intentions, self._revocations
         self._upstreams = self._current_upstreams()
         upstreams: list[SidecarUpstream | None] = [self._upstream(upstream) for upstream in self._upstreams]
-        if self._listeners is not None and not self._listeners.known:
+        if self._listeners is not None and not self._listeners.is_loaded:
             upstreams.append(None)
         ordered_intentions = (
             intentions.memo("by precedence", lambda: by_precedence(intentions.typed(Intention)))
-            if intentions.known
+            if intentions.is_loaded
             else None
         )
         external = self._external_sections()
         egress_jwts = self._external.jwt_requirements() if self._external is not None else ()
         trust = self._trust.current(external.get("external") or ())
         return {
-            "self": self._self_section(bundle) if bundle is not None and self._entries_known else None,
+            "self": self._self_section(bundle) if bundle is not None and self._entries_loaded else None,
             "leaf": leaf.leaf,
             "roots": _bundle(bundle) if bundle is not None and bundle.roots else None,
             # Withhold intentions until the headers to strip are known. Meanwhile the sidecar denies all calls.
-            "intentions": ordered_intentions if self._trust.known else None,
+            "intentions": ordered_intentions if self._trust.is_loaded else None,
             "jwt_providers": self._providers.for_requirements(
                 (
                     *required_by_intentions(ordered_intentions),
@@ -416,8 +416,8 @@ class SidecarFeed:
             if ordered_intentions is not None
             else None,
             "default_allow": self._options.default_allow,
-            "mode": mode_of(self._defaults.row, self._proxy_defaults.row) if self._entries_known else None,
-            "revocations": revocations.typed(Revocation) if revocations.known else None,
+            "mode": mode_of(self._defaults.row, self._proxy_defaults.row) if self._entries_loaded else None,
+            "revocations": revocations.typed(Revocation) if revocations.is_loaded else None,
             "limits": rules.limits(service, self._defaults.row) if rules is not None else None,
             "tests": rules.tests(service) if rules is not None else None,
             "upstreams": None if None in upstreams else tuple(upstreams),
@@ -429,13 +429,13 @@ class SidecarFeed:
         }
 
     @property
-    def _known_rules(self) -> RequestRules | None:
-        return self._rules if self._rules.known and self._entries_known else None
+    def _loaded_rules(self) -> RequestRules | None:
+        return self._rules if self._rules.is_loaded and self._entries_loaded else None
 
     def _external_sections(self) -> dict[str, Any]:
         if self._external is None:
             return {}
-        rules = self._known_rules
+        rules = self._loaded_rules
         services = self._external.services(self._proxy_defaults.row, rules) if rules is not None else None
         return {"hosts": self._external.hosts(), "external": services}
 
@@ -464,8 +464,8 @@ class SidecarFeed:
         return self._mirrors.update(upstreams, self._proxy.local_service_port)
 
     @property
-    def _entries_known(self) -> bool:
-        return self._defaults.known and self._proxy_defaults.known and self._mesh.known
+    def _entries_loaded(self) -> bool:
+        return self._defaults.is_loaded and self._proxy_defaults.is_loaded and self._mesh.is_loaded
 
     def _self_section(self, bundle: CARoots) -> SidecarSelf:
         row, proxy = self._row, self._proxy
@@ -494,7 +494,7 @@ class SidecarFeed:
 
     def _upstream(self, upstream: UpstreamFeed) -> SidecarUpstream | None:
         """Return an upstream's configuration; None while it is not known."""
-        if not upstream.resolve(self._sources) or not self._entries_known:
+        if not upstream.resolve(self._sources) or not self._entries_loaded:
             return None
         config = upstream.configuration(self._defaults.row, flat=self.accepts < Accepts.ALL)
         if config is not None and not self.supports_gateways:

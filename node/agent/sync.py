@@ -98,7 +98,7 @@ class AntiEntropy:
         self._catalog = self._views.acquire("catalog.node_rows", {"node": self._local.node})
         self._health = self._views.acquire("health.node", {"node": self._local.node})
         self._stop_listening = self._local.listen(self.mark)
-        if self._catalog.known and self._health.known:
+        if self._catalog.is_loaded and self._health.is_loaded:
             self._compare_soon()
         self._tasks.spawn(self._periodic())
 

@@ -80,7 +80,7 @@ class UpstreamFeed:
         """
         upstream = self._upstream
         required_views = (self._by_name, self._proxies, self._on_port, sources if upstream.destination_port else None)
-        if any(view is not None and not view.known for view in required_views):
+        if any(view is not None and not view.is_loaded for view in required_views):
             return False
         resolution = self._resolution_with(sources)
         if resolution != self._resolution or (self._chain is None and resolution.service):

@@ -53,13 +53,13 @@ class View(Observable):
         self.is_live = True
         """False once the view has expired because it was unused. Its rows are then no longer updated."""
 
-    def unchanged_test(self) -> Callable[[], bool]:
+    def unchanged_check(self) -> Callable[[], bool]:
         """Return a function that tests whether the view is still live and unchanged since this call."""
         revision = self._revision
         return lambda: self._revision == revision and self.is_live
 
     @property
-    def known(self) -> bool:
+    def is_loaded(self) -> bool:
         """Whether the first rows have been received."""
         return self.index > 0
 
@@ -70,7 +70,7 @@ class View(Observable):
 
     async def ready(self, timeout_s: float) -> bool:
         """Wait for the first rows; return whether they arrived in time."""
-        return await self.until(lambda: self.known, timeout_s)
+        return await self.until(lambda: self.is_loaded, timeout_s)
 
     async def wait(self, min_index: int, timeout_s: float) -> None:
         """Return once the index exceeds ``min_index`` or the time has passed."""
@@ -112,7 +112,7 @@ class View(Observable):
     def apply(self, event: ViewEvent) -> None:
         """Apply one event of the stream, and notify waiters and listeners."""
         rows = merge(self.rows, event)
-        changed = not self.known or not event.reset or rows != self.rows
+        changed = not self.is_loaded or not event.reset or rows != self.rows
         self.rows = rows
         # The index never decreases, even after switching to a server that is behind.
         self.index = max(self.index, event.index, 1)
@@ -212,7 +212,7 @@ class Views:
             await self._subscribe(view, view.name)
         except BadRequest:
             if view.name in OPTIONAL_QUERIES:
-                if not view.known:
+                if not view.is_loaded:
                     view.apply(ViewEvent(0, True, {}))
                 await asyncio.sleep(UNSUPPORTED_RETRY_S)
                 return

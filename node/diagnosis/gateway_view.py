@@ -219,7 +219,7 @@ class GatewayViews:
             for name, stored in sorted(listing_of(self.entries)(kind.name)):
                 is_child = any(parent.get("Name") == gateway for parent in stored.get("Parents") or ())
                 if is_child and (kind.name, name) not in attached:
-                    entry = msgspec.convert(stored, kind.form)
+                    entry = msgspec.convert(stored, kind.schema)
                     yield self._route(kind.name, name, entry, stored.get("Hostnames") or ())
 
     def _route(self, kind: str, name: str, entry: Any, hosts: Iterable[str]) -> RouteView:

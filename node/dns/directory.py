@@ -89,7 +89,7 @@ class ViewDirectory:
         query = "health.connect" if connect else "health.service"
         async with self._views.acquired(query, {"service": service}, timeout_s=VIEW_LOAD_TIMEOUT_S) as view:
             authorizer = await self._authorizer()
-            depend_on(view.unchanged_test())
+            depend_on(view.unchanged_check())
             visible = _visible_to(authorizer)
             key = "dns, passing" if self.only_passing else "dns"
             targets = view.mapped(key, self._target)
@@ -193,5 +193,5 @@ def _by_address(view: View) -> dict[str, list[Node]]:
 async def _loaded(view: View) -> View:
     if not await view.ready(VIEW_LOAD_TIMEOUT_S):
         raise NodeError(f"no data for {view.name} yet")
-    depend_on(view.unchanged_test())
+    depend_on(view.unchanged_check())
     return view

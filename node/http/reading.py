@@ -99,7 +99,7 @@ async def _read_view(ctx: Context, name: str, params: dict[str, Any] | None, opt
     was_cached = False
     view = ctx.agent.views.acquire(name, params)
     try:
-        was_cached = view.known
+        was_cached = view.is_loaded
         if not await view.ready(CACHED_WAIT_S):
             raise NodeError("No cluster leader: this agent has no cached result yet; retry in a moment")
         if options.min_index and view.index == options.min_index:

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Set
 from typing import Any
 
 from node.mesh.merge import time_text
-from raftstate.chain.http_parts import METHODS
+from raftstate.chain.http_validation import METHODS
 from raftstate.model.intention import ALLOW, DENY, WILDCARD, HTTPMatch, Intention, Permission
 from raftstate.model.jwt import JwtRequirement
 from raftstate.state.intention_tables import IntentionKey, intention_key

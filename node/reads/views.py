@@ -18,7 +18,7 @@ from raftstate.model.certificates import CARoots, Revocation
 from raftstate.model.external import GatewayLink
 from raftstate.model.gateway_trust import TrustRow
 from raftstate.model.intention import Intention
-from raftstate.model.plan import TABLES, Plan, without_tables
+from raftstate.model.plan import ROW_PREFIXES, Plan, without_tables
 
 Rows = dict[str, Any]
 SEPARATOR = "\x00"
@@ -98,10 +98,10 @@ def rows_of(name: str, value: Any) -> Rows:
 
 
 def plan_rows(plan: Plan) -> Rows:
-    """Split a plan into a row for each route, node, target and entrance, and one for the rest."""
+    """Split a plan into a row for each route, node, target and start node, and one for the rest."""
     rows: Rows = {SINGLE_ROW_KEY: without_tables(plan)}
-    for table in TABLES:
-        prefix = table + SEPARATOR
+    for table, name in ROW_PREFIXES.items():
+        prefix = name + SEPARATOR
         rows.update({prefix + key: value for key, value in getattr(plan, table).items()})
     return rows
 

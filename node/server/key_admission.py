@@ -18,8 +18,8 @@ from node.server.gateway_keys import GatewayKeys
 from node.tls.served_certificates import ca_problem
 from raftstate.chain import INTENTIONS, KINDS, BadEntry, key_material
 from raftstate.chain.checks import body_fields
-from raftstate.chain.form import shape_of
 from raftstate.chain.kinds.certificates import CERTIFICATE_FIELD, INLINE_CERTIFICATE, KEY_FIELD
+from raftstate.chain.schema import type_info_of
 from raftstate.chain.spelling import normalize_keys
 from raftstate.model.private_keys import redacted
 from raftstate.state import commands as c
@@ -58,7 +58,7 @@ class KeyAdmission:
         if kind not in KINDS or not KINDS[kind].stored:
             _reject_keys(kind, name, command.entry)
             return command
-        submitted = normalize_keys(body_fields(command.entry), shape_of(KINDS[kind].form), kind, name)
+        submitted = normalize_keys(body_fields(command.entry), type_info_of(KINDS[kind].schema), kind, name)
         entry = key_material.with_normalized_certificates(kind, submitted)
         _reject_keys(kind, name, entry)
         row = self._store().config_entries.rows.get((kind, name))

@@ -115,15 +115,15 @@ class ServerNode:
         node: NodeConfig,
         *,
         on_failure: Callable[[BaseException], None] = lambda error: None,
-        silent_since: float | None = None,
+        data_dir_locked_at: float | None = None,
         shared_key: bytes = b"",
     ) -> None:
-        """`silent_since`: a `boot_clock` time; see `RaftCore`. `shared_key`: see `NodeCertificates`."""
+        """`data_dir_locked_at`: a `boot_clock` time; see `RaftCore`. `shared_key`: see `NodeCertificates`."""
         self._shared_key = shared_key
         self.config, self.node = config, node
         self._member = node
         """This server's configuration under its Raft ID: the name in its certificate, which survives a rename."""
-        self._on_failure, self._silent_since = on_failure, silent_since
+        self._on_failure, self._data_dir_locked_at = on_failure, data_dir_locked_at
         self.faults = FaultFilter(enabled=config.fault_injection)
         self._tasks = Tasks("server")
         self.tokens_required: TokenRequirement | None = None
@@ -268,7 +268,7 @@ class ServerNode:
                 election_timeout_max_s=config.raft.election_timeout_max_s,
                 command_bytes_max=config.limits.command_bytes_max,
             ),
-            silent_since=self._silent_since,
+            data_dir_locked_at=self._data_dir_locked_at,
             recovery=recovery,
             on_failure=self._on_failure,
         )

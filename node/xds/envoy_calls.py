@@ -46,7 +46,7 @@ class EnvoyCalls:
         self._connections: OrderedDict[str, None] = OrderedDict()
         self._cached_policy: tuple[Snapshot, Policy] | None = None
         self._verifier = JwtVerifier(unavailable_reason=UNKNOWN_JWT_FAILURE)
-        self._unknown_keys = False
+        self._providers_to_refresh = False
 
     def report(self) -> SidecarTraffic:
         """Return all counts so far."""
@@ -54,13 +54,13 @@ class EnvoyCalls:
         mode = snapshot.mode if snapshot is not None else ENFORCE
         return SidecarTraffic(self._since, tuple(self._counts.values()), mode, whole=False)
 
-    def unknown_keys(self) -> tuple[str, ...]:
+    def providers_to_refresh(self) -> tuple[str, ...]:
         """Return the names of the JWT providers whose JWKS may be out of date.
 
         This is every provider if Envoy has seen a JWT with an unknown key since the last call, and none otherwise.
         """
-        snapshot, saw_unknown_key = self._snapshot(), self._unknown_keys
-        self._unknown_keys = False
+        snapshot, saw_unknown_key = self._snapshot(), self._providers_to_refresh
+        self._providers_to_refresh = False
         return (
             tuple(provider.name for provider in snapshot.jwt_providers)
             if saw_unknown_key and snapshot is not None
@@ -89,7 +89,7 @@ class EnvoyCalls:
         caller, snapshot = _caller(common), self._snapshot()
         failure = jwt.failure(common.metadata)
         self._verifier.unavailable_reason = failure or UNKNOWN_JWT_FAILURE
-        self._unknown_keys |= failure.startswith(jwt.UNKNOWN_KEY)
+        self._providers_to_refresh |= failure.startswith(jwt.UNKNOWN_KEY)
         if caller is None or snapshot is None:
             return
         counts = self._counts.get(caller.service)

@@ -38,7 +38,7 @@ class KnownCallers:
 
     def instances(self) -> dict[str, tuple[str, ...]]:
         """Return the known instances by service."""
-        return {key: _instances(view) for key, view in self._views.items() if key and view.known}
+        return {key: _instances(view) for key, view in self._views.items() if key and view.is_loaded}
 
     def services(self) -> tuple[str, ...]:
         """Return the names of all services; empty unless they are being watched and have arrived."""

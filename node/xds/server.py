@@ -204,7 +204,9 @@ class XdsServer:
         """Report an Envoy's counts to the agent, until cancelled."""
         while True:
             before = self._agent.streams.traffic.mode(sidecar_id)
-            ack = SidecarAck(traffic=calls.report(), version=stream.applied(), unknown_keys=calls.unknown_keys())
+            ack = SidecarAck(
+                traffic=calls.report(), version=stream.applied(), providers_to_refresh=calls.providers_to_refresh()
+            )
             self._agent.streams.on_ack(sidecar_id, ENVOY_PID, ack)
             if self._agent.streams.traffic.mode(sidecar_id) != before:
                 stream.refresh_report()

@@ -266,7 +266,7 @@ class JwtVerifier:
         self.claim_header_names: frozenset[bytes] = frozenset()
         """The claim headers, which callers must not set."""
         self.on_unknown_key: Callable[[], None] | None = None
-        """Called when a provider's keys should be refreshed. :meth:`unknown_keys` returns those providers."""
+        """Called when a provider's keys should be refreshed. :meth:`providers_to_refresh` returns those providers."""
         self._unknown: set[str] = set()
         self._refreshes = KeyRefreshes(clock)
 
@@ -287,7 +287,7 @@ class JwtVerifier:
         self.claim_header_names = frozenset(names)
         self._refreshes.set_providers(providers)
 
-    def unknown_keys(self) -> tuple[str, ...]:
+    def providers_to_refresh(self) -> tuple[str, ...]:
         """Return the providers that saw a token with an unknown key since the last call."""
         providers, self._unknown = tuple(self._unknown), set()
         return providers

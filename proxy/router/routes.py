@@ -99,7 +99,7 @@ class Routing:
 
     def to_service(self, service: str, view: RequestView) -> PlanRoute | None:
         """Return the route of a gateway's own request to a service; None if the plan does not include it."""
-        start_node = self._plan.entrances.get(service)
+        start_node = self._plan.start_nodes.get(service)
         return self._route_from(start_node, view, None, None) if start_node is not None else None
 
     def optional_filters(self) -> frozenset[object]:
@@ -230,7 +230,7 @@ class Routing:
 
     def _start_node(self, backend: Backend | None) -> str:
         plan = self._plan
-        return plan.start if backend is None else plan.entrances.get(backend.service, plan.start)
+        return plan.start if backend is None else plan.start_nodes.get(backend.service, plan.start)
 
     def _route_from(
         self, name: str, view: RequestView | None, match: IndexedMatch | None, backend: Backend | None

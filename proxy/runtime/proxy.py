@@ -225,12 +225,12 @@ class Proxy:
         """Return the demand for shared rate limits since the last call."""
         return self.roles.take_demands(asyncio.get_running_loop().time())
 
-    def unknown_keys(self) -> tuple[str, ...]:
+    def providers_to_refresh(self) -> tuple[str, ...]:
         """Return the JWT providers whose JWKS lacked a token's key, since the last call."""
-        return self.config.jwt_verifier.unknown_keys()
+        return self.config.jwt_verifier.providers_to_refresh()
 
     def on_unknown_key(self, call: Callable[[], None]) -> None:
-        """Register a callback for when :meth:`unknown_keys` has a new entry."""
+        """Register a callback for when :meth:`providers_to_refresh` has a new entry."""
         self.config.jwt_verifier.on_unknown_key = call
 
     def tap(self, taps: Sequence[Tap], on_call: OnCall) -> None:

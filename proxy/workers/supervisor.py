@@ -63,7 +63,7 @@ class WorkerGroup:
         """Set once there is a configuration to start workers with."""
         self._taps: tuple[Tap, ...] = ()
         self._on_call: OnCall = lambda call: None
-        self._unknown_keys: set[str] = set()
+        self._providers_to_refresh: set[str] = set()
         self._on_unknown_key: Callable[[], None] = lambda: None
         self._running = False
         self._closed = asyncio.Event()
@@ -214,17 +214,17 @@ class WorkerGroup:
         """Return each worker's demand for shared rate limits since the last call."""
         return self.reports.take_demands()
 
-    def unknown_keys(self) -> tuple[str, ...]:
+    def providers_to_refresh(self) -> tuple[str, ...]:
         """Return the JWT providers whose JWKS lacked a token's key, since the last call."""
-        providers, self._unknown_keys = tuple(self._unknown_keys), set()
+        providers, self._providers_to_refresh = tuple(self._providers_to_refresh), set()
         return providers
 
     def on_unknown_key(self, call: Callable[[], None]) -> None:
-        """Register a callback for when :meth:`unknown_keys` has a new entry."""
+        """Register a callback for when :meth:`providers_to_refresh` has a new entry."""
         self._on_unknown_key = call
 
     def _note_unknown_keys(self, providers: Sequence[str]) -> None:
-        self._unknown_keys.update(providers)
+        self._providers_to_refresh.update(providers)
         self._on_unknown_key()
 
     def tap(self, taps: Sequence[Tap], on_call: OnCall) -> None:

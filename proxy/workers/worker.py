@@ -59,7 +59,7 @@ class Worker:
     async def run(self) -> None:
         """Serve until drained, or until the parent has ended. Raises :class:`ProxyError` for invalid messages."""
         proxy = self._proxy
-        proxy.on_unknown_key(lambda: self._link.send(UnknownKeys(proxy.unknown_keys())))
+        proxy.on_unknown_key(lambda: self._link.send(UnknownKeys(proxy.providers_to_refresh())))
         self._link.send(Started())
         first = await self._link.receive()
         if not isinstance(first, Configure):

@@ -6,8 +6,8 @@ from raftstate.chain.affected import combined_problem
 from raftstate.chain.checks import INTENTIONS, check_entry, check_intentions, check_new_entry
 from raftstate.chain.compiler import Lookup, compile_plan
 from raftstate.chain.exposed import exposed_by
-from raftstate.chain.form import BadEntry
 from raftstate.chain.kinds import KINDS, stored_kinds
+from raftstate.chain.schema import BadEntry
 
 __all__ = [
     "INTENTIONS",

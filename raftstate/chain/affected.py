@@ -6,13 +6,13 @@ from collections.abc import Mapping
 from typing import Any
 
 from raftstate.chain.compiler import compile_plan
-from raftstate.chain.form import BadEntry
 from raftstate.chain.kinds import KINDS
 from raftstate.chain.kinds.proxy_defaults import PROXY_DEFAULTS
 from raftstate.chain.kinds.service_defaults import SERVICE_DEFAULTS
 from raftstate.chain.kinds.service_resolver import SERVICE_RESOLVER
 from raftstate.chain.kinds.service_router import SERVICE_ROUTER
 from raftstate.chain.kinds.service_splitter import SERVICE_SPLITTER
+from raftstate.chain.schema import BadEntry
 from raftstate.model.keyed_changes import with_items
 
 Entries = Mapping[tuple[str, str], Mapping[str, Any]]

@@ -13,14 +13,14 @@ from typing import Any
 
 from raftstate.chain.coercion import normalized_entry
 from raftstate.chain.entry_limits import too_costly_to_compile
-from raftstate.chain.form import BadEntry, Problems, convert_entry, shape_of
 from raftstate.chain.key_material import private_key_problems, with_normalized_certificates
 from raftstate.chain.kinds import KINDS
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, with_certificate_kinds
-from raftstate.chain.kinds.record import Kind
+from raftstate.chain.kinds.definition import Kind
 from raftstate.chain.kinds.service_intentions import SERVICE_INTENTIONS, legacy_meta
-from raftstate.chain.parts import input_problems_of, problems_of
+from raftstate.chain.schema import BadEntry, Problems, convert_entry, type_info_of
 from raftstate.chain.spelling import normalize_keys
+from raftstate.chain.validation import input_problems_of, problems_of
 from raftstate.model.intention import MODE_KEY, MODES, HTTPMatch, Permission
 
 INTENTIONS = SERVICE_INTENTIONS.name
@@ -34,7 +34,7 @@ def body_fields(entry: Mapping[str, Any]) -> dict[str, Any]:
 
 def read_entry(kind: str, name: str, entry: Mapping[str, Any]) -> Any:
     """Decode a stored entry into its kind's schema. Raises :class:`BadEntry`."""
-    return convert_entry(entry, KINDS[kind].form, kind, name)
+    return convert_entry(entry, KINDS[kind].schema, kind, name)
 
 
 def check_entry(kind: str, name: str, entry: Mapping[str, Any]) -> dict[str, Any]:
@@ -43,7 +43,7 @@ def check_entry(kind: str, name: str, entry: Mapping[str, Any]) -> dict[str, Any
     Replicas run only this validation. User input goes through `check_new_entry`.
     """
     record = KINDS[kind]
-    normalized = normalize_keys(entry, shape_of(record.form), kind, name)
+    normalized = normalize_keys(entry, type_info_of(record.schema), kind, name)
     _raise_first(kind, name, problems_of(read_entry(kind, name, normalized), check_tenancy=record.stored))
     return normalized
 
@@ -52,7 +52,9 @@ def check_new_entry(kind: str, name: str, entry: Mapping[str, Any]) -> dict[str,
     """Like `check_entry`, for user input: coerce values, compile expressions, and reject unsupported settings."""
     if advice := KINDS[kind].reserved_names.get(name):
         raise BadEntry(kind, name, "Name", advice)
-    submitted = with_normalized_certificates(kind, normalized_entry(entry, shape_of(KINDS[kind].form), kind, name))
+    submitted = with_normalized_certificates(
+        kind, normalized_entry(entry, type_info_of(KINDS[kind].schema), kind, name)
+    )
     submitted = with_certificate_kinds(submitted) if kind == API_GATEWAY.name else submitted
     _raise_first(kind, name, private_key_problems(kind, submitted))  # first, because other errors quote the value
     normalized = check_entry(kind, name, submitted)
@@ -69,13 +71,13 @@ def check_intentions(name: str, entry: Mapping[str, Any]) -> tuple[dict[str, Any
     the caller compiles and validates.
     """
     normalized = check_new_entry(INTENTIONS, name, entry)
-    form = read_entry(INTENTIONS, name, normalized)
+    parsed = read_entry(INTENTIONS, name, normalized)
     permissions = [
         (f"Sources[{number}].Permissions[{position}]", Permission(part.action, part.http or HTTPMatch()))
-        for number, source in enumerate(form.sources or ())
+        for number, source in enumerate(parsed.sources or ())
         for position, part in enumerate(source.permissions or ())
     ]
-    if legacy := legacy_meta(form):
+    if legacy := legacy_meta(parsed):
         normalized["Meta"] = legacy
     return {key: value for key, value in normalized.items() if value is not None}, permissions
 

@@ -13,9 +13,9 @@ from collections.abc import Mapping
 from decimal import Decimal
 from typing import Any
 
-import msgspec.inspect as shape
+from msgspec import inspect
 
-from raftstate.chain.form import BadEntry
+from raftstate.chain.schema import BadEntry
 from raftstate.chain.spelling import normalize_keys
 from raftstate.model.durations import format_duration, input_duration_s
 
@@ -33,13 +33,13 @@ _NAME_FIELDS = frozenset(
 """Fields whose values are stripped of surrounding whitespace."""
 
 
-def normalized_entry(entry: Mapping[str, Any], form: shape.Type, kind: str, name: str) -> dict[str, Any]:
+def normalized_entry(entry: Mapping[str, Any], schema: inspect.Type, kind: str, name: str) -> dict[str, Any]:
     """Return an entry with normalized keys, and values coerced to their types where possible.
 
     Raises :class:`BadEntry`.
     """
     try:
-        coerced = _coerce(normalize_keys(entry, form, kind, name), form, "")
+        coerced = _coerce(normalize_keys(entry, schema, kind, name), schema, "")
     except _Ambiguous as error:
         raise BadEntry(kind, name, error.field, str(error)) from None
     assert isinstance(coerced, dict)
@@ -54,31 +54,31 @@ class _Ambiguous(ValueError):
         self.field = field
 
 
-def _coerce(value: Any, form: shape.Type, path: str) -> Any:
+def _coerce(value: Any, schema: inspect.Type, path: str) -> Any:
     if value is None:
         return None
-    if isinstance(form, shape.UnionType):
-        forms = [item for item in form.types if not isinstance(item, shape.NoneType)]
-        return _coerce(value, forms[0], path) if len(forms) == 1 else _coerce_duration(value, path)
-    if isinstance(form, shape.StructType) and isinstance(value, Mapping):
-        fields = {field.encode_name: field.type for field in form.fields}
+    if isinstance(schema, inspect.UnionType):
+        options = [item for item in schema.types if not isinstance(item, inspect.NoneType)]
+        return _coerce(value, options[0], path) if len(options) == 1 else _coerce_duration(value, path)
+    if isinstance(schema, inspect.StructType) and isinstance(value, Mapping):
+        fields = {field.encode_name: field.type for field in schema.fields}
         return {
             key: _coerce(_strip_name(key, item), fields[key], f"{path}.{key}" if path else key)
             for key, item in value.items()
             if item is not None or _is_nullable(fields[key])
         }
-    if isinstance(form, shape.DictType) and isinstance(value, Mapping):
-        return {key: _coerce(item, form.value_type, f"{path}[{key!r}]") for key, item in value.items()}
-    if isinstance(form, shape.VarTupleType):
+    if isinstance(schema, inspect.DictType) and isinstance(value, Mapping):
+        return {key: _coerce(item, schema.value_type, f"{path}[{key!r}]") for key, item in value.items()}
+    if isinstance(schema, inspect.VarTupleType):
         values = value if isinstance(value, list | tuple) else [value] if value not in ("", {}) else []
-        return [_coerce(item, form.item_type, f"{path}[{position}]") for position, item in enumerate(values)]
-    return _coerce_scalar(value, form)
+        return [_coerce(item, schema.item_type, f"{path}[{position}]") for position, item in enumerate(values)]
+    return _coerce_scalar(value, schema)
 
 
-def _is_nullable(form: shape.Type) -> bool:
+def _is_nullable(schema: inspect.Type) -> bool:
     """Whether a field is nullable. In other fields null means "omitted", which is how Go clients use it."""
-    return isinstance(form, shape.NoneType | shape.AnyType) or (
-        isinstance(form, shape.UnionType) and any(isinstance(item, shape.NoneType) for item in form.types)
+    return isinstance(schema, inspect.NoneType | inspect.AnyType) or (
+        isinstance(schema, inspect.UnionType) and any(isinstance(item, inspect.NoneType) for item in schema.types)
     )
 
 
@@ -88,19 +88,19 @@ def _strip_name(field: str, value: Any) -> Any:
     return value.strip().lower() if field == "Protocol" else value.strip()
 
 
-def _coerce_scalar(value: Any, form: shape.Type) -> Any:
-    """Coerce a scalar to ``form``. If that is impossible, return it unchanged, for validation to reject."""
+def _coerce_scalar(value: Any, schema: inspect.Type) -> Any:
+    """Coerce a scalar to ``schema``. If that is impossible, return it unchanged, for validation to reject."""
     text = value.strip() if isinstance(value, str) else None
-    if isinstance(form, shape.StrType) and isinstance(value, int | float):
+    if isinstance(schema, inspect.StrType) and isinstance(value, int | float):
         return ("1" if value else "0") if isinstance(value, bool) else format(Decimal(repr(value)), "f")
-    if isinstance(form, shape.BoolType):
+    if isinstance(schema, inspect.BoolType):
         return bool(value) if text == "" or isinstance(value, int) else _BOOLEANS.get(str(text), value)
-    if isinstance(form, shape.IntType | shape.FloatType):
+    if isinstance(schema, inspect.IntType | inspect.FloatType):
         if text == "" or isinstance(value, bool):
             return int(bool(value))
         if text is not None and _INTEGER.fullmatch(text):
             return int(text)
-        if text is not None and isinstance(form, shape.FloatType) and _NUMBER.fullmatch(text):
+        if text is not None and isinstance(schema, inspect.FloatType) and _NUMBER.fullmatch(text):
             return float(text)
     return value
 

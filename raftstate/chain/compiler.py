@@ -18,7 +18,6 @@ from typing import Any
 from msgspec.structs import replace
 
 from raftstate.chain.checks import read_entry
-from raftstate.chain.form import BadEntry, Form
 from raftstate.chain.kinds.proxy_defaults import PROXY_DEFAULTS, GlobalEntry
 from raftstate.chain.kinds.service_defaults import SERVICE_DEFAULTS, DefaultsEntry
 from raftstate.chain.kinds.service_resolver import (
@@ -29,16 +28,17 @@ from raftstate.chain.kinds.service_resolver import (
     ResolverEntry,
     RingConfig,
 )
-from raftstate.chain.kinds.service_router import SERVICE_ROUTER, Destination, RoutePart, RouterEntry
+from raftstate.chain.kinds.service_router import SERVICE_ROUTER, Destination, RouterEntry, RouteSchema
 from raftstate.chain.kinds.service_splitter import SERVICE_SPLITTER, SplitterEntry
 from raftstate.chain.listener_name import is_listener
+from raftstate.chain.schema import BadEntry, NamespacedSchema
 from raftstate.model import plan as model
 from raftstate.model.durations import parse_duration_s
 from raftstate.model.plan import Balancing, HashPolicy, HeaderChange, Match, Plan, Route, Split, Target, target_id
 from raftstate.model.sidecar import settings_of
 
-Lookup = Callable[[str, str], Mapping[str, Any] | Form | None]
-"""(kind, name) -> the entry, as a mapping or a form, or None."""
+Lookup = Callable[[str, str], Mapping[str, Any] | NamespacedSchema | None]
+"""(kind, name) -> the entry, as a mapping or already parsed, or None."""
 SPLITS_MAX = 1024
 """The maximum number of splits in one splitter, including the splits of nested splitters."""
 NODES_MAX = 4096
@@ -100,7 +100,7 @@ class _Compiler:
     ) -> None:
         self._service, self._lookup, self._datacenter = service, lookup, datacenter
         self._at_gateway, self._budget = at_gateway, budget
-        self._forms: dict[tuple[str, str], Any] = {}
+        self._parsed: dict[tuple[str, str], Any] = {}
         self._nodes: dict[str, model.Node] = {}
         self._targets: dict[str, Target] = {}
         self._protocol = self._protocol_of(service)
@@ -121,10 +121,12 @@ class _Compiler:
 
     def _entry(self, kind: str, name: str) -> Any:
         key = (kind, name)
-        if key not in self._forms:
+        if key not in self._parsed:
             entry = self._lookup(kind, name)
-            self._forms[key] = entry if entry is None or isinstance(entry, Form) else read_entry(kind, name, entry)
-        return self._forms[key]
+            self._parsed[key] = (
+                entry if entry is None or isinstance(entry, NamespacedSchema) else read_entry(kind, name, entry)
+            )
+        return self._parsed[key]
 
     def _protocol_of(self, service: str) -> str:
         defaults: DefaultsEntry | None = self._entry(DEFAULTS, service)
@@ -161,7 +163,7 @@ class _Compiler:
         routes.append(Route(Match(path_prefix="/"), fallback))
         return self._add(f"router:{service}.default.default", model.RouterNode(tuple(routes)), ROUTER, service)
 
-    def _compile_route(self, part: RoutePart, path: str) -> Route:
+    def _compile_route(self, part: RouteSchema, path: str) -> Route:
         destination = part.destination or Destination()
         service = destination.service or self._service
         node = self._start_node(service, destination.service_subset, ROUTER, self._service, f"{path}.Destination")

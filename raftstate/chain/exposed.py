@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from raftstate.chain.form import BadEntry, Problems, shape_of
+from raftstate.chain.schema import BadEntry, Problems, type_info_of
 from raftstate.chain.spelling import normalize_keys
 from raftstate.model.expose import Expose
 from raftstate.model.wire import Wire
@@ -25,7 +25,7 @@ def exposed_by(entry: Mapping[str, Any] | None) -> Expose:
     kind, name = str(entry.get("Kind") or ""), str(entry.get("Name") or "")
     try:
         return msgspec.convert(
-            normalize_keys({"Expose": fields}, shape_of(_ExposeField), kind, name), _ExposeField, strict=False
+            normalize_keys({"Expose": fields}, type_info_of(_ExposeField), kind, name), _ExposeField, strict=False
         ).expose
     except msgspec.ValidationError as error:
         raise BadEntry(kind, name, "Expose", str(error)) from error

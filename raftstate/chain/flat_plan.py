@@ -105,7 +105,7 @@ class _Flattener:
             return self._no_route
         splits = []
         for backend in rule.backends:
-            start = self._skip_router(self._plan.entrances.get(backend.service, self._no_route))
+            start = self._skip_router(self._plan.start_nodes.get(backend.service, self._no_route))
             if len(rule.backends) == 1 and not (backend.request_headers or backend.response_headers):
                 return self._copy_node(start)
             node = self._plan.nodes[start]

@@ -6,9 +6,9 @@ import re
 
 import msgspec
 
-from raftstate.chain.form import Duration, Part, Problems, count_problems
-from raftstate.chain.http_parts import header_change_problems
+from raftstate.chain.http_validation import header_change_problems
 from raftstate.chain.listener_name import is_listener
+from raftstate.chain.schema import Duration, Problems, Schema, count_problems
 from raftstate.model.address import is_network
 from raftstate.model.durations import parse_duration_s
 from raftstate.model.gateway_filters import ClientAddresses, Compression, ForwardAuth
@@ -20,7 +20,7 @@ _URL = re.compile(r'(?:https?:/)?/[!"$-~]{0,2048}')
 _MEDIA_TYPE = re.compile(r"[\w.+-]+/(?:[\w.+-]+|\*)", re.ASCII)
 
 
-class ClientAddressesFilter(Part, frozen=True):
+class ClientAddressesFilter(Schema, frozen=True):
     """``ClientAddresses`` of a rule or a listener."""
 
     allow: tuple[str, ...] = ()
@@ -40,7 +40,7 @@ class ClientAddressesFilter(Part, frozen=True):
         return ClientAddresses(self.allow, self.deny)
 
 
-class ForwardAuthFilter(Part, frozen=True):
+class ForwardAuthFilter(Schema, frozen=True):
     """``ForwardAuth`` of a rule."""
 
     service: str = ""
@@ -68,7 +68,7 @@ class ForwardAuthFilter(Part, frozen=True):
         return ForwardAuth(self.service, self.path, timeout_s, self.copy_headers, self.sign_in_url)
 
 
-class CompressionFilter(Part, frozen=True):
+class CompressionFilter(Schema, frozen=True):
     """``Compression`` of a rule."""
 
     min_size: int = 1024

@@ -44,7 +44,7 @@ class AttachedRoutes:
         routes: dict[tuple[str, int], dict[str, Any]] = {}
         for name, entry in self._listing(kind.name):
             parents = [item for item in entry.get("Parents") or () if item.get("Name") == self._gateway]
-            route = msgspec.convert(entry, kind.form) if parents else None
+            route = msgspec.convert(entry, kind.schema) if parents else None
             for parent in parents:
                 routes.setdefault((parent.get("SectionName", ""), parent.get("Port", 0)), {})[name] = route
         return routes

@@ -48,13 +48,13 @@ def _reported_error(name: str, text: str) -> dict[str, Any]:
     return {"Type": "Trouble", "Status": "True", "Reason": "Reported", "Message": text, "Resource": resource}
 
 
-def _gateway_status(name: str, form: GatewayEntry, entries: Entries) -> Iterator[dict[str, Any]]:
+def _gateway_status(name: str, parsed: GatewayEntry, entries: Entries) -> Iterator[dict[str, Any]]:
     gateway = {"Kind": API_GATEWAY.name, "Name": name}
     problem, text = (
-        ("", "the gateway has listeners") if form.listeners else ("NoListeners", "the gateway has no Listeners")
+        ("", "the gateway has listeners") if parsed.listeners else ("NoListeners", "the gateway has no Listeners")
     )
     yield _condition("Accepted", problem, "Accepted", text, gateway)
-    for listener in form.listeners:
+    for listener in parsed.listeners:
         references = listener.tls.certificates if listener.tls is not None else ()
         missing = [f"{item.kind} {item.name}" for item in references if (item.kind, item.name) not in entries]
         text = f"there is no {', no '.join(missing)}" if missing else "all referenced certificates exist"

@@ -14,7 +14,6 @@ from typing import NamedTuple
 
 import msgspec
 
-from raftstate.chain.form import BadEntry
 from raftstate.chain.gateway_routes import AttachedRoutes, Entry, common_hosts
 from raftstate.chain.gateway_rules import compiled_rule
 from raftstate.chain.ingress import INGRESS, is_tcp_listener
@@ -25,6 +24,7 @@ from raftstate.chain.kinds.jwt_provider import JWT_PROVIDER
 from raftstate.chain.kinds.tcp_route import TCP_ROUTE
 from raftstate.chain.listener_name import is_listener, listener_service
 from raftstate.chain.listener_plan import CHAIN_KINDS, ServicePlans, Source, tcp_plan
+from raftstate.chain.schema import BadEntry
 from raftstate.model.gateway_trust import TrustRow
 from raftstate.model.jwt import JwtForwarding, JwtRequirement, provider_names
 from raftstate.model.keyed_changes import changed_items

@@ -49,13 +49,13 @@ def listeners_of(gateway: str, entry: Entry) -> dict[str, Any]:
     return {"Listeners": [_listener(gateway, ingress, listener) for listener in ingress.listeners]}
 
 
-def _listener(gateway: str, form: IngressEntry, listener: IngressListener) -> dict[str, Any]:
+def _listener(gateway: str, parsed: IngressEntry, listener: IngressListener) -> dict[str, Any]:
     fields = {
         "Name": str(listener.port),
         "Port": listener.port,
         "Protocol": "tcp" if is_tcp_listener(listener) else "http",
     }
-    if (tls := tls_of(form, listener)) is None:
+    if (tls := tls_of(parsed, listener)) is None:
         return fields
     tls_fields = {
         "Certificates": [{"Kind": INGRESS, "Name": gateway}],

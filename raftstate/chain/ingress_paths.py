@@ -36,9 +36,9 @@ class IngressPath(Wire, frozen=True):
     """Empty matches any host."""
     path: str = ""
     """``/x`` for an exact match, ``/x*`` for a prefix, ``~PATTERN`` for a regex; empty for TCP."""
-    only: str = ""
+    conditions: str = msgspec.field(default="", name="Only")
     """Further conditions on requests: a method, headers or query parameters."""
-    missing: tuple[str, ...] = ()
+    missing_certificates: tuple[str, ...] = msgspec.field(default=(), name="Missing")
     """Certificates that the listener refers to but that do not exist."""
     auth_service: str = ""
     """The service that the rule's ``ForwardAuth`` asks, if any."""
@@ -98,7 +98,9 @@ def _listener_paths(
     protocol = base_protocol if not certificates else "https" if base_protocol == "http" else "tls"
     for name, route in attached.for_listener(listener):
         route_label = f"{ROUTES[base_protocol].name} {name}"
-        path = IngressPath(gateway, listener.name, listener.port, protocol, "", route_label, missing=missing)
+        path = IngressPath(
+            gateway, listener.name, listener.port, protocol, "", route_label, missing_certificates=missing
+        )
         if isinstance(route, TcpRouteEntry):
             yield from (
                 msgspec.structs.replace(path, service=service.name)
@@ -121,7 +123,9 @@ def _http_paths(
     note = _omitted_note(len(hosts) - len(listed_hosts), "hosts")
     for host in listed_hosts:
         for item in paths:
-            yield msgspec.structs.replace(item, host="" if host == "*" else host, only=_joined(item.only, note))
+            yield msgspec.structs.replace(
+                item, host="" if host == "*" else host, conditions=_joined(item.conditions, note)
+            )
 
 
 def _rule_paths(path: IngressPath, rule: Rule, destinations: Container[str] | None) -> Iterator[IngressPath]:
@@ -138,7 +142,7 @@ def _rule_paths(path: IngressPath, rule: Rule, destinations: Container[str] | No
                 path,
                 service=service,
                 path=_path(match),
-                only=_joined(_conditions(match), note, rule.name and f"rule {rule.name}"),
+                conditions=_joined(_conditions(match), note, rule.name and f"rule {rule.name}"),
                 auth_service=auth.service if auth is not None else "",
             )
 

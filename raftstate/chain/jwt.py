@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftstate.chain.form import Problems, count_problems
+from raftstate.chain.schema import Problems, count_problems
 from raftstate.model.intention import ALLOW
 from raftstate.model.jwt import JwtRequirement
 

@@ -10,12 +10,12 @@ import base64
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
-from raftstate.chain.form import Problems
 from raftstate.chain.kinds.acme_certificate import ACCOUNT_KEY, ACME_CERTIFICATE
 from raftstate.chain.kinds.acme_dns import TSIG_KEY
 from raftstate.chain.kinds.api_gateway import API_GATEWAY
 from raftstate.chain.kinds.certificates import CERTIFICATE_FIELD, INLINE_CERTIFICATE, KEY_FIELD, SEALED
 from raftstate.chain.kinds.jwt_provider import JWT_PROVIDER
+from raftstate.chain.schema import Problems
 from raftstate.model import pem
 from raftstate.model.private_keys import JWK_PRIVATE_MEMBERS, from_base64, has_private_key, redacted
 

@@ -13,7 +13,6 @@ from typing import Any, Protocol
 import msgspec
 
 from raftstate.chain.compiler import DEFAULTS, GLOBAL, RESOLVER, ROUTER, SPLITTER, compile_plan
-from raftstate.chain.form import BadEntry
 from raftstate.chain.gateway_routes import AttachedRoutes, Entry, common_hosts, selectors
 from raftstate.chain.gateway_rules import compiled_rule, ingress_route, with_listener_jwt
 from raftstate.chain.ingress import INGRESS, exposed_services, is_tcp_listener
@@ -21,6 +20,7 @@ from raftstate.chain.kinds.api_gateway import API_GATEWAY, Listener
 from raftstate.chain.kinds.http_route import HTTP_ROUTE, HttpRouteEntry
 from raftstate.chain.kinds.ingress_gateway import IngressListener
 from raftstate.chain.listener_name import ACME_LISTENER, is_listener
+from raftstate.chain.schema import BadEntry
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.keyed_changes import changed_items, with_items
 from raftstate.model.plan import GatewayRoute, GatewayRule, Plan
@@ -62,14 +62,14 @@ class _Route:
     """An ``http-route`` entry, compiled."""
 
     def __init__(self, entry: Entry) -> None:
-        form = msgspec.convert(entry, HttpRouteEntry)
-        rules = tuple(map(compiled_rule, form.rules))
-        self.parents = frozenset((parent.name, parent.section_name, parent.port) for parent in form.parents)
+        parsed = msgspec.convert(entry, HttpRouteEntry)
+        rules = tuple(map(compiled_rule, parsed.rules))
+        self.parents = frozenset((parent.name, parent.section_name, parent.port) for parent in parsed.parents)
         self.services = tuple({backend.service: None for rule in rules for backend in rule.backends})
         self.services += tuple(rule.action.forward_auth.service for rule in rules if rule.action.forward_auth)
         filters = [item for rule in rules for item in rule.all_filters]
         self.mirror_targets = tuple({mirror.service for item in filters for mirror in item.mirrors})
-        self.variants = _Variants(form.hostnames, rules)
+        self.variants = _Variants(parsed.hostnames, rules)
 
 
 class ServicePlans:
@@ -193,7 +193,7 @@ class ListenerCompiler:
                 {name for route in self._routes.values() for name in route.services}.union(start_nodes)
             )
             self._prune_at = 2 * len(self._services.plans)
-        return msgspec.structs.replace(base, http_routes=routes, entrances=start_nodes)
+        return msgspec.structs.replace(base, http_routes=routes, start_nodes=start_nodes)
 
     def _current_routes(self, source: Source) -> dict[str, _Route]:
         before, self._route_entries = self._route_entries, dict(source.listing(HTTP_ROUTE.name))

@@ -9,8 +9,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from raftstate.chain.coercion import normalized_entry
-from raftstate.chain.form import BadEntry, Problems, convert_entry, count_problems, shape_of
-from raftstate.chain.http_parts import regex_problem
+from raftstate.chain.http_validation import regex_problem
+from raftstate.chain.schema import BadEntry, Problems, convert_entry, count_problems, type_info_of
 from raftstate.model.plan import Match
 from raftstate.model.request_limits import RequestLimit, RequestLimits
 from raftstate.model.wire import Wire
@@ -46,7 +46,7 @@ def _parse(entry: Mapping[str, Any] | None) -> _InstanceLevel:
     if not entry or not entry.get("RateLimits"):
         return _InstanceLevel()
     kind, name = str(entry.get("Kind") or "service-defaults"), str(entry.get("Name") or "")
-    normalized = normalized_entry({"RateLimits": entry["RateLimits"]}, shape_of(_RateLimitsField), kind, name)
+    normalized = normalized_entry({"RateLimits": entry["RateLimits"]}, type_info_of(_RateLimitsField), kind, name)
     return convert_entry(normalized, _RateLimitsField, kind, name).rate_limits.instance_level
 
 

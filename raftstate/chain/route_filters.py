@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import re
 
-from raftstate.chain.form import Form, Part, Problems
-from raftstate.chain.http_parts import TOKEN, rewrite_path_problems
+from raftstate.chain.http_validation import TOKEN, rewrite_path_problems
+from raftstate.chain.schema import NamespacedSchema, Problems, Schema
 from raftstate.model.input_warnings import warn
 from raftstate.model.route_filters import Cors, PathModifier
 
@@ -16,7 +16,7 @@ _ORIGIN = re.compile(
 )
 
 
-class BackendRef(Form, frozen=True):
+class BackendRef(NamespacedSchema, frozen=True):
     """The service that receives mirrored requests."""
 
     name: str = ""
@@ -24,7 +24,7 @@ class BackendRef(Form, frozen=True):
     required_fields = ("Name",)
 
 
-class Fraction(Part, frozen=True):
+class Fraction(Schema, frozen=True):
     """A share of the requests."""
 
     numerator: int = 0
@@ -37,7 +37,7 @@ class Fraction(Part, frozen=True):
             yield "Numerator", f"{self.numerator} is not between 0 and the Denominator"
 
 
-class RequestMirror(Part, frozen=True):
+class RequestMirror(Schema, frozen=True):
     """One ``RequestMirror``. Without ``Percent`` or ``Fraction`` it mirrors every request."""
 
     backend_ref: BackendRef = BackendRef()

@@ -6,21 +6,21 @@ from collections.abc import Mapping
 from functools import cache
 from typing import Any
 
-import msgspec.inspect as shape
+from msgspec import inspect
 
-from raftstate.chain.form import BadEntry
+from raftstate.chain.schema import BadEntry
 
 Unknown = dict[str, list[str]]
 """The paths of unknown fields, keyed by the comma-separated names of the fields that are valid there."""
 
 
-def normalize_keys(entry: Mapping[str, Any], form: shape.Type, kind: str, name: str) -> dict[str, Any]:
-    """Return an entry with normalized keys. ``form`` is the msgspec type of its schema.
+def normalize_keys(entry: Mapping[str, Any], schema: inspect.Type, kind: str, name: str) -> dict[str, Any]:
+    """Return an entry with normalized keys. ``schema`` is the msgspec type of its schema.
 
     Raises :class:`BadEntry`, which lists all unknown keys.
     """
     unknown: Unknown = {}
-    normalized = _normalize(entry, form, kind, name, "", unknown)
+    normalized = _normalize(entry, schema, kind, name, "", unknown)
     assert isinstance(normalized, dict)
     if unknown:
         texts = []
@@ -32,37 +32,41 @@ def normalize_keys(entry: Mapping[str, Any], form: shape.Type, kind: str, name: 
     return normalized
 
 
-def _normalize(value: Any, form: shape.Type, kind: str, name: str, path: str, unknown: Unknown) -> Any:
+def _normalize(value: Any, schema: inspect.Type, kind: str, name: str, path: str, unknown: Unknown) -> Any:
     """Return ``value`` with the keys of structs in their wire spelling."""
-    if isinstance(form, shape.UnionType):
+    if isinstance(schema, inspect.UnionType):
         containers = [
-            item for item in form.types if isinstance(item, shape.StructType | shape.VarTupleType | shape.DictType)
+            item
+            for item in schema.types
+            if isinstance(item, inspect.StructType | inspect.VarTupleType | inspect.DictType)
         ]
         return (
             _normalize(value, containers[0], kind, name, path, unknown) if containers and value is not None else value
         )
-    if isinstance(form, shape.VarTupleType) and isinstance(form.item_type, shape.StructType):
+    if isinstance(schema, inspect.VarTupleType) and isinstance(schema.item_type, inspect.StructType):
         value = [value] if isinstance(value, Mapping) else value  # in HCL, a single block is not a list
-    if isinstance(form, shape.VarTupleType) and isinstance(value, list | tuple):
-        return [_normalize(item, form.item_type, kind, name, f"{path}[{n}]", unknown) for n, item in enumerate(value)]
-    if isinstance(form, shape.DictType) and isinstance(value, Mapping):
+    if isinstance(schema, inspect.VarTupleType) and isinstance(value, list | tuple):
+        return [
+            _normalize(item, schema.item_type, kind, name, f"{path}[{n}]", unknown) for n, item in enumerate(value)
+        ]
+    if isinstance(schema, inspect.DictType) and isinstance(value, Mapping):
         return {
-            str(key): _normalize(item, form.value_type, kind, name, f"{path}[{key!r}]", unknown)
+            str(key): _normalize(item, schema.value_type, kind, name, f"{path}[{key!r}]", unknown)
             for key, item in value.items()
         }
-    if not isinstance(form, shape.StructType):
+    if not isinstance(schema, inspect.StructType):
         return value
     if isinstance(value, list | tuple) and len(value) == 1 and path and not path.endswith("]"):
         value = value[0]  # HCL's JSON form wraps a block in a list
     if not isinstance(value, Mapping):
         return value
-    known = _fields_of(form.cls)
+    known = _fields_of(schema.cls)
     normalized: dict[str, Any] = {}
     for key, item in value.items():
         field = known.get(str(key).replace("_", "").lower())
         where = f"{path}.{key}" if path else str(key)
         if field is None:
-            names = ", ".join(sorted(item.encode_name for item in form.fields))
+            names = ", ".join(sorted(item.encode_name for item in schema.fields))
             unknown.setdefault(names, []).append(where[:200])
             continue
         if field.encode_name in normalized:
@@ -73,8 +77,8 @@ def _normalize(value: Any, form: shape.Type, kind: str, name: str, path: str, un
 
 
 @cache
-def _fields_of(struct: Any) -> dict[str, shape.Field]:
+def _fields_of(struct: Any) -> dict[str, inspect.Field]:
     """Return the fields of a struct by their names in lower case."""
-    schema = shape.type_info(struct)
-    assert isinstance(schema, shape.StructType)
+    schema = inspect.type_info(struct)
+    assert isinstance(schema, inspect.StructType)
     return {field.encode_name.lower(): field for field in schema.fields}

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from raftstate.chain.form import UnsupportedFields
+from raftstate.chain.schema import UnsupportedFields
 from raftstate.model.sidecar import GATEWAY_MODES
 
 _NO_TRANSPARENT_PROXY = "transparent proxy mode is not supported: configure upstreams explicitly"

@@ -285,7 +285,7 @@ class Plan(Wire, frozen=True):
     """Why the chain could not be compiled. If set, all calls fail."""
     http_routes: dict[str, GatewayRoute] = {}
     """The routes of a gateway's HTTP listener, by name. ``start`` handles the requests that none of them matches."""
-    entrances: dict[str, str] = {}
+    start_nodes: dict[str, str] = msgspec.field(default_factory=dict, name="Entrances")
     """The start node of each backend of ``http_routes``. A service without a plan has none."""
     jwt: JwtRequirement | None = msgspec.field(default=None, name="JWT")
     """The listener's own requirement; see :attr:`GatewayRule.listener_jwt`."""
@@ -297,11 +297,10 @@ class Plan(Wire, frozen=True):
     """The services to which ``http_routes`` mirror requests."""
 
 
-TABLES: Mapping[str, Any] = {"nodes": Node, "targets": Target, "http_routes": GatewayRoute, "entrances": str}
-"""The fields of a plan that grow with the configuration, with the types of their values.
-
-Changes are sent by key, prefixed with the field's name, so these names are part of the wire format.
-"""
+TABLES: Mapping[str, Any] = {"nodes": Node, "targets": Target, "http_routes": GatewayRoute, "start_nodes": str}
+"""The fields of a plan that grow with the configuration, with the types of their values."""
+ROW_PREFIXES = {"nodes": "nodes", "targets": "targets", "http_routes": "http_routes", "start_nodes": "entrances"}
+"""A view sends each item of `TABLES` as a row whose key has this prefix. The prefixes are part of the wire format."""
 
 
 def without_tables(plan: Plan) -> Plan:

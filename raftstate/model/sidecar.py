@@ -278,7 +278,7 @@ class PlanChange(Wire, frozen=True, omit_defaults=True):
     nodes: dict[str, Node | None] = {}
     targets: dict[str, Target | None] = {}
     http_routes: dict[str, GatewayRoute | None] = {}
-    entrances: dict[str, str | None] = {}
+    start_nodes: dict[str, str | None] = msgspec.field(default_factory=dict, name="Entrances")
 
 
 class UpstreamChange(Wire, frozen=True, omit_defaults=True):
@@ -288,7 +288,7 @@ class UpstreamChange(Wire, frozen=True, omit_defaults=True):
     endpoints: tuple[Splice, ...] = ()
     targets: dict[str, tuple[Splice, ...]] = {}
     deregistered: tuple[Splice, ...] = ()
-    frame: SidecarUpstream | None = None
+    settings: SidecarUpstream | None = msgspec.field(default=None, name="Frame")
     """The upstream's other settings, if they have changed: everything except instances, plan tables and certificates.
     """
     plan: PlanChange = PlanChange()
@@ -360,7 +360,7 @@ class SidecarAck(Wire, frozen=True, omit_defaults=True):
     """Which part of the configuration was not applied, and why. Sent with ``version``."""
     demands: tuple[Demand, ...] = ()
     """The demand on rate limits that several sidecars share. Sent with ``version``."""
-    unknown_keys: tuple[str, ...] = ()
+    providers_to_refresh: tuple[str, ...] = msgspec.field(default=(), name="UnknownKeys")
     """JWT providers for which a JWT was signed with an unknown key, which may have been added recently."""
     mirrored: tuple[MirrorCounts, ...] = msgspec.field(default=(), name="Copied")
     """The results of mirrored requests. Sent with ``version``."""

@@ -160,7 +160,7 @@ def changes_of(
 def _change_of(old: SidecarUpstream, new: SidecarUpstream) -> UpstreamChange:
     targets = changed_items(old.targets, new.targets)
     tables: dict[str, Any] = {name: changed_items(_table(old, name), _table(new, name)) for name in TABLES}
-    frame = _frame(new)
+    settings = _settings_only(new)
     return UpstreamChange(
         name=new.name,
         endpoints=_splices(Splice, old.endpoints, new.endpoints),
@@ -170,7 +170,7 @@ def _change_of(old: SidecarUpstream, new: SidecarUpstream) -> UpstreamChange:
             if item is not None and (splices := _splices(Splice, old.targets.get(id, ()), item))
         },
         deregistered=_splices(Splice, old.deregistered, new.deregistered),
-        frame=frame if frame != _frame(old) else None,
+        settings=settings if settings != _settings_only(old) else None,
         plan=PlanChange(**tables),
         certificates=_certificate_splices(certificates_of(old.listener), certificates_of(new.listener)),
         added_targets=tuple(id for id in targets if id not in old.targets),
@@ -201,14 +201,14 @@ def _apply_change(old: SidecarUpstream, change: UpstreamChange) -> SidecarUpstre
         if id not in targets and id not in old.targets:
             raise ValueError("the update changes an unknown target")
         targets[id] = _spliced(old.targets.get(id, ()), splices)
-    frame = change.frame or old
-    plan, listener = frame.plan, frame.listener
-    if plan is not None and (change.frame is not None or change.plan != PlanChange()):
+    settings = change.settings or old
+    plan, listener = settings.plan, settings.listener
+    if plan is not None and (change.settings is not None or change.plan != PlanChange()):
         plan = replace(plan, **{name: with_items(_table(old, name), getattr(change.plan, name)) for name in TABLES})
-    if change.frame is not None or change.certificates:
+    if change.settings is not None or change.certificates:
         listener = _with_certificates(listener, _spliced(certificates_of(old.listener), change.certificates))
     return replace(
-        frame,
+        settings,
         endpoints=_spliced(old.endpoints, change.endpoints),
         targets=with_items(old.targets, targets | dict.fromkeys(change.removed_targets)),
         deregistered=_spliced(old.deregistered, change.deregistered),
@@ -238,6 +238,6 @@ def _without_instances(upstream: SidecarUpstream) -> SidecarUpstream:
     return replace(upstream, endpoints=(), targets={}, deregistered=())
 
 
-def _frame(upstream: SidecarUpstream) -> SidecarUpstream:
+def _settings_only(upstream: SidecarUpstream) -> SidecarUpstream:
     plan = without_tables(upstream.plan) if upstream.plan is not None else None
     return replace(_without_instances(upstream), plan=plan, listener=_with_certificates(upstream.listener, ()))

@@ -50,9 +50,9 @@ class RaftCore(SnapshotTransfer):
 
     `log` is the journal, and `snapshots` is the snapshot store. The state machine must already have been restored
     from the newest snapshot. `apply(index, data)` is the state machine. `bootstrap` is the first membership of a new
-    cluster; it is ignored once there is a log, and empty for a server that joins an existing cluster. `silent_since`
-    is the time on `clock` at which this process locked the data directory; a previous process of this server cannot
-    have promised a leader to withhold its vote after that time.
+    cluster; it is ignored once there is a log, and empty for a server that joins an existing cluster.
+    `data_dir_locked_at` is the time on `clock` at which this process locked the data directory; a previous process of
+    this server cannot have promised a leader to withhold its vote after that time.
     """
 
     def __init__(
@@ -66,7 +66,7 @@ class RaftCore(SnapshotTransfer):
         clock: Callable[[], float],
         rng: random.Random,
         config: RaftConfig | None = None,
-        silent_since: float | None = None,
+        data_dir_locked_at: float | None = None,
         recovery: Recovery | None = None,
     ) -> None:
         self._transfer: tuple[str, float, TransferDone] | None = None
@@ -89,7 +89,7 @@ class RaftCore(SnapshotTransfer):
                 rng=rng,
                 base=base,
                 recovery=recovery,
-                silent_since=silent_since,
+                data_dir_locked_at=data_dir_locked_at,
             )
         )
 

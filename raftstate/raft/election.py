@@ -57,7 +57,7 @@ class Election(SyncObjAdapter):
             self._adopt_setting(index, term, command)
         now = self.enter()
         # Just before a crash, this server may have promised a leader not to vote, unless the server is new.
-        since = now if deps.silent_since is None else min(now, deps.silent_since)
+        since = now if deps.data_dir_locked_at is None else min(now, deps.data_dir_locked_at)
         self._heard_at = since if self.term or self.first_index else NEVER
         # Campaigning is a vote for this server, so it waits until that promise expires: the old leader may still be
         # serving reads under its lease. Waiting longer is unnecessary, since pre-vote protects a live leader.

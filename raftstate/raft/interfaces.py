@@ -108,7 +108,7 @@ class Dependencies:
     rng: random.Random
     base: Base
     recovery: Recovery | None = None
-    silent_since: float | None = None
+    data_dir_locked_at: float | None = None
     """The time, on `clock`, by which any previous process of this server had stopped sending Raft messages.
 
     Any promise that it made to a leader not to vote is counted from then. None means the time at which the core is

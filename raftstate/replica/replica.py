@@ -66,7 +66,7 @@ class Replica:
         snapshot_bytes: int = 32 * 1024 * 1024,
         clock: Callable[[], float] = boot_clock,
         rng: random.Random | None = None,
-        silent_since: float | None = None,
+        data_dir_locked_at: float | None = None,
         recovery: Recovery | None = None,
         on_failure: Callable[[BaseException], None] | None = None,
     ) -> None:
@@ -77,7 +77,7 @@ class Replica:
         self._journal, self._snapshots, self._peers = journal, snapshots, peers
         self._bootstrap, self._config = bootstrap, config or RaftConfig()
         self._clock, self._rng = clock, rng or random.Random()
-        self._silent_since, self._recovery = silent_since, recovery
+        self._data_dir_locked_at, self._recovery = data_dir_locked_at, recovery
         self._on_failure = on_failure
         self._core: RaftCore | None = None
         self._driver: Driver | None = None
@@ -131,7 +131,7 @@ class Replica:
             clock=self._clock,
             rng=self._rng,
             config=self._config,
-            silent_since=self._silent_since,
+            data_dir_locked_at=self._data_dir_locked_at,
             recovery=self._recovery,
         )
         self.reads.started()

@@ -6,7 +6,7 @@ from typing import Any
 
 from raftstate.chain import KINDS, BadEntry, check_entry
 from raftstate.chain.checks import body_fields, read_entry
-from raftstate.chain.form import shape_of
+from raftstate.chain.schema import type_info_of
 from raftstate.model.kv import INTERNAL_PREFIX
 from raftstate.model.levels import NO_LEVEL, RequiredLevel, level_required_by_keys, level_required_by_value
 from raftstate.state.commands import Batch, SetConfigEntry, Txn
@@ -54,7 +54,7 @@ def _entry_level(command: SetConfigEntry) -> RequiredLevel:
         return kind_level
     by_value, by_key = (
         level_required_by_value(read_entry(kind, name, entry)),
-        level_required_by_keys(entry, shape_of(KINDS[kind].form)),
+        level_required_by_keys(entry, type_info_of(KINDS[kind].schema)),
     )
     requirement = by_key if by_key.level > by_value.level else by_value
     return (

@@ -14,7 +14,7 @@ import pytest
 from cli.main import main
 from node.certificate_keys import with_sealed_keys
 from raftstate.chain import KINDS
-from raftstate.chain.form import shape_of
+from raftstate.chain.schema import type_info_of
 from raftstate.model.wire import to_json
 from raftstate.state import commands as c
 from tests.support.acl import ROOT, ask, guarded
@@ -55,7 +55,7 @@ async def fill(node: Node, generator: Generator, write: Callable[[Node, c.Comman
         assert await write(node, command) or write is request, kind
         entry = command.entry
         for _ in range(20):
-            varied = generator.value(shape_of(KINDS[kind].form), entry)
+            varied = generator.value(type_info_of(KINDS[kind].schema), entry)
             if kind == "proxy-defaults":
                 varied["Config"] = {"protocol": "http", generator.text(): generator.json()}
             keeps_key = varied.get("PrivateKey") == entry.get("PrivateKey")

@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftstate.chain import KINDS
-from raftstate.chain.form import shape_of
+from raftstate.chain.schema import type_info_of
 from raftstate.state import commands as c
 from raftstate.state.envelope import Envelope, encode_envelope
 from raftstate.state.levels import KEY, required_level
@@ -63,7 +63,7 @@ def configuration_log(seed: int) -> Iterator[c.Command]:
     for _ in range(200):
         kind = generator.random.choice(list(entries))
         name = KINDS[kind].only_name or generator.name()
-        varied = generator.value(shape_of(KINDS[kind].form), entries[kind])
+        varied = generator.value(type_info_of(KINDS[kind].schema), entries[kind])
         writes = (c.SetConfigEntry(kind, name, entries[kind]), c.SetConfigEntry(kind, name, varied))
         others = (c.DeleteConfigEntry(kind, name), generator.intention(), generator.intentions_entry())
         yield generator.random.choice((*writes, *writes, *others))

@@ -135,7 +135,7 @@ class SimServer:
                 clock=self.clock,
                 rng=random.Random(rng.random()),
                 config=self._tuning.config,
-                silent_since=self._died_at,
+                data_dir_locked_at=self._died_at,
             )
             self.core.backup = self._bugs.restore(self.machine.restorer, self._replaced)
         except JournalFailed as error:

@@ -10,9 +10,9 @@ from typing import ClassVar
 import pytest
 
 import node.levels
-from raftstate.chain.form import Form, Problems
 from raftstate.chain.kinds import KINDS
-from raftstate.chain.kinds.record import Kind, Page
+from raftstate.chain.kinds.definition import EditorHelp, Kind
+from raftstate.chain.schema import NamespacedSchema, Problems
 from raftstate.model import levels
 from raftstate.model.wire import Wire
 from raftstate.state import commands as c
@@ -27,7 +27,7 @@ from raftstate.state.table import Table
 KIND = "made-up-gateway"
 
 
-class Gateway(Form, frozen=True):
+class Gateway(NamespacedSchema, frozen=True):
     """``made-up-gateway``"""
 
     listeners: tuple[dict[str, str], ...] = ()
@@ -48,7 +48,7 @@ RECORD = Kind(
     write="mesh",
     level=1,
     destination_fields=("Listeners.Service",),
-    page=Page(
+    editor=EditorHelp(
         label="Made-up gateway",
         description="Lets the world in.",
         fields={"Port": "where it listens"},

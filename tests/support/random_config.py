@@ -10,7 +10,7 @@ from typing import Any
 import msgspec.inspect as shape
 
 from raftstate.chain import KINDS, stored_kinds
-from raftstate.chain.form import Duration, shape_of
+from raftstate.chain.schema import Duration, type_info_of
 from raftstate.model.acl import NodeIdentity, Policy, Role, ServiceIdentity, TemplatedPolicy, TemplateVariables
 from raftstate.model.intention import HeaderMatch, HTTPMatch, Intention, Permission
 from raftstate.model.jwt import JwtRequirement, ProviderRef, VerifyClaim
@@ -66,7 +66,7 @@ class Generator:
         """Return a value of a type. With ``start``, a variation of that value."""
         choice = self.random.choice
         match form:
-            case _ if form == shape_of(Duration):
+            case _ if form == type_info_of(Duration):
                 return choice(DURATIONS)
             case shape.UnionType():
                 return self.value(form.types[0] if start else choice(form.types), start)
@@ -148,7 +148,7 @@ class Generator:
 def example_entries() -> dict[str, dict[str, Any]]:
     """Return a valid entry of every stored kind."""
     certificate = certificate_for("shop.example")
-    examples = {kind: dict(KINDS[kind].page.template) for kind in ("proxy-defaults", *stored_kinds())}
+    examples = {kind: dict(KINDS[kind].editor.template) for kind in ("proxy-defaults", *stored_kinds())}
     examples["inline-certificate"] = {"Certificate": certificate.certificate, "PrivateKey": certificate.private_key}
     examples["acme-certificate"] |= {"TermsAgreed": True}
     examples["request-tests"] |= {"Until": "2020-01-01T00:00:00Z"}

@@ -68,7 +68,7 @@ class SavedView:
         """Return the newest rows that this agent has; None if it has none."""
         if self._restored is not None:
             return list(self._restored.rows.values())
-        return list(self.live.rows.values()) if self.live.known else None
+        return list(self.live.rows.values()) if self.live.is_loaded else None
 
     def startup_view(self) -> View:
         """Return the view for a sidecar that has no configuration yet."""
@@ -80,12 +80,12 @@ class SavedView:
 
     def use_file(self) -> None:
         """Serve the cached rows to starting sidecars. Called when no server is reachable."""
-        if self._restored is not None and self._fallback is not None and not self._fallback.known:
+        if self._restored is not None and self._fallback is not None and not self._fallback.is_loaded:
             self._fallback.apply(ViewEvent(self._restored.index, True, self._restored.rows))
 
     def prefer_live_rows(self) -> None:
         """Use the servers' rows even if their index is below the file's. Called once the cluster has a leader."""
-        if self._restored is not None and self.live.known:
+        if self._restored is not None and self.live.is_loaded:
             self._restored = None
             self._changed()
 
@@ -108,7 +108,7 @@ class SavedView:
     def _changed(self) -> None:
         live = self.live
         # A server that has restarted and has no quorum yet may have older data than the file.
-        if not live.known or (self._restored is not None and live.index < self._restored.index):
+        if not live.is_loaded or (self._restored is not None and live.index < self._restored.index):
             return
         self._restored = None
         if self.key is not None and self.key.certificate != certificate_of(live):

@@ -164,7 +164,7 @@ class CheckManager:
         node, service_id = check.definition.alias_node, check.definition.alias_service
         if node and node != self._local.node:
             aliased_node = self._aliased[check_id]
-            if not (aliased_node.checks.known and aliased_node.rows.known):
+            if not (aliased_node.checks.is_loaded and aliased_node.rows.is_loaded):
                 return
             rows = [row for row in aliased_node.checks.typed(Check) if row.service_id in ("", service_id)]
             if service_id not in aliased_node.rows.rows:  # an empty id means the node itself

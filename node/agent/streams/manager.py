@@ -165,7 +165,7 @@ class SidecarStreams:
         sidecar.acked_at = asyncio.get_running_loop().time()
         sidecar.applied = ack.version or sidecar.applied
         sidecar.feed.add_former_endpoints(ack.former_endpoints)
-        sidecar.feed.refetch_keys(ack.unknown_keys)
+        sidecar.feed.refetch_keys(ack.providers_to_refresh)
         self.probes.record_ack(ack)
         self.logs.add(sidecar.service, sidecar.instance, ack.log)
         self.limit_shares.record_ack(sidecar, ack)

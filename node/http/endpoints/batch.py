@@ -27,7 +27,7 @@ from node.http.respond import json_response
 from node.http.write_permissions import authorize_command
 from node.http.writing import body_as, request_id
 from node.server.batch_writes import write_batch
-from raftstate.chain.parts import input_problems_of
+from raftstate.chain.validation import input_problems_of
 from raftstate.model.input_warnings import WarningsTo
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.wire import Wire

@@ -18,7 +18,7 @@ from node.http.ids import new_id
 from node.http.options import path_part, read_options
 from node.http.respond import filtered_by_acls, json_response
 from node.http.writing import read_body, write
-from raftstate.chain.http_parts import regex_problem
+from raftstate.chain.http_validation import regex_problem
 from raftstate.model.kv import KVEntry
 from raftstate.model.regex import compile_regex
 from raftstate.model.wire import Wire

@@ -95,8 +95,8 @@ def _certificate_problem(
     ``not_issued`` has the status of each ACME certificate that is not being served, by name.
     """
     listener = f"listener {path.listener} of the gateway {path.gateway}"
-    if path.missing:
-        text = f"{listener} refers to certificates that do not exist: {', '.join(path.missing)}"
+    if path.missing_certificates:
+        text = f"{listener} refers to certificates that do not exist: {', '.join(path.missing_certificates)}"
         return Reason("certificate", text, "write their configuration entries; see docs/tasks/ingress.md")
     for name in referenced_certificates(entries, path.gateway, path.listener):
         if (item := not_issued.get(name)) is not None:

@@ -22,9 +22,9 @@ from proxy.authz import check_permission, compile_policy
 from raftstate.acl import READ
 from raftstate.acl.rules import INTENTION
 from raftstate.chain.entry_limits import intention_entry, too_costly_to_compile
-from raftstate.chain.http_parts import warn_about_duplicate_methods
+from raftstate.chain.http_validation import warn_about_duplicate_methods
 from raftstate.chain.jwt import denial_problems
-from raftstate.chain.parts import input_problems_of
+from raftstate.chain.validation import input_problems_of
 from raftstate.model.clean import Name
 from raftstate.model.identity import Identity
 from raftstate.model.intention import ALLOW, DENY, WILDCARD, HTTPMatch, Intention, display_action

@@ -18,7 +18,7 @@ from node.http.context import OPEN, Context, Routes
 from node.http.errors import HttpError
 from raftstate.chain import KINDS
 from raftstate.chain.key_material import SECRET_FIELDS
-from raftstate.chain.kinds.record import Kind
+from raftstate.chain.kinds.definition import Kind
 
 routes = Routes("ui", read=OPEN)
 
@@ -76,10 +76,10 @@ def _kinds() -> bytes:
 
 def _editor_schema(kind: Kind) -> dict[str, object]:
     return {
-        "label": kind.page.label,
-        "description": kind.page.description,
-        "fields": kind.page.fields,
-        "template": kind.page.template,
+        "label": kind.editor.label,
+        "description": kind.editor.description,
+        "fields": kind.editor.fields,
+        "template": kind.editor.template,
         "name": kind.only_name,
         "alwaysIncluded": kind.always_included,
         "secrets": SECRET_FIELDS.get(kind.name, ()),

@@ -5,12 +5,12 @@ from __future__ import annotations
 from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
 from raftstate.chain.kinds.api_gateway import API_GATEWAY
 from raftstate.chain.kinds.certificates import FILE_SYSTEM_CERTIFICATE, INLINE_CERTIFICATE
+from raftstate.chain.kinds.definition import Kind
 from raftstate.chain.kinds.http_route import HTTP_ROUTE
 from raftstate.chain.kinds.ingress_gateway import INGRESS_GATEWAY
 from raftstate.chain.kinds.jwt_provider import JWT_PROVIDER
 from raftstate.chain.kinds.mesh import MESH
 from raftstate.chain.kinds.proxy_defaults import PROXY_DEFAULTS
-from raftstate.chain.kinds.record import Kind
 from raftstate.chain.kinds.request_limits import REQUEST_LIMITS
 from raftstate.chain.kinds.request_tests import REQUEST_TESTS
 from raftstate.chain.kinds.service_defaults import SERVICE_DEFAULTS

@@ -8,11 +8,11 @@ from typing import ClassVar
 
 import msgspec
 
-from raftstate.chain.form import Problems, StatusEntry
-from raftstate.chain.http_parts import HOSTNAME
+from raftstate.chain.http_validation import HOSTNAME
 from raftstate.chain.kinds.acme_dns import DnsSettings
 from raftstate.chain.kinds.api_gateway import Listener
-from raftstate.chain.kinds.record import Kind, Page
+from raftstate.chain.kinds.definition import EditorHelp, Kind
+from raftstate.chain.schema import Problems, StatusEntry
 from raftstate.model.address import is_ip
 from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.model.wire import Wire
@@ -114,13 +114,13 @@ class AcmeEntry(StatusEntry, frozen=True):
                 yield ACCOUNT_KEY, "is not valid base64url: copy it exactly as the CA provides it"
 
 
-def challenge_for(form: AcmeEntry, listeners: Collection[Listener]) -> str:
+def challenge_for(entry: AcmeEntry, listeners: Collection[Listener]) -> str:
     """Return the challenge type: the one that the entry specifies, or else one that the listeners can serve.
 
     ``listeners``: the listeners of all gateways that serve the certificate.
     """
-    if form.challenge or form.uses_dns:
-        return form.challenge or DNS_01
+    if entry.challenge or entry.uses_dns:
+        return entry.challenge or DNS_01
     validations = [listener.tls.client_validation for listener in listeners if listener.tls is not None]
     if any(item is not None and not item.allow_missing for item in validations):
         return HTTP_01  # the CA has no client certificate to present
@@ -139,7 +139,7 @@ ACME_CERTIFICATE = Kind(
     read="mesh",
     write="mesh",
     level=1,
-    page=Page(
+    editor=EditorHelp(
         label="ACME certificate",
         description=(
             "A gateway certificate that Let's Encrypt or another ACME CA issues, and that is renewed automatically."

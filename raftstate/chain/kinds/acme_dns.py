@@ -7,14 +7,14 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from raftstate.chain.form import Part, Problems
+from raftstate.chain.schema import Problems, Schema
 
 TSIG_KEY = "DNS.RFC2136.Secret"
 ALGORITHMS = ("hmac-sha256", "hmac-sha384", "hmac-sha512")
 _BASE64 = re.compile(r"(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?")
 
 
-class DynamicUpdate(Part, frozen=True):
+class DynamicUpdate(Schema, frozen=True):
     """``RFC2136``: a primary name server, and the TSIG key that may update it."""
 
     server: str = ""
@@ -45,7 +45,7 @@ class DynamicUpdate(Part, frozen=True):
             yield "Secret", "is not valid base64: copy it from the output of tsig-keygen"
 
 
-class DnsSettings(Part, frozen=True):
+class DnsSettings(Schema, frozen=True):
     """``DNS``. Without ``RFC2136``, the servers run their ``acme_dns_hook``."""
 
     rfc2136: DynamicUpdate | None = msgspec.field(default=None, name="RFC2136")

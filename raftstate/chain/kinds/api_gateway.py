@@ -7,10 +7,10 @@ from typing import Any, ClassVar
 
 import msgspec
 
-from raftstate.chain.form import Form, Part, Problems, StatusEntry, count_problems, duplicate_indexes
 from raftstate.chain.gateway_filters import ClientAddressesFilter
-from raftstate.chain.http_parts import HOSTNAME
-from raftstate.chain.kinds.record import Kind, Page
+from raftstate.chain.http_validation import HOSTNAME
+from raftstate.chain.kinds.definition import EditorHelp, Kind
+from raftstate.chain.schema import NamespacedSchema, Problems, Schema, StatusEntry, count_problems, duplicate_indexes
 from raftstate.model.address import is_network
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.levels import NO_LEVEL, RequiredLevel
@@ -22,7 +22,7 @@ ALPN_MAX = 16
 TLS_VERSIONS = ("", "TLS_AUTO", "TLSv1_2", "TLSv1_3")
 
 
-class CertificateRef(Form, frozen=True):
+class CertificateRef(NamespacedSchema, frozen=True):
     """A reference to a certificate entry."""
 
     kind: str = ""
@@ -35,7 +35,7 @@ class CertificateRef(Form, frozen=True):
             yield "Kind", f"{self.kind!r} is not one of {', '.join(CERTIFICATE_KINDS)}"
 
 
-class ListenerTls(Part, frozen=True):
+class ListenerTls(Schema, frozen=True):
     """``TLS`` of a listener. It terminates TLS for HTTP or TCP, unless ``Mode`` is ``passthrough``."""
 
     field_levels: ClassVar[Mapping[str, int]] = {"mode": 2, "alpn": 2}
@@ -87,7 +87,7 @@ class ListenerPolicy(Wire, frozen=True):
     jwt: JwtRequirement | None = msgspec.field(default=None, name="JWT")
 
 
-class ProxyProtocol(Part, frozen=True):
+class ProxyProtocol(Schema, frozen=True):
     """``ProxyProtocol`` of a listener."""
 
     accept: bool = False
@@ -100,7 +100,7 @@ class ProxyProtocol(Part, frozen=True):
             yield "Send", f"{self.send!r} is neither v1 nor v2"
 
 
-class Listener(Part, frozen=True):
+class Listener(Schema, frozen=True):
     """One of a gateway's ``Listeners``."""
 
     field_levels: ClassVar[Mapping[str, int]] = {"client_addresses": 2, "proxy_protocol": 2}
@@ -240,7 +240,7 @@ API_GATEWAY = Kind(
     read="service",
     write="mesh",
     level=1,
-    page=Page(
+    editor=EditorHelp(
         label="API gateway",
         description=(
             "The ports on which a gateway accepts ingress traffic. Attach an http-route or tcp-route to forward it."

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from raftstate.chain.form import Entry, Problems
-from raftstate.chain.kinds.record import Kind, Page
+from raftstate.chain.kinds.definition import EditorHelp, Kind
+from raftstate.chain.schema import Entry, Problems
 
 SEALED = "sealed:"
 """The prefix of a private key that is stored encrypted under the cluster key."""
@@ -47,7 +47,7 @@ INLINE_CERTIFICATE = Kind(
     read="mesh",
     write="mesh",
     level=1,
-    page=Page(
+    editor=EditorHelp(
         label="Inline certificate",
         description="A certificate and its key for gateway listeners. The key is stored encrypted and never shown.",
         fields={
@@ -63,7 +63,7 @@ FILE_SYSTEM_CERTIFICATE = Kind(
     read="mesh",
     write="mesh",
     level=1,
-    page=Page(
+    editor=EditorHelp(
         label="File system certificate",
         description="A certificate and its key in files on the gateways' hosts, reloaded when they change.",
         fields={"Certificate": "path of the certificate chain", "PrivateKey": "path of the key"},

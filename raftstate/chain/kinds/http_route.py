@@ -7,9 +7,8 @@ from typing import Any, ClassVar
 
 import msgspec
 
-from raftstate.chain.form import Duration, Form, Part, Problems, StatusEntry, count_problems, duplicate_indexes
 from raftstate.chain.gateway_filters import ClientAddressesFilter, CompressionFilter, ForwardAuthFilter
-from raftstate.chain.http_parts import (
+from raftstate.chain.http_validation import (
     HOSTNAME,
     METHODS,
     regex_problem,
@@ -18,8 +17,17 @@ from raftstate.chain.http_parts import (
     rewrite_path_problems,
 )
 from raftstate.chain.kinds.api_gateway import hostname_problems
-from raftstate.chain.kinds.record import Kind, Page
+from raftstate.chain.kinds.definition import EditorHelp, Kind
 from raftstate.chain.route_filters import MIRRORS_MAX, RequestMirror
+from raftstate.chain.schema import (
+    Duration,
+    NamespacedSchema,
+    Problems,
+    Schema,
+    StatusEntry,
+    count_problems,
+    duplicate_indexes,
+)
 from raftstate.model.durations import parse_duration_s
 from raftstate.model.input_warnings import warn
 from raftstate.model.jwt import JwtRequirement
@@ -33,7 +41,7 @@ HEADER_MATCHES = (*PATH_MATCHES, "suffix", "present")
 QUERY_MATCHES = ("exact", "regex", "present")
 
 
-class Parent(Form, frozen=True):
+class Parent(NamespacedSchema, frozen=True):
     """The gateway, and optionally the listener, to which a route is attached."""
 
     kind: str = ""
@@ -73,7 +81,7 @@ class Matcher(Wire, frozen=True):
 ANY_PATH = Matcher("prefix", value="/")
 
 
-class RouteMatch(Part, frozen=True):
+class RouteMatch(Schema, frozen=True):
     """One of a rule's ``Matches``. All its conditions must match."""
 
     path: Matcher | None = None
@@ -106,7 +114,7 @@ class RouteMatch(Part, frozen=True):
                 yield f"{at}.Value", problem
 
 
-class Rewrite(Part, frozen=True):
+class Rewrite(Schema, frozen=True):
     """``URLRewrite``: the path and the host that the service receives."""
 
     path: str | PathModifier = ""
@@ -126,7 +134,7 @@ class Rewrite(Part, frozen=True):
             yield "Hostname", f"{self.hostname!r} is not a valid hostname"
 
 
-class RetryFilter(Part, frozen=True):
+class RetryFilter(Schema, frozen=True):
     """``RetryFilter``. Consul's documentation and its API client spell ``RetryOnConnectFailure`` differently."""
 
     num_retries: int = 0
@@ -145,7 +153,7 @@ class RetryFilter(Part, frozen=True):
         return retry_input_problems(self)
 
 
-class TimeoutFilter(Part, frozen=True):
+class TimeoutFilter(Schema, frozen=True):
     """``TimeoutFilter``"""
 
     request_timeout: Duration = 0
@@ -159,7 +167,7 @@ class TimeoutFilter(Part, frozen=True):
             yield "BackendRequestTimeout", "limits one attempt, so it must not be longer than RequestTimeout"
 
 
-class Filters(Part, frozen=True):
+class Filters(Schema, frozen=True):
     """The filters applied to a request."""
 
     field_levels: ClassVar[Mapping[str, int]] = {
@@ -214,7 +222,7 @@ class ResponseFilters(Wire, frozen=True):
     headers: tuple[HeaderChange, ...] = ()
 
 
-class RouteService(Form, frozen=True):
+class RouteService(NamespacedSchema, frozen=True):
     """One of the services that share the requests of a rule."""
 
     name: str = ""
@@ -242,7 +250,7 @@ class RouteService(Form, frozen=True):
             yield "Weight", f"{self.weight} must not be negative"
 
 
-class Rule(Part, frozen=True):
+class Rule(Schema, frozen=True):
     """One of a route's ``Rules``.
 
     It applies to requests that satisfy any of its ``Matches``, or to all requests if it has none.
@@ -350,7 +358,7 @@ HTTP_ROUTE = Kind(
         "Rules.Filters.RequestMirror.BackendRef.Name",
         "Rules.Services.Filters.RequestMirror.BackendRef.Name",
     ),
-    page=Page(
+    editor=EditorHelp(
         label="HTTP route",
         description="Routes HTTP requests from a gateway to services.",
         fields={

@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from raftstate.chain.form import Entry, Form, Part, Problems, count_problems, duplicate_indexes
 from raftstate.chain.kinds.api_gateway import TLS_VERSIONS, hostname_problems
-from raftstate.chain.kinds.record import Kind, Page
+from raftstate.chain.kinds.definition import EditorHelp, Kind
+from raftstate.chain.schema import Entry, NamespacedSchema, Problems, Schema, count_problems, duplicate_indexes
 from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.model.plan import HTTP_PROTOCOLS, HeaderChange
 from raftstate.model.tls_suites import openssl_names
@@ -20,7 +20,7 @@ _PORT = re.compile(r"(?<=.):[0-9]{1,5}\Z")
 _NO_TLS = "to use your own certificates, configure the listeners as an api-gateway: docs/tasks/ingress.md"
 
 
-class IngressTls(Part, frozen=True):
+class IngressTls(Schema, frozen=True):
     """``TLS`` of the gateway or of a listener. If enabled, it serves a certificate issued by the mesh CA."""
 
     enabled: bool = False
@@ -41,7 +41,7 @@ class IngressTls(Part, frozen=True):
             yield "CipherSuites", str(error)
 
 
-class IngressService(Form, frozen=True):
+class IngressService(NamespacedSchema, frozen=True):
     """One of a listener's ``Services``."""
 
     name: str = ""
@@ -73,7 +73,7 @@ class IngressService(Form, frozen=True):
                 yield from hostname_problems(host, f"Hosts[{position}]")
 
 
-class IngressListener(Part, frozen=True):
+class IngressListener(Schema, frozen=True):
     """One of a gateway's ``Listeners``."""
 
     port: int = 0
@@ -144,9 +144,9 @@ class IngressEntry(Entry, frozen=True):
                 yield f"Defaults.{field}", _NO_LIMITS
 
 
-def tls_of(form: IngressEntry, listener: IngressListener) -> IngressTls | None:
+def tls_of(entry: IngressEntry, listener: IngressListener) -> IngressTls | None:
     """Return a listener's TLS settings, including those inherited from the gateway; None if it accepts plaintext."""
-    listener_tls, gateway_tls = listener.tls or IngressTls(), form.tls or IngressTls()
+    listener_tls, gateway_tls = listener.tls or IngressTls(), entry.tls or IngressTls()
     if not (listener_tls.enabled or gateway_tls.enabled):
         return None
     return IngressTls(
@@ -164,7 +164,7 @@ INGRESS_GATEWAY = Kind(
     write="mesh",
     level=1,
     destination_fields=("Listeners.Services.Name",),
-    page=Page(
+    editor=EditorHelp(
         label="Ingress gateway",
         description="Consul's predecessor of the API gateway: listeners and the services behind them.",
         fields={

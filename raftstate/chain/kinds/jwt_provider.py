@@ -14,9 +14,9 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from raftstate.chain.form import Duration, Entry, Part, Problems, count_problems
-from raftstate.chain.http_parts import TOKEN
-from raftstate.chain.kinds.record import Kind, Page
+from raftstate.chain.http_validation import TOKEN
+from raftstate.chain.kinds.definition import EditorHelp, Kind
+from raftstate.chain.schema import Duration, Entry, Problems, Schema, count_problems
 from raftstate.model.header_names import folded_name
 from raftstate.model.input_warnings import warn
 from raftstate.model.jwt import DEFAULT_LOCATIONS, JwtForwarding, JwtLocation
@@ -38,7 +38,7 @@ _RESERVED_HEADERS = (
 )
 
 
-class LocalKeys(Part, frozen=True):
+class LocalKeys(Schema, frozen=True):
     """``JSONWebKeySet.Local``"""
 
     jwks: str = msgspec.field(default="", name="JWKS")
@@ -72,7 +72,7 @@ class Backoff(Wire, frozen=True):
     max_interval: Duration = 0
 
 
-class RetryPolicy(Part, frozen=True):
+class RetryPolicy(Schema, frozen=True):
     """``RetryPolicy``"""
 
     num_retries: int = 0
@@ -83,7 +83,7 @@ class RetryPolicy(Part, frozen=True):
             yield "NumRetries", f"{self.num_retries} is not between 0 and 100"
 
 
-class TrustedCa(Part, frozen=True):
+class TrustedCa(Schema, frozen=True):
     """``TrustedCA``: the CAs that verify the JWKS endpoint."""
 
     filename: str = ""
@@ -98,7 +98,7 @@ class TrustedCa(Part, frozen=True):
             yield "", "must have exactly one of InlineString, InlineBytes and Filename"
 
 
-class TlsCertificates(Part, frozen=True):
+class TlsCertificates(Schema, frozen=True):
     """``TLSCertificates``"""
 
     ca_certificate_provider_instance: dict[str, Any] | None = msgspec.field(
@@ -109,7 +109,7 @@ class TlsCertificates(Part, frozen=True):
     unsupported_fields = {"CaCertificateProviderInstance": ("is specific to Envoy: use TrustedCA", ())}
 
 
-class KeyServer(Part, frozen=True):
+class KeyServer(Schema, frozen=True):
     """``JWKSCluster``"""
 
     discovery_type: str = ""
@@ -124,7 +124,7 @@ class KeyServer(Part, frozen=True):
             )
 
 
-class RemoteKeys(Part, frozen=True):
+class RemoteKeys(Schema, frozen=True):
     """``JSONWebKeySet.Remote``"""
 
     uri: str = ""
@@ -279,7 +279,7 @@ JWT_PROVIDER = Kind(
     read="mesh",
     write="mesh",
     level=1,
-    page=Page(
+    editor=EditorHelp(
         label="JWT provider",
         description="An issuer of JWTs. Intentions, listeners and routes require its tokens through their JWT field.",
         fields={

@@ -10,8 +10,8 @@ from typing import Any
 
 import msgspec
 
-from raftstate.chain.form import Entry, Part, Problems
-from raftstate.chain.kinds.record import Kind, Page
+from raftstate.chain.kinds.definition import EditorHelp, Kind
+from raftstate.chain.schema import Entry, Problems, Schema
 from raftstate.model.normalization import ESCAPED_SLASH_ACTIONS, UNDERSCORE_ACTIONS, RequestNormalization
 from raftstate.model.wire import Wire
 
@@ -20,7 +20,7 @@ _TLS = "sidecars always use TLS 1.3 with each other"
 _DEFAULT = "IMPLEMENTATION_SPECIFIC_DEFAULT"
 
 
-class TransparentProxy(Part, frozen=True):
+class TransparentProxy(Schema, frozen=True):
     """``TransparentProxy``"""
 
     mesh_destinations_only: bool = False
@@ -28,7 +28,7 @@ class TransparentProxy(Part, frozen=True):
     unsupported_fields = {"MeshDestinationsOnly": (_NO_TRANSPARENT_PROXY, ())}
 
 
-class DirectionalTls(Part, frozen=True):
+class DirectionalTls(Schema, frozen=True):
     """``TLS.Incoming`` and ``TLS.Outgoing``"""
 
     tls_min_version: str = ""
@@ -49,7 +49,7 @@ class Tls(Wire, frozen=True):
     outgoing: DirectionalTls | None = None
 
 
-class Normalization(Part, frozen=True):
+class Normalization(Schema, frozen=True):
     """``HTTP.Incoming.RequestNormalization``"""
 
     insecure_disable_path_normalization: bool = False
@@ -76,7 +76,7 @@ class Incoming(Wire, frozen=True):
     request_normalization: Normalization | None = None
 
 
-class Http(Part, frozen=True):
+class Http(Schema, frozen=True):
     """``HTTP``"""
 
     sanitize_x_forwarded_client_cert: bool = False
@@ -85,7 +85,7 @@ class Http(Part, frozen=True):
     unsupported_fields = {"SanitizeXForwardedClientCert": ("applications always receive the caller's identity", ())}
 
 
-class Peering(Part, frozen=True):
+class Peering(Schema, frozen=True):
     """``Peering``"""
 
     peer_through_mesh_gateways: bool = False
@@ -135,7 +135,7 @@ MESH = Kind(
     write="mesh",
     level=1,
     only_name="mesh",
-    page=Page(
+    editor=EditorHelp(
         label="Mesh",
         description=(
             "Mesh-wide settings. Request normalization can be changed; other settings must match what Lictor does."

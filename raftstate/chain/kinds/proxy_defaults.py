@@ -8,8 +8,8 @@ from typing import Any
 import msgspec
 
 from raftstate.chain.exposed import exposed_problems
-from raftstate.chain.form import Entry, Part, Problems
-from raftstate.chain.kinds.record import Kind, Page
+from raftstate.chain.kinds.definition import EditorHelp, Kind
+from raftstate.chain.schema import Entry, Problems, Schema
 from raftstate.chain.unsupported import CONNECTION_BALANCE, NO_LOCALITY, PROXY_FIELDS, is_non_default
 from raftstate.model.plan import PROTOCOLS
 from raftstate.model.sidecar import settings_of
@@ -33,7 +33,7 @@ _GATEWAY_PREFIXES = ("envoy_gateway_", "envoy_mesh_gateway_", "envoy_dns_discove
 """Prefixes of settings that apply only to gateways. Consul's sidecars ignore them too."""
 
 
-class AccessLogs(Part, frozen=True):
+class AccessLogs(Schema, frozen=True):
     """``AccessLogs`` of proxy-defaults, for Envoy."""
 
     enabled: bool = False
@@ -118,7 +118,7 @@ PROXY_DEFAULTS = Kind(
     only_name="global",
     accepts_mode=True,
     always_included=("TransparentProxy", "MeshGateway", "Expose"),
-    page=Page(
+    editor=EditorHelp(
         label="Proxy defaults",
         description=(
             "Defaults for all services, which each service can override. There is only one entry, named global."

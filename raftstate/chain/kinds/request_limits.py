@@ -6,18 +6,18 @@ per-instance limits are in ``RateLimits`` of service-defaults, as in Consul.
 
 from __future__ import annotations
 
-from raftstate.chain.form import Entry, Problems
-from raftstate.chain.http_parts import TOKEN
-from raftstate.chain.kinds.record import Kind, Page
+from raftstate.chain.http_validation import TOKEN
+from raftstate.chain.kinds.definition import EditorHelp, Kind
 from raftstate.chain.kinds.service_router import RequestSelector
 from raftstate.chain.rate_limits import PER_SECOND_MAX
+from raftstate.chain.schema import Entry, Problems
 from raftstate.model.request_limits import CLAIM, HEADER, PER, RequestLimit, RequestLimits
 
 LIMITS_MAX = 32
 PER_SECOND_MIN = 1 / 3600
 
 
-class LimitPart(RequestSelector, frozen=True):
+class LimitSchema(RequestSelector, frozen=True):
     """One of ``Limits``."""
 
     requests_per_second: float = 0.0
@@ -46,7 +46,7 @@ class LimitPart(RequestSelector, frozen=True):
 class LimitsEntry(Entry, frozen=True):
     """``request-limits``"""
 
-    limits: tuple[LimitPart, ...] = ()
+    limits: tuple[LimitSchema, ...] = ()
 
     def input_problems(self) -> Problems:
         if not self.limits:
@@ -55,7 +55,7 @@ class LimitsEntry(Entry, frozen=True):
             yield "Limits", f"has {len(self.limits)} items; the maximum is {LIMITS_MAX}"
 
 
-def limits_of(name: str, form: LimitsEntry) -> RequestLimits:
+def limits_of(name: str, entry: LimitsEntry) -> RequestLimits:
     """Return an entry's limits in the form that sidecars receive."""
     limits = [
         RequestLimit(
@@ -66,7 +66,7 @@ def limits_of(name: str, form: LimitsEntry) -> RequestLimits:
             limit.header,
             limit.claim,
         )
-        for limit in form.limits
+        for limit in entry.limits
         if limit.requests_per_second > 0
     ]
     return RequestLimits(f"request-limits {name!r}", tuple(limits), shared=True, entry=("request-limits", name))
@@ -80,7 +80,7 @@ REQUEST_LIMITS = Kind(
     level=1,
     needs_http="rate limits apply only to HTTP requests",
     reserved_names={"*": "must name one service or gateway"},
-    page=Page(
+    editor=EditorHelp(
         label="Request limits",
         description="Rate limits that all instances of a service or gateway share.",
         fields={

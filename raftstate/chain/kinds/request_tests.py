@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftstate.chain.form import Duration, Entry, Problems
-from raftstate.chain.kinds.record import Kind, Page
+from raftstate.chain.kinds.definition import EditorHelp, Kind
 from raftstate.chain.kinds.service_router import RequestSelector
+from raftstate.chain.schema import Duration, Entry, Problems
 from raftstate.model.durations import parse_duration_s
 from raftstate.model.request_tests import Fault, Mirror, RequestTests
 from raftstate.model.times import format_time, parse_time
@@ -20,7 +20,7 @@ DURATION_S_MAX = 30 * 86_400.0
 _UNTIL_FORMAT = "a time such as 2030-01-31T18:00:00Z, or a duration such as 30m or 48h"
 
 
-class FaultPart(RequestSelector, frozen=True):
+class FaultSchema(RequestSelector, frozen=True):
     """One fault injection rule: an item of ``Faults``."""
 
     percent: float = 100.0
@@ -38,7 +38,7 @@ class FaultPart(RequestSelector, frozen=True):
             yield "", "needs a Delay, a Status or both"
 
 
-class MirrorPart(RequestSelector, frozen=True):
+class MirrorSchema(RequestSelector, frozen=True):
     """One request mirroring rule: an item of ``Mirrors``."""
 
     service: str = ""
@@ -54,8 +54,8 @@ class TestsEntry(Entry, frozen=True):
     """The schema of a ``request-tests`` entry, which configures fault injection and mirroring."""
 
     until: str = ""
-    faults: tuple[FaultPart, ...] = ()
-    mirrors: tuple[MirrorPart, ...] = ()
+    faults: tuple[FaultSchema, ...] = ()
+    mirrors: tuple[MirrorSchema, ...] = ()
 
     def input_problems(self) -> Problems:
         try:
@@ -77,17 +77,17 @@ def _percent_problems(percent: float) -> Problems:
         yield "Percent", f"{percent:g} must be greater than 0 and at most 100"
 
 
-def tests_of(name: str, form: TestsEntry) -> RequestTests:
+def tests_of(name: str, entry: TestsEntry) -> RequestTests:
     """Return an entry's faults and mirrors in the form that sidecars receive."""
     faults = (
         Fault(fault.percent, parse_duration_s(fault.delay), fault.status, fault.callers, fault.http)
-        for fault in form.faults
+        for fault in entry.faults
     )
     try:
-        until = parse_time(form.until)
+        until = parse_time(entry.until)
     except ValueError:
         until = 0.0  # validation rejects this on write
-    mirrors = (Mirror(mirror.service, mirror.percent, mirror.http) for mirror in form.mirrors)
+    mirrors = (Mirror(mirror.service, mirror.percent, mirror.http) for mirror in entry.mirrors)
     return RequestTests(f"request-tests {name!r}", until, tuple(faults), tuple(mirrors), name)
 
 
@@ -119,7 +119,7 @@ REQUEST_TESTS = Kind(
     destination_fields=("Mirrors.Service",),
     needs_http="faults and mirrors apply only to HTTP requests",
     reserved_names={"*": "must name one service"},
-    page=Page(
+    editor=EditorHelp(
         label="Request tests",
         description="Injects faults into a service's requests, or mirrors them to another service, until a set time.",
         fields={

@@ -8,9 +8,9 @@ import msgspec
 
 from raftstate.chain.destination import BadDestination, destination
 from raftstate.chain.exposed import exposed_problems
-from raftstate.chain.form import Duration, Entry, Form, Part, Problems
-from raftstate.chain.kinds.record import Kind, Page
+from raftstate.chain.kinds.definition import EditorHelp, Kind
 from raftstate.chain.rate_limits import rate_limit_problems
+from raftstate.chain.schema import Duration, Entry, NamespacedSchema, Problems, Schema
 from raftstate.chain.unsupported import CONNECTION_BALANCE, MESH_GATEWAY, PROXY_FIELDS
 from raftstate.model.plan import PROTOCOLS
 
@@ -18,7 +18,7 @@ _LAMBDA = "serverless.consul.hashicorp.com/"
 """The prefix of the ``Meta`` keys with which Consul's gateways invoke AWS Lambda functions."""
 
 
-class Limits(Part, frozen=True):
+class Limits(Schema, frozen=True):
     """``Limits`` of an upstream's configuration."""
 
     max_connections: int | None = None
@@ -31,7 +31,7 @@ class Limits(Part, frozen=True):
                 yield "", f"{field} must not be negative"
 
 
-class PassivePart(Part, frozen=True):
+class PassiveHealthCheck(Schema, frozen=True):
     """``PassiveHealthCheck`` of an upstream's configuration."""
 
     interval: Duration = 0
@@ -51,14 +51,14 @@ class PassivePart(Part, frozen=True):
                 yield field, f"{percent} is not a percentage from 0 to 100"
 
 
-class UpstreamPart(Form, frozen=True):
+class UpstreamSchema(NamespacedSchema, frozen=True):
     """``UpstreamConfig.Defaults``, or one of its ``Overrides``."""
 
     name: str = ""
     protocol: str = ""
     connect_timeout_ms: int = 0
     limits: Limits | None = None
-    passive_health_check: PassivePart | None = None
+    passive_health_check: PassiveHealthCheck | None = None
     mesh_gateway: dict[str, Any] | None = None
     balance_outbound_connections: str = ""
 
@@ -71,11 +71,11 @@ class UpstreamPart(Form, frozen=True):
             yield "ConnectTimeoutMs", "must not be negative"
 
 
-class UpstreamConfig(Part, frozen=True):
+class UpstreamConfig(Schema, frozen=True):
     """``UpstreamConfig`` of service-defaults: the settings of the service's outbound calls."""
 
-    defaults: UpstreamPart | None = None
-    overrides: tuple[UpstreamPart, ...] | None = None
+    defaults: UpstreamSchema | None = None
+    overrides: tuple[UpstreamSchema, ...] | None = None
 
     def problems(self) -> Problems:
         for number, part in enumerate(self.overrides or ()):
@@ -153,7 +153,7 @@ SERVICE_DEFAULTS = Kind(
     reserved_names={"*": "must name one service; for all services, use proxy-defaults 'global'"},
     accepts_mode=True,
     always_included=("TransparentProxy", "MeshGateway", "Expose"),
-    page=Page(
+    editor=EditorHelp(
         label="Service defaults",
         description="A service's protocol, limits and timeouts.",
         fields={

@@ -14,17 +14,17 @@ from typing import ClassVar
 
 import msgspec
 
-from raftstate.chain.form import Entry, Form, Part, Problems
-from raftstate.chain.http_parts import METHODS, warn_about_duplicate_methods
+from raftstate.chain.http_validation import METHODS, warn_about_duplicate_methods
 from raftstate.chain.jwt import denial_problems
-from raftstate.chain.kinds.record import Kind, Page
+from raftstate.chain.kinds.definition import EditorHelp, Kind
+from raftstate.chain.schema import Entry, NamespacedSchema, Problems, Schema
 from raftstate.chain.unsupported import NO_PEERING
 from raftstate.model.intention import DENY, HTTPMatch
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.levels import NO_LEVEL, RequiredLevel
 
 
-class PermissionPart(Part, frozen=True):
+class PermissionSchema(Schema, frozen=True):
     """One of a source's ``Permissions``."""
 
     action: str = ""
@@ -46,7 +46,7 @@ class PermissionPart(Part, frozen=True):
                 yield f"HTTP.Methods[{position}]", f"{method[:80]!r} is not an HTTP method"
 
 
-class SourcePart(Form, frozen=True):
+class SourceSchema(NamespacedSchema, frozen=True):
     """One of ``Sources``.
 
     Consul also returns ``Precedence`` and the legacy fields. Of these, Lictor reads only ``LegacyMeta``.
@@ -55,7 +55,7 @@ class SourcePart(Form, frozen=True):
     field_levels: ClassVar[Mapping[str, int]] = {"jwt": 1}
     name: str = ""
     action: str = ""
-    permissions: tuple[PermissionPart, ...] | None = None
+    permissions: tuple[PermissionSchema, ...] | None = None
     description: str = ""
     type: str = ""
     peer: str = ""
@@ -82,7 +82,7 @@ class SourcePart(Form, frozen=True):
 class IntentionsEntry(Entry, frozen=True):
     """``service-intentions``"""
 
-    sources: tuple[SourcePart, ...] | None = None
+    sources: tuple[SourceSchema, ...] | None = None
     jwt: JwtRequirement | None = msgspec.field(default=None, name="JWT")
     hash: int = 0
 
@@ -102,9 +102,9 @@ class IntentionsEntry(Entry, frozen=True):
                 )
 
 
-def legacy_meta(form: IntentionsEntry) -> dict[str, str]:
+def legacy_meta(entry: IntentionsEntry) -> dict[str, str]:
     """Return the metadata of intentions created through Consul's legacy endpoint, which each source repeats."""
-    return (form.sources[0].legacy_meta or {}) if form.sources else {}
+    return (entry.sources[0].legacy_meta or {}) if entry.sources else {}
 
 
 SERVICE_INTENTIONS = Kind(
@@ -113,7 +113,7 @@ SERVICE_INTENTIONS = Kind(
     read="intentions",
     write="intentions",
     stored=False,
-    page=Page(
+    editor=EditorHelp(
         label="Service intentions",
         description="All intentions of one destination service. They are the same ones as in the Intentions view.",
         fields={

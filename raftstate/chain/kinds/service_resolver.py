@@ -7,16 +7,16 @@ from typing import Any
 
 import msgspec
 
-from raftstate.chain.form import Duration, Entry, Form, Part, Problems, count_problems
-from raftstate.chain.http_parts import TOKEN
-from raftstate.chain.kinds.record import Kind, Page
+from raftstate.chain.http_validation import TOKEN
+from raftstate.chain.kinds.definition import EditorHelp, Kind
+from raftstate.chain.schema import Duration, Entry, NamespacedSchema, Problems, Schema, count_problems
 from raftstate.chain.unsupported import NO_LOCALITY, NO_PEERING
 from raftstate.model.filter import BadFilter, compile_filter
 from raftstate.model.plan import POLICIES
 from raftstate.model.wire import Wire
 
 
-class Subset(Part, frozen=True):
+class Subset(Schema, frozen=True):
     """One of a resolver's ``Subsets``."""
 
     filter: str = ""
@@ -29,7 +29,7 @@ class Subset(Part, frozen=True):
             yield "Filter", str(error)
 
 
-class Redirect(Form, frozen=True):
+class Redirect(NamespacedSchema, frozen=True):
     """``Redirect`` of a resolver."""
 
     service: str = ""
@@ -44,7 +44,7 @@ class Redirect(Form, frozen=True):
                 yield field, NO_PEERING
 
 
-class Failover(Form, frozen=True):
+class Failover(NamespacedSchema, frozen=True):
     """One value of a resolver's ``Failover`` map."""
 
     service: str = ""
@@ -66,7 +66,7 @@ class Failover(Form, frozen=True):
         yield from count_problems(self.targets, "Targets")
 
 
-class CookieConfig(Part, frozen=True):
+class CookieConfig(Schema, frozen=True):
     """The cookie that is generated for a request without one."""
 
     session: bool = False
@@ -80,7 +80,7 @@ class CookieConfig(Part, frozen=True):
             yield "Path", "is not a valid cookie path"
 
 
-class HashPart(Part, frozen=True):
+class HashPolicySchema(Schema, frozen=True):
     """One of a load balancer's ``HashPolicies``."""
 
     field: str = ""
@@ -115,13 +115,13 @@ class LeastRequestConfig(Wire, frozen=True):
     choice_count: int = 2
 
 
-class LoadBalancer(Part, frozen=True):
+class LoadBalancer(Schema, frozen=True):
     """``LoadBalancer`` of a resolver."""
 
     policy: str = ""
     ring_hash_config: RingConfig | None = None
     least_request_config: LeastRequestConfig | None = None
-    hash_policies: tuple[HashPart, ...] | None = None
+    hash_policies: tuple[HashPolicySchema, ...] | None = None
 
     def problems(self) -> Problems:
         if self.policy not in ("", *POLICIES):
@@ -180,7 +180,7 @@ SERVICE_RESOLVER = Kind(
     write="service",
     declares_service=True,
     destination_fields=("Redirect.Service", "Failover.*.Service", "Failover.*.Targets.Service"),
-    page=Page(
+    editor=EditorHelp(
         label="Service resolver",
         description="Defines subsets of a service's instances, and where traffic fails over when none is healthy.",
         fields={

@@ -2,27 +2,27 @@
 
 from __future__ import annotations
 
-from raftstate.chain.form import Duration, Entry, Form, Part, Problems, count_problems
-from raftstate.chain.http_parts import (
+from raftstate.chain.http_validation import (
     retry_input_problems,
     retry_problems,
     rewrite_path_problems,
 )
-from raftstate.chain.kinds.record import Kind, Page
+from raftstate.chain.kinds.definition import EditorHelp, Kind
+from raftstate.chain.schema import Duration, Entry, NamespacedSchema, Problems, Schema, count_problems
 from raftstate.model.plan import HeaderChange, Match
 from raftstate.model.wire import Wire
 
 
-class MatchPart(Wire, frozen=True):
+class MatchSchema(Wire, frozen=True):
     """``Match`` of a route."""
 
     http: Match | None = None
 
 
-class RequestSelector(Part, frozen=True):
+class RequestSelector(Schema, frozen=True):
     """A part of an entry that applies to the requests that its ``Match`` selects."""
 
-    match: MatchPart | None = None
+    match: MatchSchema | None = None
 
     @property
     def http(self) -> Match:
@@ -30,7 +30,7 @@ class RequestSelector(Part, frozen=True):
         return self.match.http if self.match is not None and self.match.http is not None else Match()
 
 
-class Destination(Form, frozen=True):
+class Destination(NamespacedSchema, frozen=True):
     """``Destination`` of a route."""
 
     service: str = ""
@@ -53,7 +53,7 @@ class Destination(Form, frozen=True):
         return retry_input_problems(self)
 
 
-class RoutePart(RequestSelector, frozen=True):
+class RouteSchema(RequestSelector, frozen=True):
     """One of a router's ``Routes``."""
 
     destination: Destination | None = None
@@ -67,7 +67,7 @@ class RoutePart(RequestSelector, frozen=True):
 class RouterEntry(Entry, frozen=True):
     """``service-router``"""
 
-    routes: tuple[RoutePart, ...] = ()
+    routes: tuple[RouteSchema, ...] = ()
 
     def problems(self) -> Problems:
         return count_problems(self.routes, "Routes")
@@ -80,7 +80,7 @@ SERVICE_ROUTER = Kind(
     write="service",
     declares_service=True,
     destination_fields=("Routes.Destination.Service",),
-    page=Page(
+    editor=EditorHelp(
         label="Service router",
         description="Routes HTTP requests to services by path, method and header.",
         fields={

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from raftstate.chain.form import Entry, Form, Problems, count_problems, duplicate_indexes
-from raftstate.chain.kinds.record import Kind, Page
+from raftstate.chain.kinds.definition import EditorHelp, Kind
+from raftstate.chain.schema import Entry, NamespacedSchema, Problems, count_problems, duplicate_indexes
 from raftstate.model.plan import HeaderChange
 
 
-class SplitPart(Form, frozen=True):
+class SplitSchema(NamespacedSchema, frozen=True):
     """One of a splitter's ``Splits``."""
 
     weight: float = 0.0
@@ -24,7 +24,7 @@ class SplitPart(Form, frozen=True):
 class SplitterEntry(Entry, frozen=True):
     """``service-splitter``"""
 
-    splits: tuple[SplitPart, ...] = ()
+    splits: tuple[SplitSchema, ...] = ()
 
     def problems(self) -> Problems:
         yield from count_problems(self.splits, "Splits")
@@ -45,7 +45,7 @@ SERVICE_SPLITTER = Kind(
     declares_service=True,
     destination_fields=("Splits.Service",),
     needs_http="only HTTP requests can be split",
-    page=Page(
+    editor=EditorHelp(
         label="Service splitter",
         description="Splits a service's traffic by weight, such as 10 % to a new version.",
         fields={

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from raftstate.chain.form import Form, Problems, StatusEntry
+from raftstate.chain.kinds.definition import EditorHelp, Kind
 from raftstate.chain.kinds.http_route import Parent
-from raftstate.chain.kinds.record import Kind, Page
+from raftstate.chain.schema import NamespacedSchema, Problems, StatusEntry
 
 
-class TcpService(Form, frozen=True):
+class TcpService(NamespacedSchema, frozen=True):
     """The service that receives the connections."""
 
     name: str = ""
@@ -40,7 +40,7 @@ TCP_ROUTE = Kind(
     write="mesh",
     level=1,
     destination_fields=("Services.Name",),
-    page=Page(
+    editor=EditorHelp(
         label="TCP route",
         description="Routes TCP connections from a gateway to a service.",
         fields={"Parents": "Kind (api-gateway), Name, and SectionName for one listener", "Services": "one Name"},

@@ -6,8 +6,8 @@ from typing import Any
 
 import msgspec
 
-from raftstate.chain.form import Entry, Form, Problems, count_problems, duplicate_indexes
-from raftstate.chain.kinds.record import Kind, Page
+from raftstate.chain.kinds.definition import EditorHelp, Kind
+from raftstate.chain.schema import Entry, NamespacedSchema, Problems, count_problems, duplicate_indexes
 from raftstate.model.clean import clean_host
 
 ALL = "*"
@@ -15,7 +15,7 @@ ALL = "*"
 _NO_CREDENTIALS = ("credential injection is not supported: the calling application must send its own credentials", ())
 
 
-class LinkedService(Form, frozen=True):
+class LinkedService(NamespacedSchema, frozen=True):
     """One of ``Services``. Its files are on the gateway's host."""
 
     name: str = ""
@@ -64,7 +64,7 @@ TERMINATING_GATEWAY = Kind(
     write="mesh",
     level=1,
     destination_fields=("Services.Name",),
-    page=Page(
+    editor=EditorHelp(
         label="Terminating gateway",
         description="Forwards mesh traffic to external services, which have no sidecar.",
         fields={

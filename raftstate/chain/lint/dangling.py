@@ -13,15 +13,15 @@ from typing import Any
 
 import msgspec
 
-from raftstate.chain.form import Problems
 from raftstate.chain.kinds import KINDS
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, CERTIFICATE_KINDS, CertificateRef
 from raftstate.chain.kinds.ingress_gateway import INGRESS_GATEWAY
 from raftstate.chain.kinds.jwt_provider import JWT_PROVIDER
-from raftstate.chain.kinds.service_intentions import SourcePart
+from raftstate.chain.kinds.service_intentions import SourceSchema
 from raftstate.chain.kinds.terminating_gateway import TERMINATING_GATEWAY
 from raftstate.chain.lint.view import ClusterView, did_you_mean
 from raftstate.chain.references import EntryKey
+from raftstate.chain.schema import Problems
 from raftstate.model.intention import WILDCARD, Intention
 from raftstate.model.jwt import ProviderRef
 from raftstate.model.similar import nearest
@@ -38,7 +38,7 @@ def dangling_in_entry(view: ClusterView, key: EntryKey) -> Problems:
             yield at, f"service {service!r} is not registered{did_you_mean(service, view.services)}"
     if kind.write in ("service", "intentions") and not kind.declares_service:
         yield from _misspelled(view, "Name", key[1])
-    yield from _in_parts(view, view.form(key))
+    yield from _in_parts(view, view.parsed(key))
 
 
 def dangling_in_intention(view: ClusterView, intention: Intention) -> Problems:
@@ -54,7 +54,7 @@ def _in_parts(view: ClusterView, value: Any) -> Problems:
             yield from missing_entry(view, at, (JWT_PROVIDER.name, part.name))
         elif isinstance(part, CertificateRef):
             yield from _missing_certificate(view, at, part)
-        elif isinstance(part, SourcePart):
+        elif isinstance(part, SourceSchema):
             yield from _misspelled(view, f"{at}.Name", part.name)
 
 

@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from functools import cached_property
 from itertools import chain, islice
 
-from raftstate.chain.form import Problems
 from raftstate.chain.gateway_routes import ROUTES, common_hosts, covers
 from raftstate.chain.gateway_rules import compiled_match
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, Listener
@@ -18,6 +17,7 @@ from raftstate.chain.lint.matches import contradiction, includes, with_lower_cas
 from raftstate.chain.lint.rules import EARLIER_MAX
 from raftstate.chain.lint.view import ClusterView, EntryChanges, did_you_mean
 from raftstate.chain.references import EntryKey
+from raftstate.chain.schema import Problems
 from raftstate.model.plan import Match, precedence
 
 Binding = tuple[str, str, str]
@@ -62,7 +62,7 @@ class GatewayRoutes:
         """Yield the problems of a route; none for other kinds."""
         if key[0] not in _ROUTE_KINDS:
             return
-        parents = self._view.form(key).parents
+        parents = self._view.parsed(key).parents
         if not parents:
             yield "Parents", "is empty, so no gateway serves this route"
         for number, parent in enumerate(parents):
@@ -87,7 +87,7 @@ class GatewayRoutes:
         if gateway not in self._view.entries:
             yield from missing_entry(self._view, at, gateway)
             return
-        listeners: tuple[Listener, ...] = self._view.form(gateway).listeners
+        listeners: tuple[Listener, ...] = self._view.parsed(gateway).listeners
         selected = [item for item in listeners if parent.selects(item.name, item.port)]
         label, names = f"{API_GATEWAY.name} {parent.name!r}", [item.name for item in listeners]
         if parent.section_name and parent.section_name not in names:
@@ -107,7 +107,7 @@ class GatewayRoutes:
         if not parent_listeners or not all(listeners for _, listeners in parent_listeners):
             return  # a parent is missing or hidden, and may serve these hostnames
         pairs = [(gateway, listener) for gateway, listeners in parent_listeners for listener in listeners]
-        for number, host in enumerate(self._view.form(key).hostnames):
+        for number, host in enumerate(self._view.parsed(key).hostnames):
             if any(self._hosts_at(gateway, listener, (host,)) for gateway, listener in pairs):
                 continue
             if any(common_hosts(listener.hostname, (host,)) for _, listener in pairs):
@@ -145,7 +145,7 @@ class GatewayRoutes:
     def _ranked(self, route: str) -> list[_RankedMatch]:
         if route not in self._matches:
             matches = self._matches[route] = []
-            for number, rule in enumerate(self._view.form((HTTP_ROUTE.name, route)).rules):
+            for number, rule in enumerate(self._view.parsed((HTTP_ROUTE.name, route)).rules):
                 for position, route_match in enumerate(rule.matches or (RouteMatch(),)):
                     at = f"Rules[{number}]" + (f".Matches[{position}]" if rule.matches[1:] else "")
                     match = with_lower_case_headers(compiled_match(route_match))
@@ -176,7 +176,7 @@ class GatewayRoutes:
         return self._scopes[key]
 
     def _bindings(self, key: EntryKey) -> Iterator[Binding]:
-        route = self._view.form(key)
+        route = self._view.parsed(key)
         if key[0] == TCP_ROUTE.name and not route.services:
             return
         hostnames = route.hostnames if key[0] == HTTP_ROUTE.name else ()
@@ -190,13 +190,13 @@ class GatewayRoutes:
                 )
 
     def _parents(self, key: EntryKey) -> tuple[Parent, ...]:
-        parents: tuple[Parent, ...] = self._view.form(key).parents
+        parents: tuple[Parent, ...] = self._view.parsed(key).parents
         return parents
 
     def _listeners(self, kind: str, parent: Parent) -> list[Listener]:
         """Return the listeners that a parent reference selects, and that accept this kind of route."""
         gateway = API_GATEWAY.name, parent.name
-        listeners = self._view.form(gateway).listeners if gateway in self._view.entries else ()
+        listeners = self._view.parsed(gateway).listeners if gateway in self._view.entries else ()
         return [
             item for item in listeners if parent.selects(item.name, item.port) and ROUTES[item.protocol].name == kind
         ]
@@ -207,7 +207,7 @@ class GatewayRoutes:
             return []
         narrower = [
             other.host_pattern
-            for other in self._view.form((API_GATEWAY.name, gateway)).listeners
+            for other in self._view.parsed((API_GATEWAY.name, gateway)).listeners
             if other.port == listener.port and other.host_pattern not in ("", listener.host_pattern)
             if covers(listener.host_pattern or "*", other.host_pattern)
         ]

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from raftstate.chain.form import Problems
-from raftstate.chain.kinds.service_intentions import IntentionsEntry, PermissionPart
+from raftstate.chain.kinds.service_intentions import IntentionsEntry, PermissionSchema
 from raftstate.chain.kinds.service_router import RouterEntry
 from raftstate.chain.lint.matches import contradiction, includes, with_lower_case_headers
 from raftstate.chain.lint.view import ClusterView
 from raftstate.chain.references import EntryKey
+from raftstate.chain.schema import Problems
 from raftstate.model.intention import DENY, HTTPMatch, Permission
 from raftstate.model.plan import Match
 
@@ -19,16 +19,16 @@ EARLIER_MAX = 128
 
 def unreachable_in_entry(view: ClusterView, key: EntryKey) -> Problems:
     """Yield the routes or permissions of an entry that no request can reach."""
-    form = view.form(key)
-    if isinstance(form, RouterEntry):
-        yield from _unreachable("Routes", [route.http for route in form.routes])
-    elif isinstance(form, IntentionsEntry):
-        for number, source in enumerate(form.sources or ()):
+    parsed = view.parsed(key)
+    if isinstance(parsed, RouterEntry):
+        yield from _unreachable("Routes", [route.http for route in parsed.routes])
+    elif isinstance(parsed, IntentionsEntry):
+        for number, source in enumerate(parsed.sources or ()):
             for at, text in unreachable_permissions(source.permissions or ()):
                 yield f"Sources[{number}].{at}", text
 
 
-def unreachable_permissions(permissions: Sequence[Permission | PermissionPart]) -> Problems:
+def unreachable_permissions(permissions: Sequence[Permission | PermissionSchema]) -> Problems:
     """Yield the permissions of an intention that no request can reach."""
     conditions = [permission.http or HTTPMatch() for permission in permissions]
 

@@ -9,7 +9,7 @@ from typing import Any
 
 from raftstate.chain.checks import body_fields, read_entry
 from raftstate.chain.kinds import KINDS
-from raftstate.chain.kinds.record import Entry
+from raftstate.chain.kinds.definition import Entry
 from raftstate.chain.references import EntryKey
 from raftstate.model.similar import nearest
 
@@ -26,18 +26,18 @@ class ClusterView:
     """The names of the services in the catalog."""
     may_read: Callable[[str, str], bool] = lambda kind, name: True
     """Whether the token may read an entry with this kind and name. If not, a missing entry may still exist."""
-    _forms: dict[EntryKey, Any] = field(default_factory=dict, init=False, repr=False)
+    _parsed: dict[EntryKey, Any] = field(default_factory=dict, init=False, repr=False)
 
     def with_changes(self, changes: EntryChanges) -> ClusterView:
         """Return the view after a write."""
         merged = {**self.entries, **changes}
         return replace(self, entries={key: entry for key, entry in merged.items() if entry is not None})
 
-    def form(self, key: EntryKey) -> Any:
+    def parsed(self, key: EntryKey) -> Any:
         """Return an entry, decoded into its kind's schema."""
-        if key not in self._forms:
-            self._forms[key] = read_entry(*key, body_fields(self.entries[key]))
-        return self._forms[key]
+        if key not in self._parsed:
+            self._parsed[key] = read_entry(*key, body_fields(self.entries[key]))
+        return self._parsed[key]
 
     def names(self, kind: str) -> list[str]:
         """Return the names of a kind's entries."""

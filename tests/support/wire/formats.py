@@ -102,7 +102,7 @@ def formats() -> dict[str, Any]:
     found |= {f"query {name}": _parameters(name) for name in families.queries()}
     found |= {f"query {name} result": kind for name, kind in VALUE_TYPES.items()}
     found |= {f"table {table.name}": table.row_type for table in Store(families.family_tables()).tables()}
-    found |= {f"entry {name}": kind.form for name, kind in KINDS.items()}
+    found |= {f"entry {name}": kind.schema for name, kind in KINDS.items()}
     found |= {f"rpc method {name}": None for name in _string_constants(protocol)}
     found |= {f"verb {name}": None for name in _string_constants(reports)}
     found["agent folders"] = Literal[agent_store.SavedService.folder, agent_store.SavedCheck.folder]

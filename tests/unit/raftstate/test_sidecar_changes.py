@@ -85,7 +85,7 @@ plans = st.builds(
     nodes=tables([ResolverNode("a"), ResolverNode("b"), SplitterNode(())]),
     targets=tables([Target("a", "a"), Target("a", "a", protocol="grpc")]),
     http_routes=tables([GatewayRoute(("*",), ()), GatewayRoute(("a.example",), ())]),
-    entrances=tables(["a", "b"]),
+    start_nodes=tables(["a", "b"]),
 )
 certificates = st.lists(st.builds(ListenerCertificate, st.sampled_from("abcd"), st.just("key"))).map(tuple)
 listeners = st.builds(

@@ -38,7 +38,7 @@ async def agent(handler: Handler) -> AsyncIterator[str]:
 
 def unused_parts() -> tuple[TrafficReports, Prober]:
     """Return what reports of calls and makes trial calls, for a sidecar that is asked for neither."""
-    return TrafficReports(SimpleNamespace(unknown_keys=tuple), 0.0), Prober(None)
+    return TrafficReports(SimpleNamespace(providers_to_refresh=tuple), 0.0), Prober(None)
 
 
 def _stream(address: str, said: list[str] | None = None) -> UpdateStream:

@@ -150,7 +150,7 @@ def test_an_acknowledgement_has_a_bounded_number_of_states_with_failures_first()
     states = tuple(ExternalState(f"x{number}", error="refused" if number == 700 else "") for number in range(1000))
 
     class Gateway(Counted):
-        unknown_keys = take_demands = staticmethod(tuple)
+        providers_to_refresh = take_demands = staticmethod(tuple)
 
         def status(self) -> ProxyReport:
             return ProxyReport(external=states)

@@ -130,7 +130,7 @@ async def new_route(stream: Stream, count: int) -> Change:
 async def new_resolver(stream: Stream, count: int) -> Change:
     async def change(n: int) -> None:
         await stream.write(entry("service-resolver", f"s{n}", Redirect={"Service": "moved"}))
-        await stream.until(lambda: stream.plan.entrances[f"s{n}"] == "resolver:moved.default.default.dc1")
+        await stream.until(lambda: stream.plan.start_nodes[f"s{n}"] == "resolver:moved.default.default.dc1")
         assert f"s{n}.default.default.dc1" not in stream.listener.targets
 
     await with_routes(stream, count)

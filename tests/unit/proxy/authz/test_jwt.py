@@ -185,7 +185,7 @@ def test_a_verified_token_is_cached_until_expiry_and_missing_keys_are_requested_
     newer = Signer()
     for _ in range(3):
         refusal(made, request(newer.token(iss=ISSUER)))
-    assert (asked, made.unknown_keys(), made.unknown_keys()) == ([1], ("okta",), ())
+    assert (asked, made.providers_to_refresh(), made.providers_to_refresh()) == ([1], ("okta",), ())
     made.set_providers([provider(SIGNER, newer)])
     made.verify(request(newer.token(iss=ISSUER)), ASKED)
     now[0] += 91

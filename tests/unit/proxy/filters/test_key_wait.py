@@ -40,7 +40,7 @@ async def waiting(verifier: JwtVerifier) -> asyncio.Future[LocalReply | None]:
 async def test_the_request_passes_once_the_key_arrives(before: dict[str, str]) -> None:
     verifier = tokens(provider(refreshes=1, **before))
     outcome = await waiting(verifier)
-    assert verifier.unknown_keys() == ("okta",)
+    assert verifier.providers_to_refresh() == ("okta",)
     verifier.set_providers([provider(refreshes=1, **before), provider(name="other", refreshes=2)])
     await asyncio.sleep(0)
     assert not outcome.done()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftstate.chain.http_parts import header_change_problems
+from raftstate.chain.http_validation import header_change_problems
 from raftstate.chain.kinds.jwt_provider import _forwarding_problems
 from raftstate.model.input_warnings import WarningsTo
 from raftstate.model.jwt import JwtForwarding

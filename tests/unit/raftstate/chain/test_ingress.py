@@ -86,7 +86,10 @@ def test_a_tls_listener_presents_the_gateways_own_certificate() -> None:
     assert secure["TLS"]["Certificates"] == [{"Kind": KIND, "Name": "edge"}]
     assert "TLS" not in other
     ways = list(ingress_paths({(KIND, "edge"): entry}, list))
-    assert {(way.port, way.protocol, way.missing) for way in ways} == {(8443, "https", ()), (8080, "http", ())}
+    assert {(way.port, way.protocol, way.missing_certificates) for way in ways} == {
+        (8443, "https", ()),
+        (8080, "http", ()),
+    }
     assert certificate_hosts(check_new_entry(KIND, "edge", {"Listeners": [plain]})) is None
     everywhere = check_new_entry(KIND, "edge", {"TLS": {"Enabled": "true"}, "Listeners": [web, plain]})
     assert certificate_hosts(everywhere) == ("plain.example", "shop.example")

@@ -39,7 +39,17 @@ def test_each_listener_route_and_match_is_an_ingress_path() -> None:
         },
     }
     found = [
-        (one.gateway, one.listener, one.port, one.protocol, one.host, one.path, one.only, one.route, one.service)
+        (
+            one.gateway,
+            one.listener,
+            one.port,
+            one.protocol,
+            one.host,
+            one.path,
+            one.conditions,
+            one.route,
+            one.service,
+        )
         for one in ingress_paths(entries, list)
     ]
     assert found == [
@@ -48,16 +58,16 @@ def test_each_listener_route_and_match_is_an_ingress_path() -> None:
         ("edge", "db", 5432, "tcp", "", "", "", "tcp-route pg", "pg"),
         ("old", "8080", 8080, "http", "a.b", "/*", "", "ingress-gateway old", "shop"),
     ]
-    assert next(one.missing for one in ingress_paths(entries, list)) == ("inline-certificate site",)
+    assert next(one.missing_certificates for one in ingress_paths(entries, list)) == ("inline-certificate site",)
     with_certificate = {**entries, ("inline-certificate", "site"): {}}
-    assert not any(one.missing for one in ingress_paths(with_certificate, list))
+    assert not any(one.missing_certificates for one in ingress_paths(with_certificate, list))
 
 
 def test_the_first_host_represents_the_rest_when_there_are_too_many_combinations() -> None:
     def listed(host_count: int) -> list[tuple[str, str]]:
         large = route(Hostnames=hosts(host_count), Rules=rules(100))
         entries = {("api-gateway", "edge"): gateway(), ("http-route", "web"): large}
-        return [(way.host, way.only) for way in ingress_paths(entries, list)]
+        return [(way.host, way.conditions) for way in ingress_paths(entries, list)]
 
     assert len(listed(10)) == 1000
     assert listed(300) == [("shop0.example", "also for 299 more hosts")] * 100

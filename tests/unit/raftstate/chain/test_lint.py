@@ -212,7 +212,7 @@ def service_fields(form: shape.Type, at: str = "") -> Iterator[str]:
 @pytest.mark.parametrize("kind", KINDS)
 def test_every_field_that_names_a_service_is_declared(kind: str) -> None:
     rejected = {"Rules.Services.Filters.ForwardAuth.Service"}
-    assert set(service_fields(shape.type_info(KINDS[kind].form))) - rejected == set(KINDS[kind].destination_fields)
+    assert set(service_fields(shape.type_info(KINDS[kind].schema))) - rejected == set(KINDS[kind].destination_fields)
 
 
 def test_includes_agrees_with_the_proxy() -> None:

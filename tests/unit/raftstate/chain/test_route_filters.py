@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from raftstate.chain.checks import check_new_entry, read_entry
-from raftstate.chain.form import BadEntry
+from raftstate.chain.schema import BadEntry
 from raftstate.model.input_warnings import WarningsTo
 from raftstate.model.levels import level_required_by_value
 from tests.support.gateways import listener_plan, to_all

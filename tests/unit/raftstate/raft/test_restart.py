@@ -18,7 +18,7 @@ THREE = Members.of(Member(name, name) for name in ("a", "b", "c"))
 class Life:
     """A follower from its start to its end, on a disk that outlives it."""
 
-    def __init__(self, disk: SimDisk, now: float = 100.0, silent_since: float | None = None) -> None:
+    def __init__(self, disk: SimDisk, now: float = 100.0, data_dir_locked_at: float | None = None) -> None:
         self.now = now
         self.applied: list[bytes] = []
         self.journal = Journal(disk, "raft", entropy=random.Random(1).randbytes)
@@ -31,7 +31,7 @@ class Life:
             clock=lambda: self.now,
             rng=random.Random(1),
             config=CONFIG,
-            silent_since=silent_since,
+            data_dir_locked_at=data_dir_locked_at,
         )
         self.settle()
 
@@ -110,7 +110,7 @@ def test_an_old_promise_expires_once_the_lock_is_held_long_enough() -> None:
     led(disk)
     ask = PreVote(2, 5, 1)
     for held_s, granted in ((0.1, False), (0.6, True)):
-        again = Life(disk, now=200.0, silent_since=200.0 - held_s)
+        again = Life(disk, now=200.0, data_dir_locked_at=200.0 - held_s)
         again.core.receive("c", ask)
         sent = [message for _, message in again.core.take_outbox().immediate if isinstance(message, PreVoteReply)]
         assert [message.granted for message in sent] == ([True] if granted else [])
@@ -119,21 +119,21 @@ def test_an_old_promise_expires_once_the_lock_is_held_long_enough() -> None:
 def test_a_lock_time_in_the_future_is_treated_as_now() -> None:
     disk = SimDisk(random.Random(1))
     led(disk)
-    again = Life(disk, now=200.0, silent_since=300.0)
+    again = Life(disk, now=200.0, data_dir_locked_at=300.0)
     assert again.core.heard_at == 200.0
 
 
 def test_first_campaign_after_a_start_comes_within_the_shortest_timeout_once_the_old_promise_is_over() -> None:
     disk = SimDisk(random.Random(1))
     led(disk)
-    again = Life(disk, now=200.0, silent_since=199.0)
+    again = Life(disk, now=200.0, data_dir_locked_at=199.0)
     assert 2 * CONFIG.heartbeat_s <= again.core.next_deadline() - again.now <= CONFIG.election_timeout_min_s
 
 
 def test_no_campaign_before_the_promise_of_an_earlier_process_is_over() -> None:
     disk = SimDisk(random.Random(1))
     led(disk)
-    again = Life(disk, now=200.0, silent_since=199.9)
+    again = Life(disk, now=200.0, data_dir_locked_at=199.9)
     promised_until = 199.9 + CONFIG.election_timeout_min_s
     assert promised_until <= again.core.next_deadline() <= promised_until + CONFIG.election_timeout_min_s
 
@@ -141,7 +141,7 @@ def test_no_campaign_before_the_promise_of_an_earlier_process_is_over() -> None:
 def test_no_vote_in_the_present_term_before_that_promise_is_over_either() -> None:
     disk = SimDisk(random.Random(1))
     led(disk)
-    again = Life(disk, now=200.0, silent_since=199.9)
+    again = Life(disk, now=200.0, data_dir_locked_at=199.9)
     again.core.receive("c", PreVoteReply(5, False))  # another server has moved on to term 5
     for now, granted in ((200.1, []), (200.5, [True])):
         again.now = now

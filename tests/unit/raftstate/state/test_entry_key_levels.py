@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from raftstate.chain import KINDS
-from raftstate.chain.form import shape_of
+from raftstate.chain.schema import type_info_of
 from raftstate.model.levels import LEVEL, NO_LEVEL, RequiredLevel, level_required_by_keys
 from raftstate.state.commands import Batch, BatchChange, SetConfigEntry
 from raftstate.state.levels import required_level
@@ -34,7 +34,8 @@ def values(form):
     elif isinstance(form, shape.DictType):
         yield from ({"key": one} for one in values(form.value_type))
 
-print(json.dumps([[name, one] for name, kind in KINDS.items() for one in values(shape.type_info(kind.form))]))
+schemas = {name: getattr(kind, "schema", None) or kind.form for name, kind in KINDS.items()}  # "form" in 0.3.0
+print(json.dumps([[name, one] for name, schema in schemas.items() for one in values(shape.type_info(schema))]))
 """
 """Prints, for every key of every kind, an entry with only that key."""
 
@@ -48,7 +49,7 @@ def test_exactly_the_keys_added_since_the_last_release_declare_the_new_level(tmp
     current = smallest_entries([sys.executable, "-c", SMALLEST_ENTRIES])
     assert [one for one in known if one not in current] == []
     for kind, entry in current:
-        level = max(KINDS[kind].level, level_required_by_keys(entry, shape_of(KINDS[kind].form)).level)
+        level = max(KINDS[kind].level, level_required_by_keys(entry, type_info_of(KINDS[kind].schema)).level)
         if [kind, entry] in known:
             assert level <= RELEASES[-1].level, (kind, entry)
         else:

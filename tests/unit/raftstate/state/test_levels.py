@@ -92,7 +92,7 @@ class Defaults(DefaultsEntry, frozen=True):
 
 
 def test_a_new_field_of_an_entry_needs_its_level_however_it_is_written(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(KINDS, "service-defaults", replace(KINDS["service-defaults"], form=Defaults))
+    monkeypatch.setitem(KINDS, "service-defaults", replace(KINDS["service-defaults"], schema=Defaults))
     assert required_level(c.SetConfigEntry("service-defaults", "web", {"protocol": "http"})) == NO_LEVEL
     asks = c.SetConfigEntry("service-defaults", "web", {"protocol": "http", "made_up": True})
     assert required_level(asks) == RequiredLevel(1, "MadeUp of service-defaults")

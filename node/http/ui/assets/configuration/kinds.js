@@ -4,7 +4,7 @@ import { plural } from "../parts/format.js";
 const response = await fetch("/ui/assets/configuration/kinds.json");
 if (!response.ok) throw new Error(`Cannot load the configuration entry kinds: status ${response.status}`);
 
-/** By name; see `Page` in raftstate/chain/kinds/record.py. */
+/** By name; see `EditorHelp` in raftstate/chain/kinds/definition.py. */
 export const KINDS = await response.json();
 
 /** A short summary of an entry, by kind. */

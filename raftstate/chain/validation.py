@@ -8,8 +8,7 @@ from typing import Any
 
 import msgspec
 
-from raftstate.chain.form import Duration, Form, Part, Problems, duration_problems
-from raftstate.chain.http_parts import (
+from raftstate.chain.http_validation import (
     header_change_problems,
     match_input_problems,
     match_problems,
@@ -18,6 +17,7 @@ from raftstate.chain.http_parts import (
 )
 from raftstate.chain.jwt import jwt_problems
 from raftstate.chain.route_filters import cors_problems, cors_warnings, path_modifier_problems
+from raftstate.chain.schema import Duration, NamespacedSchema, Problems, Schema, duration_problems
 from raftstate.chain.unsupported import is_non_default
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.plan import HeaderChange, Match, Redirect
@@ -52,27 +52,27 @@ _SCALAR_TYPES = (
 """Types of fields that hold no parts."""
 
 
-def problems_of(form: Any, *, check_tenancy: bool) -> Problems:
+def problems_of(entry: Any, *, check_tenancy: bool) -> Problems:
     """Yield the errors that replicas check for. ``check_tenancy``: also check ``Namespace`` and ``Partition``."""
-    for at, part in _parts(form, ""):
+    for at, part in _parts(entry, ""):
         for name, field in _durations(type(part)):
             yield from duration_problems(getattr(part, field), _path(at, name))
-        if check_tenancy and isinstance(part, Form):
+        if check_tenancy and isinstance(part, NamespacedSchema):
             for name, value in (("Namespace", part.namespace), ("Partition", part.partition)):
                 if value not in ("", "default"):
                     yield _path(at, name), f"{value!r} is not supported: only 'default' exists, so omit the field"
-        for name in part.required_fields if isinstance(part, Part) else ():
+        for name in part.required_fields if isinstance(part, Schema) else ():
             if not getattr(part, _fields(type(part))[name].name):
                 yield _path(at, name), "must not be empty"
         yield from _with_prefix(
-            at, part.problems() if isinstance(part, Part) else _PROBLEMS.get(type(part), _no_problems)(part)
+            at, part.problems() if isinstance(part, Schema) else _PROBLEMS.get(type(part), _no_problems)(part)
         )
 
 
 def input_problems_of(part: Any, at: str = "") -> Problems:
     """Yield the errors that apply only to user input. ``at`` is the part's path."""
     for where, item in _parts(part, at):
-        if not isinstance(item, Part):
+        if not isinstance(item, Schema):
             yield from _with_prefix(where, _INPUT_PROBLEMS.get(type(item), _no_problems)(item))
             continue
         fields = _fields(type(item))

@@ -1,4 +1,4 @@
-"""Base classes and validation helpers for the forms (schemas) of configuration entries."""
+"""Base classes and validation helpers for the schemas of configuration entries."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from functools import cache
 from typing import Any, ClassVar, TypeVar
 
 import msgspec
-import msgspec.inspect as shape
+from msgspec import inspect
 
 from raftstate.model.durations import parse_duration_s
 from raftstate.model.wire import Wire
@@ -33,10 +33,10 @@ class BadEntry(ValueError):
         self.field = field
 
 
-class Part(Wire, frozen=True):
-    """A part of an entry that validates itself.
+class Schema(Wire, frozen=True):
+    """The schema of an entry, or of an object nested in one, with its validation.
 
-    Field paths are relative to the part, and an empty path means the whole part.
+    Field paths are relative to the object, and an empty path means the whole object.
     """
 
     unsupported_fields: ClassVar[UnsupportedFields] = {}
@@ -57,15 +57,15 @@ class Part(Wire, frozen=True):
         return iter(())
 
 
-class Form(Part, frozen=True):
-    """The tenancy fields, which every entry and many parts have. Only their default values are accepted."""
+class NamespacedSchema(Schema, frozen=True):
+    """A schema with ``Namespace`` and ``Partition``, of which only the default values are accepted."""
 
     namespace: str = ""
     partition: str = ""
 
 
-class Entry(Form, frozen=True):
-    """A whole entry."""
+class Entry(NamespacedSchema, frozen=True):
+    """The schema of a whole entry."""
 
     meta: dict[str, str] | None = None
 
@@ -77,14 +77,14 @@ class StatusEntry(Entry, frozen=True):
     """Accepted and discarded, for clients that write back what they read. The status is computed on each read."""
 
 
-shape_of: Callable[[Any], shape.Type] = cache(shape.type_info)
-"""Returns a form's msgspec type information, for `raftstate.chain.spelling`."""
+type_info_of: Callable[[Any], inspect.Type] = cache(inspect.type_info)
+"""Returns a schema's msgspec type information, for `raftstate.chain.spelling`."""
 
 
-def convert_entry(value: Any, form: type[T], kind: str, name: str) -> T:
-    """Convert a value to its form. Raises :class:`BadEntry`, which names the field."""
+def convert_entry(value: Any, schema: type[T], kind: str, name: str) -> T:
+    """Convert a value to the type of its schema. Raises :class:`BadEntry`, which names the field."""
     try:
-        return msgspec.convert(value, form)
+        return msgspec.convert(value, schema)
     except msgspec.ValidationError as error:
         text, _, where = str(error).partition(" - at `$.")
         raise BadEntry(kind, name, where.rstrip("`"), text) from error

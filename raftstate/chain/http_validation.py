@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable
 from typing import Any
 
-from raftstate.chain.form import Problems, duplicate_indexes
+from raftstate.chain.schema import Problems, duplicate_indexes
 from raftstate.model.header_names import folded_name
 from raftstate.model.input_warnings import warn
 from raftstate.model.intention import HeaderMatch

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
-from raftstate.chain.form import Form
+from raftstate.chain.schema import NamespacedSchema
 
 Permission = Literal["anyone", "service", "intentions", "mesh", "operator"]
 """The ACL permission that an entry requires.
@@ -17,7 +17,7 @@ Entry = Mapping[str, Any]
 
 
 @dataclass(frozen=True)
-class Page:
+class EditorHelp:
     """The help that the web UI's editor shows for a kind."""
 
     label: str
@@ -34,11 +34,11 @@ class Kind:
     """A kind of configuration entry."""
 
     name: str
-    form: type[Form]
+    schema: type[NamespacedSchema]
     """Its schema and validation. Unsupported fields are included, so that they are rejected with a reason."""
     read: Permission
     write: Permission
-    page: Page
+    editor: EditorHelp
     level: int = 0
     """The feature level that it requires. A new kind gets the current `raftstate.model.levels.LEVEL`."""
     destination_fields: tuple[str, ...] = ()
