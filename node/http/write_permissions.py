@@ -45,7 +45,7 @@ async def denied_operations(ctx: Context, request: web.Request, ops: tuple[c.Txn
 def _denial(principal: Principal, op: c.TxnOp, missing: Permission) -> str:
     """Return why an operation is denied. A row that the token may not read is reported as missing."""
     hidden_as = missing.hidden_as
-    if hidden_as is None or isinstance(op, c.TxnKV) or op.rpc_name != "get" or not is_hidden(principal, missing):
+    if hidden_as is None or isinstance(op, c.TxnKV) or op.verb != "get" or not is_hidden(principal, missing):
         return denial_message(principal, missing)
     return (
         denial_message(principal, hidden_as)
