@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 from cli.errors import UsageError
 from cli.unsupported import flag_reason
 from raftstate.model.input_warnings import warn
-from raftstate.model.similar import most_similar
+from raftstate.model.suggestions import most_similar
 
 _FLAG = re.compile(r"--?[A-Za-z_]")
 """The start of a flag. Other arguments that begin with a dash (a number, a list item, a certificate) are positional.

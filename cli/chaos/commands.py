@@ -133,7 +133,7 @@ def _generate_file(layout: Layout, args: Args) -> None:
 def _adopt_file(layout: Layout, file: Path, options: Options) -> None:
     """Use the user's file for a temporary cluster, unless the run would fail or touch existing data."""
     from cli.cluster.layout import load
-    from cli.cluster.own_file import adopt
+    from cli.cluster.user_config import adopt
 
     config = load(file)
     if data_dirs := [node.data_dir for node in config.nodes.values() if node.data_dir.exists()]:

@@ -89,7 +89,7 @@ def up(args: Args) -> None:
 
 
 def _from_file(args: Args) -> Supervisor:
-    from cli.cluster.own_file import adopt
+    from cli.cluster.user_config import adopt
 
     if flags := [flag for flag in ("servers", "clients", "port-offset", "ipv6") if args.given(flag)]:
         raise UsageError(f"-{flags[0]} cannot be used with -config: the file specifies the nodes and their addresses")

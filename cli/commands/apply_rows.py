@@ -15,7 +15,7 @@ import msgspec
 
 from cli.commands.apply_durations import with_units
 from cli.errors import UsageError
-from node.input.given_entries import stored_entry
+from node.input.config_entries import stored_entry
 from raftstate.chain import INTENTIONS, KINDS, stored_kinds
 from raftstate.chain.coercion import normalized_entry
 from raftstate.chain.key_material import without_secrets

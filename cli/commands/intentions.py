@@ -67,7 +67,7 @@ def body_from_flags(args: Args) -> dict[str, Any]:
             )
         import msgspec
 
-        from raftstate.model.verbs import verbs_to_permissions
+        from raftstate.model.verb_flag import verbs_to_permissions
 
         try:
             permissions = verbs_to_permissions(args.text("verb"))

@@ -35,7 +35,7 @@ def _require_absent(*paths: Path) -> None:
 def create_ca(args: Args) -> None:
     """Create a CA in the current directory."""
     from node.host.files import write_private, write_public
-    from node.host.x509_parts import key_pem
+    from node.host.x509 import key_pem
     from node.tls.certificates import certificate_pem, generate_ca
 
     domain = args.text("domain", "consul")

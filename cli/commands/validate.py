@@ -153,7 +153,7 @@ def _cluster_problems(path: str) -> Iterator[str]:
 
 
 def _validate_entry(entry: dict[str, Any]) -> Row:
-    from node.input.given_entries import stored_entry
+    from node.input.config_entries import stored_entry
     from raftstate.chain.entry_limits import limit_problem
     from raftstate.chain.kinds import KINDS, unknown_kind
 

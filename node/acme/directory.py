@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from node.acme.schedule import OrderError, hosts_failed, parse_timestamp
+from node.acme.schedule import OrderError, parse_timestamp, validation_error
 from node.acme.transport import Response, Transport, base64url, rejection, sign_jws
 from node.login.fetch import tls_context_for
 from raftstate.chain.kinds.acme_certificate import AcmeEntry
@@ -186,7 +186,7 @@ class Directory:
         host = ("*." if authorization.get("wildcard") else "") + authorization["identifier"]["value"]
         challenges_by_type = {challenge["type"]: challenge for challenge in authorization["challenges"]}
         if (selected_challenge := challenges_by_type.get(self._spec.challenge)) is None:
-            raise hosts_failed({host: f"can only be validated by {', '.join(challenges_by_type)}"})
+            raise validation_error({host: f"can only be validated by {', '.join(challenges_by_type)}"})
         token = selected_challenge["token"]
         return PendingChallenge(
             AcmeChallenge(host, token, f"{token}.{self._transport.thumbprint}"), selected_challenge["url"], url
@@ -210,7 +210,7 @@ class Directory:
                     errors[0] if errors else f"its authorization is {state['status']}"
                 )
         if errors_by_host:
-            raise hosts_failed(errors_by_host)
+            raise validation_error(errors_by_host)
 
     async def _poll(self, url: str, status: str, timeout_s: float) -> dict[str, Any]:
         """Poll a resource until its status changes, and return it. An outage of the CA does not end the wait."""

@@ -284,7 +284,7 @@ class CertificateOrders:
             name,
             chain,
             self._secrets.seal(certificate_key_name(name), key),
-            ordered=schedule.order_parameters(spec),
+            order_parameters=schedule.order_parameters(spec),
             expires_at=format_time(expires_s),
             renew_at=format_time(renew_s),
         )
@@ -299,7 +299,7 @@ class CertificateOrders:
         if (server := settings.rfc2136) is not None:
             publish = partial(dns_challenge.update, server, self._external_key(name, server.secret))
         if errors_by_host := await cleanup.enter_async_context(dns_challenge.published(challenges, publish)):
-            raise schedule.hosts_failed(errors_by_host, rejected=False)
+            raise schedule.validation_error(errors_by_host, rejected=False)
         await asyncio.sleep(settings.propagation_seconds)
 
     async def _wait_for_gateways(

@@ -48,7 +48,7 @@ class OrderError(NodeError):
         self.kind, self.hosts = kind, hosts or {}
 
 
-def hosts_failed(hosts: Mapping[str, str], *, rejected: bool = True) -> OrderError:
+def validation_error(hosts: Mapping[str, str], *, rejected: bool = True) -> OrderError:
     """Return the error for hosts that cannot be validated, given the reason for each."""
     return OrderError(
         "; ".join(f"{host}: {reason}" for host, reason in hosts.items()), rejected=rejected, hosts=hosts
@@ -96,7 +96,7 @@ def due_s(spec: AcmeEntry, index: int, row: AcmeCertificate) -> float:
     """Return when a certificate is due to be ordered. ``index`` is the entry's ModifyIndex."""
     if row.retry_at and row.tried_index == index:
         return parse_timestamp(row.retry_at)
-    if not row.certificate or row.ordered != order_parameters(spec):
+    if not row.certificate or row.order_parameters != order_parameters(spec):
         return 0.0
     return parse_timestamp(row.renew_at)
 

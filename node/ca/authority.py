@@ -21,7 +21,7 @@ from node.ca.policy import LeafRequest, authorize, clamp_ttl_s, parse_csr
 from node.ca.sealing import seal, unseal
 from node.ca.signing import Signer, create_root, cross_sign, new_key, rfc3339, sign_leaf
 from node.errors import NoLeader, Refused
-from node.host.x509_parts import key_pem
+from node.host.x509 import key_pem
 from raftstate.chain.ingress import CONSUL_DOMAIN, INGRESS, certificate_hosts, ingress_names
 from raftstate.chain.kinds.api_gateway import API_GATEWAY
 from raftstate.clock import utc_now

@@ -14,7 +14,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from node.ca.policy import LeafPlan
 from node.errors import NodeError
-from node.host.x509_parts import SKEW, certificate_builder
+from node.host.x509 import SKEW, certificate_builder
 from raftstate.model.address import is_ip
 from raftstate.model.certificates import CARoot
 

@@ -9,7 +9,7 @@ from typing import Any
 from node.consul_config.ignored import ignored_settings
 from node.consul_config.keys import HARMLESS, KEYS, KINDS, OLD_NAMES, TABLES
 from raftstate.model.durations import parse_duration_s
-from raftstate.model.similar import most_similar
+from raftstate.model.suggestions import most_similar
 
 
 @dataclass

@@ -9,7 +9,7 @@ from typing import Any
 from node.diagnosis.objects import SERVICE, object_id
 from raftstate.chain.kinds import KINDS
 from raftstate.chain.references import references_of_entry
-from raftstate.model.similar import nearest
+from raftstate.model.suggestions import nearest
 
 
 def services_of(kind: str, entry: Mapping[str, Any]) -> list[str]:

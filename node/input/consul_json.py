@@ -39,7 +39,7 @@ from raftstate.model.clean import (
 from raftstate.model.durations import input_duration_s
 from raftstate.model.input_warnings import warn_if_lenient
 from raftstate.model.sidecar import GATEWAY_MODES
-from raftstate.model.similar import most_similar
+from raftstate.model.suggestions import most_similar
 
 DURATION = "duration in seconds"
 Duration = Annotated[float, DURATION]
@@ -193,7 +193,7 @@ def _fields(kind: type) -> dict[str, tuple[str, Any, bool]]:
     """Return folded spelling -> (wire name, type, whether it is nullable).
 
     A struct may define class variables: ``aliases`` for other spellings of its fields, ``internal`` for fields that
-    users may not set, and ``misplaced`` for fields that users put there by mistake, with advice for each.
+    users may not set, and ``misplaced_fields`` for fields that users put there by mistake, with advice for each.
     """
     hints = get_type_hints(kind, include_extras=True)
     fields = {
@@ -261,7 +261,7 @@ def _conform_struct(
             if _fold(str(key)) in getattr(kind, "internal", ()) and is_neutral(item):
                 continue  # Lictor's own programs send complete structs
             problem = _field_problem(str(key), item, fields)
-            if problem and (alternative := getattr(kind, "misplaced", {}).get(_fold(str(key)))):
+            if problem and (alternative := getattr(kind, "misplaced_fields", {}).get(_fold(str(key)))):
                 problem = f"unknown field {str(key)!r}: {alternative}"
             if problem and len(problems) < _PROBLEMS_MAX:
                 problems.append(problem)

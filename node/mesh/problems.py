@@ -516,7 +516,9 @@ def _active_tests(sidecars: Iterable[Mapping[str, Any]]) -> Iterator[Problem]:
     for service, (tested, entry, mirrored) in sorted(by_service.items()):
         totals = merged_mirror_counts(mirrored)
         text = "; ".join((f"{service}: {tested}", *(item.description for item in totals)))
-        unreachable = [item.service for item in totals if item.lost and not (item.same or item.other)]
+        unreachable = [
+            item.service for item in totals if item.no_response and not (item.same_status or item.other_status)
+        ]
         remedy = (
             f"lictor why {shlex.quote(service)} {shlex.quote(unreachable[0])}" if unreachable else tests_remedy(entry)
         )

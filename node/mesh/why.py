@@ -13,7 +13,7 @@ import msgspec
 
 from node.mesh.parties import Party, Reason, blockers, health_problem
 from raftstate.model.sidecar import ProbeResult
-from raftstate.model.similar import most_similar
+from raftstate.model.suggestions import most_similar
 from raftstate.model.traffic import INJECTED_FAULT
 from raftstate.model.wire import Wire
 

@@ -46,6 +46,7 @@ from node.server.agent_reports import REPORT_INTERVAL_S, AgentReports
 from node.server.backend import ServerBackend
 from node.server.batch_writes import BatchWrites
 from node.server.bootstrap import GetBootstrapStatus
+from node.server.cluster_metadata import assign_cluster_id, keep_address_current
 from node.server.external_checks import ExternalChecks
 from node.server.feature_level import FeatureLevel
 from node.server.forced_recovery import read_recovery
@@ -68,7 +69,6 @@ from node.server.rpc_methods import ServerRpc
 from node.server.startup import RaftStartup
 from node.server.token_requirement import TokenRequirement
 from node.server.token_secrets import TokenSecrets
-from node.server.upkeep import assign_cluster_id, keep_address_current
 from node.simulated_partitions import FaultFilter
 from node.tasks import Tasks
 from node.tls.contexts import (

@@ -41,11 +41,11 @@ class MarkerDamaged(NodeError):
 class Marker(msgspec.Struct, frozen=True, rename="pascal"):
     """The progress of a rejoin.
 
-    `aside` is the new name of the damaged directory, next to the Raft directory. It is empty if there was none.
+    `moved_to` is the new name of the damaged directory, next to the Raft directory. It is empty if there was none.
     """
 
     stage: str
-    aside: str = ""
+    moved_to: str = msgspec.field(default="", name="aside")
 
 
 class RejoinMarker:
@@ -65,7 +65,7 @@ class RejoinMarker:
             marker = msgspec.json.decode(data, type=Marker)
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             raise MarkerDamaged(self.path, str(error)) from None
-        if marker.stage not in STAGES or os.path.basename(marker.aside) != marker.aside:
+        if marker.stage not in STAGES or os.path.basename(marker.moved_to) != marker.moved_to:
             raise MarkerDamaged(self.path, f"unknown stage {marker.stage!r}")
         return marker
 
@@ -79,15 +79,15 @@ class RejoinMarker:
         Safe to call again after a crash, and for a server that has rejoined before.
         """
         names = self._disk.listdir(self._data_dir)
-        aside = ""
+        moved_to = ""
         if "raft" in names:
             number = 1
-            while (aside := f"raft.damaged-{number}") in names:
+            while (moved_to := f"raft.damaged-{number}") in names:
                 number += 1
         # Record the intent first: a missing directory without a marker would look like a server about to bootstrap.
-        self.write(Marker(SET_ASIDE, aside))
+        self.write(Marker(SET_ASIDE, moved_to))
         self.resume()
-        return Path(self._data_dir, aside) if aside else None
+        return Path(self._data_dir, moved_to) if moved_to else None
 
     def resume(self) -> Marker | None:
         """Finish what a crash interrupted; return the marker for this start, if there is one: LEAVE or JOIN."""
@@ -98,14 +98,14 @@ class RejoinMarker:
         if marker is None or marker.stage != SET_ASIDE:
             return marker
         names = self._disk.listdir(self._data_dir)
-        if marker.aside and "raft" in names and marker.aside not in names:
-            self._disk.rename(os.path.join(self._data_dir, "raft"), os.path.join(self._data_dir, marker.aside))
+        if marker.moved_to and "raft" in names and marker.moved_to not in names:
+            self._disk.rename(os.path.join(self._data_dir, "raft"), os.path.join(self._data_dir, marker.moved_to))
             self._disk.sync_dir(self._data_dir)
-        marker = Marker(LEAVE, marker.aside)
+        marker = Marker(LEAVE, marker.moved_to)
         self.write(marker)
         return marker
 
     def mark_removed(self) -> None:
         """Record that this server's removal is committed, so Raft may start."""
         marker = self.read()
-        self.write(Marker(JOIN, marker.aside if marker else ""))
+        self.write(Marker(JOIN, marker.moved_to if marker else ""))

@@ -26,7 +26,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from node.config import ROLES, ClusterConfig, name_problem
 from node.errors import PkiError
 from node.host.files import write_private, write_public
-from node.host.x509_parts import SKEW, certificate_builder, key_pem
+from node.host.x509 import SKEW, certificate_builder, key_pem
 from node.tls.contexts import CLUSTER_KEY_BYTES, TlsFiles
 from node.tls.pem_files import read_key_pair
 from raftstate.clock import utc_now

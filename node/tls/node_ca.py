@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, load_pem_priv
 from node.ca.policy import LeafRejected, parse_csr, verified_public_key
 from node.ca.sealing import seal, unseal
 from node.errors import PkiError
-from node.host.x509_parts import key_pem
+from node.host.x509 import key_pem
 from node.tls.certificates import certificate_pem, generate_ca, load_ca, sign_node
 from node.tls.contexts import TlsFiles
 from node.tls.expiry import trust_version

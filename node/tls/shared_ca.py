@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from node.host.files import write_private, write_public
-from node.host.x509_parts import key_pem
+from node.host.x509 import key_pem
 from node.tls.certificates import CA_NAME_PREFIX, certificate_pem, create_directory, issue_node_cert, self_signed
 from node.tls.contexts import TlsFiles
 

@@ -52,7 +52,7 @@ class EnvoyCalls:
         """Return all counts so far."""
         snapshot = self._snapshot()
         mode = snapshot.mode if snapshot is not None else ENFORCE
-        return SidecarTraffic(self._since, tuple(self._counts.values()), mode, whole=False)
+        return SidecarTraffic(self._since, tuple(self._counts.values()), mode, counts_admitted=False)
 
     def providers_to_refresh(self) -> tuple[str, ...]:
         """Return the names of the JWT providers whose JWKS may be out of date.

@@ -77,7 +77,7 @@ class Mirrors:
             if body is None or len(self.in_flight) >= IN_FLIGHT_MAX:
                 self.count(MirrorCounts(service, skipped=1))
             elif (target := self._target_of(service)) is None:
-                self.count(MirrorCounts(service, lost=1))
+                self.count(MirrorCounts(service, no_response=1))
             else:
                 client_class = _Http2Client if target.speaks_http2 else _Http1Client
                 client = client_class(self, service, _outcome(status, grpc_status), seconds)
@@ -143,15 +143,15 @@ class _MirrorClient:
         self._mirrors.in_flight.discard(self)
         self._timer.cancel()
         if not complete or not self._status:
-            self._mirrors.count(MirrorCounts(self._service, lost=1))
+            self._mirrors.count(MirrorCounts(self._service, no_response=1))
             return
         outcome = _outcome(self._status, self._grpc_status)
         same = outcome == self._original
         self._mirrors.count(
             MirrorCounts(
                 self._service,
-                same=int(same),
-                other=int(not same),
+                same_status=int(same),
+                other_status=int(not same),
                 last_difference="" if same else f"{outcome} in place of {self._original}",
                 request_s=self._original_s,
                 mirror_s=monotonic() - self._started,

@@ -37,7 +37,8 @@ def register_gauges(context: ProxyContext, roles: Roles, mesh: MeshListener, rea
         ((("destination", item.service), ("outcome", outcome)), count)
         for item in mirrored()
         for outcome, count in (
-            ("same-status", item.same), ("other-status", item.other), ("lost", item.lost), ("left-out", item.skipped)
+            ("same-status", item.same_status), ("other-status", item.other_status), ("lost", item.no_response),
+            ("left-out", item.skipped),
         )
     ]  # fmt: skip
     gauges["lictor_request_copies_seconds_total"] = lambda: [

@@ -60,7 +60,7 @@ class PolicyTemplate:
     description: str
     rules: Callable[[str], str]
     """Returns the rules for a name."""
-    named: bool = False
+    needs_name: bool = False
     """Whether it needs a name."""
 
 
@@ -78,9 +78,9 @@ def _id(number: int) -> str:
 
 TEMPLATES = {
     "builtin/service": PolicyTemplate(
-        _id(3), "Register a service and its sidecar, and discover other services", service_rules, named=True
+        _id(3), "Register a service and its sidecar, and discover other services", service_rules, needs_name=True
     ),
-    "builtin/node": PolicyTemplate(_id(4), "Register a node, and discover services", node_rules, named=True),
+    "builtin/node": PolicyTemplate(_id(4), "Register a node, and discover services", node_rules, needs_name=True),
     "builtin/dns": PolicyTemplate(
         _id(5), "Serve DNS queries", _constant(_READ_CATALOG + 'query_prefix "" { policy = "read" }\n')
     ),
@@ -93,7 +93,7 @@ TEMPLATES = {
         ),
     ),
     "builtin/api-gateway": PolicyTemplate(
-        _id(8), "The permissions of the named API gateway", _api_gateway, named=True
+        _id(8), "The permissions of the named API gateway", _api_gateway, needs_name=True
     ),
     "builtin/nomad-client": PolicyTemplate(
         _id(9),
@@ -118,8 +118,8 @@ def template(template_name: str) -> PolicyTemplate:
 def rules_of(template_name: str, name: str) -> str:
     """Return a template's rules for a name. Raises BadTemplate."""
     policy_template = template(template_name)
-    if policy_template.named and not name:
+    if policy_template.needs_name and not name:
         raise BadTemplate(f"{template_name} needs TemplateVariables with a name")
-    if name and not policy_template.named:
+    if name and not policy_template.needs_name:
         raise BadTemplate(f"{template_name} takes no name: leave TemplateVariables out")
     return policy_template.rules(name)

@@ -28,7 +28,7 @@ class AcmeCertificate(Row, frozen=True):
     """The PEM chain that listeners serve; empty until one is issued."""
     sealed_key: bytes = b""
     """Its private key, encrypted under the cluster key."""
-    ordered: str = ""
+    order_parameters: str = msgspec.field(default="", name="Ordered")
     """The parameters of the certificate's order, as a JSON list that starts with the hosts.
 
     When they change, a new certificate is ordered.
@@ -51,7 +51,7 @@ class AcmeCertificate(Row, frozen=True):
     @property
     def hosts(self) -> tuple[str, ...]:
         """The hosts that the certificate was issued for."""
-        return tuple(json.loads(self.ordered)[0]) if self.ordered else ()
+        return tuple(json.loads(self.order_parameters)[0]) if self.order_parameters else ()
 
 
 def certificate_key_name(name: str) -> str:

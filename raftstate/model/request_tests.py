@@ -55,13 +55,13 @@ class MirrorCounts(Wire, frozen=True, omit_defaults=True):
     """The results of the requests mirrored to one service."""
 
     service: str
-    same: int = 0
+    same_status: int = msgspec.field(default=0, name="Same")
     """Mirrored requests that got the same status as the original."""
-    other: int = 0
+    other_status: int = msgspec.field(default=0, name="Other")
     """Mirrored requests that got a different status."""
     last_difference: str = msgspec.field(default="", name="Differed")
     """The most recent difference, with both statuses."""
-    lost: int = 0
+    no_response: int = msgspec.field(default=0, name="Lost")
     """Mirrored requests that got no response."""
     skipped: int = msgspec.field(default=0, name="LeftOut")
     """Requests that were not mirrored, because the body was too large or too many were in flight."""
@@ -72,25 +72,27 @@ class MirrorCounts(Wire, frozen=True, omit_defaults=True):
 
     def __add__(self, other: MirrorCounts) -> MirrorCounts:
         """Return the sum of both; ``other`` is the newer one."""
-        counter_names = ("same", "other", "lost", "skipped", "request_s", "mirror_s")
+        counter_names = ("same_status", "other_status", "no_response", "skipped", "request_s", "mirror_s")
         changes: dict[str, Any] = {name: getattr(self, name) + getattr(other, name) for name in counter_names}
         return MirrorCounts(self.service, last_difference=other.last_difference or self.last_difference, **changes)
 
     @property
     def description(self) -> str:
         """A one-sentence summary of the comparison."""
-        responses = self.same + self.other
+        responses = self.same_status + self.other_status
         if not responses:
             return f"{self.service} has not responded to a mirrored request yet" + (
-                f"; {self.lost} got no response" if self.lost else ""
+                f"; {self.no_response} got no response" if self.no_response else ""
             )
         times = f"{1000 * self.mirror_s / responses:.1f} ms (originals: {1000 * self.request_s / responses:.1f} ms)"
         text = (
             f"{self.service} responded to {responses} mirrored requests, "
-            f"{100 * self.same / responses:.0f} % with the same status"
+            f"{100 * self.same_status / responses:.0f} % with the same status"
         )
         text += f" (last difference: {self.last_difference})" if self.last_difference else ""
-        return f"{text}, in an average of {times}" + (f"; {self.lost} got no response" if self.lost else "")
+        return f"{text}, in an average of {times}" + (
+            f"; {self.no_response} got no response" if self.no_response else ""
+        )
 
 
 def merged_mirror_counts(parts: Iterable[MirrorCounts]) -> tuple[MirrorCounts, ...]:

@@ -150,7 +150,7 @@ class SidecarTraffic(Wire, frozen=True, omit_defaults=True):
     """How the sidecar applies intentions: one of ``raftstate.model.intention.MODES``."""
     refused: tuple[CallerCounts, ...] = ()
     """Outbound calls that the sidecar rejected itself, by destination. Only changed counts are included."""
-    whole: bool = True
+    counts_admitted: bool = msgspec.field(default=True, name="Whole")
     """Whether admitted calls are counted too. Envoy reports only the calls that intentions deny."""
     ejected: tuple[EjectedInstance, ...] = msgspec.field(default=(), name="LeftOut")
     """All currently ejected instances."""

@@ -20,7 +20,7 @@ from raftstate.errors import MembershipRefused, TooBusy, TransferFailed
 from raftstate.raft.config import RaftConfig
 from raftstate.raft.election import Outbox
 from raftstate.raft.install_snapshot import SnapshotTransfer, base_of
-from raftstate.raft.interfaces import Apply, Base, Dependencies, Log, Snapshots
+from raftstate.raft.interfaces import Apply, Dependencies, Log, SnapshotBase, Snapshots
 from raftstate.raft.membership import Member, Members, Recovery
 from raftstate.raft.messages import (
     AppendEntries,
@@ -76,7 +76,7 @@ class RaftCore(SnapshotTransfer):
         """Confirmed reads that wait for the state machine."""
         snapshot = snapshots.latest()
         prepare_log(log, snapshot, bootstrap)
-        base = base_of(snapshot) if snapshot else Base()
+        base = base_of(snapshot) if snapshot else SnapshotBase()
         timings = config or RaftConfig()
         super().__init__(
             Dependencies(

@@ -12,7 +12,7 @@ from itertools import islice
 from typing import Any
 
 from raftstate.errors import SnapshotDamaged
-from raftstate.raft.interfaces import Base, Dependencies
+from raftstate.raft.interfaces import Dependencies, SnapshotBase
 from raftstate.raft.membership import Member, Members, decode_members, encode_members
 from raftstate.raft.messages import InstallSnapshot, SnapshotReply
 from raftstate.raft.progress import Progress, SnapshotSend
@@ -273,6 +273,6 @@ def members_of(meta: Any) -> Members:
     return Members.of(Member(server, row[0], bool(row[1])) for server, row in meta.members.items())
 
 
-def base_of(meta: Any) -> Base:
+def base_of(meta: Any) -> SnapshotBase:
     """Return the log position and cluster settings in a snapshot's header."""
-    return Base(meta.index, meta.term, members_of(meta), meta.cluster_id)
+    return SnapshotBase(meta.index, meta.term, members_of(meta), meta.cluster_id)

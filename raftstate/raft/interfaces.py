@@ -86,7 +86,7 @@ class Snapshots(Protocol):
 
 
 @dataclass(frozen=True)
-class Base:
+class SnapshotBase:
     """The log position and cluster settings of the newest snapshot. The defaults are those of an empty log."""
 
     index: int = 0
@@ -106,7 +106,7 @@ class Dependencies:
     config: RaftConfig
     clock: Callable[[], float]
     rng: random.Random
-    base: Base
+    base: SnapshotBase
     recovery: Recovery | None = None
     data_dir_locked_at: float | None = None
     """The time, on `clock`, by which any previous process of this server had stopped sending Raft messages.

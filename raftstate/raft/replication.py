@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any
 
 from raftstate.errors import CommandTooLarge, NotLeader, TooBusy, UnknownOutcome
-from raftstate.raft.following import FollowerReplication
+from raftstate.raft.follower import FollowerReplication
 from raftstate.raft.interfaces import Dependencies
 from raftstate.raft.membership import Members, encode_members
 from raftstate.raft.messages import AppendEntries, AppendReply, Heartbeat, HeartbeatReply

@@ -14,8 +14,8 @@ from raftstate.raft.core import RaftCore
 from raftstate.raft.install_snapshot import PendingInstall, members_dict
 from raftstate.raft.interfaces import Snapshots
 from raftstate.raft.restore import StateRestorer
+from raftstate.state.free_store import free_store
 from raftstate.state.machine import StateMachine
-from raftstate.state.retire import retire
 from raftstate.state.store import Store
 
 SLICE_S, PAUSE_S = 0.002, 0.001
@@ -206,5 +206,5 @@ async def free_state(replaced: Any) -> None:
     if isinstance(replaced, Store):
         holder = [replaced]
         del replaced
-        await asyncio.to_thread(lambda: retire(holder.pop()))
+        await asyncio.to_thread(lambda: free_store(holder.pop()))
         await asyncio.to_thread(release_freed_memory)

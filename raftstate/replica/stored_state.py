@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from raftstate.errors import JournalDamaged, StateMissing
 from raftstate.raft.install_snapshot import base_of, members_dict
-from raftstate.raft.interfaces import Base
+from raftstate.raft.interfaces import SnapshotBase
 from raftstate.raft.membership import Members, decode_members
 from raftstate.raft.pysyncobj_adapter import CLUSTER_ID, MEMBERS, REGULAR, RESTORE
 from raftstate.raft.restore import LogRestore
@@ -59,7 +59,7 @@ def read_stored_state(disk: Disk, directory: str) -> StoredState:
     entries = journal.state.entries
     store = SnapshotStore(disk, os.path.join(directory, "snapshots"))
     newest = store.latest(entries[0][1] if entries else 0)
-    machine, base = StateMachine(), Base()
+    machine, base = StateMachine(), SnapshotBase()
     if newest is not None:
         machine.restore(store.open(newest))
         base = base_of(newest)

@@ -16,7 +16,7 @@ import msgspec
 from raftstate.errors import SnapshotDamaged
 from raftstate.model.certificates import CAConfig
 from raftstate.state.families import family_tables
-from raftstate.state.retire import retire
+from raftstate.state.free_store import free_store
 from raftstate.state.setting_tables import CA_CONFIG
 from raftstate.state.store import Store
 from raftstate.state.table import TableCursor
@@ -162,10 +162,10 @@ class Restorer:
         """Free a state that was read only for inspection. This is slow, so call it in a thread."""
         store, self._restored = self._restored, Store(())
         self._tables = {}
-        retire(store)
+        free_store(store)
 
     def finish(self, at: int | None = None) -> Store:
-        """Install the state and return the old one, to be freed by `raftstate.state.retire`.
+        """Install the state and return the old one, to be freed by `raftstate.state.free_store`.
 
         The caller must then wake every watcher.
 

@@ -20,7 +20,7 @@ from hypothesis import strategies as st
 from node.ca.policy import LeafPlan, LeafRejected, LeafRequest, authorize, clamp_ttl_s, parse_csr
 from node.ca.sealing import SealError, seal, unseal
 from node.ca.signing import Signer, SigningError, create_root, cross_sign, new_key, sign_leaf
-from node.host.x509_parts import key_pem
+from node.host.x509 import key_pem
 from raftstate.model.certificates import Revocation
 from raftstate.model.identity import SpiffeId
 

@@ -6,7 +6,7 @@ import base64
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
-from node.input.given_entries import stored_entry
+from node.input.config_entries import stored_entry
 from raftstate.chain import KINDS
 from raftstate.state import commands as c
 

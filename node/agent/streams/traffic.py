@@ -66,7 +66,7 @@ class TrafficReports:
         sidecar.outbound.record([item for item in counts if item.listener == BY_DESTINATION], *times)
         if self.ledger.record(sidecar.id, sidecar.service, ack.traffic, sidecar.acked_at):
             self.on_failure()
-        if ack.traffic.whole:
+        if ack.traffic.counts_admitted:
             self._complete.add(sidecar.id)
         else:
             self._complete.discard(sidecar.id)

@@ -21,8 +21,8 @@ from node.http.respond import json_response
 from node.http.responses.chain import ChainResponse
 from node.http.responses.common import Empty
 from node.http.writing import body_as, write
+from node.input.config_entries import stored_entry
 from node.input.consul_json import Duration, is_neutral
-from node.input.given_entries import stored_entry
 from raftstate.acl import READ
 from raftstate.chain import INTENTIONS, KINDS
 from raftstate.chain.kinds import UNSUPPORTED_KINDS, unknown_kind

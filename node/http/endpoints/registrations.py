@@ -36,7 +36,7 @@ class ServiceBody(ServiceInstance, frozen=True, kw_only=True):
     datacenter: str = ""
     content_hash: str = ""
 
-    misplaced: ClassVar[Mapping[str, str]] = {
+    misplaced_fields: ClassVar[Mapping[str, str]] = {
         "name": "use Service for the service's name",
         **dict.fromkeys(("check", "checks"), "move it next to Service, and set its ServiceID"),
     }
@@ -139,7 +139,7 @@ class CheckBody(IndexedBody, frozen=True):
     service_name: str = ""
     service_tags: tuple[str, ...] = ()
 
-    misplaced: ClassVar[Mapping[str, str]] = dict.fromkeys(
+    misplaced_fields: ClassVar[Mapping[str, str]] = dict.fromkeys(
         (name.replace("_", "") for name in ("args", *DefinitionBody.__struct_fields__) if name not in _SHARED_FIELDS),
         "move it into the check's Definition",
     )
@@ -192,7 +192,10 @@ class Registration(NodeBody, frozen=True):
     checks: tuple[CheckBody, ...] = ()
     skip_node_update: bool = False
 
-    misplaced: ClassVar[Mapping[str, str]] = {"locality": "move it into Service", "meta": "use NodeMeta instead"}
+    misplaced_fields: ClassVar[Mapping[str, str]] = {
+        "locality": "move it into Service",
+        "meta": "use NodeMeta instead",
+    }
 
 
 class Deregistration(Wire, frozen=True):

@@ -24,7 +24,7 @@ from raftstate.chain.references import EntryKey
 from raftstate.chain.schema import Problems
 from raftstate.model.intention import WILDCARD, Intention
 from raftstate.model.jwt import ProviderRef
-from raftstate.model.similar import nearest
+from raftstate.model.suggestions import nearest
 
 _GATEWAYS = (API_GATEWAY.name, INGRESS_GATEWAY.name, TERMINATING_GATEWAY.name)
 

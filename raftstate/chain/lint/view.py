@@ -11,7 +11,7 @@ from raftstate.chain.checks import body_fields, read_entry
 from raftstate.chain.kinds import KINDS
 from raftstate.chain.kinds.definition import Entry
 from raftstate.chain.references import EntryKey
-from raftstate.model.similar import nearest
+from raftstate.model.suggestions import nearest
 
 EntryChanges = Mapping[EntryKey, Entry | None]
 """The entries that a write sets; None deletes one."""

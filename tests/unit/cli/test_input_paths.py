@@ -21,8 +21,8 @@ from node.consul_config.translate import DEV, Host, translate
 from node.errors import ConfigErrors
 from node.http.endpoints.config import checked_entry
 from node.http.errors import HttpError
+from node.input.config_entries import stored_entry
 from node.input.consul_json import loads
-from node.input.given_entries import stored_entry
 from tests.support.fake_agent import agent
 
 HOST = Host("web-1", {"lo": ["127.0.0.1"], "eth0": ["10.0.0.5"]}, "/srv")

@@ -23,7 +23,7 @@ routes = Routes("templated policies", when_enabled, read=ACL_READ, write=ACL_REA
 def _template_row(name: str, row: PolicyTemplate) -> PolicyTemplateRow:
     return PolicyTemplateRow(
         template_name=name,
-        schema=NAME_SCHEMA if row.named else "",
+        schema=NAME_SCHEMA if row.needs_name else "",
         template=row.rules(NAME),
         description=row.description,
     )

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from cli.cluster.layout import Layout, Plan
-from cli.cluster.own_file import adopt
 from cli.cluster.supervisor import remove
+from cli.cluster.user_config import adopt
 from cli.cluster.workloads import workloads_of
 from cli.errors import CliError
 from node.config_file import load_config, parse_config

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from node.acme import directory, orders, self_check
 from node.acme.orders import CertificateOrders
-from node.acme.schedule import hosts_failed, parse_timestamp
+from node.acme.schedule import parse_timestamp, validation_error
 from node.errors import Refused
 from node.operator_rpcs import RenewAcmeCertificate
 from node.server.gateway_keys import key_problem
@@ -254,7 +254,7 @@ async def test_entries_with_the_same_hosts_are_ordered_in_turn(
 async def test_a_failed_host_is_omitted(leader: Leader) -> None:
     async def finish(self: directory.Directory, order: directory.Order) -> str:
         if any(one.challenge.host == "dead.example" for one in order.challenges):
-            raise hosts_failed({"dead.example": "no response"})
+            raise validation_error({"dead.example": "no response"})
         return await original(self, order)
 
     original = directory.Directory.finish
@@ -307,7 +307,7 @@ async def test_renew_skips_the_backoff_without_reissuing_for_the_other_hosts(lea
     async def order(self: directory.Directory, request: bytes, replaces: str = "") -> directory.Order:
         placed = await original(self, request, replaces)
         if any(one.challenge.host == "down.example" for one in placed.challenges):
-            raise hosts_failed({"down.example": "no response"})
+            raise validation_error({"down.example": "no response"})
         return placed
 
     original = directory.Directory.order
@@ -359,7 +359,7 @@ async def test_the_other_hosts_do_not_wait_for_a_second_full_self_check(
     async def finish(self: directory.Directory, order: directory.Order) -> str:
         if any(one.challenge.host == "dead.example" for one in order.challenges):
             monkeypatch.setattr(orders, "SELF_CHECK_TIMEOUT_S", 3600.0)
-            raise hosts_failed({"dead.example": "no response"})
+            raise validation_error({"dead.example": "no response"})
         return await original(self, order)
 
     original = directory.Directory.finish

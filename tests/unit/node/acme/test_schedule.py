@@ -21,7 +21,9 @@ from raftstate.model.times import format_time
 from tests.support.gateways import certificate_for
 
 ENTRY = AcmeEntry(hosts=("shop.example",))
-HELD = AcmeCertificate("shop", "PEM", ordered=order_parameters(ENTRY), renew_at=format_time(5000), tried_index=7)
+HELD = AcmeCertificate(
+    "shop", "PEM", order_parameters=order_parameters(ENTRY), renew_at=format_time(5000), tried_index=7
+)
 DAY_S = 86_400
 REFUSED = OrderError("shop.example: no answer", rejected=True)
 

@@ -33,7 +33,7 @@ FAILED = AcmeCertificate("shop", problem="shop.example has no address in DNS", r
 ISSUED = AcmeCertificate(
     "shop",
     Pair().certificate,
-    ordered='[["shop.example"]]',
+    order_parameters='[["shop.example"]]',
     expires_at="2099-03-01T00:00:00Z",
     renew_at="2099-02-01T00:00:00Z",
 )

@@ -284,7 +284,14 @@ def test_injected_faults_and_mirrors_are_reported_with_comparisons_and_drop_reas
         return one
 
     one = tested(
-        MirrorCounts("next", same=3, other=1, last_difference="404 in place of 200", request_s=0.04, mirror_s=0.08)
+        MirrorCounts(
+            "next",
+            same_status=3,
+            other_status=1,
+            last_difference="404 in place of 200",
+            request_s=0.04,
+            mirror_s=0.08,
+        )
     )
     assert (one.cause, one.level, one.service) == ("tested", INFO, "api")
     assert one.text == (
@@ -293,4 +300,4 @@ def test_injected_faults_and_mirrors_are_reported_with_comparisons_and_drop_reas
         "(last difference: 404 in place of 200), in an average of 20.0 ms (originals: 10.0 ms)"
     )
     assert one.remedy == "to stop the test early: lictor config delete -kind request-tests -name api"
-    assert tested(MirrorCounts("next", lost=4)).remedy == "lictor why api next"
+    assert tested(MirrorCounts("next", no_response=4)).remedy == "lictor why api next"

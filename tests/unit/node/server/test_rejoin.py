@@ -62,7 +62,7 @@ def test_no_crash_leaves_a_directory_that_could_bootstrap(seed: int, *, power_st
             assert found.stage == LEAVE
             assert RejoinMarker(disk, DATA).read() == found, "it is durable before raft may start"
             assert "raft" not in names
-            assert disk.read(f"/data/{found.aside}") == b"votes and entries"
+            assert disk.read(f"/data/{found.moved_to}") == b"votes and entries"
         steps += 1
     assert steps > 5
 

@@ -9,7 +9,7 @@ from proxy.authz.permission import check_permission
 from proxy.message.headers import headers_of
 from raftstate.model.identity import Identity
 from raftstate.model.intention import HeaderMatch, HTTPMatch, Intention, Permission
-from raftstate.model.verbs import verbs_to_permissions
+from raftstate.model.verb_flag import verbs_to_permissions
 
 WEB = Identity(service="web", instance="web-1")
 

@@ -105,7 +105,9 @@ async def test_mirroring(case, faults) -> None:
         await s.policy(tests=request_tests(mirrors=(Mirror("next", 100),), faults=faults))
         for _ in range(2):
             assert (await s.request("/a?x=1", b"hello", x_key="5")).status == 200
-        await until(lambda: [(one.same, one.other) for one in s.subject.sidecar.report().mirrored] == [(1, 1)])
+        await until(
+            lambda: [(one.same_status, one.other_status) for one in s.subject.sidecar.report().mirrored] == [(1, 1)]
+        )
         seen = target.seen[0]
         assert (seen.path, seen.headers["x-key"], seen.body) == ("/a?x=1", "5", b"hello")
         assert seen.headers["x-lictor-copy-of"] == ("edge" if s.role == INGRESS else "api")

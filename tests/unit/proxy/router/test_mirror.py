@@ -59,23 +59,23 @@ async def test_a_mirrored_request_reaches_the_other_service_and_its_response_is_
 
         await ask(b"hello")
         answered.set()
-        await until(lambda: api.sidecar.report().mirrored[0].other == 1)
+        await until(lambda: api.sidecar.report().mirrored[0].other_status == 1)
         (seen,) = new.seen
         assert (seen.method, seen.target, seen.body, seen.header("x-key")) == ("POST", "/a?b=1", b"hello", ["5"])
         assert seen.header("x-lictor-copy-of") == ["api"]
         (counts,) = api.sidecar.report().mirrored
-        assert (counts.same, counts.last_difference, counts.lost) == (0, "404 in place of 200", 0)
+        assert (counts.same_status, counts.last_difference, counts.no_response) == (0, "404 in place of 200", 0)
         assert counts.mirror_s > counts.request_s > 0
         await ask(b"x" * (request_copies.BODY_BYTES_MAX + 1))
         assert api.sidecar.report().mirrored[0].skipped == 1
         new.answer = simple()
         await ask(b"")
-        await until(lambda: api.sidecar.report().mirrored[0].same == 1)
+        await until(lambda: api.sidecar.report().mirrored[0].same_status == 1)
         await ask(b"", b"X-Lictor-Copy-Of: web")  # or copies could go round for ever
         assert len(new.seen) == 2
         await following.stop()
         await ask(b"")
-        await until(lambda: sum(one.lost + one.other for one in api.sidecar.report().mirrored) == 2)
+        await until(lambda: sum(one.no_response + one.other_status for one in api.sidecar.report().mirrored) == 2)
         await api.push(tests=())
         await ask(b"")
         assert api.sidecar.report().mirrored == ()
@@ -112,6 +112,6 @@ def test_the_comparison_summary() -> None:
         "in an average of 30.0 ms (originals: 10.0 ms); 1 got no response"
     )
     assert (
-        MirrorCounts("next", lost=2).description
+        MirrorCounts("next", no_response=2).description
         == "next has not responded to a mirrored request yet; 2 got no response"
     )

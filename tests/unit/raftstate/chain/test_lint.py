@@ -9,7 +9,7 @@ from typing import Any
 import msgspec.inspect as shape
 import pytest
 
-from node.input.given_entries import stored_entry
+from node.input.config_entries import stored_entry
 from proxy.matching.conditions import Conditions, DecodedRequest
 from proxy.message.head import RequestView
 from proxy.message.headers import Headers

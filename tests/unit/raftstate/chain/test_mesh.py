@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from node.input.given_entries import stored_entry
+from node.input.config_entries import stored_entry
 from raftstate.chain import BadEntry
 
 

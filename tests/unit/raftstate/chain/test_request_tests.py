@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from node.input.given_entries import stored_entry
+from node.input.config_entries import stored_entry
 from raftstate.chain import BadEntry
 from raftstate.chain.kinds.request_tests import TestsEntry as Entry
 from raftstate.chain.kinds.request_tests import tests_of as read_tests

@@ -271,5 +271,5 @@ async def test_requests_to_an_external_service_are_mirrored(stage: Stage) -> Non
     tests = (RequestTests("request-tests 'api'", time.time() + 60, mirrors=(Mirror("next", 100),)),)
     await stage.endpoints(ExternalEndpoint("one.example", stage.one.port), tests=tests)
     await stage.request()
-    await until(lambda: [counts.same for counts in gateway.sidecar.report().mirrored] == [1])
+    await until(lambda: [counts.same_status for counts in gateway.sidecar.report().mirrored] == [1])
     assert (len(stage.one.hosts), len(stage.two.hosts)) == (1, 1)

@@ -10,7 +10,7 @@ from raftstate.state.store import Store
 SLICE_ROWS = 2_000
 
 
-def retire(store: Store) -> None:
+def free_store(store: Store) -> None:
     """Free a replaced state in slices. Call it in a thread; readers that still use the state are unaffected."""
     tables = store.tables()
     rows = [list(table.rows.values()) for table in tables]
