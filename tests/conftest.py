@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import itertools
 import os
+import resource
 import sys
 from collections.abc import Iterator
 
@@ -84,11 +85,12 @@ def no_process_is_left(request: pytest.FixtureRequest) -> Iterator[None]:
     Python's own warning appears only when the object is freed, often during another file's tests or at exit.
     """
     before, failed = {child.pid for child in psutil.Process().children()}, request.session.testsfailed
+    reaped_usage = resource.getrusage(resource.RUSAGE_CHILDREN)
     yield
     reap()
-    if request.session.testsfailed > failed:
-        gc.collect()  # what a failed test left open is told of here, and fails no other file's test
     left = [_told(child) for child in psutil.Process().children() if child.pid not in before]
+    if left or request.session.testsfailed > failed or resource.getrusage(resource.RUSAGE_CHILDREN) != reaped_usage:
+        gc.collect()  # a forgotten process, or what a failed test left open, warns here and not in another file
     # Python's own, begun with the first pool and ended with the interpreter.
     if leaked := [told for told in left if told and "multiprocessing.resource_tracker" not in told]:
         raise ProcessLeak(f"this file's tests left processes behind: {leaked}")

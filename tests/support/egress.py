@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import ssl
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
 from raftstate.model.external import ExternalEndpoint, ExternalService, ExternalTls
 from raftstate.model.sidecar import Endpoint, ListenerCertificate
 from tests.support.gateways import certificate_for, stored
+from tests.support.promises import PATIENCE_S
 from tests.support.sidecars import Handler, Member, Mesh, allow, echo
 
 
@@ -29,25 +31,51 @@ def server_tls(folder: Path, certificate: ListenerCertificate, **wants: Any) -> 
 
 @asynccontextmanager
 async def serving_tls(context: ssl.SSLContext | None, handler: Handler = echo, port: int = 0) -> AsyncIterator[int]:
-    """Serve on loopback, over TLS if a context is given; yield the port."""
+    """Serve on loopback, over TLS if a context is given; yield the port. On exit, wait until all connections close.
 
-    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    This accepts the sockets itself, because asyncio's server does not expose those that are still in a handshake. It
+    shuts them down instead of aborting their transports, which fails on Python 3.11.2 if one was closed twice.
+    """
+    loop = asyncio.get_running_loop()
+    connections: dict[socket.socket, asyncio.Task[None]] = {}
+
+    async def serve(connection: socket.socket) -> None:
+        reader = asyncio.StreamReader()
+        protocol = asyncio.StreamReaderProtocol(reader)
+        transport, _ = await loop.connect_accepted_socket(lambda: protocol, connection, ssl=context)
+        writer = asyncio.StreamWriter(transport, protocol, reader, loop)
         try:
             if handler is not echo:
                 await handler(reader, writer)
-            while data := await reader.read(65536):  # asyncio's TLS has no end of one side, which `echo` writes
+            while data := await reader.read(65536):  # asyncio's TLS has no half-close, which `echo` uses
                 writer.write(data)
                 await writer.drain()
-        except OSError:
-            pass
         finally:
             writer.close()
+            await writer.wait_closed()
 
-    server = await asyncio.start_server(serve, "127.0.0.1", port, ssl=context)
-    try:
-        yield server.sockets[0].getsockname()[1]
-    finally:
-        server.close()
+    async def serve_until_closed(connection: socket.socket) -> None:
+        with suppress(OSError, asyncio.IncompleteReadError):
+            await serve(connection)
+
+    def accept() -> None:
+        with suppress(BlockingIOError, ConnectionAbortedError):
+            connection, _ = listener.accept()
+            connections[connection] = loop.create_task(serve_until_closed(connection))
+
+    with socket.create_server(("127.0.0.1", port)) as listener:
+        listener.setblocking(False)
+        loop.add_reader(listener, accept)
+        try:
+            yield listener.getsockname()[1]
+        finally:
+            loop.remove_reader(listener)
+            listener.close()
+            for connection in connections:
+                with suppress(OSError):  # it is already closed
+                    connection.shutdown(socket.SHUT_RDWR)
+            async with asyncio.timeout(PATIENCE_S):
+                await asyncio.gather(*connections.values())
 
 
 def trusting(folder: Path, *names: str, **age: float) -> tuple[ListenerCertificate, ExternalTls]:

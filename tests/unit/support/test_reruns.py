@@ -30,6 +30,15 @@ def test_leaks():
 def test_innocent():
     pass
 """
+UNREAPED = """
+import gc, os, subprocess
+
+def test_forgets_its_process():
+    gc.disable()
+    process = subprocess.Popen(["true"])
+    process.cycle = process
+    os.waitpid(process.pid, 0)  # no zombie remains, but the object warns when it is freed
+"""
 
 
 @pytest.fixture(autouse=True)
@@ -74,6 +83,14 @@ def test_real_failures_fail_the_run(
     printed = capfd.readouterr().out
     assert output in printed
     assert "FLAKY TEST" not in printed
+
+
+def test_a_forgotten_process_fails_its_own_file_and_not_the_next(capfd: pytest.CaptureFixture[str]) -> None:
+    files = {"tests/test_a.py": UNREAPED, "tests/test_b.py": "import gc\ndef test_innocent(): gc.collect()"}
+    run(files, "-W", "error::ResourceWarning", "-W", "error::pytest.PytestUnraisableExceptionWarning")
+    printed = capfd.readouterr().out
+    assert "ERROR tests/test_a.py::test_forgets_its_process" in printed
+    assert "test_innocent" not in printed
 
 
 def test_a_command_that_fails_before_pytest_starts_fails_the_run() -> None:
