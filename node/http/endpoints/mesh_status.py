@@ -44,10 +44,12 @@ Pairs = frozenset[tuple[str, str]]
 """Sources and destinations."""
 TIMEOUT_S = 1.5
 """Timeout after which the servers count as unreachable."""
+LEADER_POLL_S = 0.5
+"""How often a request in progress checks that there is still a leader."""
 LAST_CONTACT_MAX_S = 3.0
 """A server counts as down when the leader has not heard from it for this long."""
 SIDECAR_SUFFIX = "-sidecar-proxy"
-NO_SERVER = "this agent cannot reach any server"
+NO_SERVER = "the servers have no leader, or this agent cannot reach them"
 RESTRICTED = "access control hides part of the mesh from this token: it needs to read all services, nodes and mesh"
 FAILED_NODES_MAX = 100
 """Maximum number of unresponsive nodes whose services are examined."""
@@ -61,6 +63,24 @@ async def status(ctx: Context, request: web.Request) -> web.StreamResponse:
     of every declared object.
     """
     no_quorum = await _lost_quorum(ctx)
+    if not no_quorum:
+        # If the leader is lost meanwhile, these reads wait for the next one, which may never be elected.
+        response = asyncio.create_task(_status(ctx, request, ""))
+        try:
+            while not no_quorum:
+                await asyncio.wait([response], timeout=LEADER_POLL_S)
+                if response.done() and not isinstance(response.exception(), NoLeader):
+                    return response.result()
+                no_quorum = await _lost_quorum(ctx)
+                if response.done() and not no_quorum:
+                    return response.result()
+        finally:
+            response.cancel()
+    return await _status(ctx, request, no_quorum)
+
+
+async def _status(ctx: Context, request: web.Request, no_quorum: str) -> web.StreamResponse:
+    """Build the response. ``no_quorum``: why there is no leader; empty if there is one."""
     counts = dict.fromkeys(("Servers", "Agents", "Services", "Sidecars", "ExternalNodes"), 0)
     wants_fresh = "fresh" in request.query
     is_stale, hidden = wants_fresh and not ctx.mesh.is_fresh, False

@@ -93,6 +93,13 @@ export function setQuorumLost(lost) {
   events.dispatchEvent(new Event("quorum"));
 }
 
+/** Whether an error means that there is no leader. If so, record it, unless the status has already given a reason. */
+function recordIfLeaderless(error) {
+  const isLeaderless = error.status >= 500 && NO_LEADER.test(error.message);
+  if (isLeaderless && !quorum.lost) setQuorumLost(error.message.replace(NO_LEADER, "the servers have no leader: "));
+  return isLeaderless;
+}
+
 async function request(method, url, options) {
   const stale = url.endsWith("&stale") ? url : `${url}${url.includes("?") ? "&" : "?"}stale`;
   if (method !== "GET") return fetchWithToken(method, url, options);
@@ -100,8 +107,7 @@ async function request(method, url, options) {
   try {
     return await fetchWithToken(method, url, options);
   } catch (error) {
-    if (!(error.status >= 500 && NO_LEADER.test(error.message) && STALE_READABLE.test(url))) throw error;
-    setQuorumLost(error.message.replace(NO_LEADER, ""));
+    if (!(STALE_READABLE.test(url) && recordIfLeaderless(error))) throw error;
     return fetchWithToken(method, stale, options);
   }
 }
@@ -199,7 +205,7 @@ export async function follow(url, onData, signal, { everyS = 3, block = true, mi
       if (attempt.signal.aborted && !timedOut) continue;
       if (!(error instanceof ApiError)) throw error;
       if (error.status >= 400 && error.status < 500 && error.status !== 429) throw error;
-      setConnectionError(url, error.message);
+      setConnectionError(url, recordIfLeaderless(error) ? "" : error.message);
       index = 0;
       await sleep(backoffMs, signal);
       backoffMs = Math.min(backoffMs * 2, BACKOFF_MS_MAX);

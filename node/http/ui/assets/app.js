@@ -43,7 +43,7 @@ const VIEWS = [
 
 const main = document.getElementById("main");
 const connectionBanner = h("p", { class: "trouble", role: "alert", hidden: true });
-const quorumBanner = h("div", { class: "trouble", role: "alert", hidden: true });
+const quorumBanner = h("div", { class: "trouble stale", role: "alert", hidden: true });
 const filteredBanner = h("p", { class: "trouble note", role: "status", hidden: true });
 let navigation = new AbortController();
 let unsaved = () => false;
@@ -195,12 +195,16 @@ onStatus(({ Troubles }) => {
 });
 events.addEventListener("quorum", showQuorum);
 function showQuorum() {
-  const text = `${quorum.lost}. This page shows the last known state.`;
+  const text = `This page shows the last known state, because ${quorum.lost}.`;
   main.classList.toggle("past", Boolean(quorum.lost));
   quorumBanner.hidden = !quorum.lost;
+  if (quorum.lost && !remedy) { // a request failed, so the last status is out of date
+    statusLink.className = "pulse bad";
+    fill(statusLink, icon("warning"), h("span", {}, "No leader"));
+  }
   if (!quorum.lost || quorumBanner.dataset.text === text + remedy) return;
   quorumBanner.dataset.text = text + remedy;
-  fill(quorumBanner, icon("warning"), h("p", {}, h("b", {}, text)), remedy && h("p", {}, `To fix it: ${remedy}`));
+  fill(quorumBanner, icon("warning"), h("p", {}, h("b", {}, "The data may be stale. "), text), remedy && h("p", {}, `To fix it: ${remedy}`));
 }
 
 events.addEventListener("access", showAccess);
