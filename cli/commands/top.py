@@ -55,6 +55,8 @@ def build_view(traffic: dict[str, Any], leader: str) -> View:
         service["Kind"] = sidecar.get("Kind", "")
         service["Sidecars"] += 1
         service["Ready"] += bool(sidecar["Ready"])
+        if sidecar.get("ReportsCalls") is False:
+            service["ReportsCalls"] = False
     callers: dict[str, set[str]] = {}
     for receiver, pair in _receivers(traffic):
         service = row(receiver)
@@ -98,12 +100,13 @@ def cells(service: dict[str, Any]) -> tuple[object, ...]:
     """Return a service's table row; :data:`COLUMNS` lists the columns."""
     sidecars = f"{service['Ready']}/{service['Sidecars']}"
     errors, is_measured = service["ErrorsPerSecond"], service["P99Ms"] or not service["CallsPerSecond"]
+    is_reported = service["CallsPerSecond"] or service.get("ReportsCalls", True)
     return (
         service["Service"],
         Styled(sidecars, "yellow") if service["Ready"] < service["Sidecars"] else sidecars,
         service["Callers"],
-        f"{service['CallsPerSecond']:.1f}",
-        _error_rate_cell(errors) if errors or is_measured else "-",
+        f"{service['CallsPerSecond']:.1f}" if is_reported else "-",
+        _error_rate_cell(errors) if errors or (is_measured and is_reported) else "-",
         _error_rate_cell(service["RefusalsPerSecond"]),
         f"{service['P50Ms']:.1f}" if service["P99Ms"] else "-",
         f"{service['P99Ms']:.1f}" if service["P99Ms"] else "-",

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from node.diagnosis.gateways import listener_label
-from node.diagnosis.objects import LISTENER, SERVICE, UNKNOWN, ObjectState, object_id
+from node.diagnosis.objects import FAILING, LISTENER, SERVICE, UNKNOWN, WORKING, ObjectState, object_id
 from node.mesh.merge import quantile_ms
 from node.mesh.reports import RouteTraffic
 from node.mesh.route_traffic import summed_traffic
@@ -158,7 +158,7 @@ class GatewayViews:
             external_services=tuple(BackendView(item, self._health(SERVICE, item)) for item in external_services),
             unverified=self.unverified,
         )
-        return self._with_listeners(view) if kind in GATEWAYS and view.has_entry else view
+        return _with_overall_health(self._with_listeners(view) if kind in GATEWAYS and view.has_entry else view)
 
     def _with_listeners(self, gateway: GatewayView) -> GatewayView:
         entries, name = self.entries, gateway.name
@@ -247,6 +247,21 @@ class GatewayViews:
         acme = status_field(order)["Conditions"][0]["Reason"] if order is not None else ""
         hosts = details.get("Hosts") or self.entries.get((kind, name), {}).get("Hosts") or ()
         return CertificateView(kind, name, self._health(kind, name), tuple(hosts), details.get("Expires", ""), acme)
+
+
+def _with_overall_health(gateway: GatewayView) -> GatewayView:
+    """A gateway that runs does not work if none of its listeners, or none of its external services, does."""
+    states = {item.health.state for item in gateway.listeners} | {
+        item.health.state for item in gateway.external_services
+    }
+    if gateway.health.state != WORKING or not states or WORKING in states:
+        return gateway
+    parts = "listeners" if gateway.listeners else "external services"
+    if states == {FAILING}:
+        health = Health(FAILING, f"the gateway is running, but all of its {parts} are failing")
+    else:
+        health = Health(UNKNOWN, f"the gateway is running, but none of its {parts} is known to work")
+    return msgspec.structs.replace(gateway, health=health)
 
 
 def _rates(rows: Sequence[RouteTraffic]) -> RequestRates:

@@ -212,3 +212,40 @@ async def test_clearing_the_scheme_keeps_the_redirect(empty: Node, page: Page) -
     await submit(page, "Save")
     [rule] = (await stored(empty, "http-route/shop"))["Rules"]
     assert rule["Filters"] == {"RequestRedirect": {"Hostname": "new.example"}}
+
+
+async def test_acme_form_sets_the_ca_and_dns_01(empty: Node, page: Page) -> None:
+    root = certificate_for("ca.example").certificate
+    await page.goto("/ui/configuration?new=acme-certificate")
+    await control(page, "Name").fill("all")
+    await control(page, "Hostnames").fill("*.example.com")
+    await page.get_by_role("checkbox").check()
+    await expect(control(page, "ACME directory URL")).to_be_visible()
+    await control(page, "ACME directory URL").fill("https://ca.example/directory")
+    await control(page, "Challenge").select_option("dns-01")
+    await control(page, "DNS provider").select_option("rfc2136")
+    await page.get_by_text("Private CA, external account and key type").click()
+    for label, value in {
+        "Name server": "ns1.example.com",
+        "TSIG key name": "acme",
+        "TSIG secret": "c2VjcmV0",
+        "Propagation time in seconds": "5",
+        "Root certificate": root,
+        "External account key ID": "kid",
+        "External account HMAC key": "aG1hYw",
+    }.items():
+        await control(page, label).fill(value)
+    await submit(page, "Create")
+    entry = await stored(empty, "acme-certificate/all")
+    assert (entry["Directory"], entry["DirectoryCACert"]) == ("https://ca.example/directory", root)
+    assert (entry["DNS"]["RFC2136"]["Server"], entry["DNS"]["PropagationSeconds"]) == ("ns1.example.com", 5)
+    assert entry["ExternalAccount"]["KeyID"] == "kid"
+
+    await expect(control(page, "TSIG secret")).to_have_attribute("placeholder", re.compile("keep the stored"))
+    await expect(page.get_by_role("main")).not_to_contain_text("Also set")
+    await control(page, "Challenge").select_option("http-01")
+    await expect(control(page, "Name server")).to_be_hidden()
+    await control(page, "Challenge").select_option("dns-01")
+    await control(page, "Contact email").fill("ops@example.com")
+    await submit(page, "Save")
+    assert await stored(empty, "acme-certificate/all") == entry | {"Email": "ops@example.com"}

@@ -213,3 +213,35 @@ async def test_an_external_service_that_is_not_registered_is_listed_as_failing(g
     await page.goto("/ui/services")
     await expect(page.get_by_role("row", name="bank")).to_contain_text("Not registered")
     await expect(page.locator(".pulse")).to_have_text(re.compile(r"\d+ problems?, \d+ warnings?"))
+
+
+async def test_a_gateway_is_not_shown_as_working_while_its_listeners_fail(gateways: Node, page: Page) -> None:
+    def occupy(*listeners: str) -> None:
+        (edge,) = (row for row in backend_of(gateways).traffic["Sidecars"] if row["Service"] == "edge")
+        edge["Observations"] = {"Unbound": dict.fromkeys(listeners, "address already in use")}
+
+    occupy("https", "http", "postgres")
+    await page.goto("/ui/gateways/edge")
+    header = page.locator(".gateway-summary")
+    await expect(header.locator(".badge.critical")).to_have_text("Failing")
+    await expect(header).to_contain_text("all of its listeners are failing")
+    await expect(page.get_by_role("region", name="Listener postgres")).to_contain_text("address already in use")
+    occupy("postgres")
+    await expect(header.locator(".badge.warning")).to_have_text("Degraded")
+    await expect(header).to_contain_text(re.compile(r"\d listeners? failing"))
+    await expect(header).not_to_contain_text("Working")
+
+
+async def test_each_filter_counts_the_routes_that_it_lists(gateways: Node, page: Page) -> None:
+    await gateways.put("/v1/config", route("both", "", rule("/both", {"cart": 1}), listener=""))
+    await page.goto("/ui/gateways/edge")
+    for name, count in (("Idle", 2), ("All", 7)):  # a route is listed at each of its listeners
+        button = page.get_by_role("button", name=name)
+        await button.click()
+        await expect(page.locator(".route")).to_have_count(count)
+        await expect(button).to_have_text(f"{name} {count}")
+
+
+async def test_a_terminating_gateway_with_calls_is_not_listed_as_idle(gateways: Node, page: Page) -> None:
+    await page.goto("/ui/mesh")
+    await expect(page.locator(".idle a")).to_have_text(["legacy (Ingress gateway)"])

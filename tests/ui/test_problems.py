@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
+import re
 from pathlib import Path
+from typing import Any
 
 import pytest
 from playwright.async_api import Browser, Page, expect
@@ -110,3 +113,55 @@ async def test_a_denial_disappears_once_an_intention_allows_it(empty: Node, page
     path = "/v1/connect/intentions/exact?source=web&destination=api"
     await empty.put(path, {"Action": "allow"})
     await expect(needs).to_be_hidden()
+
+
+async def test_every_service_without_calls_is_listed(empty: Node, page: Page) -> None:
+    await register(empty, [instance(f"service-{n}", 1) for n in range(205)])
+    await page.goto("/ui/mesh")
+    await expect(page.get_by_text("205 services without calls")).to_be_visible()
+    await expect(page.locator(".idle a")).to_have_count(205)
+
+
+async def test_a_service_behind_envoy_is_not_shown_as_idle(empty: Node, page: Page) -> None:
+    await register(empty, [instance(name, 1) for name in ("store", "blog")])
+    sidecars = [meshes.sidecar("store") | {"ReportsCalls": False}, meshes.sidecar("blog")]
+    backend_of(empty).traffic = meshes.traffic([], sidecars)
+    await page.goto("/ui/mesh")
+    await expect(page.locator(".idle summary")).to_have_text(
+        ["1 service without calls", "1 service whose calls are not reported"]
+    )
+    await page.get_by_role("link", name="store").click()
+    await expect(page.locator(".card", has_text="Called by")).to_contain_text("Not reported")
+    await expect(page.get_by_role("region", name="Last hour")).to_contain_text("Not reported")
+    await expect(page.get_by_role("main")).not_to_contain_text(re.compile("No (recent )?incoming"))
+
+
+async def test_the_stale_data_banner_does_not_depend_on_the_status_and_stays_in_view(shop: Node, page: Page) -> None:
+    await page.set_viewport_size({"width": 1360, "height": 400})
+    await page.goto("/ui/services/catalog")
+    await expect(page.get_by_role("heading", name="Routing")).to_be_visible()
+    await page.get_by_role("region", name="Live tap").scroll_into_view_if_needed()
+    await page.route("**/v1/mesh/status", lambda request: request.fulfill(status=500, body="No cluster leader: why"))
+    await expect(page.get_by_role("alert")).to_have_text(re.compile("may be stale.*no leader: why"))
+    await expect(page.get_by_role("alert")).to_be_in_viewport()
+    await expect(page.locator(".pulse")).to_have_text("No leader")
+    await page.unroute("**/v1/mesh/status")
+    await expect(page.get_by_role("alert")).to_have_count(0)
+
+
+async def test_a_status_request_does_not_wait_for_a_leader_that_it_loses(
+    shop: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    backend, query = backend_of(shop), backend_of(shop).query
+
+    async def frozen(name: str, params: Any = None, **how: Any) -> Any:
+        if how.get("mode") != "stale":
+            backend.lost = "the other servers are frozen"
+            await asyncio.Event().wait()
+        return await query(name, params, **how)
+
+    monkeypatch.setattr(backend, "query", frozen)
+    async with asyncio.timeout(PATIENCE_S):
+        status = await shop.get("/v1/mesh/status")
+    assert (status["Troubles"][0]["Cause"], status["Unverified"]) == ("quorum", "there is no leader")
+    assert "the servers have no leader" in status["Troubles"][0]["Text"]

@@ -43,6 +43,11 @@ def test_services_sum_their_callers_and_the_busiest_is_first() -> None:
     assert [denial_line(each) for each in view.denied] == ["10:20:30  No intention covers it. Denied 7 times."]
 
 
+def test_a_service_whose_calls_are_not_reported_does_not_look_idle() -> None:
+    traffic = {"Pairs": [], "Sidecars": [sidecar("api") | {"ReportsCalls": False}, sidecar("db")], "Silent": []}
+    assert [cells(row)[3:5] for row in build_view(traffic, "server-1").services] == [("-", "-"), ("0.0", "0.0")]
+
+
 def test_calls_allowed_by_audit_mode_are_shown_separately() -> None:
     audited = pair("web", "db", 1.0, Audited=1, LastAudited="2026-01-01T10:20:30.000Z", Refusals=3)
     assert denial_line(audited) == ("10:20:30  No intention covers it. Allowed only by audit mode 1 time.")

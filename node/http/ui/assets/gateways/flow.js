@@ -58,8 +58,8 @@ export function flow({ columns, noun }) {
     const words = search.value.toLowerCase().split(/\s+/).filter(Boolean);
     const rank = ORDERS[order.selectedIndex][1];
     const found = branches.map((branch) => ({ ...branch, found: branch.routes.filter((route) => words.every((word) => searchText(route).includes(word))) }));
-    const distinct = (test) => new Set(found.flatMap((branch) => branch.found.filter(test).map((route) => `${route.Kind}/${route.Name}`))).size;
-    filters.update(filter, FILTERS.map(([, test]) => distinct(test)));
+    const rows = found.flatMap((branch) => branch.found); // a route has a row, with its own traffic, at each listener
+    filters.update(filter, FILTERS.map(([, test]) => rows.filter(test).length));
     bar.hidden = !words.length && !filter && branches.reduce((sum, branch) => sum + branch.routes.length, 0) < 2;
     for (const branch of found) branch.found = branch.found.filter(FILTERS[filter][1]).sort((a, b) => rank(b) - rank(a) || byName(a.Name, b.Name));
     renderKeyed(list, found, (branch) => branch.id, createBranch);

@@ -31,6 +31,12 @@ const isMeasured = (pair) => pair.Protocol !== "tcp" || pair.ErrorsPerSecond > 0
 /** Format the error rate. */
 export const formatErrorRate = (figures) => (figures.measured ? share(figures.errorShare) : "not measured");
 
+/** Return the services that have a sidecar which does not report the calls that it allows. */
+export const unreportedServices = (traffic) => new Set((traffic?.Sidecars ?? []).filter((one) => one.ReportsCalls === false).map((one) => one.Service));
+
+export const NOT_REPORTED = "Not reported: Envoy does not report the calls that it allows.";
+export const COUNTED_BY_CALLERS = "Envoy does not report the calls that it allows, so only HTTP requests from Lictor's own sidecars and gateways are shown.";
+
 const deniedPairs = new Set();
 
 /** Record which pairs are denied, according to the problems that the servers report. */

@@ -7,7 +7,7 @@ import { icon } from "../parts/icon.js";
 import { isGateway, kindLabel, serviceLink } from "../parts/kinds.js";
 import { allowButton } from "./allow.js";
 import { isGroup } from "./compose.js";
-import { formatErrorRate, isAudited, isRejected, tone, total } from "./figures.js";
+import { formatErrorRate, isAudited, isRejected, NOT_REPORTED, tone, total } from "./figures.js";
 
 const NEIGHBOURS_MAX = 40;
 
@@ -57,7 +57,7 @@ export function nodePanel(node, pairs, status, { select, focus, focused }) {
   const members = new Set(node.members);
   const callers = pairs.filter((pair) => members.has(pair.Destination) && !members.has(pair.Source));
   const callees = pairs.filter((pair) => members.has(pair.Source) && !members.has(pair.Destination));
-  const neighbourList = (title, rows, name) => [
+  const neighbourList = (title, rows, name, emptyText = "None observed.") => [
     h("h3", {}, title),
     rows.length
       ? h(
@@ -67,14 +67,14 @@ export function nodePanel(node, pairs, status, { select, focus, focused }) {
             h("li", {}, h("button", { class: `link ${tone(total([pair]))}`, type: "button", dir: "auto", onclick: () => select(`${pair.Source}\n${pair.Destination}`) }, isGroup(node.id) ? pairName(pair) : pair[name]), h("span", {}, isRejected(pair) ? "rejected" : `${rate(pair.CallsPerSecond)}/s`)),
           ),
         )
-      : h("p", { class: "faint" }, "None observed."),
+      : h("p", { class: "faint" }, emptyText),
   ];
   const button = h("button", { class: "button small", type: "button", onclick: () => focus(focused ? "" : node.id) }, icon("focus"), focused ? "Show all services" : isGroup(node.id) ? "Expand group" : "Show only its neighbours");
   return [
     h("h2", { dir: "auto" }, node.name || "Others"),
     isGroup(node.id) ? h("p", { class: "faint" }, node.name ? `${plural(node.members.length, "service")} whose names begin with “${node.name}”` : plural(node.members.length, "service with few neighbours", "services with few neighbours")) : h("p", {}, health(status), " ", kindLabel(node.kind)),
     h("p", { class: "actions" }, button, !isGroup(node.id) && h("a", { class: "button small", href: serviceLink(node.name, node.kind) }, isGateway(node.kind) ? "Open the gateway" : "Open the service")),
-    neighbourList("Called by", callers, "Source"),
+    neighbourList("Called by", callers, "Source", node.unreported ? NOT_REPORTED : undefined),
     neighbourList("Calls", callees, "Destination"),
   ];
 }

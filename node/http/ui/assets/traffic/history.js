@@ -2,6 +2,7 @@
 // in all three.
 import { path } from "../api.js";
 import { fill, h, s, set } from "../dom.js";
+import { NOT_REPORTED } from "../mesh/figures.js";
 import { ms, rate, share } from "../parts/format.js";
 
 const MINUTE_MS = 60 * 1000;
@@ -22,7 +23,7 @@ const charts = (gateway) => [
   { title: "Latency", format: ms, scaleMin: 1, series: [["p50", "served", (point) => point.P50Ms || null], ["p99", "tail", (point) => point.P99Ms || null]] },
 ];
 
-/** Return `{ element, follow }`; `follow()` keeps the charts current. */
+/** Return `{ element, follow, setUnreported }`. `follow()` keeps the charts current; `setUnreported(true)` explains why they are empty or too low. */
 export function historyCharts(page, service, { gateway = false } = {}) {
   let points = [];
   let spanMin = SPANS_MIN.at(-1);
@@ -37,6 +38,7 @@ export function historyCharts(page, service, { gateway = false } = {}) {
   );
   const element = h("section", { class: "card history", "aria-label": "Last hour" }, h("header", {}, h("h2", {}, "Last hour"), note), grid);
   let remark = "";
+  let unreported = false;
 
   /** A point's horizontal position, from 0 to 1. */
   const position = (point) => 1 - (end - point.at) / (spanMin * MINUTE_MS);
@@ -78,7 +80,7 @@ export function historyCharts(page, service, { gateway = false } = {}) {
     selectedTime = time;
     const selected = points.find((one) => one.at === time);
     for (const panel of panels) panel.show(selected ?? points.at(-1), Boolean(selected));
-    fill(note, selected ? CLOCK.format(selected.at) : remark);
+    fill(note, selected ? CLOCK.format(selected.at) : unreported ? NOT_REPORTED : remark);
   }
 
   function step(event) {
@@ -103,7 +105,11 @@ export function historyCharts(page, service, { gateway = false } = {}) {
   }
 
   grid.hidden = true;
-  return { element, follow: () => page.follow(path`/v1/mesh/history/${service}`, update, { block: false, everyS: 5 }) };
+  return {
+    element,
+    follow: () => page.follow(path`/v1/mesh/history/${service}`, update, { block: false, everyS: 5 }),
+    setUnreported: (value) => ((unreported = value), select(selectedTime)),
+  };
 }
 
 /** Return the smallest of 1, 2, 5, 10, 20, … that is at least `value`. */

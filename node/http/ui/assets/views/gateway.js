@@ -6,7 +6,7 @@ import { egressBranches, ingressBranches } from "../gateways/branches.js";
 import { certificateTable } from "../gateways/certificates.js";
 import { flow } from "../gateways/flow.js";
 import { explanation, isFailing, stateBadge, trafficFigures } from "../gateways/state.js";
-import { badge } from "../parts/badge.js";
+import { badge, health } from "../parts/badge.js";
 import { plural, shellQuote } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
 import { instanceTable } from "../parts/instances.js";
@@ -57,13 +57,22 @@ function createPage(page, first) {
   function draw() {
     const branches = ingress ? ingressBranches(gateway) : egressBranches(gateway, traffic);
     const failing = new Set(branches.flatMap((branch) => branch.routes.filter(isFailing).map((route) => `${route.Kind}/${route.Name}`))).size;
+    const failingListeners = gateway.Listeners.filter(isFailing).length;
+    const isDegraded = gateway.Health.State === "working" && failing + failingListeners > 0;
     const rates = ingress ? gateway.Traffic : branches[0].head.Traffic;
     const unmeasured = ingress && !rates && gateway.Health.State === "working";
-    renderIfChanged(summary, [gateway.Health, gateway.Unverified, failing, unmeasured], () =>
+    renderIfChanged(summary, [gateway.Health, gateway.Unverified, failing, failingListeners, unmeasured], () =>
       h(
         "div",
         { class: "gateway-summary" },
-        h("p", { class: "standing" }, kindLabel(kind), stateBadge(gateway.Health), failing > 0 && badge(`${plural(failing, ingress ? "route" : "service")} failing`, "bad")),
+        h(
+          "p",
+          { class: "standing" },
+          kindLabel(kind),
+          isDegraded ? health("warning", "Degraded") : stateBadge(gateway.Health),
+          failingListeners > 0 && badge(`${plural(failingListeners, "listener")} failing`, "bad"),
+          failing > 0 && badge(`${plural(failing, ingress ? "route" : "service")} failing`, "bad"),
+        ),
         explanation(gateway.Health),
         gateway.Unverified && h("p", { class: "faint" }, `States are unknown, because ${gateway.Unverified}.`),
         unmeasured && h("p", { class: "faint" }, "Requests are not counted by route: the gateway is Envoy, or it or the cluster runs an older release."),

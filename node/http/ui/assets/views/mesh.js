@@ -3,8 +3,9 @@ import { access } from "../api.js";
 import { fill, h, uid } from "../dom.js";
 import { busiest, compose, isGroup } from "../mesh/compose.js";
 import { cards } from "../mesh/cards.js";
-import { formatErrorRate, isAudited, isRejected, recordDeniedPairs, describeFigures, tone, total } from "../mesh/figures.js";
+import { formatErrorRate, isAudited, isRejected, recordDeniedPairs, describeFigures, tone, total, unreportedServices } from "../mesh/figures.js";
 import { graph } from "../mesh/graph.js";
+import { idleLists } from "../mesh/idle.js";
 import { edgePanel, nodePanel, pairName, pairPanel } from "../mesh/panel.js";
 import { start } from "../mesh/start.js";
 import { count, ms, plural, rate } from "../parts/format.js";
@@ -34,7 +35,7 @@ export async function show(page) {
   const totals = h("dl", { class: "figures wide-figures" });
   const breadcrumbs = h("p", { class: "crumbs" });
   const truncationNote = h("p", { class: "crumbs faint" });
-  const idle = h("details", { class: "idle" });
+  const idle = idleLists();
   const names = h("datalist", { id: uid("names") });
   const search = h("input", {
     type: "search", placeholder: "Find a service", "aria-label": "Find a service", list: names.id, dir: "auto",
@@ -59,7 +60,7 @@ export async function show(page) {
     open: (row) => () => select(`${row.Source}\n${row.Destination}`),
     filters: [["Rejected", isRejected], ["With errors", (row) => row.ErrorsPerSecond > 0], ["By audit mode", isAudited]],
   });
-  const drawing = h("div", { class: "card stage" }, breadcrumbs, truncationNote, graphView.element, idle);
+  const drawing = h("div", { class: "card stage" }, breadcrumbs, truncationNote, graphView.element, idle.elements);
   const content = h("div", { class: "mesh", data: { room: "" }, onkeydown: (event) => event.key === "Escape" && state.selected && dismiss() }, h("div", { class: "column" }, drawing, pairs.element), panel);
   page.title("Mesh", h("div", { class: "search" }, icon("search"), search, names), h("div", { class: "choice", role: "group", "aria-label": "Show as" }, modes));
 
@@ -108,7 +109,7 @@ export async function show(page) {
     const all = [...new Set([...services.keys(), ...traffic.Pairs.flatMap((pair) => [pair.Source, pair.Destination])])].sort();
     if (!all.length) return fill(page.root, alerts, access.cut ? empty("No services yet") : start());
     if (!content.isConnected) fill(page.root, totals, alerts, content);
-    shown = { ...compose(all, traffic.Pairs, state.focus), all };
+    shown = { ...compose(all, traffic.Pairs, state.focus), all, unreported: unreportedServices(traffic) };
     shown.nodes = shown.nodes.map(describeNode);
     shown.edges = shown.edges.map((edge) => {
       const figures = total(edge.pairs);
@@ -119,7 +120,6 @@ export async function show(page) {
     if (names.childElementCount !== all.length) fill(names, all.map((name) => h("option", { value: name })));
     drawing.hidden = state.list;
     graphView.element.hidden = !shown.nodes.length;
-    idle.open ||= !shown.nodes.length;
     pairs.element.hidden = !state.list;
     if (state.list) pairs.update(traffic.Pairs.map((pair) => ({ ...pair, kinds: [kinds.get(pair.Source), kinds.get(pair.Destination)] })));
     else graphView.update({ nodes: shown.nodes, edges: drawn, all: shown.edges }, { selected: state.selected, found: found() });
@@ -144,13 +144,15 @@ export async function show(page) {
     const size = group ? plural(node.members.length, "service") : "";
     const kind = group ? undefined : kinds.get(node.name);
     const calling = sent.refused && !sent.calls ? "rejected" : `makes ${rate(sent.calls)}/s`;
-    const rateText = inbound.length ? `${rate(served.calls)}/s` : outbound.length ? calling : "no calls";
+    const unreported = node.members.some((member) => shown.unreported.has(member));
+    const isUnknown = unreported && !served.calls;
+    const rateText = isUnknown && !sent.calls ? "not reported" : inbound.length && !isUnknown ? `${rate(served.calls)}/s` : outbound.length ? calling : "no calls";
     const line = group ? `${size}, ${rateText}` : served.p99 ? `${rateText}, p99 ${ms(served.p99 >= 10 ? Math.round(served.p99) : served.p99)}` : rateText;
     return {
-      ...node, status, line, kind, title: name,
+      ...node, status, line, kind, unreported, title: name,
       shortLine: size || rateText.replace("makes ", ""),
       tone: level === 0 ? "bad" : level < 3 ? "warn" : tone({ ...served, refused: false, audited: false, calls: 0, active: 0 }),
-      ariaLabel: `${name}, ${kind ? `${KIND_NAMES[kind]}, ` : ""}${size || status}; serves ${describeFigures(served)}`,
+      ariaLabel: `${name}, ${kind ? `${KIND_NAMES[kind]}, ` : ""}${size || status}; ${isUnknown ? "incoming calls are not reported" : `serves ${describeFigures(served)}`}`,
     };
   }
 
@@ -173,16 +175,7 @@ export async function show(page) {
       const name = isGroup(state.focus) ? state.focus.slice("group:".length) || "others" : state.focus;
       fill(breadcrumbs, h("button", { class: "link", type: "button", onclick: () => focus("") }, "All services"), icon("next"), h("b", { dir: "auto" }, name));
     }
-    idle.hidden = !shown.idle.length || Boolean(state.focus);
-    const failing = new Set(problems.filter((one) => one.Level === 0 && shown.idle.includes(one.Service)).map((one) => one.Service));
-    const signature = [...failing, "", ...shown.idle, ...kinds].join("\n");
-    if (idle.dataset.names === signature) return;
-    idle.dataset.names = signature;
-    fill(
-      idle,
-      h("summary", {}, plural(shown.idle.length, "service"), " without calls", failing.size > 0 && h("span", { class: "bad-text" }, `, ${count(failing.size)} failing`)),
-      h("p", {}, [...new Set([...failing, ...shown.idle])].slice(0, 200).map((name) => h("a", { class: failing.has(name) ? "tag bad-text" : "tag", href: `/ui/services/${encodeURIComponent(name)}`, dir: "auto" }, name, kinds.has(name) && ` (${KIND_NAMES[kinds.get(name)]})`))),
-    );
+    idle.update(state.focus ? [] : shown.idle, traffic, { problems, kinds, open: !shown.nodes.length });
   }
 
   function drawPanel() {

@@ -4,7 +4,7 @@ import { go } from "../app.js";
 import { fill, h } from "../dom.js";
 import { allowButton } from "../mesh/allow.js";
 import { chainPicture } from "../mesh/chain.js";
-import { isRejected, tone, total } from "../mesh/figures.js";
+import { COUNTED_BY_CALLERS, isRejected, NOT_REPORTED, tone, total, unreportedServices } from "../mesh/figures.js";
 import { badge, health, worst } from "../parts/badge.js";
 import { ago, ms, plural, rate, share, shellQuote } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
@@ -61,7 +61,11 @@ export async function show(page) {
         pairs.length ? h("ul", { class: "sides" }, pairs.map((pair) => callRow(pair, pair[name], kinds.get(pair[name])))) : h("p", { class: "faint" }, traffic ? emptyText : "Loading…"),
       );
     const all = traffic?.Pairs ?? [];
-    fillPairList(callers, "Called by", all.filter((pair) => pair.Destination === service), "Source", "No recent incoming calls.");
+    const inbound = all.filter((pair) => pair.Destination === service);
+    const unreported = unreportedServices(traffic).has(service);
+    fillPairList(callers, "Called by", inbound, "Source", unreported ? NOT_REPORTED : "No recent incoming calls.");
+    if (unreported && inbound.length) callers.append(h("p", { class: "after faint" }, COUNTED_BY_CALLERS));
+    charts.setUnreported(unreported);
     fillPairList(callees, "Calls", all.filter((pair) => pair.Source === service), "Destination", "No recent outgoing calls.");
   }
 

@@ -1,8 +1,23 @@
 // The forms for the three kinds of certificates.
-import { checkbox, pem, section, select, strings, text } from "./controls.js";
+import { checkbox, mode, newRow, number, pem, section, select, strings, text } from "./controls.js";
+import { isObject, read } from "./paths.js";
 
 const KEY_TYPES = [["", "Default"], ["ec256", "ECDSA P-256"], ["ec384", "ECDSA P-384"], ["rsa2048", "RSA 2048"], ["rsa4096", "RSA 4096"]];
 const CHALLENGES = [["", "Automatic"], ["http-01", "HTTP-01"], ["tls-alpn-01", "TLS-ALPN-01"], ["dns-01", "DNS-01"]];
+const DNS_PROVIDERS = [["hook", "The servers' acme_dns_hook"], ["rfc2136", "Dynamic update (RFC 2136)"]];
+const ALGORITHMS = [["", "Default"], ["hmac-sha256", "HMAC-SHA256"], ["hmac-sha384", "HMAC-SHA384"], ["hmac-sha512", "HMAC-SHA512"]];
+
+const usesDns = (entry) => entry.Challenge === "dns-01" || isObject(entry.DNS);
+const usesRfc2136 = (entry) => isObject(read(entry, "DNS.RFC2136"));
+
+function setChallenge(entry, chosen) {
+  if (chosen !== "dns-01") delete entry.DNS;
+}
+
+function setDnsProvider(entry, chosen) {
+  if (chosen === "rfc2136") entry.DNS = { ...entry.DNS, RFC2136: { Algorithm: "hmac-sha256" } };
+  else delete entry.DNS.RFC2136;
+}
 
 export const INLINE_CERTIFICATE = {
   fresh: () => ({}),
@@ -25,9 +40,21 @@ export const ACME_CERTIFICATE = {
     strings("Hosts", "Hostnames", { required: true, size: "full", hint: "Separated by commas. A wildcard such as *.example.com requires DNS-01." }),
     text("Email", "Contact email", { size: "full" }),
     checkbox("TermsAgreed", "I accept the CA's terms of service"),
-    section("CA, challenge and key", [
-      text("Directory", "ACME directory URL", { size: "full", placeholder: "Let's Encrypt" }),
-      select("Challenge", "Challenge", CHALLENGES),
+    text("Directory", "ACME directory URL", { size: "full", placeholder: "Let's Encrypt", hint: "The CA that issues the certificate" }),
+    select("Challenge", "Challenge", CHALLENGES, { changed: setChallenge, restores: ["DNS"] }),
+    mode("DNS provider", DNS_PROVIDERS, { when: usesDns, current: (entry) => (usesRfc2136(entry) ? "rfc2136" : "hook"), changed: setDnsProvider, restores: ["DNS.RFC2136"] }),
+    number("DNS.PropagationSeconds", "Propagation time in seconds", { when: usesDns, size: "", placeholder: "30" }),
+    newRow("", { when: usesRfc2136 }),
+    text("DNS.RFC2136.Server", "Name server", { when: usesRfc2136, required: true, placeholder: "ns1.example.com" }),
+    text("DNS.RFC2136.Zone", "Zone", { when: usesRfc2136 }),
+    newRow("", { when: usesRfc2136 }),
+    text("DNS.RFC2136.KeyName", "TSIG key name", { when: usesRfc2136, required: true }),
+    select("DNS.RFC2136.Algorithm", "TSIG algorithm", ALGORITHMS, { when: usesRfc2136 }),
+    text("DNS.RFC2136.Secret", "TSIG secret", { when: usesRfc2136, required: true, secret: true, size: "full", hint: "In base64. Stored encrypted, and never shown again." }),
+    section("Private CA, external account and key type", [
+      pem("DirectoryCACert", "Root certificate", { lines: 4, hint: "Verifies the ACME directory's HTTPS certificate, if the system does not trust it." }),
+      text("ExternalAccount.KeyID", "External account key ID"),
+      text("ExternalAccount.HMACKey", "External account HMAC key", { secret: true }),
       select("KeyType", "Key type", KEY_TYPES),
     ]),
   ],
