@@ -45,7 +45,7 @@ class Marker(msgspec.Struct, frozen=True, rename="pascal"):
     """
 
     stage: str
-    moved_to: str = msgspec.field(default="", name="aside")
+    moved_to: str = msgspec.field(default="", name="Aside")
 
 
 class RejoinMarker:
