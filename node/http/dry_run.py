@@ -10,6 +10,7 @@ from node.http.errors import BadRequest
 from node.operator_rpcs import RaiseFeatureLevel, call_operator
 from node.server.admission import require_within_limits
 from node.server.key_admission import require_loadable_cas
+from node.worker_thread import VALIDATION
 from raftstate.chain import INTENTIONS, BadEntry
 from raftstate.model.intention import Intention
 from raftstate.state import commands as c
@@ -26,10 +27,11 @@ async def validate_batch(ctx: Context, command: c.Batch, policies: Mapping[str, 
 
     ``policies`` maps the IDs of the stored ACL policies to their names.
     """
-    if (needed := required_level(command)).level:
+    if (needed := await VALIDATION.run(required_level, command)).level:
         await call_operator(ctx.unfiltered, RaiseFeatureLevel(needed.level, needed.feature))
     command = await with_sealed_keys(ctx.backend, command)
-    store = scratch_store(
+    store = await VALIDATION.run(
+        scratch_store,
         ctx.agent.options.datacenter,
         (await ctx.unfiltered.query("config.list", {})).value,
         (await ctx.unfiltered.query("intentions.list", {})).decode(list[Intention]),
@@ -38,11 +40,12 @@ async def validate_batch(ctx: Context, command: c.Batch, policies: Mapping[str, 
     )
     changes = [change.command for change in command.changes]
     try:
-        require_within_limits(store, command)
+        await VALIDATION.run(require_within_limits, store, command)
         for change in changes:
             if isinstance(change, c.SetConfigEntry):
                 stored = config_entries.get(store, change.kind, change.name).value
                 await require_loadable_cas(change.kind, change.name, change.entry, stored or {})
-        batch(Step(store, store.index + 1, ""), c.Batch(tuple(c.BatchChange(change, None) for change in changes)))
+        unconditional = c.Batch(tuple(c.BatchChange(change, None) for change in changes))
+        await VALIDATION.run(batch, Step(store, store.index + 1, ""), unconditional)
     except (Refused, BadEntry) as error:
         raise BadRequest(str(error)) from error

@@ -10,6 +10,7 @@ from typing import Any
 
 from node.http.context import Context
 from node.http.errors import BadRequest
+from node.worker_thread import VALIDATION
 from raftstate.chain.entry_limits import limit_problem
 from raftstate.state.commands import SetConfigEntry
 
@@ -17,7 +18,9 @@ from raftstate.state.commands import SetConfigEntry
 async def require_within_limits(ctx: Context, *changes: Any) -> None:
     """Reject entries that are above a limit and larger than the stored ones. Raises BadRequest."""
     for change in changes:
-        if isinstance(change, SetConfigEntry) and limit_problem(change.kind, change.name, change.entry):
+        if not isinstance(change, SetConfigEntry):
+            continue
+        if await VALIDATION.run(limit_problem, change.kind, change.name, change.entry):
             stored = (await ctx.unfiltered.query("config.get", {"kind": change.kind, "name": change.name})).value
-            if problem := limit_problem(change.kind, change.name, change.entry, stored):
+            if problem := await VALIDATION.run(limit_problem, change.kind, change.name, change.entry, stored):
                 raise BadRequest(problem)

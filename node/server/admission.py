@@ -15,10 +15,14 @@ import msgspec
 
 from node.protocol import command_name
 from node.server.key_admission import KeyAdmission
+from node.worker_thread import VALIDATION
 from raftstate.chain import INTENTIONS, KINDS, BadEntry, check_entry
 from raftstate.chain.checks import body_fields
 from raftstate.chain.entry_limits import intention_entry, limit_problem
+from raftstate.chain.ingress import INGRESS
+from raftstate.chain.listener_plan import ListenerCompiler
 from raftstate.chain.plan_limits import size_problem
+from raftstate.model.intention import Intention
 from raftstate.model.wire import to_msgpack
 from raftstate.state import commands as c
 from raftstate.state import config_entries, intentions
@@ -42,6 +46,8 @@ class Admission:
     def __init__(self, store: Callable[[], Store]) -> None:
         self._store = store
         self._entry_write_lock = asyncio.Lock()
+        self._compiler = ListenerCompiler()
+        """Used only in the validation thread. The store's own compiler belongs to the event loop."""
         self.keys: KeyAdmission | None = None
         """Set once the server has its cluster key, which is before it accepts any write."""
 
@@ -56,48 +62,64 @@ class Admission:
             command: AdmissibleCommand = _decoder.decode(encoded)
         except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError):
             return encoded  # the state machine reports what is malformed
-        require_within_limits(self._store(), command)
+        if (check := _LimitCheck(self._store(), command, self._compiler)).is_needed:
+            await VALIDATION.run(check.run)
         admitted = command if self.keys is None else await self.keys.admit(command)
         return encoded if admitted == command else msgspec.Raw(to_msgpack(admitted))
 
 
 def require_within_limits(store: Store, command: AdmissibleCommand) -> None:
     """Reject a write of entries that are too large, alone or together with the stored ones. Raises ``Refused``."""
-    changes = [change.command for change in command.changes] if isinstance(command, c.Batch) else [command]
-    for problem in _problems(store, changes):
-        if problem:
+    _LimitCheck(store, command, store.config_entries.listeners).run()
+
+
+class _LimitCheck:
+    """Checks the size of a write. Only the constructor reads the store, so :meth:`run` can be called in a thread."""
+
+    def __init__(self, store: Store, command: AdmissibleCommand, compiler: ListenerCompiler) -> None:
+        self._changes = [change.command for change in command.changes] if isinstance(command, c.Batch) else [command]
+        self._written = [
+            (change, config_entries.get(store, change.kind, change.name).value)
+            for change in self._changes
+            if isinstance(change, c.SetConfigEntry)
+        ]
+        self._intentions = [
+            (change.intention, _stored_intention(store, change))
+            for change in self._changes
+            if isinstance(change, c.UpsertIntention) and (change.intention.permissions or change.intention.jwt)
+        ]
+        self.is_needed = bool(self._written or self._intentions)
+        self._entries = config_entries.all_entries(store) if self._written else {}
+        self._datacenter = config_entries.datacenter_of(store) if self._written else ""
+        has_ingress = any(change.kind == INGRESS for change, _ in self._written) or (
+            self._written and store.config_entries.by_kind.get(INGRESS)
+        )
+        self._services = tuple(config_entries.StoredEntries(store).services()) if has_ingress else ()
+        self._compiler = compiler
+
+    def run(self) -> None:
+        """Raise ``Refused`` if the write is too large."""
+        for problem in filter(None, self._problems()):
             raise Refused(INVALID, problem)
 
-
-def _problems(store: Store, changes: list[Any]) -> Iterator[str]:
-    for change in changes:
-        if isinstance(change, c.SetConfigEntry):
-            yield limit_problem(
-                change.kind, change.name, change.entry, config_entries.get(store, change.kind, change.name).value
-            )
-        elif isinstance(change, c.UpsertIntention) and (change.intention.permissions or change.intention.jwt):
-            yield _intention_problem(store, change)
-    try:
-        entries = dict(_entry_changes(changes))
-    except BadEntry:
-        return  # the state machine rejects the write
-    if any(entry is not None for entry in entries.values()):
-        yield size_problem(
-            entries,
-            config_entries.all_entries(store),
-            config_entries.datacenter_of(store),
-            config_entries.StoredEntries(store).services,
-            store.config_entries.listeners,
-        )
+    def _problems(self) -> Iterator[str]:
+        for change, stored in self._written:
+            yield limit_problem(change.kind, change.name, change.entry, stored)
+        for intention, existing in self._intentions:
+            stored = intention_entry(existing) if existing is not None else None
+            yield limit_problem(INTENTIONS, intention.destination_name, intention_entry(intention), stored)
+        try:
+            changes = dict(_entry_changes(self._changes))
+        except BadEntry:
+            return  # the state machine rejects the write
+        if any(entry is not None for entry in changes.values()):
+            yield size_problem(changes, self._entries, self._datacenter, lambda: self._services, self._compiler)
 
 
-def _intention_problem(store: Store, command: c.UpsertIntention) -> str:
-    existing = None
+def _stored_intention(store: Store, command: c.UpsertIntention) -> Intention | None:
     with suppress(Refused):  # the state machine reports a name that it cannot resolve
-        existing = intentions.stored_for_pair(store, command)
-    name = command.intention.destination_name
-    stored = intention_entry(existing) if existing is not None else None
-    return limit_problem(INTENTIONS, name, intention_entry(command.intention), stored)
+        return intentions.stored_for_pair(store, command)
+    return None
 
 
 def _entry_changes(changes: list[Any]) -> Iterator[tuple[tuple[str, str], dict[str, Any] | None]]:

@@ -9,6 +9,7 @@ OpenSSL, once for each item of another list.
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple
 
@@ -27,6 +28,8 @@ REGEX_OVERHEAD = 50
 """The memory that a compiled expression needs in addition to its program, expressed in instructions."""
 FILTER_CHARS_MAX = 64 * KIB
 SPLIT_ADVICE = "split it into several entries"
+_CACHED_SIZES_MAX = 2 * REGEX_INSTRUCTIONS_MAX // REGEX_OVERHEAD
+_program_sizes: dict[bytes, int] = {}
 
 
 class Limit(NamedTuple):
@@ -133,12 +136,25 @@ def _regex_instructions(entry: Entry) -> int:
     total = 0
     for pattern in _patterns(entry):
         try:
-            size = compile_regex(pattern).programsize if total <= REGEX_INSTRUCTIONS_MAX else len(pattern)
+            size = _program_size(pattern) if total <= REGEX_INSTRUCTIONS_MAX else len(pattern)
         except ValueError as error:
             # Validation reports the error. A pattern that is too large was still expensive to compile, so count it.
             size = REGEX_INSTRUCTIONS_MAX // 10 if "too large" in str(error) else len(pattern)
         total += size + REGEX_OVERHEAD
     return total
+
+
+def _program_size(pattern: str) -> int:
+    """Return the number of instructions in an expression. Raises ValueError.
+
+    A write is measured several times, and most expressions of an entry survive a change, so the sizes are cached.
+    """
+    key = hashlib.blake2b(pattern.encode(errors="surrogatepass"), digest_size=16).digest()
+    if (size := _program_sizes.get(key)) is None:
+        if len(_program_sizes) >= _CACHED_SIZES_MAX:
+            _program_sizes.clear()
+        size = _program_sizes[key] = compile_regex(pattern).programsize
+    return int(size)
 
 
 def _route_copies(entry: Entry) -> int:
@@ -238,6 +254,7 @@ _BY_KIND: Mapping[str, tuple[Limit, ...]] = {
     "proxy-defaults": (Limit("bytes in Config", 128 * KIB, lambda entry: _bytes(entry.get("Config"))),),
     "service-resolver": (Limit("characters in the filters of Subsets", FILTER_CHARS_MAX, _filter_chars),),
     "service-intentions": (
+        Limit("Sources", 5_000, _count("Sources"), "use the source '*' for the most common action"),
         Limit("bytes of Meta and JWT, counted for each source and permission", 2048 * KIB, _repeated_bytes),
         Limit("JWT providers and claims, counted for each source and permission", 25_000, _repeated_claims),
     ),

@@ -23,6 +23,7 @@ Entry = Mapping[str, Any]
 
 SECRET_FIELDS = {INLINE_CERTIFICATE.name: (KEY_FIELD,), ACME_CERTIFICATE.name: (ACCOUNT_KEY, TSIG_KEY)}
 """By kind, the paths of the fields that are stored sealed."""
+_LISTS, _MAPS = (list, tuple), (dict, Mapping)
 _TRUSTED_CA = "JSONWebKeySet.Remote.JWKSCluster.TLSCertificates.TrustedCA"
 _BASE64_FIELD = f"{_TRUSTED_CA}.InlineBytes"
 _CERTIFICATE_FIELDS = {
@@ -62,8 +63,8 @@ def exposes_key(kind: str, entry: Entry) -> bool:
 
 def sanitized(kind: str, entry: Entry) -> dict[str, Any]:
     """Return a stored entry that is safe to expose: with normalized certificates, and without any unsealed key."""
-    result: dict[str, Any] = without_private_keys(with_secret(kind, _normalized(kind, entry), _only_sealed))
-    return result
+    result = with_secret(kind, _normalized(kind, entry), _only_sealed)
+    return dict(without_private_keys(result)) if _may_hold_key(result) else result
 
 
 def with_secret(kind: str, entry: Entry, change: Callable[[str], str]) -> dict[str, Any]:
@@ -118,7 +119,26 @@ def without_private_keys(value: Any) -> Any:
     return value
 
 
+def _may_hold_key(entry: Entry) -> bool:
+    """Whether a value has a private key or a JSON Web Key. This is much faster than locating or removing one."""
+    texts: set[str] = set()
+    values: list[Any] = [entry]
+    for value in values:
+        if isinstance(value, str):
+            texts.add(value)
+        elif isinstance(value, _LISTS):
+            values += value
+        elif isinstance(value, _MAPS):
+            if "kty" in value:
+                return True
+            texts.update(value)
+            values += value.values()
+    return any(has_private_key(str(text)) for text in texts)
+
+
 def _key_paths(entry: Entry) -> Iterator[str]:
+    if not _may_hold_key(entry):
+        return
     pending: list[tuple[str, Any]] = [("", entry)]  # no recursion: the depth of a new entry is not bounded yet
     while pending:
         path, value = pending.pop()

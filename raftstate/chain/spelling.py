@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import cache
 from typing import Any
 
@@ -19,6 +20,9 @@ def normalize_keys(entry: Mapping[str, Any], schema: inspect.Type, kind: str, na
 
     Raises :class:`BadEntry`, which lists all unknown keys.
     """
+    if isinstance(schema, inspect.StructType):
+        with suppress(KeyError):
+            return dict(_copy_if_normalized(entry, _layout_of(schema.cls)))
     unknown: Unknown = {}
     normalized = _normalize(entry, schema, kind, name, "", unknown)
     assert isinstance(normalized, dict)
@@ -30,6 +34,45 @@ def normalize_keys(entry: Mapping[str, Any], schema: inspect.Type, kind: str, na
         (first, text), *rest = texts
         raise BadEntry(kind, name, first, "; ".join((text, *map(": ".join, rest))))
     return normalized
+
+
+def _copy_if_normalized(value: Any, layout: Any) -> Any:
+    """Fast path for an entry that is normalized already, as those in the log are. Raises KeyError for any other."""
+    if value is None:
+        return None
+    kind = type(layout)
+    if kind is list and type(value) in (list, tuple):
+        return list(value) if layout[0] is None else [_copy_if_normalized(item, layout[0]) for item in value]
+    if kind is list or type(value) is not dict:
+        raise KeyError
+    if kind is tuple:
+        return {
+            str(key): item if layout[0] is None else _copy_if_normalized(item, layout[0])
+            for key, item in value.items()
+        }
+    result = value.copy()
+    for key, item in value.items():
+        if (inner := layout[key]) is not None:
+            result[key] = _copy_if_normalized(item, inner)
+    return result
+
+
+@cache
+def _layout_of(struct: Any) -> Any:
+    return _layout(inspect.type_info(struct))
+
+
+def _layout(schema: inspect.Type) -> Any:
+    """Describe a struct as ``{key: field}``, a list as ``[item]``, a map as ``(value,)`` and a scalar as None."""
+    if isinstance(schema, inspect.UnionType):
+        return next((layout for layout in map(_layout, schema.types) if layout is not None), None)
+    if isinstance(schema, inspect.VarTupleType):
+        return [_layout(schema.item_type)]
+    if isinstance(schema, inspect.DictType):
+        return (_layout(schema.value_type),)
+    if isinstance(schema, inspect.StructType):
+        return {field.encode_name: _layout(field.type) for field in schema.fields if "_" not in field.encode_name}
+    return None
 
 
 def _normalize(value: Any, schema: inspect.Type, kind: str, name: str, path: str, unknown: Unknown) -> Any:

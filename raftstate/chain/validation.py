@@ -57,16 +57,19 @@ def problems_of(entry: Any, *, check_tenancy: bool) -> Problems:
     for at, part in _parts(entry, ""):
         for name, field in _durations(type(part)):
             yield from duration_problems(getattr(part, field), _path(at, name))
-        if check_tenancy and isinstance(part, NamespacedSchema):
+        if check_tenancy and isinstance(part, NamespacedSchema) and (part.namespace or part.partition):
             for name, value in (("Namespace", part.namespace), ("Partition", part.partition)):
                 if value not in ("", "default"):
                     yield _path(at, name), f"{value!r} is not supported: only 'default' exists, so omit the field"
-        for name in part.required_fields if isinstance(part, Schema) else ():
-            if not getattr(part, _fields(type(part))[name].name):
-                yield _path(at, name), "must not be empty"
-        yield from _with_prefix(
-            at, part.problems() if isinstance(part, Schema) else _PROBLEMS.get(type(part), _no_problems)(part)
-        )
+        if isinstance(part, Schema):
+            for name in part.required_fields:
+                if not getattr(part, _fields(type(part))[name].name):
+                    yield _path(at, name), "must not be empty"
+            problems = part.problems()
+        else:
+            problems = _PROBLEMS.get(type(part), _no_problems)(part)
+        for field, text in problems:
+            yield _path(at, field), text
 
 
 def input_problems_of(part: Any, at: str = "") -> Problems:
@@ -86,19 +89,25 @@ def _no_problems(part: Any) -> Problems:
     return iter(())
 
 
-def _parts(part: Any, at: str) -> Iterator[tuple[str, msgspec.Struct]]:
-    """Yield the nested parts and then the part itself, each with its path."""
+def _parts(root: Any, at: str) -> list[tuple[str, msgspec.Struct]]:
+    """Return the nested parts and then the part itself, each with its path."""
+    found: list[tuple[str, msgspec.Struct]] = []
+    _collect_parts(root, at, found)
+    return found
+
+
+def _collect_parts(part: Any, at: str, found: list[tuple[str, msgspec.Struct]]) -> None:
     if isinstance(part, msgspec.Struct):
         for name, field in _nested_fields(type(part)):
             if value := getattr(part, field):
-                yield from _parts(value, _path(at, name))
-        yield at, part
+                _collect_parts(value, f"{at}.{name}" if at else name, found)
+        found.append((at, part))
     elif isinstance(part, tuple):
         for number, item in enumerate(part):
-            yield from _parts(item, f"{at}[{number}]")
+            _collect_parts(item, f"{at}[{number}]", found)
     elif isinstance(part, dict):
         for key, item in part.items():
-            yield from _parts(item, f"{at}[{key!r}]")
+            _collect_parts(item, f"{at}[{key!r}]", found)
 
 
 @cache

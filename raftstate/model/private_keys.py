@@ -15,6 +15,8 @@ JWK_PRIVATE_MEMBERS = ("d", "p", "q", "dp", "dq", "qi", "oth", "k", "priv")
 _KEY_CHARS_MIN = 20
 _ENCODINGS_MAX = 3
 """How many layers of base64 are decoded."""
+_KEY_HINT = re.compile(r'----|PuTTY|"kty"|[A-Za-z0-9+/_-]{40}')
+"""Matches every text that one of the following patterns could change."""
 _ARMORED = re.compile(
     r"-{4,5} ?BEGIN[A-Z0-9 +%]{0,40}PRIVATE[ +%20]{1,3}KEY[A-Z ]{0,10}-{4,5}"
     r"([^-]*(?:-{1,3}[^-]+)*)(?:-{4,5} ?END[^-]{0,64}-{4,5})?",
@@ -48,7 +50,7 @@ def has_private_key(text: str) -> bool:
 
 def redacted(text: str, encodings: int = _ENCODINGS_MAX) -> str:
     """Return a text with `REMOVED` in place of each private key. JSON Web Keys lose their private members."""
-    if len(text) < _KEY_CHARS_MIN:
+    if len(text) < _KEY_CHARS_MIN or not _KEY_HINT.search(text):
         return text
     text = _ARMORED.sub(lambda found: REMOVED if _KEY_MATERIAL.search(found[1]) else found[0], text)
     text = _PUTTY.sub(REMOVED, text)

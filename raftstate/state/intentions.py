@@ -47,13 +47,13 @@ def upsert(step: Step, command: UpsertIntention, *, within_batch: bool = False) 
     intention = resolve_intention(step.store, command.intention, resolve=command.resolve)
     intention = with_jwt(intention, _jwt_of(step.store, intention, within_batch=within_batch))
     entry_jwt.preserve(step, intention)
-    stored = put(step, command, intention)
+    stored = to_plain(put(step, command, intention))
     if not within_batch:
         entry_jwt.remove_unused(step)
     return stored
 
 
-def put(step: Step, command: UpsertIntention, intention: Intention) -> Any:
+def put(step: Step, command: UpsertIntention, intention: Intention) -> Intention:
     """Store ``intention``, which is the command's intention after resolution and validation."""
     intentions = step.store.intentions
     key = intention_key(intention)
@@ -76,7 +76,7 @@ def put(step: Step, command: UpsertIntention, intention: Intention) -> Any:
     stamped_row = step.stamp(row, old)
     if stamped_row is None:
         assert old is not None
-        return to_plain(old)
+        return old
     stamped_row = msgspec.structs.replace(stamped_row, updated_at=step.at)
     if old is not None and intention_key(old) != key:
         remove(step, old)
@@ -85,7 +85,7 @@ def put(step: Step, command: UpsertIntention, intention: Intention) -> Any:
     step.touch("intention", stamped_row.id)
     for watch in intention_watch_keys(key):
         step.touch(*watch)
-    return to_plain(stamped_row)
+    return stamped_row
 
 
 def _jwt_of(store: Store, intention: Intention, *, within_batch: bool) -> JwtRequirement | None:
@@ -239,7 +239,7 @@ def _require_permission(permission: Permission, where: str, *, requirement: JwtR
             raise Refused(INVALID, f"{where}.HTTP path {path!r} must begin with '/'")
     for method in http.methods:
         require_name(method, f"{where}.HTTP.Methods", length_max=32)
-    for text in _patterns(http):
+    for text in filter(None, _patterns(http)):
         require_text(text, f"{where}.HTTP", length_max=PATTERN_MAX)
     for header in http.header:
         require_name(header.name, f"{where}.HTTP.Header.Name")

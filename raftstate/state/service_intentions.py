@@ -71,8 +71,7 @@ def put(step: Step, name: str, entry: dict[str, Any], cas_index: int | None) -> 
         )
         command = UpsertIntention(row, resolve=False)
         row = with_jwt(intentions.resolve_intention(step.store, row, resolve=False), source.jwt or parsed_entry.jwt)
-        stored_row = intentions.put(step, command, row)
-        key = intention_key(step.store.intentions.by_id[stored_row["ID"]])
+        key = intention_key(intentions.put(step, command, row))
         if key in written_keys:
             raise Refused(INVALID, f"the {KIND} entry of {name!r} names the source {source.name!r} twice")
         written_keys.add(key)

@@ -235,7 +235,7 @@ SHAPES: dict[str, dict[str, Shape]] = {
         ),
     },
     "service-intentions": {
-        "sources": Shape(19_000, lambda n: intentions(n, _ALLOW)),
+        "sources": Shape(5000, lambda n: intentions(n, _ALLOW)),
         "denials times permissions": Shape(77, lambda n: intentions(n, {"Permissions": permissions(128)})),
         "sources times permissions": Shape(950, lambda n: intentions(n, {"Permissions": permissions(10)})),
         "sources times metadata": Shape(

@@ -5,6 +5,7 @@ A Lictor extension.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any
 
 import msgspec
@@ -27,6 +28,7 @@ from node.http.respond import json_response
 from node.http.write_permissions import authorize_command
 from node.http.writing import body_as, request_id
 from node.server.batch_writes import write_batch
+from node.worker_thread import VALIDATION
 from raftstate.chain.validation import input_problems_of
 from raftstate.model.input_warnings import WarningsTo
 from raftstate.model.jwt import JwtRequirement
@@ -103,7 +105,8 @@ async def warnings(ctx: Context, request: web.Request) -> web.StreamResponse:
     builder = _ChangeBuilder(ctx, request)
     input_warnings: list[str] = []
     with WarningsTo(input_warnings.append):
-        changes = [builder.change(number, item) for number, item in enumerate(body) if not (item.policy or item.role)]
+        numbered = ((number, item) for number, item in enumerate(body) if not (item.policy or item.role))
+        changes = await VALIDATION.run(builder.changes, numbered)
     entry_warnings = await warnings_of(ctx, (change.command for change in changes))
     return json_response([without_private_keys(text) for text in dict.fromkeys((*input_warnings, *entry_warnings))])
 
@@ -114,7 +117,7 @@ async def _authorized_batch(ctx: Context, request: web.Request) -> c.Batch:
     builder = _ChangeBuilder(ctx, request)
     if any(item.role for item in body):
         builder.policies = await policy_names(ctx)
-    command = c.Batch(tuple(builder.change(number, item) for number, item in enumerate(body)))
+    command = c.Batch(await VALIDATION.run(builder.changes, enumerate(body)))
     if ctx.access is not None:
         await authorize_command(ctx, request, command)
     await require_within_limits(ctx, *(change.command for change in command.changes))
@@ -130,7 +133,11 @@ class _ChangeBuilder:
         self.policies: dict[str, str] = {}
         """Policy names by ID, including policies that this request creates. Needed for roles."""
 
-    def change(self, number: int, body: ChangeBody) -> c.BatchChange:
+    def changes(self, bodies: Iterable[tuple[int, ChangeBody]]) -> tuple[c.BatchChange, ...]:
+        """Return the changes for these bodies, each given with its position in the request."""
+        return tuple(self._change(number, body) for number, body in bodies)
+
+    def _change(self, number: int, body: ChangeBody) -> c.BatchChange:
         """Return one change. Raises HttpError, naming the invalid change."""
         rows = (body.intention, body.config_entry, body.policy, body.role, body.kv, body.entry_jwt)
         if sum(row is not None for row in rows) != 1:

@@ -23,6 +23,7 @@ from node.http.responses.common import Empty
 from node.http.writing import body_as, write
 from node.input.config_entries import stored_entry
 from node.input.consul_json import Duration, is_neutral
+from node.worker_thread import VALIDATION
 from raftstate.acl import READ
 from raftstate.chain import INTENTIONS, KINDS
 from raftstate.chain.kinds import UNSUPPORTED_KINDS, unknown_kind
@@ -38,7 +39,7 @@ routes = Routes("config", read=FILTER, write=COMMAND)
 @routes.add("PUT", "/v1/config", body=dict[str, Any], response=bool)
 async def put(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Write a configuration entry. With ``?cas=``, only if its ModifyIndex matches."""
-    kind, name, entry = checked_entry(await body_as(ctx, request, dict[str, Any]))
+    kind, name, entry = await VALIDATION.run(checked_entry, await body_as(ctx, request, dict[str, Any]))
     command = commands.SetConfigEntry(kind=kind, name=name, entry=entry, cas_index=cas_index(request))
     return json_response(await write(ctx, request, command))
 

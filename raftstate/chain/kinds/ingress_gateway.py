@@ -20,6 +20,10 @@ _PORT = re.compile(r"(?<=.):[0-9]{1,5}\Z")
 _NO_TLS = "to use your own certificates, configure the listeners as an api-gateway: docs/tasks/ingress.md"
 
 
+def _without_port(host: str) -> str:
+    return _PORT.sub("", host) if ":" in host else host
+
+
 class IngressTls(Schema, frozen=True):
     """``TLS`` of the gateway or of a listener. If enabled, it serves a certificate issued by the mesh CA."""
 
@@ -65,11 +69,11 @@ class IngressService(NamespacedSchema, frozen=True):
     @property
     def hostnames(self) -> tuple[str, ...]:
         """``Hosts`` without their ports, which gateways do not match on."""
-        return tuple(dict.fromkeys(_PORT.sub("", host) for host in self.hosts))
+        return tuple(dict.fromkeys(map(_without_port, self.hosts)))
 
     def problems(self) -> Problems:
         for position, host in enumerate(self.hosts):
-            if any(hostname_problems(_PORT.sub("", host).replace("_", "a"), "")):
+            if any(hostname_problems(_without_port(host).replace("_", "a"), "")):
                 yield from hostname_problems(host, f"Hosts[{position}]")
 
 
@@ -92,7 +96,8 @@ class IngressListener(Schema, frozen=True):
         yield from count_problems(self.services, "Services")
         owners: dict[str, str] = {}
         for number, service in enumerate(self.services):
-            for host in (item for item in service.hostnames if item not in service.hosts):
+            without_port = set(service.hosts)
+            for host in (item for item in service.hostnames if item not in without_port) if service.hosts else ():
                 if owners.setdefault(host.lower(), service.name) != service.name:
                     yield f"Services[{number}].Hosts", f"{host!r} is listed twice: ports do not tell hosts apart"
         is_tcp = self.protocol.lower() in ("", "tcp")
