@@ -19,6 +19,7 @@ from typing import NamedTuple
 import msgspec
 
 from node.xds import rbac
+from node.xds.grants import EVERYTHING
 from node.xds.snapshot import Snapshot
 from raftstate.model.intention import WILDCARD
 
@@ -28,7 +29,6 @@ DEREGISTERED_CHAINS_MAX = 64
 """Maximum number of chains for instances that no longer exist."""
 STATE_BYTES_MAX = 1 << 20
 """Maximum uncompressed size of the state that an Envoy may send from an earlier stream."""
-_ALLOW_ALL = frozenset({'{"any": true}'})
 
 
 class Caller(NamedTuple):
@@ -58,11 +58,10 @@ class CallerAccess:
         self._rules: dict[rbac.Source, tuple[int, frozenset[str]]] = {}
         self._named_instances: dict[str, set[str]] = {}
         """Instances named by intentions or revocations, by service."""
-        for rank, decision in enumerate(rbac.decisions(snapshot)):
-            self._rules[decision.source] = (
-                rank,
-                frozenset(json.dumps(rule, sort_keys=True) for rule in decision.allowed),
-            )
+        self._decisions = rbac.decisions(snapshot)
+        """Keeps the grants in the cache of :mod:`node.xds.grants`."""
+        for rank, decision in enumerate(self._decisions):
+            self._rules[decision.source] = rank, decision.grant.parts
             self._named_instances.setdefault(decision.source[0], set()).add(decision.source[1])
         self._revoked = {(row.service, row.value) for row in snapshot.revocations if row.kind == "instance"}
         for service, instance in self._revoked:
@@ -129,7 +128,7 @@ class CallerAccess:
 
 
 def _is_reduced(now: frozenset[str], before: frozenset[str]) -> bool:
-    return now != _ALLOW_ALL and not before <= now
+    return now != EVERYTHING.parts and not before <= now
 
 
 class FilterChains:

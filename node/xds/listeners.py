@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Sequence
+from typing import NamedTuple
 
 from node.xds import access_logs, claim_headers, denied_calls, forged_headers, http1, jwt, rbac, types
 from node.xds.callers import CallerChain
@@ -54,6 +55,7 @@ def mesh_listener(
     """
     sidecar = snapshot.self
     port = sidecar.config.get("bind_port")
+    features = _features(snapshot, access)
     custom_listener = custom_message(sidecar, "envoy_public_listener_json") or {}
     listener = {
         **{name: value for name, value in custom_listener.items() if name not in ("name", "filter_chains")},
@@ -67,13 +69,40 @@ def mesh_listener(
         "listener_filters": [_TLS_INSPECTOR],
         **(denied_calls.handshake_log() if report_denials else {}),
         "filter_chains": [
-            _chain(chain, snapshot, access, http=http, report_denials=report_denials) for chain in chains
+            _chain(chain, snapshot, features, http=http, report_denials=report_denials) for chain in chains
         ],
     }
     return _add_access_logs(listener, access_logs.listener_access_log(sidecar))
 
 
-def _chain(chain: CallerChain, snapshot: Snapshot, access: rbac.Access, *, http: bool, report_denials: bool) -> Rule:
+class _Features(NamedTuple):
+    """What the intentions require of every HTTP filter chain. Computed once for all of them."""
+
+    headers: bool
+    """Whether authorization depends on headers."""
+    trailers: bool
+    """Whether requests may have trailers."""
+    filters: list[tuple[str, str]]
+    """The names and types of the filters that precede RBAC."""
+    suffix: str
+
+
+def _features(snapshot: Snapshot, access: rbac.Access) -> _Features:
+    # No trailers if authorization depends on headers, because they arrive after the decision.
+    # Some servers present trailers as headers, so a trailer could also forge a claim header or override the method.
+    by_method = any(decision.grant.by_method for decision in access.decisions)
+    trailers = not (access.headers or by_method or claim_headers.protected(snapshot))
+    optional = (
+        (types.REMOVE_CLAIMS, types.LUA_TYPE, claim_headers.removes_headers(snapshot)),
+        (types.JWT_AUTHN, types.JWT_AUTHN_TYPE, snapshot.jwt_providers),
+        (types.RESTORE_CLAIMS, types.LUA_TYPE, claim_headers.edits_after_verification(snapshot)),
+        (types.JOINED_HEADERS, types.JOINED_HEADERS_TYPE, rbac.matched_headers(snapshot)),
+    )
+    filters = [(name, type_url) for name, type_url, needed in optional if needed]
+    return _Features(access.headers, trailers, filters, variant(snapshot, access))
+
+
+def _chain(chain: CallerChain, snapshot: Snapshot, features: _Features, *, http: bool, report_denials: bool) -> Rule:
     """Return a caller's filter chain: matched by server name, and restricted to the caller's certificate."""
     service, instance = chain.caller
     filters = [_peer_state_filter(), _ecds_filter(_for_service(types.REVOKED_RBAC, service), types.NETWORK_RBAC_TYPE)]
@@ -88,7 +117,7 @@ def _chain(chain: CallerChain, snapshot: Snapshot, access: rbac.Access, *, http:
         filters.append(_instance_filter(service, instance))
     custom_filters = _custom_filters(snapshot)
     if http:
-        manager = _inbound_manager(snapshot, access, service, shared=not instance)
+        manager = _inbound_manager(snapshot, features, service, shared=not instance)
         if report_denials:
             manager["typed_config"] |= denied_calls.http_log()
         _add_access_logs(manager["typed_config"], access_logs.http_access_log(snapshot.self))
@@ -267,11 +296,12 @@ def rbac_filters(snapshot: Snapshot, access: rbac.Access, services: Iterable[str
     suffix = variant(snapshot, access)
     # The filters that precede RBAC come first, so that they are also updated first.
     configs = {name + suffix: config for name, config in _filters_before_rbac(snapshot).items()}
+    audited = rbac.shadow(snapshot, http=is_http(snapshot.self.protocol)) if snapshot.audits else []
     for service in services:
         policies = rbac.policies_for(service, access.decisions, snapshot) if service else access.policies
         allow: Rule = {"rules": {"action": "ALLOW", "policies": policies}}
         if snapshot.audits:
-            shadow = rbac.shadow(service, snapshot, http=is_http(snapshot.self.protocol))
+            shadow = rbac.policies_for(service, audited, snapshot)
             allow["shadow_rules"] = {"action": "ALLOW", "policies": shadow}
         deny = {"action": "DENY", "policies": rbac.revoked(snapshot, service)}
         configs[_for_service(types.REVOKED_RBAC, service)] = {
@@ -353,7 +383,7 @@ def _connect_retries() -> Rule:
     return {"max_connect_attempts": CONNECT_ATTEMPTS_MAX, "backoff_options": backoff}
 
 
-def _inbound_manager(snapshot: Snapshot, access: rbac.Access, service: str, *, shared: bool) -> Rule:
+def _inbound_manager(snapshot: Snapshot, features: _Features, service: str, *, shared: bool) -> Rule:
     """Return the connection manager in front of the app. ``shared`` means that several instances use the chain.
 
     Connections on a shared chain are closed between requests after a while. If an instance has its own chain by
@@ -383,11 +413,7 @@ def _inbound_manager(snapshot: Snapshot, access: rbac.Access, service: str, *, s
             ]
         },
     }
-    # No trailers if authorization depends on headers, because they arrive after the decision.
-    # Some servers present trailers as headers, so a trailer could also forge a claim header or override the method.
-    by_method = any(permission.http.methods for decision in access.decisions for permission in decision.permissions)
-    trailers = not (access.headers or by_method or claim_headers.protected(snapshot))
-    extra["http_protocol_options"] = http1.server_options(snapshot.self.service, trailers=trailers)
+    extra["http_protocol_options"] = http1.server_options(snapshot.self.service, trailers=features.trailers)
     extra |= tracing_fields(snapshot.self)
     options: Rule = {"max_headers_count": http1.REQUEST_HEADERS_MAX}
     if (settings := snapshot.self.normalization) is not None:
@@ -397,22 +423,16 @@ def _inbound_manager(snapshot: Snapshot, access: rbac.Access, service: str, *, s
             extra["path_with_escaped_slashes_action"] = settings.escaped_slashes
         if settings.underscores:
             options["headers_with_underscores_action"] = settings.underscores
-    if access.headers and "headers_with_underscores_action" not in options:
+    if features.headers and "headers_with_underscores_action" not in options:
         options["headers_with_underscores_action"] = "REJECT_REQUEST"
     if shared:
         options["max_connection_duration"] = SHARED_CONNECTION_LIFETIME
         extra["http1_safe_max_connection_duration"] = True
     extra["common_http_protocol_options"] = options
-    optional = (
-        (types.REMOVE_CLAIMS, types.LUA_TYPE, claim_headers.removes_headers(snapshot)),
-        (types.JWT_AUTHN, types.JWT_AUTHN_TYPE, snapshot.jwt_providers),
-        (types.RESTORE_CLAIMS, types.LUA_TYPE, claim_headers.edits_after_verification(snapshot)),
-        (types.JOINED_HEADERS, types.JOINED_HEADERS_TYPE, rbac.matched_headers(snapshot)),
-    )
-    suffix = variant(snapshot, access)
+    suffix = features.suffix
     filters = [
-        forged_headers.removal_filter(trailers=trailers),
-        *(_ecds_filter(name + suffix, type_url) for name, type_url, needed in optional if needed),
+        forged_headers.removal_filter(trailers=features.trailers),
+        *(_ecds_filter(name + suffix, type_url) for name, type_url in features.filters),
         _ecds_filter(_for_service(types.HTTP_RBAC + suffix, service), types.HTTP_RBAC_TYPE),
         DEDICATED_CONNECTION_FILTER,
     ]

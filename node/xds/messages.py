@@ -18,6 +18,7 @@ import envoy.config.core.v3.extension_pb2 as extension_pb2
 import envoy.config.endpoint.v3.endpoint_pb2 as endpoint_pb2
 import envoy.config.listener.v3.listener_components_pb2 as components_pb2
 import envoy.config.listener.v3.listener_pb2 as listener_pb2
+import envoy.config.rbac.v3.rbac_pb2 as policy_pb2
 import envoy.config.route.v3.route_pb2 as route_pb2
 import envoy.extensions.access_loggers.file.v3.file_pb2
 import envoy.extensions.access_loggers.filters.cel.v3.cel_pb2
@@ -28,13 +29,13 @@ import envoy.extensions.filters.common.matcher.action.v3.skip_action_pb2
 import envoy.extensions.filters.http.header_to_metadata.v3.header_to_metadata_pb2
 import envoy.extensions.filters.http.jwt_authn.v3.config_pb2
 import envoy.extensions.filters.http.lua.v3.lua_pb2
-import envoy.extensions.filters.http.rbac.v3.rbac_pb2
+import envoy.extensions.filters.http.rbac.v3.rbac_pb2 as http_rbac_pb2
 import envoy.extensions.filters.http.router.v3.router_pb2
 import envoy.extensions.filters.http.set_filter_state.v3.set_filter_state_pb2
 import envoy.extensions.filters.listener.tls_inspector.v3.tls_inspector_pb2
 import envoy.extensions.filters.network.connection_limit.v3.connection_limit_pb2
 import envoy.extensions.filters.network.http_connection_manager.v3.http_connection_manager_pb2 as manager_pb2
-import envoy.extensions.filters.network.rbac.v3.rbac_pb2
+import envoy.extensions.filters.network.rbac.v3.rbac_pb2 as network_rbac_pb2
 import envoy.extensions.filters.network.tcp_proxy.v3.tcp_proxy_pb2
 import envoy.extensions.transport_sockets.raw_buffer.v3.raw_buffer_pb2
 import envoy.extensions.transport_sockets.tls.v3.secret_pb2 as secret_pb2
@@ -56,6 +57,7 @@ _MESSAGES = {
     types.SECRET: secret_pb2.Secret,
     types.EXTENSION: extension_pb2.TypedExtensionConfig,
 }
+_RBAC_FILTERS = {types.HTTP_RBAC_TYPE: http_rbac_pb2.RBAC, types.NETWORK_RBAC_TYPE: network_rbac_pb2.RBAC}
 
 _CUSTOM_MESSAGES = {
     "envoy_public_listener_json": listener_pb2.Listener,
@@ -120,6 +122,8 @@ def encode(type_url: str, resource: dict[str, Any]) -> Any:
 
 
 def _encoded(type_url: str, resource: dict[str, Any]) -> Any:
+    if type_url == types.EXTENSION and resource["typed_config"]["@type"] in _RBAC_FILTERS:
+        return any_pb2.Any(type_url=type_url, value=_encoded_rbac(resource))
     chains = resource.get("filter_chains", ()) if type_url == types.LISTENER else ()
     if chains:
         resource = {name: value for name, value in resource.items() if name != "filter_chains"}
@@ -127,6 +131,31 @@ def _encoded(type_url: str, resource: dict[str, Any]) -> Any:
     for chain in chains:
         message.filter_chains.add().ParseFromString(_encoded_chain(json.dumps(chain, sort_keys=True)))
     return any_pb2.Any(type_url=type_url, value=message.SerializeToString(deterministic=True))
+
+
+def _encoded_rbac(resource: dict[str, Any]) -> bytes:
+    """Encode an RBAC filter with the message's constructor, which is many times faster than the JSON parser.
+
+    That is possible because policies contain no type with a special JSON form, such as ``Any`` or ``Duration``.
+    """
+    fields = dict(resource["typed_config"])
+    type_url = fields.pop("@type")
+    rule_sets = {name: fields.pop(name) for name in ("rules", "shadow_rules") if name in fields}
+    try:
+        config = _RBAC_FILTERS[type_url](**fields)
+        for name, rules in rule_sets.items():
+            target = getattr(config, name)
+            target.CopyFrom(policy_pb2.RBAC(action=rules["action"]))
+            target.SetInParent()  # without it, a filter with no policies would allow everything
+            for label, policy in rules.get("policies", {}).items():  # one by one, to let other threads run
+                target.policies[label].CopyFrom(policy_pb2.Policy(**policy))
+    except (TypeError, ValueError) as error:
+        raise BadResource(str(error)) from error
+    packed = any_pb2.Any(type_url=type_url, value=config.SerializeToString(deterministic=True))
+    encoded: bytes = extension_pb2.TypedExtensionConfig(
+        name=resource["name"], typed_config=packed
+    ).SerializeToString()
+    return encoded
 
 
 @lru_cache(CHAIN_CACHE_SIZE)

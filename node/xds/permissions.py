@@ -19,7 +19,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from functools import lru_cache
 from itertools import product, takewhile
 from typing import NamedTuple
 from urllib.parse import quote
@@ -53,8 +52,6 @@ DOUBLE_DECODING = r".*(?:%25(?:2[eEfF]|5[cC])|/\.\.?(?:;|%3[bB])).*"
 _PATH_SAFE = "/!$&'()*+,;=:@~"
 _COMMA_COUNTS = (1, 2, 4)
 FLAT_STEPS_MAX = 8
-RULES_CACHE_SIZE = 256
-"""Size of the cache of compiled permission lists. Every change to a sidecar's configuration needs them again."""
 
 
 class _Step(NamedTuple):
@@ -64,11 +61,19 @@ class _Step(NamedTuple):
     conditions: list[Rule]
 
 
-@lru_cache(RULES_CACHE_SIZE)
-def permission_rules(permissions: tuple[Permission, ...], intention_jwt: JwtRequirement | None = None) -> list[Rule]:
+def for_plain_paths(rules: list[Rule]) -> Rule:
+    """Return the permission for requests that have an unambiguous path and match one of the rules.
+
+    Envoy compiles every occurrence of a regex separately, so the condition on the path is not repeated in each rule.
+    """
+    ambiguous = [negated(_path_regex(item)) for item in (NOT_UTF8, DOUBLE_DECODING)]
+    return all_of([any_of(rules), _path_regex(PLAIN_PATH), *ambiguous])
+
+
+def first_match_rules(permissions: tuple[Permission, ...], intention_jwt: JwtRequirement | None = None) -> list[Rule]:
     """Compile an ordered, first-match list of permissions to RBAC permissions, any of which may match.
 
-    ``intention_jwt`` is the JWT requirement for all requests. The result is shared, and must not be modified.
+    ``intention_jwt`` is the JWT requirement for all requests. The result is safe only within :func:`for_plain_paths`.
     """
     # An invalid permission denies everything that reaches it, so later ones cannot allow.
     valid = tuple(takewhile(lambda item: not compile_permission(item, intention_jwt).problem, permissions))
@@ -135,8 +140,7 @@ def _steps(permissions: tuple[Permission, ...], intention_jwt: JwtRequirement | 
     for permission in permissions:
         jwt_rules = [has_valid_jwt(item) for item in (intention_jwt, permission.jwt) if item is not None]
         if permission.action != DENY:
-            parts = [*_conditions(permission.http, deny=False), _path_regex(PLAIN_PATH)]
-            parts += [negated(_path_regex(item)) for item in (NOT_UTF8, DOUBLE_DECODING)]
+            parts = _conditions(permission.http, deny=False)
             if escapes_rejected:
                 parts.append(negated({"url_path": {"path": {"contains": "%"}}}))
             steps.append(_Step(True, [*parts, *jwt_rules]))
@@ -174,7 +178,7 @@ def headers_used(permissions: Iterable[Permission]) -> set[str]:
 
 
 def joined_headers(names: Iterable[str]) -> Rule:
-    """Return the filter that stores comma-joined header values in metadata for :func:`permission_rules`.
+    """Return the filter that stores comma-joined header values in metadata for :func:`first_match_rules`.
 
     Envoy omits values that are empty or longer than 8 KiB, so no ``allow`` on a value matches those.
     """

@@ -18,13 +18,13 @@ import msgspec
 from cryptography import x509
 from cryptography.x509.oid import NameOID
 
-from node.xds.jwt import has_valid_jwt
-from node.xds.permissions import headers_used, permission_rules
+from node.xds.grants import NOTHING, Grant, grant_of
+from node.xds.permissions import headers_used
 from node.xds.snapshot import Snapshot
 from node.xds.types import ANY
 from raftstate.model.certificates import Revocation
 from raftstate.model.identity import SpiffeId
-from raftstate.model.intention import ALLOW, ALLOW_JWT, DENY, WILDCARD, Intention, Permission, precedence
+from raftstate.model.intention import ALLOW, ALLOW_JWT, DENY, WILDCARD, Intention, precedence
 from raftstate.model.jwt import JwtForwarding, JwtRequirement
 
 Rule = dict[str, Any]
@@ -39,9 +39,7 @@ class Decision(msgspec.Struct, frozen=True):
     """The access that the highest-precedence intention grants to a source."""
 
     source: Source
-    allowed: tuple[Rule, ...]
-    """RBAC permissions, one of which must match; none if the source is denied."""
-    permissions: tuple[Permission, ...]
+    grant: Grant
     per_request: bool
     """Whether the decision is made for each request instead of for the connection."""
     shadows: tuple[Source, ...]
@@ -81,14 +79,8 @@ def decisions(snapshot: Snapshot) -> list[Decision]:
         )
         decided_sources[source] = None
         by_service.setdefault(service, []).append(source)
-        if action == DENY:
-            allowed = []
-        elif permissions:
-            allowed = permission_rules(permissions, jwt)
-        else:
-            allowed = [has_valid_jwt(jwt) if jwt is not None else ANY]
-        per_request = bool(permissions or jwt)
-        result.append(Decision(source, tuple(allowed), permissions, per_request, shadows))
+        grant = NOTHING if action == DENY else grant_of(permissions, jwt)
+        result.append(Decision(source, grant, bool(permissions or jwt), shadows))
     return result
 
 
@@ -103,6 +95,8 @@ def _fail_closed(intention: Intention, providers: set[str]) -> Intention:
             return required
         return msgspec.structs.replace(required, allow_missing=False)
 
+    if intention.jwt is None and not any(item.jwt for item in intention.permissions):
+        return intention
     permissions = tuple(msgspec.structs.replace(item, jwt=strict(item.jwt)) for item in intention.permissions)
     return msgspec.structs.replace(intention, permissions=permissions, jwt=strict(intention.jwt))
 
@@ -111,7 +105,7 @@ def policies_for(service: str, decided: Iterable[Decision], snapshot: Snapshot) 
     """Return RBAC policies with action ALLOW. If ``service`` is set, return only those for its instances."""
     return {
         _label(item.source): {
-            "permissions": list(item.allowed),
+            "permissions": list(item.grant.rules),
             "principals": [
                 _excluding(
                     principal(item.source, snapshot),
@@ -120,7 +114,7 @@ def policies_for(service: str, decided: Iterable[Decision], snapshot: Snapshot) 
             ],
         }
         for item in decided
-        if item.allowed and (not service or item.source[0] in (service, WILDCARD))
+        if (not service or item.source[0] in (service, WILDCARD)) and item.grant.rules
     }
 
 
@@ -131,8 +125,8 @@ def access(snapshot: Snapshot) -> Access:
     headers = any(provider.forwarding != JwtForwarding() for provider in snapshot.jwt_providers)
     all_decisions = decisions(snapshot)
     for item in all_decisions:
-        http, headers = http or item.per_request, headers or bool(headers_used(item.permissions))
-        if not item.allowed:
+        http, headers = http or item.per_request, headers or bool(item.grant.headers)
+        if not item.grant.rules:
             continue
         if item.source == ANY_CALLER:
             sources = None
@@ -147,17 +141,15 @@ def matched_headers(snapshot: Snapshot) -> set[str]:
     return headers_used(permission for item in _applicable_intentions(snapshot) for permission in item.permissions)
 
 
-def shadow(service: str, snapshot: Snapshot, *, http: bool) -> dict[str, Rule]:
-    """Return the policies that would apply without audit mode.
+def shadow(snapshot: Snapshot, *, http: bool) -> list[Decision]:
+    """Return the decisions that would apply without audit mode.
 
-    If ``http`` is false, L7 intentions allow nothing, because there are no requests to authorize. For ``service``,
-    see :func:`policies_for`.
+    If ``http`` is false, L7 intentions allow nothing, because there are no requests to authorize.
     """
-    shadow_decisions = [
-        decision if http or not decision.per_request else msgspec.structs.replace(decision, allowed=())
+    return [
+        decision if http or not decision.per_request else msgspec.structs.replace(decision, grant=NOTHING)
         for decision in decisions(snapshot)
     ]
-    return policies_for(service, shadow_decisions, snapshot)
 
 
 def revoked(snapshot: Snapshot, service: str = "") -> dict[str, Rule]:

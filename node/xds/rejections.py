@@ -183,7 +183,7 @@ class Rejections:
     def summary(self) -> str:
         """The rejected resources with Envoy's error messages; empty if there are none."""
         rows: dict[str, list[str]] = {}
-        for (url, name), reason in self.rejected.items():
+        for (url, name), reason in self.rejected.copy().items():  # the session may be compiling in a thread
             rows.setdefault(reason, []).append(f"{url.rpartition('.')[2]} {name}")
         return "; ".join(f"{', '.join(names)}: {reason}" for reason, names in rows.items())[:SUMMARY_CHARS_MAX]
 

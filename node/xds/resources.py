@@ -6,6 +6,8 @@ import hashlib
 import json
 from collections.abc import Mapping, Sequence
 
+import msgspec
+
 from node.xds import clusters, listeners, rbac, types
 from node.xds.callers import DEFAULT_CALLER, CallerChain
 from node.xds.snapshot import Snapshot
@@ -53,10 +55,14 @@ def resources(
     return by_type
 
 
-def _text(value: object) -> str:
-    return json.dumps(value, sort_keys=True)
+def _text(value: object) -> bytes:
+    """Return JSON with sorted keys. `json.dumps` gives the same text for ASCII, but is several times slower."""
+    try:
+        return msgspec.json.format(msgspec.json.encode(value, order="deterministic"), indent=0)
+    except UnicodeEncodeError:  # a lone surrogate in a user's JSON
+        return json.dumps(value, sort_keys=True).encode()
 
 
 def version_of(resource: Rule) -> str:
     """Return a content hash as the version, so that it is stable across agent restarts."""
-    return hashlib.sha256(_text(resource).encode()).hexdigest()[:16]
+    return hashlib.sha256(_text(resource)).hexdigest()[:16]

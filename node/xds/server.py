@@ -30,6 +30,7 @@ from node.http.acl.registration_permissions import registration_permissions
 from node.input.consul_json import BadJson, loads
 from node.tasks import wait_for_event
 from node.version import unsupported_envoy
+from node.worker_thread import WorkerThread
 from node.xds import messages, types
 from node.xds.delta import SubscriptionLimitError
 from node.xds.envoy_calls import EnvoyCalls
@@ -277,6 +278,9 @@ class XdsServer:
         return msgspec.structs.replace(registered.definition, id=sidecar_id)
 
 
+_COMPILER = WorkerThread("xds")
+
+
 class _Stream:
     """One Envoy's stream."""
 
@@ -299,6 +303,10 @@ class _Stream:
         self._reported_error: str | None = None
         self._on_unapplied = on_unapplied
         self._wake = asyncio.Event()
+        self._session_lock = asyncio.Lock()
+        """Held while the session is changed, which may happen in the compiler thread."""
+        self._compiling: asyncio.Future[Any] | None = None
+        """The latest call in the compiler thread."""
         self._sending: asyncio.Future[None] | None = None
         """The message that gRPC is sending."""
 
@@ -321,6 +329,8 @@ class _Stream:
             for part in parts:
                 part.cancel()
             await asyncio.gather(*parts, return_exceptions=True)
+            if self._compiling is not None:
+                await asyncio.wait([self._compiling])  # a thread cannot be cancelled
             if self._sending is not None:
                 # gRPC cannot end a stream while a message is being sent, and cancelling does not stop that.
                 await asyncio.wait([self._sending], timeout=SEND_TIMEOUT_S)
@@ -331,7 +341,8 @@ class _Stream:
 
     def applied(self) -> int:
         """Return the latest configuration version if Envoy has applied all of it, else 0."""
-        return self._feed.version if self._session.is_current else 0
+        is_behind = self._session_lock.locked() or self._wake.is_set()
+        return self._feed.version if not is_behind and self._session.is_current else 0
 
     def refresh_report(self) -> None:
         """Report the unapplied configuration again, after the sidecar's check changed for another reason."""
@@ -362,27 +373,42 @@ class _Stream:
     async def _until_rejected(self, token_rejected: TokenRejected) -> None:
         log.warning("Envoy of %s gets no more configuration: %s", self._first.node.id, await token_rejected())
 
+    async def _compile(self, change: Callable[..., Any], *args: Any) -> Any:
+        """Change the session in a thread, because that takes seconds for the largest configurations."""
+        self._compiling = asyncio.ensure_future(_COMPILER.run(change, *args))
+        return await asyncio.shield(self._compiling)
+
     async def _read(self) -> None:
         async for request in self._requests:
-            self._session.request(request)
+            async with self._session_lock:
+                if request.initial_resource_versions:
+                    await self._compile(self._session.request, request)
+                else:
+                    self._session.request(request)
             self._wake.set()
 
     async def _apply_updates(self) -> None:
         async for update in self._feed.updates():
-            if self._session.update(update) or update.mode is not None or update.limits is not None or update.tests:
+            async with self._session_lock:
+                changed = await self._compile(self._session.update, update)
+            if changed or update.mode is not None or update.limits is not None or update.tests:
                 self._wake.set()
 
     async def _write(self, known: KnownCallers) -> None:
+        deadline: float | None = None
         while True:
-            deadline = self._session.next_deadline
             await wait_for_event(self._wake, None if deadline is None else max(0.0, deadline - time.monotonic()))
-            self._wake.clear()
-            self._session.run_timers()
-            services, allows_unnamed = self._session.callers
-            known.watch(services, all_services=allows_unnamed)
-            self._session.update_callers(known.instances(), known.services())
-            await self._session.encode_large_filters()
-            for response in self._session.responses():
+            async with self._session_lock:
+                self._wake.clear()
+                self._session.run_timers()
+                services, allows_unnamed = self._session.callers
+                known.watch(services, all_services=allows_unnamed)
+                callers = known.instances(), known.services()
+                if not self._session.has_callers(*callers):
+                    await self._compile(self._session.update_callers, *callers)
+                responses = self._session.responses()
+                deadline = self._session.next_deadline
+            for response in responses:
                 await self._send(response)
             self._report()
 

@@ -10,7 +10,7 @@ from typing import Any
 from node.xds import messages, types
 from node.xds.callers import CallerAccess, FilterChains
 from node.xds.delta import Push, Subscriber
-from node.xds.encoded_filters import INLINE_PERMISSIONS_MAX, EncodedFilters
+from node.xds.encoded_resources import EncodedResources
 from node.xds.envoy_health_checks import HealthChecks
 from node.xds.filter_updates import FilterUpdates
 from node.xds.rejections import Rejections
@@ -32,7 +32,11 @@ STATE_SEPARATOR = "|"
 
 
 class Session:
-    """The resources that one Envoy has, and those that it should have."""
+    """The resources that one Envoy has, and those that it should have.
+
+    :meth:`request`, :meth:`update` and :meth:`update_callers` compile and encode resources. They use nothing that
+    belongs to the event loop, so they can be called in another thread, one at a time.
+    """
 
     def __init__(
         self,
@@ -52,16 +56,20 @@ class Session:
         self._initial_versions: dict[str, dict[str, str]] = {}
         """Versions of clusters and endpoints from an earlier stream of the Envoy, not compared yet."""
         self._builder = SnapshotBuilder()
+        self._snapshot: Snapshot | None = None
         self._subscriber = Subscriber()
         self._resources: Resources = {}
         self._versions: dict[str, dict[str, str]] = {}
         self._chains, self._generations = FilterChains(), UpstreamGenerations()
         self._access: CallerAccess | None = None
+        self._callers: tuple[list[str], bool] = [], False
         self._instances: Mapping[str, Sequence[str]] = {}
         self._services: Sequence[str] = ()
         self._rejections = Rejections(sidecar_id)
         self._filter_updates = FilterUpdates()
-        self._encoded_filters = EncodedFilters()
+        self._encoded = EncodedResources()
+        self._withdrawals_changed = False
+        """Whether the health checks have yet to be told which instances are withdrawn."""
         self._resend_at: float | None = None
         self._fallback_pending = False
         """Whether a rejected resource was replaced by a fallback, which must be sent now."""
@@ -128,7 +136,7 @@ class Session:
     @property
     def snapshot(self) -> Snapshot | None:
         """The sidecar's configuration; None while a section is missing."""
-        return self._builder.snapshot()
+        return self._snapshot
 
     @property
     def is_current(self) -> bool:
@@ -152,12 +160,16 @@ class Session:
         self._compile()
         return bool(self._resources)
 
+    def has_callers(self, instances: Mapping[str, Sequence[str]], services: Sequence[str]) -> bool:
+        """Whether :meth:`update_callers` would change nothing."""
+        return (instances, services) == (self._instances, self._services)
+
     def update_callers(self, instances: Mapping[str, Sequence[str]], services: Sequence[str]) -> bool:
         """Update the callers' known instances, by service, and the names of all services.
 
         Returns whether there may be something to send.
         """
-        if (instances, services) == (self._instances, self._services):
+        if self.has_callers(instances, services):
             return False
         self._instances, self._services = instances, services
         self._compile()
@@ -166,13 +178,14 @@ class Session:
     @property
     def callers(self) -> tuple[list[str], bool]:
         """Services that intentions allow by name, and whether others are allowed too."""
-        return ([], False) if self._access is None else (self._access.services(), self._access.allows_unnamed)
+        return self._callers
 
     def _compile(self) -> None:
-        snapshot = self._builder.snapshot()
+        snapshot = self._snapshot = self._builder.snapshot()
         if snapshot is None:
             return
         self._access = CallerAccess(snapshot.enforced())
+        self._callers = self._access.services(), self._access.allows_unnamed
         self._chains.update(self._access, self._instances, self._services)
         if self._chains.access_unchanged:
             self._rejections.before, self._chains.access_unchanged = self._access, False
@@ -187,7 +200,8 @@ class Session:
         untracked |= {upstream_of(name) for name in before.keys() & after.keys() if before[name] != after[name]}
         self._mark_untracked(untracked)
         self._compare_initial_versions()
-        self._checks.withdraw(self._sidecar_id, self._withdrawn_endpoints.labels())
+        self._encoded.replace(self._resources, self._versions)
+        self._withdrawals_changed = True
 
     def _compare_initial_versions(self) -> None:
         """Compare the versions that Envoy has from an earlier stream with the current ones."""
@@ -242,7 +256,7 @@ class Session:
             )
             self._generations.increment(name)
         self._build_resources()
-        self._checks.withdraw(self._sidecar_id, self._withdrawn_endpoints.labels())
+        self._withdrawals_changed = True
 
     def _build_resources(self) -> None:
         snapshot = self._builder.snapshot()
@@ -265,17 +279,11 @@ class Session:
             state = self._chains.state() if name == types.MESH_LISTENER else self._generations.state(name)
             listeners[name] = f"{state}{STATE_SEPARATOR}{version}"
 
-    async def encode_large_filters(self) -> None:
-        """Encode the filters for many permissions without blocking the event loop. Call before :meth:`responses`."""
-        intentions = () if (snapshot := self.snapshot) is None else snapshot.intentions
-        is_large = sum(len(item.permissions) for item in intentions) > INLINE_PERMISSIONS_MAX
-        filters = self._resources.get(types.EXTENSION, {}) if is_large else {}
-        await self._encoded_filters.replace(
-            {self._versions[types.EXTENSION][name]: config for name, config in filters.items()}
-        )
-
     def responses(self) -> list[Any]:
         """Return the ``DeltaDiscoveryResponse`` messages to send now, in order."""
+        if self._withdrawals_changed:
+            self._withdrawals_changed = False
+            self._checks.withdraw(self._sidecar_id, self._withdrawn_endpoints.labels())
         responses = self._responses()
         if self._filter_updates.mark_sent():
             self._build_resources()
@@ -363,7 +371,8 @@ class Session:
         self._rejections.record_push(push, resources, self._access)
         for name in push.send:
             try:
-                encoded = self._encoded_filters.get(versions[name]) or messages.encode(push.type_url, resources[name])
+                encoded = self._encoded.get(push.type_url, name, versions[name])
+                encoded = encoded or messages.encode(push.type_url, resources[name])
                 rows.append((name, versions[name], encoded))
             except messages.BadResource as error:
                 invalid[name] = f"cannot encode the resource: {error}"

@@ -12,7 +12,7 @@ from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
 from node.xds import rbac, types
-from node.xds.permissions import permission_rules
+from node.xds.grants import grant_of
 from node.xds.resources import resources
 from proxy.authz import compile_policy
 from proxy.authz.request import Request, normalize_path
@@ -155,7 +155,7 @@ def test_the_first_of_many_permissions_decides(listed: list[tuple[str, int]]) ->
 
 def test_denials_are_not_repeated_for_each_later_permission() -> None:
     permissions = tuple(Permission(("deny", "allow")[n % 2], HTTPMatch(path_prefix=f"/p{n}/")) for n in range(128))
-    assert repr(permission_rules(permissions)).count("'prefix': '/p0/'") <= 8
+    assert repr(grant_of(permissions, None).rules).count("'prefix': '/p0/'") <= 8
 
 
 @pytest.mark.parametrize(
@@ -213,7 +213,7 @@ def test_a_regex_may_match_a_comma_but_not_a_second_header_value(commas: int, ad
 def test_an_envoy_with_an_older_bootstrap_accepts_every_permission() -> None:
     """It allows 100 instructions for an expression, counted for UTF-8 up to Envoy 1.39.0."""
     role = HTTPMatch(header=(HeaderMatch("x-role", regex="a"),), path_prefix="/v1")
-    found = list(_expressions(permission_rules((Permission("allow", role),))))
+    found = list(_expressions(list(grant_of((Permission("allow", role),), None).rules)))
     assert len(found) > 8
     assert max(re2.compile(one).programsize for one in found) <= 100
 

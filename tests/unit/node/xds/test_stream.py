@@ -35,9 +35,8 @@ class Session:
 
     def run_timers(self) -> None: ...
 
-    def update_callers(self, *_: Any) -> None: ...
-
-    async def encode_large_filters(self) -> None: ...
+    def has_callers(self, *_: Any) -> bool:
+        return True
 
     def responses(self) -> list[str]:
         return ["clusters"]
