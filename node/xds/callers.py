@@ -112,6 +112,11 @@ class CallerAccess:
         """Whether some instance of a service is allowed."""
         return any(self.permissions(*item) for item in self.identities(Caller(service, "")))
 
+    def services_removed_since(self, before: CallerAccess) -> list[str]:
+        """Return the services, among those named then or now, that had some access and have none left."""
+        named = {*self._named_instances, *before._named_instances} - {"", WILDCARD}
+        return [service for service in named if not self.admits(service) and before.admits(service)]
+
     def revokes_from(self, before: CallerAccess, caller: Caller) -> bool:
         """Whether the caller has lost any access since ``before``. If in doubt, return True."""
         if not self.serials <= before.serials or not before.roots <= self.roots:

@@ -303,12 +303,7 @@ def rbac_filters(snapshot: Snapshot, access: rbac.Access, services: Iterable[str
         if snapshot.audits:
             shadow = rbac.policies_for(service, audited, snapshot)
             allow["shadow_rules"] = {"action": "ALLOW", "policies": shadow}
-        deny = {"action": "DENY", "policies": rbac.revoked(snapshot, service)}
-        configs[_for_service(types.REVOKED_RBAC, service)] = {
-            "@type": network,
-            "stat_prefix": "revoked",
-            "rules": deny,
-        }
+        configs[_for_service(types.REVOKED_RBAC, service)] = rbac.denial_filter(rbac.revoked(snapshot, service))
         configs[_for_service(types.HTTP_RBAC + suffix, service)] = {"@type": http, **allow}
         if not access.http:
             config = {"@type": network, "stat_prefix": "intentions", **allow}

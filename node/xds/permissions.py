@@ -169,7 +169,12 @@ def _first_match(steps: list[_Step]) -> list[Rule]:
 
 
 def _excluded(steps: list[_Step]) -> list[Rule]:
-    return [negated(all_of(step.conditions)) for step in steps if not step.allows]
+    """Return the condition, if any, that no denying step matches. An alternative that they share is listed once."""
+    denials = [all_of(step.conditions) for step in steps if not step.allows]
+    alternatives = {
+        id(rule): rule for denial in denials for rule in denial.get("or_rules", {"rules": [denial]})["rules"]
+    }
+    return [negated(any_of(list(alternatives.values())))] if denials else []
 
 
 def headers_used(permissions: Iterable[Permission]) -> set[str]:
@@ -250,10 +255,10 @@ def _path(http: HTTPMatch, *, deny: bool) -> Rule | None:
     if ";" in http.path_regex:
         return rule
     # A regex cannot be adapted to ignore parameters, so a path that has any matches a deny and never an allow.
-    parameters = [{"url_path": {"path": {"contains": item}}} for item in (";", "%3b", "%3B")]
-    return any_of([rule, *parameters]) if deny else all_of([rule, *map(negated, parameters)])
+    return any_of([rule, _HAS_PARAMETERS]) if deny else all_of([rule, negated(_HAS_PARAMETERS)])
 
 
+_HAS_PARAMETERS = any_of([{"url_path": {"path": {"contains": item}}} for item in (";", "%3b", "%3B")])
 _PARAMETER = "(?:;[^/]*)?"
 _EMPTY_SEGMENTS = "(?:/;[^/]*)*"
 """Path segments that are empty without their parameters."""

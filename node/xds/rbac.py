@@ -21,7 +21,7 @@ from cryptography.x509.oid import NameOID
 from node.xds.grants import NOTHING, Grant, grant_of
 from node.xds.permissions import headers_used
 from node.xds.snapshot import Snapshot
-from node.xds.types import ANY
+from node.xds.types import ANY, NETWORK_RBAC_TYPE
 from raftstate.model.certificates import Revocation
 from raftstate.model.identity import SpiffeId
 from raftstate.model.intention import ALLOW, ALLOW_JWT, DENY, WILDCARD, Intention, precedence
@@ -173,6 +173,11 @@ def revoked(snapshot: Snapshot, service: str = "") -> dict[str, Rule]:
                 "principals": principals,
             }
     return policies
+
+
+def denial_filter(policies: dict[str, Rule]) -> Rule:
+    """Return the configuration of the network filter that closes the connections which match a policy."""
+    return {"@type": NETWORK_RBAC_TYPE, "stat_prefix": "revoked", "rules": {"action": "DENY", "policies": policies}}
 
 
 def is_revoked(service: str, instance: str, revocations: Iterable[Revocation]) -> bool:

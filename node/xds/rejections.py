@@ -121,7 +121,7 @@ class Rejections:
             revokes = self._revokes(key, resource, accepted, access)
             if type_url == types.EXTENSION and resource["typed_config"]["@type"] in _RBAC_TYPES:
                 # Even if no access is revoked: Envoy accepts no listener that uses a rejected filter.
-                fallback = _SentResource(_deny_all(resource), None) if revokes else accepted
+                fallback = _SentResource(deny_all(resource), None) if revokes else accepted
                 if fallback is None:
                     continue
                 self._fallbacks[name] = version_of(resource), fallback
@@ -198,7 +198,7 @@ def _service(key: Key) -> str:
     return types.service_of(key[1]) if key[0] == types.EXTENSION else ""
 
 
-def _deny_all(resource: dict[str, Any]) -> dict[str, Any]:
+def deny_all(resource: dict[str, Any]) -> dict[str, Any]:
     """Return an RBAC filter configuration that allows nothing."""
     config = resource["typed_config"]
     fields = {name: config[name] for name in ("@type", "stat_prefix") if name in config}

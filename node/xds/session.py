@@ -10,6 +10,7 @@ from typing import Any
 from node.xds import messages, types
 from node.xds.callers import CallerAccess, FilterChains
 from node.xds.delta import Push, Subscriber
+from node.xds.early_denials import EarlyDenials
 from node.xds.encoded_resources import EncodedResources
 from node.xds.envoy_health_checks import HealthChecks
 from node.xds.filter_updates import FilterUpdates
@@ -67,6 +68,7 @@ class Session:
         self._services: Sequence[str] = ()
         self._rejections = Rejections(sidecar_id)
         self._filter_updates = FilterUpdates()
+        self._early_denials = EarlyDenials()
         self._encoded = EncodedResources()
         self._withdrawals_changed = False
         """Whether the health checks have yet to be told which instances are withdrawn."""
@@ -184,7 +186,9 @@ class Session:
         snapshot = self._snapshot = self._builder.snapshot()
         if snapshot is None:
             return
-        self._access = CallerAccess(snapshot.enforced())
+        previous, self._access = self._access, CallerAccess(snapshot.enforced())
+        if previous is not None:
+            self._early_denials.record(previous, self._access, snapshot, self._resources[types.EXTENSION])
         self._callers = self._access.services(), self._access.allows_unnamed
         self._chains.update(self._access, self._instances, self._services)
         if self._chains.access_unchanged:
@@ -256,7 +260,7 @@ class Session:
             )
             self._generations.increment(name)
         self._build_resources()
-        self._withdrawals_changed = True
+        self._checks.withdraw(self._sidecar_id, self._withdrawn_endpoints.labels())
 
     def _build_resources(self) -> None:
         snapshot = self._builder.snapshot()
@@ -279,18 +283,39 @@ class Session:
             state = self._chains.state() if name == types.MESH_LISTENER else self._generations.state(name)
             listeners[name] = f"{state}{STATE_SEPARATOR}{version}"
 
-    def responses(self) -> list[Any]:
-        """Return the ``DeltaDiscoveryResponse`` messages to send now, in order."""
+    def publish_withdrawals(self) -> None:
+        """Fail the health checks of withdrawn instances. Unlike compiling, this must run on the event loop."""
         if self._withdrawals_changed:
             self._withdrawals_changed = False
             self._checks.withdraw(self._sidecar_id, self._withdrawn_endpoints.labels())
-        responses = self._responses()
+
+    def responses(self) -> list[Any]:
+        """Return the ``DeltaDiscoveryResponse`` messages to send now, in order."""
+        self.publish_withdrawals()
+        responses = self._deny_early() + self._responses()
         if self._filter_updates.mark_sent():
             self._build_resources()
             responses += self._responses()
         while self._fallback_pending:
             self._fallback_pending = False
             responses += self._responses()
+        return responses
+
+    def _deny_early(self) -> list[Any]:
+        """Return the responses with :mod:`node.xds.early_denials`, which the regular ones then replace."""
+        if self._snapshot is None or not (filters := self._early_denials.take(self._snapshot)):
+            return []
+        url = types.EXTENSION
+        regular, versions = self._resources[url], self._versions[url]
+        self._resources[url] = regular | filters
+        self._versions[url] = versions | {name: version_of(config) for name, config in filters.items()}
+        others = versions.keys() - filters.keys()
+        push = self._subscriber.push(
+            url, self._versions[url], hold=others, keep=self._subscriber.subscribed(url), removing=False
+        )
+        responses = [] if push is None else self._responses_for(push)
+        versions[types.REVOKED_RBAC] = versions.pop(types.REVOKED_RBAC)  # restore it last, after the large filter
+        self._resources[url], self._versions[url] = regular, versions
         return responses
 
     def _responses(self) -> list[Any]:

@@ -6,6 +6,7 @@ import asyncio
 import json
 import subprocess
 import sys
+import threading
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any, cast
@@ -16,7 +17,8 @@ import pytest
 from cli.main import main
 from node.protocol import ApplyReply, ApplyRequest, decode
 from node.server.writes import ServerWrites
-from raftstate.chain import KINDS, BadEntry
+from raftstate.chain import KINDS, BadEntry, entry_limits
+from raftstate.chain.kinds.ingress_gateway import IngressListener, IngressService
 from raftstate.model.intention import HeaderMatch, HTTPMatch, Intention, Permission
 from raftstate.model.wire import to_msgpack
 from raftstate.state import commands as c
@@ -145,3 +147,36 @@ async def test_the_agent_and_dry_runs_also_reject_oversized_entries(
     (file := tmp_path / "route.json").write_text(json.dumps(TOO_MANY_HOSTS))
     assert main(["validate", str(file)]) == 1
     assert "too large" in "".join(capsys.readouterr())
+
+
+async def test_limits_are_not_measured_on_the_event_loop(monkeypatch: pytest.MonkeyPatch) -> None:
+    threads = []
+    for name in ("limit_problem", "size_problem"):
+        monkeypatch.setattr(f"node.server.admission.{name}", lambda *_: threads.append(threading.current_thread()))
+    assert await Leader().refusal(set_entry(HTTP)) == ""
+    assert len(threads) == 2
+    assert threading.current_thread() not in threads
+
+
+def test_a_regex_is_compiled_once_however_often_it_is_measured(monkeypatch: pytest.MonkeyPatch) -> None:
+    compile_regex, compiled = entry_limits.compile_regex, []
+    monkeypatch.setattr(entry_limits, "compile_regex", lambda text: compiled.append(text) or compile_regex(text))
+    for count in (200, 200, 201):
+        routes = [{"Match": {"HTTP": {"PathRegex": f"/measured-once/{n}"}}} for n in range(count)]
+        assert entry_limits.limit_problem("service-router", "web", {"Routes": routes}) == ""
+    assert len(compiled) == 201
+
+
+def test_the_hosts_of_an_ingress_gateway_are_not_compared_pairwise() -> None:
+    comparisons = []
+
+    class Host(str):
+        __hash__ = str.__hash__
+
+        def __eq__(self, other: object) -> bool:
+            comparisons.append(other)
+            return str.__eq__(self, other)
+
+    service = IngressService(name="web", hosts=tuple(map(Host, hosts(500))))
+    assert not list(IngressListener(80, "http", services=(service,)).problems())
+    assert len(comparisons) < 5 * 500

@@ -49,6 +49,7 @@ class Asking:
         self.version += 1
         snapshot = make_snapshot(upstreams=(self.upstream,), revocations=self.revoked)
         self.session.update(SidecarUpdate(version=self.version, **msgspec.structs.asdict(snapshot)))
+        self.session.publish_withdrawals()
 
     def generation(self) -> int:
         """Return how often all calls through the upstream were ended."""
