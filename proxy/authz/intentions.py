@@ -54,7 +54,7 @@ class Decision:
         return self.jwt_reply.message if self.jwt_reply is not None else ""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class _Rule:
     """The possible decisions of one intention, precomputed at compile time."""
 
@@ -74,6 +74,19 @@ class _Rule:
     by_method: bool = False
     by_jwt: bool = False
     """Whether a permission has JWT requirements."""
+    pending: Intention | None = None
+    """The intention, until its permissions are compiled.
+
+    That waits for the first request, because compiling those of all sources would block the event loop for seconds.
+    """
+
+    def compile_permissions(self, intention: Intention) -> None:
+        self.permissions = tuple([compile_permission(item, intention.jwt) for item in intention.permissions])
+        self.by_jwt = any(item.requirements for item in self.permissions)
+        errors = "; ".join([item.problem for item in self.permissions if item.problem])
+        reason = f"{self.invalid.reason}: {errors}"
+        self.invalid = Decision(False, intention, reason, intention.permissions, by_path=self.by_path)
+        self.pending = None
 
     @property
     def strictness(self) -> int:
@@ -157,6 +170,8 @@ class Policy:
         rule = self._find(source, service, instance)
         if rule is None:
             return self._default
+        if rule.pending is not None:
+            rule.compile_permissions(rule.pending)
         if not rule.permissions:
             return (
                 self._with_token(rule.allowed, rule.requirements, request) if rule.requirements else rule.connection
@@ -267,14 +282,12 @@ def _compile(intention: Intention) -> _Rule:
         f"{_side(intention.destination_name, intention.destination_service)} "
         f"(ID: {intention.id}, Precedence: {precedence(intention)})"
     )
-    permissions: tuple[CompiledPermission, ...] = ()
     if intention.action in (ALLOW, ALLOW_JWT) and intention.jwt is not None and not intention.permissions:
         return _compile_jwt_only(intention, intention.jwt, label)
     if intention.permissions:
         if intention.action == DENY:
             connection = Decision(False, intention, f"denied: both an action and permissions are set: {label}")
         else:
-            permissions = tuple(compile_permission(permission, intention.jwt) for permission in intention.permissions)
             connection = Decision(
                 True, intention, f"matched L7 intention: {label}: authorized per request", intention.permissions
             )
@@ -284,9 +297,8 @@ def _compile(intention: Intention) -> _Rule:
         )
     else:
         connection = Decision(False, intention, f"invalid intention, denied: action {intention.action!r}: {label}")
-    if not permissions:
+    if not connection.permissions:
         return _Rule(connection, connection, (), connection, connection, connection, connection, connection)
-    errors = "; ".join(permission.problem for permission in permissions if permission.problem)
 
     matches = [permission.http for permission in intention.permissions]
     by_path = any(match.path_exact or match.path_prefix or match.path_regex for match in matches)
@@ -298,15 +310,15 @@ def _compile(intention: Intention) -> _Rule:
     return _Rule(
         connection=connection,
         l4=request(False, "denied: its permissions apply only to HTTP requests"),
-        permissions=permissions,
+        permissions=(),
         allowed=request(True, "a permission allows the request"),
         denied=request(False, "a permission denies the request"),
         unmatched=request(False, "no permission covers the request"),
         ambiguous=request(False, "denied: the request's path is ambiguous", True),
-        invalid=request(False, f"denied: the permission is invalid: {errors}"),
+        invalid=request(False, "denied: the permission is invalid"),
         by_path=by_path,
         by_method=any(match.methods for match in matches),
-        by_jwt=any(permission.requirements for permission in permissions),
+        pending=intention,
     )
 
 

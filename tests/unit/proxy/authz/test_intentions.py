@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+import re2
 
 from proxy.authz import Request, compile_policy
 from proxy.authz.permission import check_permission
@@ -281,3 +282,15 @@ def test_verbs() -> None:
     for wrong in ("", "FETCH", "http,GET", "CONNECT", "GET,,POST"):
         with pytest.raises(ValueError, match="GET, HEAD, POST"):
             verbs_to_permissions(wrong)
+
+
+def test_only_the_permissions_of_a_source_that_sends_a_request_are_compiled(monkeypatch: pytest.MonkeyPatch) -> None:
+    compile_regex, compiled = re2.compile, []
+    monkeypatch.setattr(re2, "compile", lambda text, options: compiled.append(text) or compile_regex(text, options))
+    policy_of = [Intention(name, "db", permissions=(allow(path_regex=f"/{name}/.+"),)) for name in ("web", "api")]
+    policy = compile_policy(policy_of, False)
+    assert policy.decide(WEB, "db", "").allowed
+    assert not compiled
+    for _ in range(2):
+        assert policy.decide_request(WEB, "db", "", Request.of("GET", "/web/1")).allowed
+    assert compiled == ["/web/.+"]
