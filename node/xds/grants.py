@@ -9,7 +9,7 @@ from weakref import WeakValueDictionary
 
 from node.xds.jwt import has_valid_jwt
 from node.xds.permissions import first_match_rules, for_plain_paths, headers_used
-from node.xds.types import ANY, Rule
+from node.xds.types import ANY, Rule, SharedRules
 from raftstate.model.intention import Permission
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.wire import to_msgpack
@@ -19,7 +19,7 @@ from raftstate.model.wire import to_msgpack
 class Grant:
     """The requests that a caller may make. It is shared, and its rules must not be modified."""
 
-    rules: tuple[Rule, ...]
+    rules: list[Rule]
     """RBAC permissions, one of which must match; none if the caller is denied."""
     parts: frozenset[str]
     """Identifies each alternative in ``rules``. A grant allows at least as much as one with a subset of its parts."""
@@ -30,10 +30,10 @@ class Grant:
 
 
 def _single(rule: Rule) -> Grant:
-    return Grant((rule,), frozenset({json.dumps(rule, sort_keys=True)}))
+    return Grant([rule], frozenset({json.dumps(rule, sort_keys=True)}))
 
 
-NOTHING, EVERYTHING = Grant((), frozenset()), _single(ANY)
+NOTHING, EVERYTHING = Grant([], frozenset()), _single(ANY)
 _in_use: WeakValueDictionary[tuple[tuple[Permission, ...], JwtRequirement | None], Grant] = WeakValueDictionary()
 """A grant stays here while some Envoy's configuration has it, so a change compiles only the sources that changed."""
 
@@ -48,11 +48,17 @@ def grant_of(permissions: tuple[Permission, ...], jwt: JwtRequirement | None) ->
     return grant
 
 
+def _digest(value: object) -> str:
+    return hashlib.blake2b(to_msgpack(value), digest_size=16).hexdigest()
+
+
 def _compile(permissions: tuple[Permission, ...], jwt: JwtRequirement | None) -> Grant:
     rules = first_match_rules(permissions, jwt)
+    shared = SharedRules([for_plain_paths(rules)] if rules else [])
+    shared.digest = _digest(shared)
     return Grant(
-        (for_plain_paths(rules),) if rules else (),
-        frozenset(hashlib.blake2b(to_msgpack(rule), digest_size=16).hexdigest() for rule in rules),
+        shared,
+        frozenset(map(_digest, rules)),
         frozenset(headers_used(permissions)),
         any(permission.http.methods for permission in permissions),
     )

@@ -148,13 +148,23 @@ def _encoded_rbac(resource: dict[str, Any]) -> bytes:
             target.CopyFrom(policy_pb2.RBAC(action=rules["action"]))
             target.SetInParent()  # without it, a filter with no policies would allow everything
             for label, policy in rules.get("policies", {}).items():  # one by one, to let other threads run
-                target.policies[label].CopyFrom(policy_pb2.Policy(**policy))
+                target.policies[label].CopyFrom(policy_pb2.Policy(principals=policy["principals"]))
+                target.policies[label].MergeFromString(_encoded_permissions(policy["permissions"]))
     except (TypeError, ValueError) as error:
         raise BadResource(str(error)) from error
     packed = any_pb2.Any(type_url=type_url, value=config.SerializeToString(deterministic=True))
     encoded: bytes = extension_pb2.TypedExtensionConfig(
         name=resource["name"], typed_config=packed
     ).SerializeToString()
+    return encoded
+
+
+def _encoded_permissions(rules: list[types.Rule]) -> bytes:
+    if isinstance(rules, types.SharedRules) and rules.encoded is not None:
+        return rules.encoded
+    encoded: bytes = policy_pb2.Policy(permissions=list(rules)).SerializeToString(deterministic=True)
+    if isinstance(rules, types.SharedRules):
+        rules.encoded = encoded
     return encoded
 
 

@@ -105,7 +105,7 @@ def policies_for(service: str, decided: Iterable[Decision], snapshot: Snapshot) 
     """Return RBAC policies with action ALLOW. If ``service`` is set, return only those for its instances."""
     return {
         _label(item.source): {
-            "permissions": list(item.grant.rules),
+            "permissions": item.grant.rules,
             "principals": [
                 _excluding(
                     principal(item.source, snapshot),

@@ -63,6 +63,20 @@ def _text(value: object) -> bytes:
         return json.dumps(value, sort_keys=True).encode()
 
 
+def _with_digests(resource: Rule) -> Rule:
+    """Return an RBAC filter with digests in place of its shared permissions, and any other resource unchanged."""
+
+    def short(policy: Rule) -> Rule:
+        rules = policy["permissions"]
+        return {**policy, "permissions": rules.digest} if isinstance(rules, types.SharedRules) else policy
+
+    config = dict(resource.get("typed_config", ()))
+    for name in config.keys() & {"rules", "shadow_rules"}:
+        if policies := config[name].get("policies"):
+            config[name] = {**config[name], "policies": {label: short(policy) for label, policy in policies.items()}}
+    return {**resource, "typed_config": config} if config else resource
+
+
 def version_of(resource: Rule) -> str:
     """Return a content hash as the version, so that it is stable across agent restarts."""
-    return hashlib.sha256(_text(resource)).hexdigest()[:16]
+    return hashlib.sha256(_text(_with_digests(resource))).hexdigest()[:16]

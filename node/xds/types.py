@@ -8,6 +8,15 @@ from typing import Any
 Rule = dict[str, Any]
 """Any piece of Envoy configuration in its JSON form, such as a listener, a filter or an RBAC rule."""
 
+
+class SharedRules(list[Rule]):
+    """The RBAC permissions of a policy that many versions of a filter share. They are hashed and encoded once."""
+
+    digest = ""
+    encoded: bytes | None = None
+    """A ``Policy`` with only these permissions, once it has been needed."""
+
+
 _PREFIX = "type.googleapis.com/"
 CLUSTER = _PREFIX + "envoy.config.cluster.v3.Cluster"
 ENDPOINTS = _PREFIX + "envoy.config.endpoint.v3.ClusterLoadAssignment"
