@@ -254,6 +254,14 @@ def resolve_token(args: Args) -> str:
     return _validate_token(token, f"the token in {path}") if token else ""
 
 
+def token_source(args: Args) -> str:
+    """Return where :func:`resolve_token` finds the token, for error messages; empty if there is none."""
+    if not args.given("token-file") and setting(args, "token").strip():
+        return "-token" if args.text("token") else _variable(_VARIABLES["token"])[0]
+    path = setting(args, "token-file")
+    return f"the file {path}" if path else ""
+
+
 def _validate_token(token: str, what: str) -> str:
     if not _CREDENTIAL.fullmatch(token):
         raise UsageError(

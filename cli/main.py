@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from cli.compiled import stale_warning
-from cli.errors import EXIT_CODES, EXIT_FAILED, EXIT_USAGE, CliError, NoAgent, UsageError
+from cli.errors import EXIT_CODES, EXIT_FAILED, EXIT_USAGE, CliError, NoAgent, Rejected, UsageError
 from cli.flags import (
     HELP,
     Command,
@@ -217,6 +217,17 @@ def run(argv: Sequence[str]) -> int:
         return 0
     try:
         return command.run(args) or 0
+    except Rejected as error:
+        if error.status != 403 or not str(error).endswith("ACL not found"):
+            raise
+        from cli.connection import token_source
+
+        source = token_source(args)
+        token = f"the token from {source}" if source else "the agent's default token"
+        advice = (
+            "it was deleted, has expired or belongs to another cluster. Use a valid token (lictor acl token list)"
+        )
+        raise Rejected(f"{error}: {token} does not exist; {advice}", error.status, error.reason) from None
     except Exception as error:
         from node.errors import NodeError  # a slow import that most commands do not need
 

@@ -61,7 +61,11 @@ def _tls_problem(pair: KeyPair) -> str:
         return _REASONS.get(error.reason) or (error.reason or "a PEM block is damaged").lower().replace("_", " ")
     try:
         _handshake(server)
-    except ssl.SSLError:
+    except ssl.SSLError as error:
+        if error.reason == "EXCESSIVE_MESSAGE_SIZE":
+            return (
+                "its chain is larger than the 100 KiB that TLS clients accept: include only its own intermediate CAs"
+            )
         return "TLS clients do not support its type of key: use RSA, or ECDSA with P-256 or P-384"
     return ""
 

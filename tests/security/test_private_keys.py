@@ -160,6 +160,7 @@ def test_certificates_that_a_gateway_cannot_serve_are_reported() -> None:
     assert "Certificate cannot be read" in key_problem(pair.certificate + DAMAGED, pair.key)
     assert "incomplete" in key_problem(pair.certificate + Pair().certificate[:100], pair.key)
     assert "PrivateKey cannot be read" in key_problem(pair.certificate, pair.key[:100])
+    assert "100 KiB" in key_problem(pair.certificate * (250_000 // len(pair.certificate)), pair.key)
     for private, reason in (
         (rsa.generate_private_key(65537, 1024), "too weak"),
         (ec.generate_private_key(ec.SECP256K1()), "do not support"),

@@ -96,6 +96,8 @@ async def _pairs(ctx: Context, request: web.Request) -> tuple[list[dict[str, Any
 
 def _intention(body: IntentionBody) -> Intention:
     """Return an intention as it would be stored. Raises BadRequest."""
+    if body.action == DENY:  # a stored denial is returned with its entry's JWT, which has no effect on it
+        body = msgspec.structs.replace(body, jwt=None)
     row = body.intention()
     if row.action not in (ALLOW, DENY) and not row.permissions:
         raise BadRequest(

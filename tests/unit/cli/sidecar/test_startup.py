@@ -51,6 +51,18 @@ def test_an_invalid_token_is_not_waited_for() -> None:
         RetryingApi(agent.address).get("/v1/agent/services")
 
 
+@pytest.mark.parametrize("command", ["proxy -sidecar-for web", "envoy -bootstrap -sidecar-for web"])
+def test_the_error_for_an_unknown_token_names_its_source(
+    command: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (file := tmp_path / "token").write_text("the-secret")
+    with fake_agent.agent(lambda *_: (403, b"ACL not found")) as agent:
+        assert main(["connect", *command.split(), "-http-addr", agent.address, "-token-file", str(file)]) == 1
+    error = capsys.readouterr().err
+    assert f"ACL not found: the token from the file {file} does not exist" in error
+    assert "the-secret" not in error
+
+
 def test_an_older_agent_has_nothing_to_add() -> None:
     with fake_agent.agent(lambda *_: (404, b"Invalid URL path")) as agent:
         assert fetch_startup(Api(agent.address), "web", "web") == Startup()

@@ -110,6 +110,9 @@ async def test_the_effects_of_a_change_are_filtered_by_read_permission(tmp_path:
         assert await simulate(reader, Intentions=rows) == [("web", "depends", "")], "paths are for operators"
         assert await simulate(operator, Default="allow") == [("cart", "allowed", ""), ("web", "allowed", "")]
         assert await simulate(operator) == []
+        inherited = {"Action": "deny", "JWT": {"Providers": [{"Name": "idp"}]}}
+        denials = [{"SourceName": "other", "DestinationName": "api", **inherited}]
+        assert await simulate(operator, Intentions=denials) == [], "as the API returns it under a top-level JWT"
         for body in (
             {"Default": "maybe"},
             {"Delete": ["7"]},
