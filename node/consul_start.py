@@ -14,6 +14,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from node.auto_join.resolver import join_addresses
+from node.auto_join.sources import describe
 from node.config import CLIENT, SERVER, ClusterConfig
 from node.config_file import read_tables
 from node.consul_config.agent import HEADER, ConsulAgent
@@ -153,10 +155,10 @@ class ConsulStart:
         notify_ready()  # otherwise a service manager would time out while the hosts are set up one by one
         try:
             if joining.addresses or joining.bootstrap_expect:
-                log.info(
-                    "join: %s is looking for its cluster at %s", self._agent.node, ", ".join(joining.addresses) or "…"
-                )
-                cluster = await port.discover(joining.addresses, joining.attempts_max, joining.interval_s)
+                entries = ", ".join(map(describe, joining.addresses))
+                log.info("join: %s is looking for its cluster at %s", self._agent.node, entries or "…")
+                async with join_addresses(joining.addresses, joining.interval_s) as addresses:
+                    cluster = await port.discover(addresses, joining.attempts_max, joining.interval_s)
             else:
                 cluster = await self._wait_for_join(config, port)
             if cluster.is_initial_server:

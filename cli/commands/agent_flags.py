@@ -54,7 +54,7 @@ _HELP_TEXTS = {
     "node": "node name (default: the hostname)",
     "node-meta": "node metadata; may be repeated",
     "recursor": "upstream DNS server for other domains; may be repeated",
-    "retry-join": "agent to join: HOST or HOST:PORT (default join port 8301); may be repeated",
+    "retry-join": "agent to join: HOST[:PORT] (default 8301), provider=CLOUD ... or exec=COMMAND; may be repeated",
     "server": "run a server, not a client agent",
     "serf-lan-port": "port that other hosts use to join the cluster (default 8301)",
 }

@@ -16,8 +16,8 @@ HEADER = "# Written at each start from the Consul configuration of this agent. C
 class Joining:
     """How an agent discovers the other agents."""
 
-    addresses: tuple[str, ...] = ()
-    """``HOST`` or ``HOST:PORT`` of other agents' join ports."""
+    addresses: tuple[str, ...] = field(default=(), repr=False)
+    """``HOST`` or ``HOST:PORT`` of other agents' join ports, and auto-join entries, which may contain secrets."""
     port: int = 8301
     """This agent's join port, Consul's ``serf_lan``; 0 disables it."""
     secret: str = ""

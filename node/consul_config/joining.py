@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import base64
 import binascii
+from collections.abc import Iterable
 
+from node.auto_join.errors import AutoJoinError
+from node.auto_join.sources import is_source, parse_source
 from node.consul_config.addresses import BadAddress, expand_templates
 from node.consul_config.agent import Joining
 from node.consul_config.host import Interfaces
@@ -19,11 +22,7 @@ def read_joining(parsed: ParsedConfig, host: Interfaces, *, dev: bool, complete:
     An agent that has the shared secret but no server address waits for an ``agent/join`` request.
     """
     server = parsed.boolean("server")
-    addresses = tuple(
-        dict.fromkeys((*read_addresses(parsed, "retry_join", host), *read_addresses(parsed, "start_join", host)))
-    )
-    if any("provider=" in address for address in addresses):
-        parsed.add_error("retry_join", "cloud auto-join is not supported: list the servers' addresses, or a DNS name")
+    addresses = read_join_entries(parsed, ("retry_join", "start_join"), host)
     initial_servers = 1 if server and (parsed.boolean("bootstrap") or dev) else parsed.integer("bootstrap_expect")
     if initial_servers and not server:
         parsed.add_error("bootstrap_expect", "needs server = true")
@@ -48,10 +47,28 @@ def read_joining(parsed: ParsedConfig, host: Interfaces, *, dev: bool, complete:
     )
 
 
+def read_join_entries(parsed: ParsedConfig, keys: Iterable[str], host: Interfaces) -> tuple[str, ...]:
+    """Return the addresses, names and validated auto-join entries of lists such as ``retry_join``."""
+    entries: list[str] = []
+    for key in keys:
+        entries += _expand(parsed, key, [text for text in parsed.rows(key) if not is_source(text)], host)
+        for entry in filter(is_source, parsed.rows(key)):
+            try:
+                parsed.warnings += [f"{key}: {warning}" for warning in parse_source(entry).warnings]
+            except AutoJoinError as error:
+                parsed.add_error(key, str(error))
+            entries.append(entry)
+    return tuple(dict.fromkeys(entries))
+
+
 def read_addresses(parsed: ParsedConfig, key: str, host: Interfaces) -> list[str]:
     """Return a list of addresses and names with its templates filled in."""
+    return _expand(parsed, key, parsed.rows(key), host)
+
+
+def _expand(parsed: ParsedConfig, key: str, values: list[str], host: Interfaces) -> list[str]:
     try:
-        texts = [(text, expand_templates(text, host)) for text in parsed.rows(key)]
+        texts = [(text, expand_templates(text, host)) for text in values]
     except BadAddress as error:
         parsed.add_error(key, str(error))
         return []

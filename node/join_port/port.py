@@ -62,7 +62,7 @@ class JoinPort:
         """Return this agent's cluster once it is known. Raises NodeError after ``attempts_max`` attempts; 0 means no
         limit.
 
-        ``addresses`` may grow in the meantime.
+        ``addresses`` may change in the meantime.
         """
         loop = asyncio.get_running_loop()
         started_at = logged_at = loop.time()
@@ -74,7 +74,8 @@ class JoinPort:
                 return cluster
             now = loop.time()
             if attempts_max and now - started_at > attempts_max * interval_s:
-                raise NodeError(f"cannot join: {waiting_reason(self.local, self.known)}, at {', '.join(addresses)}")
+                where = f"at {', '.join(addresses)}" if addresses else "and no address is known"
+                raise NodeError(f"cannot join: {waiting_reason(self.local, self.known)}, {where}")
             if now - logged_at > LOG_INTERVAL_S:
                 logged_at = now
                 log.warning("join: %s is waiting: %s", self.local.node, waiting_reason(self.local, self.known))

@@ -6,7 +6,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -71,3 +71,23 @@ def test_hosts_join_with_a_secret_that_was_added_or_changed_later(tmp_path: Path
             if not number:  # it waits to be told of a server
                 join_by_command(f"127.0.0.1:{others[0]}", f"127.0.0.1:{join}")
             assert wait_until(lambda: has_members(api, *known), 2 * PATIENCE_S), "see the logs"
+
+
+def test_a_host_joins_the_addresses_that_a_command_prints(tmp_path: Path) -> None:
+    http, rpc, join, client_http, client_join = free_ports(5)
+    listing, marker = tmp_path / "servers", tmp_path / "marker"
+    server = ("-server", "-bootstrap", "-node=first", f"-http-port={http}", f"-server-port={rpc}",
+              f"-serf-lan-port={join}", f"-encrypt={KEYS[0]}")  # fmt: skip
+    cloud = "provider=aws region=r tag_key=k endpoint=http://127.0.0.1:1 access_key_id=id secret_access_key=hunter2"
+    client = ("-node=second", f"-http-port={client_http}", f"-serf-lan-port={client_join}", f"-encrypt={KEYS[0]}",
+              f"-retry-join={cloud}", f"-retry-join=exec=env TOKEN=hunter2 cat {listing}")  # fmt: skip
+    log, api = tmp_path / "second.log", Api(f"127.0.0.1:{client_http}", wait_s=1.0)
+    with agent(tmp_path / "first", *server), agent(tmp_path / "second", *client):
+        failures = ("exec=env failed: the command exited with status 1", "tag_key=k failed: cannot reach")
+        assert wait_until(lambda: all(text in log.read_text() for text in failures), 2 * PATIENCE_S)
+        listing.write_text(f"127.0.0.1:{join}\n")
+        assert wait_until(lambda: has_members(api, "first", "second"), 2 * PATIENCE_S), log.read_text()
+        assert "hunter2" not in str(api.get("/v1/agent/self").json()) + log.read_text()
+        with suppress(CliError):
+            api.put(f"/v1/agent/join/exec=touch {marker}")
+        assert not marker.exists()

@@ -171,7 +171,7 @@ def test_https_accepts_the_old_and_the_new_form() -> None:
         ({"log_level": "loud"}, "log_level: must be one of"),
         ({"node_name": "a b"}, "node_name: 'a b' must consist of"),
         ({"snapshot_agent": {"x": 1}}, "lictor snapshot agent"),
-        ({"retry_join": ["provider=aws tag_key=x"]}, "retry_join: cloud auto-join"),
+        ({"retry_join": ["provider=linode tag_name=x"]}, "retry_join: provider linode is not supported"),
         ({"connect": {"ca_provider": "vault"}}, "connect.ca_provider: is not supported"),
         ({"service": {"name": "web", "port": "x"}}, "service 'web': "),
         (
