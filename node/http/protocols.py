@@ -86,7 +86,7 @@ def violations(entries: Entries, l7_services: Iterable[str]) -> set[str]:
         if (protocol := _protocol(entries, name) or "tcp") not in HTTP_PROTOCOLS:
             messages.add(
                 f"{kind} {name!r}: the protocol of {name!r} is {protocol!r}, and {reason}: "
-                "write its service-defaults with Protocol http, http2 or grpc first"
+                "set Protocol to http, http2 or grpc in its service-defaults first"
             )
     for (kind, name), entry in entries.items():
         if kind == REQUEST_TESTS.name:
@@ -110,7 +110,7 @@ def _request_test_violations(entries: Entries, name: str, entry: Mapping[str, An
     mirrored = () if is_gateway else (name,)  # a gateway has its listeners' protocols
     return {
         f"{kind} {name!r}: Mirrors need HTTP services, and {item!r} is not one: "
-        "write its service-defaults with Protocol http, http2 or grpc first"
+        "set Protocol to http, http2 or grpc in its service-defaults first"
         for item in ((*mirrored, *mirror_targets) if mirror_targets else ())
         if _protocol(entries, item) not in HTTP_PROTOCOLS
     }
@@ -119,7 +119,7 @@ def _request_test_violations(entries: Entries, name: str, entry: Mapping[str, An
 def _not_http_reason(service: str, protocol: str) -> str:
     return (
         f"service {service!r} has protocol {protocol!r}, which is incompatible with L7 intentions permissions "
-        "and JWT: use an Action, or write its service-defaults with Protocol http, http2 or grpc first"
+        "and JWT: use an Action, or set Protocol to http, http2 or grpc in its service-defaults first"
     )
 
 

@@ -47,7 +47,7 @@ Duration = Annotated[float, DURATION]
 
 _ONE_DATACENTER = "a Lictor mesh has a single datacenter"
 UNSUPPORTED_FIELDS: dict[str, str] = {
-    "Namespace": "there is one namespace, 'default'",
+    "Namespace": "only the namespace 'default' exists",
     "Partition": "there is one partition, 'default'",
     "Datacenter": f"{_ONE_DATACENTER}: remove the field",
     "Peer": _ONE_DATACENTER,
@@ -55,7 +55,7 @@ UNSUPPORTED_FIELDS: dict[str, str] = {
     "PeerMeta": _ONE_DATACENTER,
     "SamenessGroup": _ONE_DATACENTER,
     "Failover": _ONE_DATACENTER,
-    "DestinationNamespace": "there is one namespace, 'default'",
+    "DestinationNamespace": "only the namespace 'default' exists",
     "DestinationPartition": "there is one partition, 'default'",
     "DestinationPeer": _ONE_DATACENTER,
     "SourcePartition": "there is one partition, 'default'",
@@ -86,9 +86,9 @@ UNSUPPORTED_FIELDS: dict[str, str] = {
     "OIDCClientAssertion": "set OIDCClientSecret",
     "ServiceAccountJWT": "set Type to jwt, and OIDCDiscoveryURL or JWTValidationPubKeys to those of Kubernetes",
     "BoundIAMPrincipalARNs": "there is no auth method for AWS IAM: set Type to jwt or oidc",
-    "NamespaceRules": "there is one namespace, 'default'",
+    "NamespaceRules": "only the namespace 'default' exists",
     "TokenNameFormat": "tokens have a Description instead of a name",
-    "AuthMethodNamespace": "there is one namespace, 'default'",
+    "AuthMethodNamespace": "only the namespace 'default' exists",
     "Session": "destroy sessions with PUT /v1/session/destroy/:id",
     "CentrallyConfigured": "list the upstreams in the registration",
 }

@@ -57,8 +57,7 @@ def combined_problem(changes: Changes, entries: Entries, datacenter: str) -> str
     after = apply_changes(changes, entries)
     for service in affected_by(changes, entries):
         if (problem := _problem(service, after, datacenter)) and not _problem(service, entries, datacenter):
-            # Stored by the state machine, so the wording is fixed: see `raftstate.state.refusal`.
-            return f"{problem} (this would leave {service!r} without a way)"
+            return f"{problem} (this would break the routing of {service!r})"
     return ""
 
 

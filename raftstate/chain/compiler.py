@@ -142,7 +142,7 @@ class _Compiler:
 
     def _add(self, name: str, node: model.Node, kind: str, entry_name: str) -> str:
         if len(self._nodes) >= NODES_MAX:
-            raise BadEntry(kind, entry_name, "", f"leads to more than {NODES_MAX} places")
+            raise BadEntry(kind, entry_name, "", f"the discovery chain would have more than {NODES_MAX} nodes")
         self._nodes[name] = node
         return name
 
@@ -155,8 +155,8 @@ class _Compiler:
                 ROUTER,
                 service,
                 "Routes",
-                f"requests can only be routed with the protocol {', '.join(model.HTTP_PROTOCOLS)}, but that of "
-                f"{service!r} is {self._protocol or 'tcp'!r}: write its service-defaults with Protocol first",
+                f"routing requires an HTTP protocol ({', '.join(model.HTTP_PROTOCOLS)}), but the protocol of "
+                f"{service!r} is {self._protocol or 'tcp'!r}: set Protocol in its service-defaults first",
             )
         fallback = self._start_node(service, "", ROUTER, service, "Routes")
         routes = [self._compile_route(part, f"Routes[{number}]") for number, part in enumerate(entry.routes)]
@@ -217,7 +217,9 @@ class _Compiler:
             if is_nested:
                 if target_service in ancestors:
                     cycle = " -> ".join((*ancestors[ancestors.index(target_service) :], target_service))
-                    raise BadEntry(SPLITTER, service, f"{path}.Service", f"splitters lead in a circle: {cycle}")
+                    raise BadEntry(
+                        SPLITTER, service, f"{path}.Service", f"circular reference among splitters: {cycle}"
+                    )
                 self._flatten(
                     target_service, share * part.weight / 100, request_changes, response_changes, ancestors, into
                 )
@@ -227,7 +229,7 @@ class _Compiler:
             weight = share * part.weight + (into[key].weight if key in into else 0.0)
             into[key] = Split(weight, node, request_changes, response_changes)
             if len(into) > SPLITS_MAX:
-                raise BadEntry(SPLITTER, service, "Splits", f"lead to more than {SPLITS_MAX} places in the end")
+                raise BadEntry(SPLITTER, service, "Splits", f"expand to more than {SPLITS_MAX} targets")
 
     # Resolver
 
@@ -265,7 +267,7 @@ class _Compiler:
             if target_service == service:
                 break
             if target_service in visited:
-                text = f"redirects lead in a circle: {' -> '.join((*visited, target_service))}"
+                text = f"circular redirect: {' -> '.join((*visited, target_service))}"
                 raise BadEntry(RESOLVER, service, "Redirect.Service", text)
             visited[target_service] = None
             self._spend(1)
@@ -279,7 +281,7 @@ class _Compiler:
                 kind,
                 name,
                 f"{path}.ServiceSubset",
-                f"service {service!r} has no subset {subset!r} (its service-resolver names: {names})",
+                f"service {service!r} has no subset {subset!r} (its service-resolver defines: {names})",
             )
         self._require_same_protocol(service, kind, name, path)
         target = Target(
@@ -300,8 +302,7 @@ class _Compiler:
                 kind,
                 name,
                 f"{path}.Service",
-                f"the protocol of {service!r} is {theirs!r}, that of {self._service!r} {ours!r}: "
-                "they must be the same",
+                f"{service!r} has the protocol {theirs!r}, but {self._service!r} has {ours!r}: they must be the same",
             )
 
     def _failover(self, target: Target, entry: ResolverEntry) -> tuple[str, ...]:

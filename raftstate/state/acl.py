@@ -92,7 +92,7 @@ def _check_token(store: Store, token: Token) -> None:
             raise Refused(INVALID, f"Roles: no such ACL role with ID {role_id[:80]!r}")
     owner = store.tokens.by_secret_hash.get(token.secret_hash)
     if owner is not None and owner.accessor_id != token.accessor_id:
-        raise Refused(CONFLICT, f"the secret belongs to token {owner.accessor_id} already: make a new one")
+        raise Refused(CONFLICT, f"the secret is already used by token {owner.accessor_id}: generate a new one")
 
 
 def _store_token(step: Step, token: Token) -> None:
@@ -117,9 +117,7 @@ def _store_token(step: Step, token: Token) -> None:
 def delete(step: Step, command: DeleteToken) -> bool:
     """Delete a token."""
     if command.accessor_id == ANONYMOUS_ID:
-        raise Refused(
-            INVALID, "Delete operation not permitted on the anonymous token: take its policies away instead"
-        )
+        raise Refused(INVALID, "Delete operation not permitted on the anonymous token: remove its policies instead")
     row = step.store.tokens.remove(command.accessor_id)
     if row is None:
         return False
@@ -153,7 +151,7 @@ def upsert_policy(step: Step, command: UpsertPolicy) -> bool:
         raise Refused(INVALID, f"Changing the builtin policy {BUILTIN_POLICIES[policy.id].name} is not permitted")
     if not _POLICY_NAME.fullmatch(policy.name):
         raise Refused(
-            INVALID, f"Name {policy.name[:80]!r} is invalid: 1 to 128 letters, digits, hyphens and underscores"
+            INVALID, f"Name {policy.name[:80]!r} is invalid: use 1 to 128 letters, digits, hyphens and underscores"
         )
     require_description(policy.description, "Description", DESCRIPTION_MAX)
     if len(policy.rules.encode()) > RULES_BYTES_MAX:
@@ -184,7 +182,7 @@ def upsert_role(step: Step, command: UpsertRole) -> bool:
     require_name(role.id, "role id")
     if not _ROLE_NAME.fullmatch(role.name):
         raise Refused(
-            INVALID, f"Name {role.name[:80]!r} is invalid: 1 to 256 letters, digits, hyphens and underscores"
+            INVALID, f"Name {role.name[:80]!r} is invalid: use 1 to 256 letters, digits, hyphens and underscores"
         )
     require_description(role.description, "Description", DESCRIPTION_MAX)
     _check_links(step.store, role)
@@ -228,7 +226,7 @@ def _check_links(store: Store, row: Token | Role) -> None:
 
 def _check_count(what: str, links: tuple[object, ...]) -> None:
     if len(links) > LINKS_MAX:
-        raise Refused(INVALID, f"{what} has {len(links)} entries; the most is {LINKS_MAX}")
+        raise Refused(INVALID, f"{what} has {len(links)} entries; the maximum is {LINKS_MAX}")
 
 
 def policy_of(store: Store, policy_id: str) -> Policy | None:

@@ -50,9 +50,9 @@ def upsert_method(step: Step, command: UpsertAuthMethod) -> bool:
             f"Invalid Auth Method: Name {method.name[:80]!r}: 1 to 128 letters, digits, hyphens and underscores",
         )
     if old is not None and old.type != method.type:
-        raise Refused(INVALID, "the Type field of an Auth Method is immutable: make another one")
+        raise Refused(INVALID, "the Type field of an Auth Method is immutable: create a new one")
     if method.config.oidc_client_secret:
-        raise Refused(INVALID, "OIDCClientSecret is never stored in clear: it must be sealed")
+        raise Refused(INVALID, "OIDCClientSecret is never stored in plaintext: it must be encrypted")
     require_text(method.display_name, "DisplayName")
     require_description(method.description, "Description", TEXT_MAX)
     step.put(methods, method, METHODS)
@@ -81,7 +81,7 @@ def upsert_rule(step: Step, command: UpsertBindingRule) -> bool:
     if rule.auth_method not in step.store.of(AuthMethods).rows:
         raise Refused(INVALID, f"cannot find auth method with name {rule.auth_method[:80]!r}")
     if old is not None and old.auth_method != rule.auth_method:
-        raise Refused(INVALID, "the AuthMethod field of a Binding Rule is immutable: make another one")
+        raise Refused(INVALID, "the AuthMethod field of a Binding Rule is immutable: create a new one")
     if rule.bind_type not in BIND_TYPES:
         raise Refused(
             INVALID,

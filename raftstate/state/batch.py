@@ -26,7 +26,7 @@ def batch(step: Step, command: c.Batch) -> bool:
             if isinstance(item, c.SetConfigEntry | c.DeleteConfigEntry):
                 changed_keys.add((item.kind, item.name))
             if _HANDLERS[type(item)](step, item) is False and not isinstance(item, _DELETIONS):
-                raise Refused(CONFLICT, "its own condition does not hold, so nothing was written")
+                raise Refused(CONFLICT, "its check-and-set index does not match, so nothing was written")
         except Refused as refused:
             raise Refused(refused.refusal.code, f"{name_of(item)}: {refused.refusal.message}") from None
     entry_jwt.remove_unused(step)

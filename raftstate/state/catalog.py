@@ -37,6 +37,7 @@ from raftstate.state.names import is_text, require_meta, require_name, require_s
 from raftstate.state.refusal import CONFLICT, INVALID, UNKNOWN_NODE, UNKNOWN_SERVICE, Refused
 from raftstate.state.step import Step, equal_except_indexes
 from raftstate.state.table import in_order
+from raftstate.state.txn_messages import TOO_MANY_TAGS, InvalidField
 
 HIDDEN_VERSION_LEVEL = 2
 """From this feature level on, an agent's new version does not change its node's ``ModifyIndex``, because the catalog
@@ -210,7 +211,7 @@ def _validated_service(service: ServiceInstance) -> ServiceInstance:
     if service.kind not in KINDS:
         raise Refused(INVALID, f"service {service.id!r} has the unknown kind {service.kind!r}")
     if len(service.tags) > TAGS_MAX:
-        raise Refused(INVALID, f"service {service.id!r} has {len(service.tags)} tags; the most is {TAGS_MAX}")
+        raise InvalidField(TOO_MANY_TAGS, id=service.id, count=len(service.tags), limit=TAGS_MAX)
     for tag in service.tags:
         if not is_text(tag):
             require_text(tag, f"tag of service {service.id!r}")

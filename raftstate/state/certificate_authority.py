@@ -46,14 +46,14 @@ def add_ca_root(step: Step, command: AddCARoot) -> bool:
         raise Refused(
             CONFLICT,
             f"the active root is {active_id or 'none'}, not {command.expected_active_root_id or 'none'}: "
-            "another change came first; read the roots again",
+            "the roots were changed concurrently; read them again",
         )
     old = roots.rows.get(command.root.id)
     if old is None and len(roots.rows) >= ROOTS_MAX:
-        raise Refused(INVALID, f"there are {ROOTS_MAX} roots already: retire an old one first")
+        raise Refused(INVALID, f"there are already {ROOTS_MAX} roots: retire an old one first")
     has_key = bool(command.sealed_key) or command.root.id in step.store.sealed_keys.rows
     if command.make_active and not has_key:
-        raise Refused(INVALID, "a root without a key cannot sign: give its sealed key, or add it as not active")
+        raise Refused(INVALID, "a root without a key cannot sign: provide its encrypted key, or add it as inactive")
     becomes_active = command.make_active or (old is not None and old.active)
     row = step.stamp(msgspec.structs.replace(command.root, active=becomes_active), old)
     if command.sealed_key and step.store.sealed_keys.rows.get(command.root.id) != command.sealed_key:
@@ -90,7 +90,7 @@ def revoke(step: Step, command: Revoke) -> bool:
     require_text(command.service, "service of the revocation")
     require_text(command.reason, "reason", length_max=REASON_MAX)
     if command.service and command.kind != "instance":
-        raise Refused(INVALID, f"a service narrows the revocation of an instance only, not of a {command.kind}")
+        raise Refused(INVALID, f"a service can be specified only when revoking an instance, not a {command.kind}")
     key = (command.kind, command.service, command.value)
     old = step.store.revocations.rows.get(key)
     created_at = old.created_at if old else step.at

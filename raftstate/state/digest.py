@@ -32,7 +32,7 @@ def digest_of(store: Store) -> str:
 
 def _sum(table: Table[Any, Any]) -> bytes:
     total = 0
-    blake2b, encode, pack = hashlib.blake2b, _encoder.encode, table.pack
+    blake2b, encode, content = hashlib.blake2b, _encoder.encode, table.digest_input
     for key, row in table.rows.items():
-        total += int.from_bytes(blake2b(encode(pack(key, row)), digest_size=16).digest(), "big")
+        total += int.from_bytes(blake2b(encode(content(key, row)), digest_size=16).digest(), "big")
     return (total % (1 << 128)).to_bytes(16, "big")

@@ -96,7 +96,7 @@ def decode_envelope(data: bytes) -> Envelope[Command]:
     return envelope
 
 
-_TOO_DEEP = f"a free-form value is nested deeper than {DEPTH_MAX} levels or holds something that JSON cannot say"
+_TOO_DEEP = f"a free-form value is nested deeper than {DEPTH_MAX} levels or cannot be represented in JSON"
 
 
 def _check_free_form(command: Any) -> None:

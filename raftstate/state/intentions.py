@@ -122,7 +122,7 @@ def delete(step: Step, command: DeleteIntention, *, within_batch: bool = False) 
         rows = find_exact(step.store, command.source, command.destination)
         if len(rows) > 1:
             matches = "; ".join(f"{describe(row)} (ID {row.id})" for row in rows)
-            raise Refused(AMBIGUOUS, f"more than one intention fits, delete by ID or as service:instance: {matches}")
+            raise Refused(AMBIGUOUS, f"several intentions match; specify the ID or service:instance: {matches}")
         row = rows[0] if rows else None
     if row is None:
         return False
@@ -158,7 +158,7 @@ def resolve_intention(store: Store, intention: Intention, *, resolve: bool) -> I
     )
     for namespace in (intention.source_ns, intention.destination_ns):
         if namespace not in ("", "default"):
-            raise Refused(INVALID, f"there is one namespace, 'default', not {namespace!r}")
+            raise Refused(INVALID, f"namespace {namespace!r} is not supported: only 'default' exists")
     if intention.source_type not in ("", "consul"):
         raise Refused(INVALID, f"SourceType must be 'consul', not {intention.source_type!r}")
     require_description(intention.description, "intention description", DESCRIPTION_MAX)
@@ -188,7 +188,9 @@ def _side(store: Store, service: str, name: str, what: str, resolve: bool) -> Si
     if service:
         require_service_name(service, f"intention {what} service")
         if name == WILDCARD:
-            raise Refused(INVALID, f"'{service}:*' names no instance: use {service!r} for all of its instances")
+            raise Refused(
+                INVALID, f"'{service}:*' is not a valid instance: use {service!r} to match all of its instances"
+            )
     elif name != WILDCARD:
         require_service_name(name, f"intention {what}")
     return service, name
@@ -206,7 +208,7 @@ def resolve_reference(store: Store, reference: str, what: str = "reference") -> 
     if len(owners) > 1:
         forms = ", ".join(f"{owner}:{reference}" for owner in owners)
         raise Refused(
-            AMBIGUOUS, f"intention {what} {reference!r} is an instance of several services: say which with {forms}"
+            AMBIGUOUS, f"intention {what} {reference!r} is an instance of several services: use one of {forms}"
         )
     if owners:
         return owners[0], reference
@@ -221,9 +223,9 @@ def _require_action(intention: Intention) -> None:
             )
         return
     if intention.action:
-        raise Refused(INVALID, "an intention has either an Action or Permissions, not both")
+        raise Refused(INVALID, "an intention can have either an Action or Permissions, not both")
     if len(intention.permissions) > PERMISSIONS_MAX:
-        raise Refused(INVALID, f"an intention has {PERMISSIONS_MAX} Permissions at most")
+        raise Refused(INVALID, f"an intention can have at most {PERMISSIONS_MAX} Permissions")
     for number, permission in enumerate(intention.permissions):
         _require_permission(permission, f"Permissions[{number}]", requirement=intention.jwt or permission.jwt)
 
@@ -233,7 +235,7 @@ def _require_permission(permission: Permission, where: str, *, requirement: JwtR
         raise Refused(INVALID, f"{where}.Action must be allow or deny, not {permission.action!r}")
     http = permission.http
     if sum(map(bool, (http.path_exact, http.path_prefix, http.path_regex))) > 1:
-        raise Refused(INVALID, f"{where}.HTTP may have one of PathExact, PathPrefix and PathRegex")
+        raise Refused(INVALID, f"{where}.HTTP can have only one of PathExact, PathPrefix and PathRegex")
     for path in (http.path_exact, http.path_prefix):
         if path and not path.startswith("/"):
             raise Refused(INVALID, f"{where}.HTTP path {path!r} must begin with '/'")
@@ -252,7 +254,7 @@ def _require_permission(permission: Permission, where: str, *, requirement: JwtR
         if header.ignore_case and (header.present or header.regex):
             raise Refused(
                 INVALID,
-                f"{where}.HTTP.Header {header.name!r}: IgnoreCase goes with Exact, Prefix, Suffix or Contains only",
+                f"{where}.HTTP.Header {header.name!r}: IgnoreCase requires Exact, Prefix, Suffix or Contains",
             )
 
 

@@ -6,6 +6,7 @@ import re
 from collections.abc import Mapping
 
 from raftstate.state.refusal import INVALID, Refused
+from raftstate.state.txn_messages import CONTROL_CHARACTER, RESERVED_CHARACTER, TOO_MUCH_METADATA, InvalidField
 
 NAME_MAX = 255
 """Maximum length of the name or ID of a node, service or check."""
@@ -38,7 +39,7 @@ def require_text(value: str, what: str, *, length_max: int = NAME_MAX) -> None:
     if len(value) > length_max:
         raise Refused(INVALID, f"{what} is longer than {length_max} characters: {value[:40]!r}…")
     if _CONTROL.search(value):
-        raise Refused(INVALID, f"{what} holds a control character: {value[:80]!r}")
+        raise InvalidField(CONTROL_CHARACTER, what=what, value=value[:80])
 
 
 def require_description(value: str, what: str, length_max: int) -> None:
@@ -51,9 +52,7 @@ def require_service_name(value: str, what: str = "service name") -> None:
     if not value or not is_text(value):
         require_name(value, what)
     if value == "*" or ":" in value or "/" in value:
-        raise Refused(
-            INVALID, f"{what} {value!r} must not be '*' or hold ':' or '/', which have a meaning in intentions"
-        )
+        raise InvalidField(RESERVED_CHARACTER, what=what, value=value)
 
 
 def require_meta(meta: Mapping[str, str], what: str) -> None:
@@ -61,7 +60,7 @@ def require_meta(meta: Mapping[str, str], what: str) -> None:
     if not meta:
         return
     if len(meta) > META_PAIRS_MAX:
-        raise Refused(INVALID, f"{what} metadata has {len(meta)} pairs; the most is {META_PAIRS_MAX}")
+        raise InvalidField(TOO_MUCH_METADATA, what=what, count=len(meta), limit=META_PAIRS_MAX)
     for key, value in meta.items():
         require_name(key, f"{what} metadata key", length_max=META_KEY_MAX)
         if len(value) > META_VALUE_MAX:

@@ -55,7 +55,7 @@ def upsert(step: Step, command: UpsertPreparedQuery) -> str:
     old = queries.rows.get(query.id)
     if command.new != (old is None):
         if command.new:
-            raise Refused(CONFLICT, f"there is a prepared query {query.id!r} already: make a new id")
+            raise Refused(CONFLICT, f"prepared query {query.id!r} already exists: use a new ID")
         raise _missing(query.id)
     _check(step.store, query)
     step.put(queries, query, QUERIES)
@@ -72,9 +72,9 @@ def _check(store: Store, query: PreparedQuery) -> None:
     require_meta(service.service_meta, "Service.ServiceMeta")
     for what, texts in (("Tags", service.tags), ("IgnoreCheckIDs", service.ignore_check_ids)):
         if len(texts) > LIST_MAX or any(len(text) > TEXT_MAX for text in texts):
-            raise Refused(INVALID, f"Service.{what}: there may be {LIST_MAX} texts, of {TEXT_MAX} characters at most")
+            raise Refused(INVALID, f"Service.{what} is limited to {LIST_MAX} items of up to {TEXT_MAX} characters")
     if query.rule_name is None and not query.session:
-        raise Refused(INVALID, "Must be bound to a session: give a Name, a Template or a Session")
+        raise Refused(INVALID, "Must be bound to a session: set a Name, a Template or a Session")
     same_name = queries.by_name.get(query.name.lower()) if query.rule_name is not None else None
     if same_name is not None and same_name.id != query.id:
         raise Refused(

@@ -1,7 +1,8 @@
 """The state machine's rejection of a command: a code for programs and a message for people.
 
-A refusal is stored with its request, so that a retry gets the same outcome. Its message is therefore replicated
-state: rewording one makes the digests of old and new servers differ during an upgrade.
+A refusal is stored with its request, so that a retry gets the same outcome. Servers must agree on its code.
+Its message may be reworded: nothing depends on it, and the digest omits it. The exception is a message that a
+transaction can report, from the catalog, the KV store or `names`; see `raftstate.state.txn_messages`.
 """
 
 from __future__ import annotations

@@ -24,7 +24,8 @@ def rename_node(step: Step, command: RenameNode) -> bool:
     require_name(new, "node name")
     if new in store.nodes.rows:
         raise Refused(
-            CONFLICT, f"Node name {new} is taken: node {old!r} can have it once the other has left or was removed"
+            CONFLICT,
+            f"Node name {new} is taken: node {old!r} can use it once the other node has left or been removed",
         )
     services = in_order(store.services.by_node.get(old, {}))
     checks = in_order(store.checks.by_node.get(old, {}))

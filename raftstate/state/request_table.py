@@ -38,6 +38,10 @@ class Requests(Table[str, Request]):
         if new is not None:
             self.weight += _weight(new)
 
+    def digest_input(self, key: str, row: Request) -> Any:
+        """Omit the message of a rejection, because releases may word it differently."""
+        return row if row.refusal is None else msgspec.structs.replace(row, refusal=Refusal(row.refusal.code, ""))
+
     def rows_over_size(self, weight_max: int) -> int:
         """Return how many of the oldest rows must be dropped to bring the total size down to ``weight_max`` bytes."""
         weight, count = self.weight, 0

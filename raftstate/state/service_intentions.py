@@ -54,7 +54,7 @@ def put(step: Step, name: str, entry: dict[str, Any], cas_index: int | None) -> 
     try:
         parsed_entry = msgspec.convert(entry, _Entry)
     except msgspec.ValidationError as error:
-        raise Refused(INVALID, f"the {KIND} entry of {name!r} is not as it should be: {error}") from error
+        raise Refused(INVALID, f"the {KIND} entry of {name!r} is invalid: {error}") from error
     written_keys, keeps_order = set(), level_of(step.store) > 0
     for number, source in enumerate(parsed_entry.sources):
         row = Intention(
@@ -73,7 +73,7 @@ def put(step: Step, name: str, entry: dict[str, Any], cas_index: int | None) -> 
         row = with_jwt(intentions.resolve_intention(step.store, row, resolve=False), source.jwt or parsed_entry.jwt)
         key = intention_key(intentions.put(step, command, row))
         if key in written_keys:
-            raise Refused(INVALID, f"the {KIND} entry of {name!r} names the source {source.name!r} twice")
+            raise Refused(INVALID, f"the {KIND} entry of {name!r} lists the source {source.name!r} twice")
         written_keys.add(key)
     for row in _rows(step.store, name):
         if intention_key(row) not in written_keys:

@@ -32,7 +32,7 @@ def create(step: Step, command: SessionCreate) -> str:
     require_name(session.id, "session id")
     require_text(session.name, "session name")
     if session.id in store.sessions.rows:
-        raise Refused(CONFLICT, f"session {session.id!r} exists already: make a new id")
+        raise Refused(CONFLICT, f"session {session.id!r} already exists: use a new ID")
     if session.node not in store.nodes.rows:
         raise Refused(UNKNOWN_NODE, f"Missing node registration of {session.node!r}: register the node first")
     if session.behavior not in (BEHAVIOR_RELEASE, BEHAVIOR_DELETE):
@@ -41,7 +41,7 @@ def create(step: Step, command: SessionCreate) -> str:
         raise Refused(INVALID, f"Invalid LockDelay {session.lock_delay} ns: it must be between 0 and 60s")
     required_checks = check_ids(session)
     if len(required_checks) > CHECKS_MAX:
-        raise Refused(INVALID, f"a session may depend on {CHECKS_MAX} checks at most, not {len(required_checks)}")
+        raise Refused(INVALID, f"a session can depend on at most {CHECKS_MAX} checks, not {len(required_checks)}")
     for check_id in required_checks:
         check = store.checks.rows.get((session.node, check_id))
         if check is None:

@@ -94,6 +94,10 @@ class Table(Generic[K, R]):
         """Return the form of a row in a snapshot."""
         return row
 
+    def digest_input(self, key: K, row: R) -> Any:
+        """Return the content of a row that all servers must agree on."""
+        return self.pack(key, row)
+
     def unpack(self, data: bytes) -> tuple[K, R]:
         """Parse one packed row. Raises msgspec.ValidationError."""
         row = self._decoder.decode(data)

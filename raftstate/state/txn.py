@@ -29,6 +29,7 @@ from raftstate.state.levels import TXN_OPERATIONS_MAX_AT_LEVEL_0, level_of
 from raftstate.state.refusal import INVALID, TOO_LARGE, Refused
 from raftstate.state.step import Step, to_plain
 from raftstate.state.table import undo
+from raftstate.state.txn_messages import text_at_level
 
 Results = list[dict[str, Any]]
 
@@ -39,7 +40,8 @@ class _Failed(Exception):
 
 def txn(step: Step, command: Txn) -> dict[str, Any]:
     """Run the operations in order; when any fails, none takes effect and every failure is reported."""
-    limit = TXN_OPERATIONS_MAX if level_of(step.store) else TXN_OPERATIONS_MAX_AT_LEVEL_0
+    level = level_of(step.store)
+    limit = TXN_OPERATIONS_MAX if level else TXN_OPERATIONS_MAX_AT_LEVEL_0
     if len(command.ops) > limit:
         raise Refused(TOO_LARGE, f"Transaction contains too many operations ({len(command.ops)} > {limit}): split it")
     results: Results = []
@@ -48,7 +50,7 @@ def txn(step: Step, command: Txn) -> dict[str, Any]:
         try:
             results.extend(_run(step, op))
         except Refused as refused:
-            errors.append({"OpIndex": number, "What": refused.refusal.message})
+            errors.append({"OpIndex": number, "What": text_at_level(refused, level)})
         except _Failed as failed:
             errors.append({"OpIndex": number, "What": str(failed)})
     if errors:

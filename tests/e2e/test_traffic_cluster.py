@@ -125,9 +125,12 @@ def test_a_canary_rollout_from_start_to_finish(lictor: Mesh) -> None:
         since = Since()
         assert get(address, "/hang")[0] == 504
         since.took(1.5, "the bounded request")
-        write('Kind = "service-defaults"\nName = "shop"\nProtocol = "tcp"\n', refused="requests can only be routed")
+        write(
+            'Kind = "service-defaults"\nName = "shop"\nProtocol = "tcp"\n',
+            refused="routing requires an HTTP protocol",
+        )
         deleted = config("delete", "-kind", "service-resolver", "-name", "shop", may_fail=True)
-        assert (deleted.returncode, "without a way" in deleted.stderr) == (1, True)
+        assert (deleted.returncode, "would break the routing" in deleted.stderr) == (1, True)
 
         # What the instance says of itself anew moves it, without a word to its sidecar.
         lictor.api(1).put("/v1/agent/service/register", {**row, "Meta": {"version": "v1"}})

@@ -13,23 +13,24 @@ from hypothesis import strategies as st
 
 from raftstate.chain import KINDS
 from raftstate.chain.schema import type_info_of
+from raftstate.model.catalog import Node, ServiceInstance
 from raftstate.state import commands as c
 from raftstate.state.envelope import Envelope, encode_envelope
 from raftstate.state.levels import KEY, required_level
 from raftstate.state.machine import StateMachine
 from tests.support import state_commands
 from tests.support.random_config import NAMES, Generator, example_entries
-from tests.support.released import RELEASES, command, released
+from tests.support.released import DIGEST_FUNCTION, RELEASES, command, released
 
 LEVEL = RELEASES[-1].level
-REPLAY = """
+REPLAY = f"""{DIGEST_FUNCTION}
 import sys, msgspec
 from raftstate.state.machine import StateMachine
 for line in sys.stdin:
     machine = StateMachine()
     for index, entry in enumerate(msgspec.json.decode(line, type=list[bytes]), 1):
         machine.apply(index, entry)
-        print(machine.digest())
+        print(digest(machine))
     sys.stdout.flush()
 """
 
@@ -46,7 +47,7 @@ def assert_same_states(release: subprocess.Popen[str], log: list[c.Command]) -> 
     assert release.stdin is not None
     assert release.stdout is not None
     log = [c.KVSet(KEY, str(LEVEL).encode()), *(one for one in log if required_level(one).level <= LEVEL)]
-    entries = [encode_envelope(Envelope("", "2026-01-01T00:00:00Z", one)) for one in log]
+    entries = [encode_envelope(Envelope(f"request-{n}", "2026-01-01T00:00:00Z", one)) for n, one in enumerate(log)]
     print(msgspec.json.encode(entries).decode(), file=release.stdin, flush=True)
     digests = [release.stdout.readline().strip() for _ in log]
     machine = StateMachine()
@@ -80,3 +81,25 @@ def test_random_commands_give_the_same_state(tmp_path: Path) -> None:
         check()
         for seed in range(10):
             assert_same_states(release, list(configuration_log(seed)))
+
+
+def test_reworded_errors_give_the_same_state(tmp_path: Path) -> None:
+    """A rejection may be worded differently; the errors of a transaction change only with the feature level."""
+    web = ServiceInstance("n1", "web", "web")
+    names = [f"n{number}" for number in range(1000)]
+    invalid = {
+        "tags; the maximum is": msgspec.structs.replace(web, tags=tuple(names)),
+        "pairs; the maximum is": msgspec.structs.replace(web, meta=dict.fromkeys(names, "")),
+        "contains a control character": msgspec.structs.replace(web, id="a\0{b}"),
+        "or contain ':'": msgspec.structs.replace(web, service="a:b"),
+    }
+    node = c.RegisterNode(Node("n1", "10.0.0.1"))
+    transaction = c.Txn(tuple(c.TxnService("set", service) for service in invalid.values()))
+    with last_release(tmp_path) as release:
+        assert_same_states(release, [node, *map(c.RegisterService, invalid.values()), transaction])
+
+    machine = StateMachine()
+    for index, one in enumerate((c.KVSet(KEY, str(LEVEL + 1).encode()), node, transaction), 1):
+        applied = machine.apply(index, encode_envelope(Envelope("", "2026-01-01T00:00:00Z", one)))
+    for text, error in zip(invalid, applied.value["Errors"], strict=True):
+        assert text in error["What"]

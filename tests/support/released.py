@@ -83,12 +83,22 @@ def agents() -> Iterator[dict[str, Agent]]:
             agent.end(signal.SIGKILL)
 
 
-_DIGEST = """
+DIGEST_FUNCTION = """
+from msgspec.structs import replace
+def digest(machine):
+    rows = machine.store.requests.rows
+    for id, row in rows.items():
+        if row.refusal is not None:
+            rows[id] = replace(row, refusal=replace(row.refusal, message=""))
+    return machine.digest()
+"""
+"""Code for an earlier release that computes today's digest, which omits the messages of rejections."""
+_DIGEST = f"""{DIGEST_FUNCTION}
 import sys
 from raftstate.replica.stored_state import read_stored_state
 from raftstate.storage.disk import RealDisk
 machine = read_stored_state(RealDisk(), sys.argv[1]).machine
-print(machine.store.index, machine.digest())
+print(machine.store.index, digest(machine))
 """
 
 

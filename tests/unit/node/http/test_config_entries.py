@@ -49,7 +49,10 @@ async def test_entries_are_validated_and_form_a_chain(tmp_path: Path) -> None:
             ),
             ({"Kind": "service-defaults", "Name": "*", "Protocol": "http"}, "proxy-defaults 'global'"),
             ({"Kind": "service-resolver", "Name": "web", "Subsets": {"v1": {}}}, "Splits[1].ServiceSubset"),
-            ({"Kind": "service-defaults", "Name": "web", "Protocol": "tcp"}, "Routes: requests can only be routed"),
+            (
+                {"Kind": "service-defaults", "Name": "web", "Protocol": "tcp"},
+                "Routes: routing requires an HTTP protocol",
+            ),
             ({"Kind": "service-defaults", "Name": "web", "MutualTLSMode": "permissive"}, "MutualTLSMode: c"),
         ):
             async with node.http.put(node.url + "/v1/config", json=entry) as answer:

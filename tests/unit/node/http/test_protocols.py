@@ -15,7 +15,7 @@ HTTP = {"Kind": "service-defaults", "Protocol": "http"}
     ("others", "refused"),
     [
         ([HTTP | {"Name": "api"}, HTTP | {"Name": "next"}], ""),
-        ([HTTP | {"Name": "api"}], "'next' is not one: write its service-defaults with Protocol http, http2 or grpc"),
+        ([HTTP | {"Name": "api"}], "'next' is not one: set Protocol to http, http2 or grpc"),
         ([HTTP | {"Name": name, "Protocol": "grpc"} for name in ("api", "next")], ""),
         ([{"Kind": "api-gateway", "Name": "api"}, HTTP | {"Name": "next"}], ""),
         (

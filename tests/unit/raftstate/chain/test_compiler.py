@@ -141,27 +141,27 @@ def test_failover_to_the_service_itself_keeps_the_subset(failover: dict[str, Any
             "a",
             {(RESOLVER, "a"): {"Redirect": {"Service": "b"}},
              (RESOLVER, "b"): {"Redirect": {"Service": "a"}}},
-            "Redirect.Service: redirects lead in a circle: a -> b -> a",
+            "Redirect.Service: circular redirect: a -> b -> a",
         ),
         (
             "a",
             {(SPLITTER, "a"): {"Splits": [{"Weight": 100, "Service": "b"}]},
              (SPLITTER, "b"): {"Splits": [{"Weight": 100, "Service": "a"}]}},
-            "Splits[0].Service: splitters lead in a circle: a -> b -> a",
+            "Splits[0].Service: circular reference among splitters: a -> b -> a",
         ),
         (
             "a",
             {(SPLITTER, "a"): {"Splits": [{"Weight": 100, "ServiceSubset": "v9"}]},
              (RESOLVER, "a"): {"Subsets": SUBSETS}},
             "service-splitter 'a': Splits[0].ServiceSubset: service 'a' has no subset 'v9' (its service-resolver "
-            "names: v1, v2)",
+            "defines: v1, v2)",
         ),
-        ("a", {(ROUTER, "a"): {"Routes": []}}, "Routes: requests can only be routed with the protocol"),
+        ("a", {(ROUTER, "a"): {"Routes": []}}, "Routes: routing requires an HTTP protocol"),
         (
             "a",
             {(DEFAULTS, "a"): HTTP,
              (ROUTER, "a"): {"Routes": [{"Destination": {"Service": "b"}}]}},
-            "Routes[0].Destination.Service: the protocol of 'b' is 'tcp', that of 'a' 'http'",
+            "Routes[0].Destination.Service: 'b' has the protocol 'tcp', but 'a' has 'http'",
         ),
         (
             "a",
@@ -257,7 +257,7 @@ def test_the_state_rejects_changes_that_would_break_a_services_chain() -> None:
     code, text = log.refused(c.DeleteConfigEntry(RESOLVER, "b"))
     assert code == "invalid"
     assert "Splits[0].ServiceSubset" in text
-    assert "'a' without a way" in text
+    assert "break the routing of 'a'" in text
     assert log.refused(c.SetConfigEntry(RESOLVER, "b", {"Redirect": {"Service": "b", "ServiceSubset": "v7"}}))
     log.do(c.DeleteConfigEntry(SPLITTER, "a"))
     log.do(c.DeleteConfigEntry(RESOLVER, "b"))

@@ -40,7 +40,7 @@ def test_invalid_input_is_rejected() -> None:
     assert "Name" in log.refused(c.UpsertAuthMethod(AuthMethod("a b", "jwt")))[1]
     assert "immutable" in log.refused(c.UpsertAuthMethod(AuthMethod("m", "oidc")))[1]
     clear = MethodConfig(oidc_client_secret="x")
-    assert "in clear" in log.refused(c.UpsertAuthMethod(AuthMethod("o", "oidc", clear)))[1]
+    assert "in plaintext" in log.refused(c.UpsertAuthMethod(AuthMethod("o", "oidc", clear)))[1]
     assert "cannot find auth method" in log.refused(c.UpsertBindingRule(BindingRule("x", "o", "role", "r")))[1]
     assert "immutable" in log.refused(c.UpsertBindingRule(BindingRule("b", "n", "role", "r")))[1]
     assert "BindType" in log.refused(c.UpsertBindingRule(BindingRule("x", "m", "team", "r")))[1]

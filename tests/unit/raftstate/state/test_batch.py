@@ -67,7 +67,7 @@ def test_entries_are_validated_together_in_any_order() -> None:
     gone = [c.DeleteConfigEntry(one.kind, one.name) for one in (*defaults, router)]
     assert log.refused(gone[0])[0] == INVALID
     code, text = log.refused(_batch(*map(c.BatchChange, gone[:2])))
-    assert (code, "without a way" in text) == (INVALID, True)
+    assert (code, "would break the routing" in text) == (INVALID, True)
     log.do(_batch(*map(c.BatchChange, gone)))
     assert log.ask("config.list").value == []
 

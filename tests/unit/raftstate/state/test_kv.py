@@ -209,7 +209,7 @@ def test_invalid_sessions_are_rejected(log: Log) -> None:
         (Session("s", "n1", node_checks=("bad",)), "check-fails", "Check 'bad' is in critical state"),
         (Session("s", "n1", behavior="explode"), "invalid", "Invalid Behavior setting"),
         (Session("s", "n1", lock_delay=61_000_000_000), "invalid", "LockDelay"),
-        (Session("taken", "n1"), "conflict", "exists already"),
+        (Session("taken", "n1"), "conflict", "already exists"),
         (Session("", "n1"), "invalid", "session id"),
     ):
         refused = log.refused(c.SessionCreate(made))

@@ -299,7 +299,7 @@ async def test_an_imported_token_keeps_its_ids_and_immutable_fields(tmp_path: Pa
         assert (await get(node, "/v1/acl/token/self", ids["SecretID"]))["AccessorID"] == ids["AccessorID"]
         for again, told in (
             (ids, "already in use"),
-            (ids | {"AccessorID": str(uuid.uuid4())}, "belongs to token"),
+            (ids | {"AccessorID": str(uuid.uuid4())}, "already used by token"),
             ({"SecretID": "00000000-0000-0000-0000-000000000007"}, "are reserved"),
             ({"AccessorID": "00000000-0000-0000-0000-000000000007"}, "are reserved"),
             ({"AuthMethod": "m"}, "disallowed outside of login"),
