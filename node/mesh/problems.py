@@ -270,6 +270,7 @@ class _Attribution:
     def __post_init__(self) -> None:
         sidecars = self.mesh.traffic["Sidecars"]
         self._external = {item["Service"] for sidecar in sidecars for item in sidecar.get("Outside", ())}
+        self._unreported = {sidecar["Service"] for sidecar in sidecars if sidecar.get("ReportsCalls") is False}
         self._failing_by_source: dict[str, list[Mapping[str, Any]]] = {}
         for pair in self.mesh.traffic["Pairs"]:
             if failing_per_s(pair):
@@ -362,6 +363,8 @@ class _Attribution:
         reason = failure_reason(last)
         if reason == CONNECT_FAILED and service in self._external:
             remedy = f"lictor why {shlex.quote(last['Source'])} {shlex.quote(service)}"
+        elif service in self._unreported:  # Envoy cannot be tapped
+            remedy = "check that the application listens on its registered port, and check its log and its Envoy's"
         elif reason == INJECTED_FAULT:
             remedy = tests_remedy(service)
         elif reason == CONNECT_FAILED:

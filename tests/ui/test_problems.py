@@ -135,6 +135,12 @@ async def test_a_service_behind_envoy_is_not_shown_as_idle(empty: Node, page: Pa
     await expect(page.get_by_role("region", name="Last hour")).to_contain_text("Not reported")
     await expect(page.get_by_role("main")).not_to_contain_text(re.compile("No (recent )?incoming"))
 
+    backend_of(empty).traffic = meshes.traffic([meshes.pair("blog", "store", 5.0, 2.0, errors=5.0)], sidecars)
+    await expect(page.locator(".summary")).to_contain_text("Calls failing")
+    await expect(page.locator(".card", has_text="Called by")).to_contain_text("only HTTP requests from Lictor")
+    (problem,) = (await empty.get("/v1/mesh/status"))["Troubles"]
+    assert "lictor tap" not in problem["Remedy"], "Envoy cannot be tapped"
+
 
 async def test_the_stale_data_banner_does_not_depend_on_the_status_and_stays_in_view(shop: Node, page: Page) -> None:
     await page.set_viewport_size({"width": 1360, "height": 400})

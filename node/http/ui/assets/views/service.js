@@ -11,6 +11,7 @@ import { icon } from "../parts/icon.js";
 import { instanceTable } from "../parts/instances.js";
 import { EXTERNAL, followKinds, isGateway, kindLabel, serviceLink } from "../parts/kinds.js";
 import { empty } from "../parts/states.js";
+import { onStatus } from "../status.js";
 import { historyCharts } from "../traffic/history.js";
 import { liveTap } from "../traffic/tap.js";
 
@@ -19,6 +20,7 @@ export async function show(page) {
   let rows = null;
   let traffic = null;
   let kinds = new Map();
+  let callsFail = false;
 
   const summary = h("p", { class: "summary" });
   const instances = instanceTable(page, service, {
@@ -49,7 +51,7 @@ export async function show(page) {
     const state = rows.length ? worst(rows.flatMap((row) => row.Checks)) : "none";
     const broken = rows.filter((row) => row.sidecar && (row.sidecar.Trouble || !row.sidecar.Ready)).length;
     const instanceHealth = (rows.length > 0 || !kind) && health(state, rows.length ? `${healthy} of ${plural(rows.length, "instance")} healthy` : undefined);
-    fill(summary, kindLabel(kind), " ", instanceHealth, " ", broken > 0 && badge(`${plural(broken, "sidecar")} with errors`, "bad"));
+    fill(summary, kindLabel(kind), " ", instanceHealth, " ", callsFail && [health("critical", "Calls failing"), " "], broken > 0 && badge(`${plural(broken, "sidecar")} with errors`, "bad"));
     instances.element.hidden = kind === EXTERNAL && !rows.length;
   }
 
@@ -69,6 +71,10 @@ export async function show(page) {
     fillPairList(callees, "Calls", all.filter((pair) => pair.Source === service), "Destination", "No recent outgoing calls.");
   }
 
+  onStatus(({ Troubles }) => {
+    callsFail = Troubles.some((one) => one.Level === 0 && one.Service === service && one.Callers?.length > 0);
+    if (rows) drawHealth(kinds.get(service));
+  }, page.signal);
   await Promise.all([
     instances.follow((...latest) => (([rows, traffic] = latest), draw())),
     followKinds(page, (latest) => ((kinds = latest), draw())),
