@@ -178,6 +178,13 @@ class Reads(Protocol):
 class Backend(Reads, Protocol):
     """The cluster's state as seen from this node. All methods may raise the errors of `node.errors`."""
 
+    def at(self, datacenter: str) -> Backend:
+        """Return the backend of a datacenter; this one for its own name or an empty one.
+
+        Another datacenter has its own indexes, and checks each call against `node.acl_tokens.caller_token`. If it is
+        unknown or unreachable, the calls raise NoPath.
+        """
+
     async def apply(
         self, command: Command, *, request_id: str | None = None, timeout_s: float = APPLY_TIMEOUT_S
     ) -> Applied:

@@ -111,6 +111,20 @@ class DnsSettings(msgspec.Struct, frozen=True):
         return int(ttls[max(prefixes, key=len)]) if prefixes else 0
 
 
+class FederationSettings(msgspec.Struct, frozen=True):
+    """``[federation]``: how the servers join other datacenters."""
+
+    retry_join: tuple[str, ...] = ()
+    """``HOST`` or ``HOST:PORT`` of servers in other datacenters. One that responds is enough."""
+    retry_interval_s: Annotated[float, Setting(0.1, 86400)] = 30.0
+    retry_max: Annotated[int, Setting(0, 1_000_000_000)] = 0
+    """The number of intervals after which a server stops trying to join; 0 for no limit."""
+    key_file: File = ""
+    """File with the key that all datacenters share, from ``lictor keygen``; if empty, ``encrypt`` is used."""
+    open_on_loopback: bool = False
+    """Whether local clusters on this host may join without a key, as ``-dev`` servers do."""
+
+
 class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     """``[nodes.NAME]``: one node of the cluster. A port set to 0 is disabled."""
 
@@ -120,6 +134,10 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The address of a server's RPC listener."""
     advertise_address: Address
     """The address at which other nodes reach this one; also its address in the catalog."""
+    advertise_address_wan: Address = ""
+    """The address at which other datacenters reach this node; empty if it is `advertise_address`."""
+    wan_port: int = 0
+    """The port on which a server accepts joins from other datacenters, in addition to `rpc_port`."""
     rpc_port: int
     """0 on a client, which does not listen for RPC."""
     join: bool = False
@@ -215,6 +233,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     renamed: dict[str, str]
     """Maps a section name to the name that this host's node was started with, if they differ."""
     workloads: Workloads = Workloads()
+    federation: FederationSettings = FederationSettings()
 
     def servers(self) -> tuple[NodeConfig, ...]:
         """The servers, in the file's order."""

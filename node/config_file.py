@@ -19,6 +19,7 @@ from node.config import (
     SERVER,
     ClusterConfig,
     DnsSettings,
+    FederationSettings,
     Limits,
     Liveness,
     NodeConfig,
@@ -67,7 +68,7 @@ def read_tables(document: Mapping[str, Any], path: Path, renamed: Mapping[str, s
     parts = {"raft": _raft(top), "limits": top.table("limits").read(Limits), "liveness": _liveness(top)}
     nodes: dict[str, NodeConfig] = {}
     preset = {"path": path.absolute(), **parts, "dns": _dns(top), "nodes": nodes, "renamed": dict(renamed)}
-    preset["workloads"] = Workloads()
+    preset |= {"workloads": Workloads(), "federation": top.table("federation").read(FederationSettings)}
     config = top.table("cluster").read(
         ClusterConfig, preset, {"tls_dir": lambda cluster: cluster["data_dir"] / "tls"}
     )
@@ -160,6 +161,12 @@ def _node(name: str, table: TableReader, cluster: ClusterConfig) -> NodeConfig:
 def _check_node(node: NodeConfig, table: TableReader, *, has_acls: bool) -> None:
     if node.role == CLIENT and "rpc_port" in table.values:
         table.add_error("rpc_port", "a client does not listen for RPC: remove the key")
+    if node.role == CLIENT and node.wan_port:
+        table.add_error("wan_port", "applies only to servers: remove the key")
+    if node.advertise_address_wan in ANY_ADDRESS:
+        table.add_error(
+            "advertise_address_wan", f"must be an address that others can dial, not {node.advertise_address_wan}"
+        )
     if node.role == CLIENT and "join" in table.values:
         table.add_error("join", "applies only to servers: remove the key; a client finds its servers in this file")
     if bool(node.https_cert_file) != bool(node.https_key_file):
@@ -226,6 +233,8 @@ def _check_cluster(config: ClusterConfig, problems: list[str]) -> None:
         problems.append('nodes: none has role = "server"; a cluster needs 1, 3 or 5')
     elif all(node.join for node in config.servers()):
         problems.append("nodes: every server has join = true; remove it from the servers that bootstrap the cluster")
+    if config.federation.open_on_loopback and not all(is_loopback(node.bind_address) for node in config.servers()):
+        problems.append("federation.open_on_loopback: needs all servers to listen on loopback: set key_file instead")
     if config.fault_injection:
         remote = [node.name for node in config.nodes.values() if not is_loopback(node.advertise_address)]
         if remote:
@@ -239,6 +248,7 @@ def _check_cluster(config: ClusterConfig, problems: list[str]) -> None:
         host = "loopback" if binds_advertised and is_loopback(node.advertise_address) else node.advertise_address
         ports = (
             ("rpc_port", node.bind_address, node.rpc_port),
+            ("wan_port", node.bind_address, node.wan_port),
             ("http_port", node.http_address, node.http_port),
             ("https_port", node.https_address, node.https_port),
             ("dns_port", node.dns_address, node.dns_port),

@@ -138,7 +138,7 @@ def address(table: TableReader, key: str, default: str) -> str:
     """An IP address or a host name."""
     value = text(table, key, default)
     try:
-        return str(ipaddress.ip_address(value))
+        return value and str(ipaddress.ip_address(value))
     except ValueError:
         if not _HOST.fullmatch(value):
             table.add_error(key, f"must be an IP address or a host name, not {value!r}")

@@ -103,6 +103,28 @@ class OtherCluster(Unreachable):
     """A server belongs to a different cluster."""
 
 
+class NoPath(NodeError):
+    """Another datacenter is unknown or unreachable. The messages contain Consul's, which clients look for."""
+
+    code = "no-path"
+    UNKNOWN, UNREACHABLE = "unknown-datacenter", "datacenter-unreachable"
+
+    def __init__(self, message: str, *, reason: str = UNREACHABLE) -> None:
+        super().__init__(message)
+        self.reason = reason
+
+    @classmethod
+    def unknown(cls, datacenter: str, cause: str = "it is not federated with this one") -> NoPath:
+        """Return the error for a datacenter to which there is no link."""
+        advice = "`lictor catalog datacenters` lists the known ones"
+        return cls(f"No path to datacenter {datacenter[:80]!r}: {cause}; {advice}", reason=cls.UNKNOWN)
+
+    @classmethod
+    def unreachable(cls, datacenter: str, cause: str) -> NoPath:
+        """Return the error for a datacenter whose link is down."""
+        return cls(f"No path to datacenter {datacenter!r}: Remote DC has no server currently reachable ({cause})")
+
+
 class PkiError(NodeError):
     """A certificate or key file is missing, unreadable or invalid; the message names the file and the fix."""
 
@@ -131,7 +153,7 @@ _BY_CODE: dict[str, type[NodeError]] = {
 
 def to_wire(error: NodeError) -> tuple[str, str, str, int]:
     """Return (code, text, reason, http status): what an RPC error reply carries."""
-    reason = error.reason if isinstance(error, Refused) else ""
+    reason = error.reason if isinstance(error, Refused | NoPath) else ""
     if isinstance(error, NoLeader) and error.lost_quorum:
         reason = LOST_QUORUM
     return error.code, str(error), reason, error.http_status
@@ -141,6 +163,8 @@ def from_wire(code: str, text: str, reason: str, http_status: int) -> NodeError:
     """Rebuild an error from an RPC reply; an unknown code becomes a plain NodeError with the same message."""
     if code == Refused.code:
         return Refused(text, reason=reason, http_status=http_status)
+    if code == NoPath.code:
+        return NoPath(text, reason=reason)
     if code == NoLeader.code and reason == LOST_QUORUM:
         return NoLeader(text, lost_quorum=True)
     kind = _BY_CODE.get(code)

@@ -74,6 +74,7 @@ class HostServices:
                 address=node.advertise_address,
                 data_dir=node.data_dir,
                 datacenter=config.datacenter,
+                wan_address=node.advertise_address_wan,
                 zone=node.zone,
                 meta=node.meta,
                 is_server=node.is_server,

@@ -325,6 +325,63 @@ class GetRotationStatus(OperatorRpc[RotationStatus], frozen=True):
     rpc_name = "node_ca.status"
 
 
+# -- federation ----------------------------------------------------------------------------------------------------
+
+
+class LinkServerStatus(TypedDict):
+    """A server of another datacenter. ``State`` is ``up`` or ``down``."""
+
+    Name: str
+    Address: str
+    State: str
+    Leader: bool
+    RTTMs: float
+
+
+class LinkStatus(TypedDict):
+    """The link to another datacenter. It is ``up`` while any of its servers responds."""
+
+    Datacenter: str
+    State: str
+    RTTMs: float
+    """The round-trip time to its nearest server; 0 while the link is down."""
+    DownForMs: int
+    Servers: list[LinkServerStatus]
+    LastError: str
+    """The last error of any of its connections; it is kept after a recovery."""
+    LastErrorTime: str
+
+
+class FederationStatus(TypedDict):
+    """The links of one server: the nearest first, those that are down last."""
+
+    Datacenter: str
+    Server: str
+    Links: list[LinkStatus]
+
+
+class GetFederation(OperatorRpc[FederationStatus], frozen=True):
+    """Return the links of the responding server."""
+
+    rpc_name = "federation.status"
+
+
+class JoinWan(OperatorRpc[str], frozen=True):
+    """Federate with the datacenter of the server at ``HOST[:PORT]``, and return its name."""
+
+    rpc_name = "federation.join"
+    address: Text
+    token: str = ""
+    """A join token of that datacenter; if empty, the shared key is used."""
+
+
+class RemoveDatacenter(OperatorRpc[str], frozen=True):
+    """Remove a datacenter from the federation, by its name or that of a server, and return its name."""
+
+    rpc_name = "federation.remove"
+    name: Text
+
+
 # -- access control ------------------------------------------------------------------------------------------------
 
 

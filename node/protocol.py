@@ -22,6 +22,9 @@ CERTIFICATE = "certificate"
 JOIN_HELLO, JOIN = "join.hello", "join"
 SNAPSHOT_SAVE = "snapshot.save"
 SNAPSHOT_RESTORE = "snapshot.restore"
+REMOTE, REMOTE_STREAM = "remote", "remote.stream"
+"""Calls for another datacenter; see `node.federation.messages`."""
+LINK_HELLO, LINK_JOIN = "link.hello", "link.join"
 
 
 class _Body(msgspec.Struct, frozen=True, array_like=True):
@@ -209,13 +212,13 @@ ACL_COMMANDS = frozenset({
 """ACL commands. They are written with the RPC ``acl.write``, which checks the caller's token."""
 SERVERS_ONLY = frozenset({
     "AddCARoot", "RetireCARoot", "ForgetRequests", "Batch", "SetPublicCertificate", "DeletePublicCertificate",
-    "SetAcmeAccount", *ACL_COMMANDS,
+    "SetAcmeAccount", "SetLink", "DeleteLink", *ACL_COMMANDS,
 })  # fmt: skip
 """Commands that a client agent may not write. Otherwise one compromised host could add a root certificate and assume
 any identity, or give itself a management token. Batches may contain such commands, so they use ``batch.write``."""
 QUERIES_SERVERS_ONLY = frozenset({"internal.ca_signing_material", "acl.tokens"})
 """Queries that a client agent may not run, because they return the CA's encrypted key or tokens."""
-OPERATOR_RPCS_SERVERS_ONLY = frozenset({"raft.add_peer", "raft.leave", "raft.standing"})
+OPERATOR_RPCS_SERVERS_ONLY = frozenset({"raft.add_peer", "raft.leave", "raft.standing", "federation.join"})
 """Operator RPCs that a client agent may not use. A joining server adds itself, using a server certificate."""
 
 TOKEN_QUERIES = ("kv.", "acl.token", "acl.list")

@@ -3,6 +3,7 @@
 A call has the permissions of the agent's own identity, proven by its certificate, plus those of the token sent with
 the call. So a stolen host certificate allows only service discovery and keeping that host's services registered.
 Everything else needs a token. Calls from other servers are not checked, because those servers have checked them.
+A call from another datacenter has an empty node name, and only the permissions of its token.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ _UNRESTRICTED_RPCS = frozenset({
     rpcs.WriteBatch.rpc_name, rpcs.SealKey.rpc_name, rpcs.OpenKeys.rpc_name, rpcs.ShareLimits.rpc_name,
     rpcs.Login.rpc_name, rpcs.Logout.rpc_name, rpcs.LoginUrl.rpc_name, rpcs.LoginCallback.rpc_name, mesh.REPORT,
     mesh.TRAFFIC, mesh.ROUTES, mesh.HISTORY, mesh.CALLS, mesh.PROBE, mesh.PROBE_RESULTS, ListExternal.rpc_name,
-    *AGENT_RPCS,
+    rpcs.GetFederation.rpc_name, *AGENT_RPCS,
 })  # fmt: skip
 """Operator RPCs that need no permission, or check a token themselves."""
 _READ_RPCS = frozenset(
@@ -77,7 +78,7 @@ class RpcAuthorizer:
         if isinstance(command, c.UpsertPreparedQuery) and command.query.token_hash:
             # Otherwise a caller could use a token by its hash alone, without knowing its secret.
             raise Refused("a prepared query with a token must be written with acl.write", http_status=403)
-        if not _is_own_registration(command, node):
+        if not (node and _is_own_registration(command, node)):
             permissions = await _required_permissions(command, self._run_query)
         else:
             permissions = await _required_permissions(command, self._query_own_registration)
@@ -146,8 +147,7 @@ class RpcAuthorizer:
             await self._require(node, token, [Permission("acl", WRITE)])
 
     async def _require(self, node: str, token: str | None, permissions: Iterable[Permission]) -> None:
-        node_grants = _node_authorizer(node)
-        remaining = [permission for permission in permissions if not permission.is_granted(node_grants)]
+        remaining = [item for item in permissions if not (node and item.is_granted(_node_authorizer(node)))]
         if not remaining:
             return
         principal = await self._tokens.resolve(token or "")
@@ -166,7 +166,7 @@ async def _required_permissions(command: Any, run_query: RunQuery) -> list[Permi
         case c.KVSet() if command.key.startswith(EVENTS):
             return [
                 Permission(
-                    "event", WRITE, _event_name(command.value), alternative=Permission("key", WRITE, command.key)
+                    "event", WRITE, event_name(command.value), alternative=Permission("key", WRITE, command.key)
                 )
             ]
         case c.KVDelete() if command.key.startswith(EVENTS):
@@ -182,7 +182,8 @@ async def _required_permissions(command: Any, run_query: RunQuery) -> list[Permi
             return list(await required_permissions(command, run_query))
 
 
-def _event_name(value: bytes) -> str:
+def event_name(value: bytes) -> str:
+    """Return the name of a stored user event."""
     try:
         return str(msgspec.json.decode(value, type=dict[str, Any]).get("Name", ""))
     except msgspec.MsgspecError:

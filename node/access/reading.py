@@ -34,7 +34,7 @@ APPLIED_AFTER_FILTERING = {
 """By query: the parameters that are applied after ACL filtering, because their effect could reveal hidden rows."""
 UNRESTRICTED_RPCS = frozenset({
     rpcs.LeaderAddress.rpc_name, rpcs.PeerAddresses.rpc_name, rpcs.GetKnownServers.rpc_name, rpcs.WriteAcl.rpc_name,
-    rpcs.OpenSecrets.rpc_name, rpcs.Logout.rpc_name, rpcs.WriteBatch.rpc_name, PROBE,
+    rpcs.OpenSecrets.rpc_name, rpcs.Logout.rpc_name, rpcs.WriteBatch.rpc_name, rpcs.GetFederation.rpc_name, PROBE,
 })  # fmt: skip
 """Operator RPCs that reveal nothing hidden, or check the token themselves."""
 

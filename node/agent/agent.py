@@ -161,13 +161,13 @@ class LocalAgent:
             meta[CAPABILITIES_META] = capabilities
         if options.zone:
             meta.setdefault("zone", options.zone)
-        address = options.address
+        address, wan = options.address, options.wan_address or options.address
         return Node(
             node=options.node,
             address=address,
             id=self.node_id,
             datacenter=options.datacenter,
-            tagged_addresses={"lan": address, "lan_ipv4": address, "wan": address, "wan_ipv4": address},
+            tagged_addresses={"lan": address, "lan_ipv4": address, "wan": wan, "wan_ipv4": wan},
             meta=meta,
         )
 

@@ -16,6 +16,8 @@ class AgentOptions:
     data_dir: Path
     """The agent keeps its files in ``agent/`` below it."""
     datacenter: str = "dc1"
+    wan_address: str = ""
+    """The address at which other datacenters reach this node; empty if it is ``address``."""
     zone: str = ""
     meta: dict[str, str] = field(default_factory=dict)
     is_server: bool = False

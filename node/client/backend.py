@@ -20,6 +20,7 @@ from node.backend import (
     QUERY_TIMEOUT_S,
     WAIT_S_MAX,
     Applied,
+    Backend,
     Contact,
     OnApplied,
     QueryResult,
@@ -64,6 +65,7 @@ from raftstate.model.wire import to_msgpack
 from raftstate.state.levels import required_level
 
 if TYPE_CHECKING:
+    from node.federation.backend import RemoteBackends
     from raftstate.state.commands import Command
 
 log = logging.getLogger("lictor.rpc")
@@ -79,11 +81,24 @@ BUSY_ATTEMPTS_MAX = 4
 class RpcBackend:
     """Backend of a client agent. It tracks the highest index seen, so reads stay monotonic across servers."""
 
-    def __init__(self, link: ServerLink, *, node: str, faults: FaultFilter) -> None:
+    def __init__(self, link: ServerLink, *, node: str, faults: FaultFilter, datacenter: str = "dc1") -> None:
         self.link, self.node = link, node
+        self._datacenter = datacenter.lower()
+        self._remote: RemoteBackends | None = None
         self._faults = faults
         self._seen_index = 0
         self.cache = QueryCache(self._query_stale)
+
+    def at(self, datacenter: str) -> Backend:
+        """See Backend.at."""
+        if datacenter.lower() in ("", self._datacenter):
+            return self
+        if self._remote is None:  # imported late: most clusters have no links
+            from node.client.other_datacenters import ThroughServer
+            from node.federation.backend import RemoteBackends
+
+            self._remote = RemoteBackends(ThroughServer(self.link), self.at)
+        return self._remote.get(datacenter)
 
     def _token(self) -> str | None:
         return caller_token.get() if self.link.sends_tokens() else None
@@ -288,6 +303,8 @@ class RpcBackend:
     async def close(self) -> None:
         """Stop all cached queries."""
         await self.cache.close()
+        if self._remote is not None:
+            await self._remote.close()
 
     async def sign_leaf(self, csr_pem: str, *, service: str, instance: str = "") -> str:
         """See Backend.sign_leaf."""

@@ -43,7 +43,7 @@ class ClientNode:
             node_id=node_id(node.data_dir),
             blocked=self.faults.blocks,
         )
-        self.backend = RpcBackend(self.link, node=node.name, faults=self.faults)
+        self.backend = RpcBackend(self.link, node=node.name, faults=self.faults, datacenter=config.datacenter)
         self.clock = HostClock(node.name)
         self.renewal = CertificateRenewal(
             self._files,

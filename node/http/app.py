@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from functools import cache
 
 from aiohttp import web
 
@@ -10,7 +11,7 @@ from node.acl_tokens import AccessControl
 from node.agent.agent import LocalAgent
 from node.backend import Backend
 from node.http.acl.middleware import create_acl_middleware
-from node.http.context import CONTEXT, REQUEST_CONTEXT, Context, Handler, HttpOptions
+from node.http.context import CONTEXT, REQUEST_CONTEXT, Context, Handler, HttpOptions, RemoteHandler
 from node.http.endpoints.plain_writes import PLAIN_WRITES
 from node.http.endpoints.table import all_routes, routes_by_name
 from node.http.front.guards import FrontOptions
@@ -34,6 +35,8 @@ def create_app(
     app = web.Application(middlewares=[guard], client_max_size=options.body_bytes_max)
     app[CONTEXT] = Context(backend, agent, options, access=access)
 
+    app[CONTEXT].other_datacenters = _other_datacenters(app[CONTEXT])
+
     async def end_streams(_: web.Application) -> None:
         agent.streams.end_all()
 
@@ -45,6 +48,19 @@ def create_app(
         app[CONTEXT].enforcer = create_acl_middleware(app[CONTEXT], access, routes_by_name())
         app.middlewares.append(app[CONTEXT].enforcer)
     return app
+
+
+def _other_datacenters(ctx: Context) -> RemoteHandler:
+    @cache
+    def load() -> RemoteHandler:
+        from node.http.datacenters import OtherDatacenters  # imported late: most clusters have no links
+
+        return OtherDatacenters(ctx, routes_by_name()).handle
+
+    async def handle(request: web.Request, datacenter: str) -> web.StreamResponse | None:
+        return await load()(request, datacenter)
+
+    return handle
 
 
 def _bind_context(ctx: Context, handler: Handler) -> Callable[[web.Request], Awaitable[web.StreamResponse]]:

@@ -7,6 +7,7 @@ from typing import Any
 
 from aiohttp import web
 
+from node.backend import Reads
 from raftstate.model.wire import Wire
 
 
@@ -48,8 +49,19 @@ class IndexedBody(Wire, frozen=True):
 class Parked(Exception):
     """Raised by a handler whose blocking query has nothing newer than the request's index. Not an error."""
 
-    def __init__(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float, *, stale: bool) -> None:
+    def __init__(
+        self,
+        name: str,
+        params: Mapping[str, Any],
+        min_index: int,
+        wait_s: float,
+        *,
+        stale: bool,
+        remote: Reads | None = None,
+    ) -> None:
         super().__init__(name)
+        self.remote = remote
+        """The backend to wait on, if the query is for another datacenter."""
         self.name, self.params, self.min_index, self.wait_s = name, params, min_index, wait_s
         self.stale = stale
         """Whether it is a `?stale` read, for which this node's own data determines whether to wait."""

@@ -20,6 +20,7 @@ from node.reload import Changes
 from node.version import LICTOR_VERSION
 from raftstate.acl import READ, WRITE
 from raftstate.model.catalog import Check
+from raftstate.model.link import Link
 
 LOCAL_NAMES = "*"
 """An entry in the allowed hosts that matches any name without a dot, such as a container's name."""
@@ -82,6 +83,10 @@ class LocalReads(Protocol):
         """See `LocalState.health`."""
 
 
+RemoteHandler = Callable[[web.Request, str], Awaitable[web.StreamResponse | None]]
+"""Serves a request in the named datacenter; returns None if its endpoint is always served locally."""
+
+
 @dataclass
 class Context:
     """The node state that a handler receives with each request.
@@ -101,12 +106,36 @@ class Context:
     """The middleware that enforces access control."""
     reader: Reader | None = None
     """The permissions of the request's token; None if it may read everything that the endpoint returns."""
+    link: Link | None = None
+    """Set if the request is for another datacenter. The backends and ``access`` are then that datacenter's, and
+    even ``unfiltered`` returns only what the request's token may read there."""
+    other_datacenters: RemoteHandler | None = None
+    home: Context = field(init=False, repr=False, compare=False)
+    """The unfiltered context of this agent's own datacenter."""
     backend: Reads = field(init=False)
     local: LocalReads = field(init=False)
     mesh: MeshView = field(init=False)
 
     def __post_init__(self) -> None:
         self.backend, self.local, self.mesh = self.unfiltered, self.agent.local, MeshView(self.unfiltered)
+        self.home = self
+
+    @property
+    def is_remote(self) -> bool:
+        """Whether the request is for another datacenter."""
+        return self.link is not None
+
+    @property
+    def datacenter(self) -> str:
+        """The name of the datacenter that the request is for."""
+        return self.agent.options.datacenter if self.link is None else self.link.name
+
+    @property
+    def default_allow(self) -> bool:
+        """Whether that datacenter allows a call that no intention matches."""
+        return (
+            self.agent.options.default_allow if self.link is None else self.link.default_intention_policy == "allow"
+        )
 
     def may_read(self, resource: str, name: str) -> bool:
         """Whether the request's token may read a resource."""

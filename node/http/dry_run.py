@@ -32,7 +32,7 @@ async def validate_batch(ctx: Context, command: c.Batch, policies: Mapping[str, 
     command = await with_sealed_keys(ctx.backend, command)
     store = await VALIDATION.run(
         scratch_store,
-        ctx.agent.options.datacenter,
+        ctx.datacenter,
         (await ctx.unfiltered.query("config.list", {})).value,
         (await ctx.unfiltered.query("intentions.list", {})).decode(list[Intention]),
         (await ctx.unfiltered.query("config.list", {"kind": INTENTIONS})).value,

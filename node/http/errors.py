@@ -30,3 +30,13 @@ class NotSupported(HttpError):
 
     def __init__(self, what: str, alternative: str = "") -> None:
         super().__init__(501, f"{what} is not supported by Lictor" + (f"; {alternative}" if alternative else ""))
+
+
+class OtherDatacenter(HttpError):
+    """A request's body names another datacenter. The middleware runs it there, unless ``?dc=`` contradicts it."""
+
+    def __init__(self, datacenter: str, expected: str) -> None:
+        super().__init__(
+            500, f"No path to datacenter {datacenter[:80]!r}: the request is for datacenter {expected!r}"
+        )
+        self.datacenter = datacenter

@@ -57,7 +57,7 @@ async def collect_evidence(ctx: Context, mesh: Mesh, *, probe: bool) -> Evidence
         await _health(ctx, "health.service", service_names),
         await _health(ctx, "health.connect", service_names),
         (await ctx.unfiltered.query("intentions.list", {}, mode="stale")).decode(list[Intention]),
-        ctx.agent.options.default_allow,
+        ctx.default_allow,
         {key: result for results in listener_probes for key, result in results.items()},
         upstream_probes=upstream_probes,
     )

@@ -20,8 +20,8 @@ from node.agent.definitions import BadDefinition
 from node.errors import Busy, NodeError, NoLeader, TimedOut, UnknownOutcome
 from node.host.logs import escape_unprintable
 from node.http.body import Parked
-from node.http.context import CONTEXT, LOCAL_NAMES, REQUEST_BODY
-from node.http.errors import HttpError
+from node.http.context import CONTEXT, LOCAL_NAMES, REQUEST_BODY, Context
+from node.http.errors import HttpError, OtherDatacenter
 from node.http.options import check_scope
 from node.http.redaction import without_private_keys
 from node.http.request_log import Exchange, logs_every_request
@@ -102,14 +102,14 @@ async def _handle(request: web.Request, handler: Next) -> web.StreamResponse:
         if _CONTROLS.search(request.path):
             return plain_text(400, "the path contains a control character")
         if request.query:
-            check_scope(request.query, ctx.agent.options.datacenter)
+            check_scope(request.query)
             if "filter" in request.query:
                 await _load_filter_parser()
             if request.query.get("peer"):
                 if not _lists_services(request):
                     raise HttpError(400, 'Invalid query parameter: "peer" - cluster peering is not supported')
                 return json_response([], headers=query_headers(1, True, 0, "leader"))
-        return await apply_format(request, await handler(request))
+        return await apply_format(request, await _in_datacenter(ctx, request, handler))
     except Parked:
         raise
     except HttpError as error:
@@ -139,6 +139,21 @@ async def _handle(request: web.Request, handler: Next) -> web.StreamResponse:
         # Any other exception is a bug: the client gets a short text, the log the traceback.
         log.exception("%s %s failed", request.method, without_private_keys(request.path))
         return plain_text(500, "internal error: see the agent's log")
+
+
+async def _in_datacenter(ctx: Context, request: web.Request, handler: Next) -> web.StreamResponse:
+    """Run a request in the datacenter that its ``?dc=`` or its body names; by default in this one."""
+    datacenter = request.query.get("dc", "")
+    if not datacenter:
+        try:
+            return await handler(request)
+        except OtherDatacenter as other:
+            datacenter = other.datacenter
+    if datacenter.lower() != ctx.datacenter.lower():
+        assert ctx.other_datacenters is not None
+        if (response := await ctx.other_datacenters(request, datacenter)) is not None:
+            return response
+    return await handler(request)
 
 
 async def _load_filter_parser() -> None:

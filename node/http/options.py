@@ -14,7 +14,7 @@ from typing import Any
 from aiohttp import web
 from multidict import MultiMapping
 
-from node.http.errors import BadRequest, HttpError
+from node.http.errors import BadRequest
 from raftstate.model.durations import parse_duration_s
 
 DEFAULT_WAIT_S = 300.0
@@ -108,7 +108,7 @@ _SCOPES = {
     "ns": "Namespaces are a Consul Enterprise feature; only the 'default' namespace exists",
     "partition": "only the 'default' partition exists",
     "ap": "only the 'default' partition exists",
-    "sg": "sameness groups are not supported: a Lictor mesh has only one datacenter",
+    "sg": "sameness groups are not supported",
     "segment": "network segments are not supported",
 }
 """Consul's parameters that select part of a cluster, each with the reason why only the default is accepted."""
@@ -116,11 +116,8 @@ _ALL = {"segment": ("_all",)}
 """Values that select all parts. `consul members` sends one."""
 
 
-def check_scope(query: MultiMapping[str], datacenter: str) -> None:
-    """Reject a request for another datacenter (with Consul's error) or another namespace. Raises HttpError."""
-    requested = query.get("dc", "")
-    if requested and requested.lower() != datacenter.lower():
-        raise HttpError(500, "No path to datacenter")
+def check_scope(query: MultiMapping[str]) -> None:
+    """Reject a request for another namespace, partition or segment. Raises BadRequest."""
     for name, reason in _SCOPES.items():
         if query.get(name, "") not in (*_NEUTRAL, *_ALL.get(name, ())):
             raise BadRequest(f'Invalid query parameter: "{name}" - {reason}')

@@ -60,6 +60,8 @@ async def read(
     handler runs again when there may be a new result.
     """
     options = read_options(request.query, request.headers)
+    if ctx.is_remote:
+        return await _read_remote(ctx, request, name, params or {}, options)
     # Whether results are reported as filtered by ACLs must not depend on the requested tags.
     has_tag_filter = ctx.reader is not None and "tags" in (params or ())
     if (
@@ -92,6 +94,29 @@ async def read(
     return ReadResult(
         result.raw, result.index, headers, options, (name, params or {}, unfiltered_rows) if is_cacheable else None
     )
+
+
+async def _read_remote(
+    ctx: Context, request: web.Request, name: str, params: dict[str, Any], options: ReadOptions
+) -> ReadResult:
+    """Read from another datacenter. Its watches take the place of local views, and repeated reads are not cached."""
+    backend, body = ctx.unfiltered, cast(Any, request.content)
+    mode = "stale" if options.cached and options.max_age_s != 0 else cast(ReadMode, options.mode)
+    was_cached = mode == "stale" and backend.query_now(name, params) is not None
+    can_park = isinstance(body, Body) and request.method == "GET" and options.min_index > 0
+    wait_s = 0.0 if can_park else options.wait_s
+    result = await backend.query(name, params, mode=mode, min_index=options.min_index, wait_s=wait_s)
+    age_s = result.last_contact_ms / 1000
+    age_limits_s = (options.max_stale_s, options.max_age_s if options.cached else None)
+    is_too_old = any(limit_s is not None and age_s > limit_s for limit_s in age_limits_s)
+    if is_too_old and age_s > (options.stale_if_error_s or 0.0):
+        result = await backend.query(name, params, mode="consistent")
+    if can_park and body.may_block and not result.ends_wait(options.min_index):
+        raise Parked(name, params, options.min_index, options.wait_s, stale=False, remote=backend)
+    headers = headers_of(result)
+    if options.cached:
+        headers |= {"X-Cache": "HIT" if was_cached else "MISS", "Age": str(result.last_contact_ms // 1000)}
+    return ReadResult(result.raw, result.index, headers, options)
 
 
 async def _read_view(ctx: Context, name: str, params: dict[str, Any] | None, options: ReadOptions) -> ReadResult:

@@ -26,6 +26,8 @@ async def authorize_command(ctx: Context, request: web.Request, command: Any) ->
         raise Refused("Permission denied: an open endpoint tried to write; please report this bug", http_status=403)
     if principal.authorizer.allows_everything or request.get(COMMAND_AUTHORIZED):
         return
+    if ctx.is_remote:
+        return  # that datacenter checks the command against rows that this agent may not read
     require_permissions(request, *await required_permissions(command, _cached_queries(ctx)))
 
 

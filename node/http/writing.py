@@ -110,7 +110,9 @@ async def body_as(ctx: Context, request: web.Request, kind: type[T], *, optional
 
     ``optional``: the body may be empty, in which case all fields have their defaults.
     """
-    data = request[REQUEST_BODY] = await read_body(request, ctx.options.body_bytes_max)
+    data = request.get(REQUEST_BODY)  # already read if the request was redirected to another datacenter
+    if data is None:
+        data = request[REQUEST_BODY] = await read_body(request, ctx.options.body_bytes_max)
     try:
         return loads(_to_utf8(data, request), kind, optional=optional)
     except BadJson as error:

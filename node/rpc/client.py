@@ -255,6 +255,7 @@ async def dial(
     blocked: Callable[[str], bool] = lambda node: False,
     on_end: Callable[[ClientConnection], None] = lambda connection: None,
     on_reached: Callable[[], None] = lambda: None,
+    protocol: str = ALPN_RPC,
 ) -> ClientConnection:
     """Connect to a server, and verify that its certificate has the server role and, if given, the name `expect_node`.
 
@@ -285,7 +286,8 @@ async def dial(
         if error.reason == BUSY_ALERT:
             raise Overloaded(f"{server_label} has too many connections") from None
         if error.reason == OTHER_CLUSTER_ALERT:
-            raise OtherCluster(f"{server_label} belongs to another cluster") from None
+            cause = "belongs to another cluster" if protocol == ALPN_RPC else "has no link to this datacenter"
+            raise OtherCluster(f"{server_label} {cause}") from None
         raise Unreachable(f"{server_label} cannot be reached: {_cause(error)}") from None
     except OSError as error:
         raise Unreachable(f"{server_label} cannot be reached: {_cause(error)}") from None
@@ -296,8 +298,8 @@ async def dial(
             raise PkiError(f"it is {peer.node}, a {peer.role}")
         if expect_node is not None and peer.node != expect_node:
             raise PkiError(f"it is {peer.node}")
-        if ssl_object.selected_alpn_protocol() != ALPN_RPC:
-            raise PkiError(f"it does not support {ALPN_RPC}")
+        if ssl_object.selected_alpn_protocol() != protocol:
+            raise PkiError(f"it does not support {protocol}")
     except PkiError as error:
         transport.abort()
         raise Unreachable(f"{server_label} is not the expected server: {error}") from None

@@ -42,6 +42,8 @@ class FrameConnection(asyncio.Protocol):
         self._reader = FrameReader(bytes_max)
         self._transport: asyncio.Transport | None = None
         self._loop = asyncio.get_running_loop()
+        self.last_read_at = 0.0
+        """The loop time at which data last arrived."""
         self._out: list[bytes] = []
         self._flushing = False
         self._writable = asyncio.Event()
@@ -70,6 +72,7 @@ class FrameConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self.closed or self._dropped():
             return
+        self.last_read_at = self._loop.time()
         try:
             for frame in self._reader.feed(data):
                 if isinstance(frame, Ping):

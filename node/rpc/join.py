@@ -12,8 +12,10 @@ import hmac
 import logging
 import os
 import ssl
-from collections.abc import Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 
@@ -25,7 +27,7 @@ from node.protocol import JOIN, JOIN_HELLO, JoinHello, JoinReply, JoinRequest, d
 from node.rpc.client import ClientConnection, EarlyData
 from node.tls.certificates import create_csr, install, require_node
 from node.tls.contexts import ALPN_JOIN, Peer, TlsFiles
-from node.tls.join_tokens import JoinToken
+from node.tls.join_tokens import DATACENTER, JoinToken
 from node.toml_text import toml_of
 
 log = logging.getLogger("lictor.join")
@@ -45,9 +47,19 @@ class Joined(msgspec.Struct, frozen=True):
     address: str
 
 
-async def join(address: tuple[str, int], token: JoinToken, node: str) -> Joined:
-    """Join under the name `node`. Raises Unreachable, PkiError, Refused."""
-    require_node(node, token.role)
+class AuthenticatedServer(NamedTuple):
+    """A connection to a server that has proven that it knows the token."""
+
+    connection: ClientConnection
+    certificate_hash: bytes
+    local_address: str
+
+
+@asynccontextmanager
+async def authenticated_connection(
+    address: tuple[str, int], token: JoinToken, hello_method: str
+) -> AsyncIterator[AuthenticatedServer]:
+    """Connect to a server, and have it prove that it knows the token. Raises Unreachable, PkiError, Refused."""
     endpoint = f"{address[0]}:{address[1]}"
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -71,17 +83,28 @@ async def join(address: tuple[str, int], token: JoinToken, node: str) -> Joined:
     early.hand_over(transport, connection)
     try:
         nonce = os.urandom(NONCE_BYTES)
-        proof = await connection.call(JOIN_HELLO, encode(JoinHello(token.public_part, nonce)), TIMEOUT_S)
+        proof = await connection.call(hello_method, encode(JoinHello(token.public_part, nonce)), TIMEOUT_S)
         if not hmac.compare_digest(proof, token.server_proof(certificate, nonce)):
             raise PkiError(
-                f"the server at {endpoint} does not recognize this join token: it belongs to another cluster"
+                f"the server at {endpoint} has a different `encrypt` key: use the same one on both sides"
+                if token.shared
+                else f"the server at {endpoint} does not recognize this join token: it belongs to another cluster"
             )
-        key, csr = create_csr(node)
-        request = JoinRequest(token.public_part, node, csr, token.host_proof(certificate, node, csr))
-        reply = decode(await connection.call(JOIN, encode(request), TIMEOUT_S), JoinReply)
-        return Joined(reply, key, str(transport.get_extra_info("sockname")[0]))
+        yield AuthenticatedServer(connection, certificate, str(transport.get_extra_info("sockname")[0]))
     finally:
         connection.close()
+
+
+async def join(address: tuple[str, int], token: JoinToken, node: str) -> Joined:
+    """Join under the name `node`. Raises Unreachable, PkiError, Refused."""
+    if token.role == DATACENTER:
+        raise PkiError("this join token is for a datacenter: use it with `lictor join -wan -token-file FILE ADDRESS`")
+    require_node(node, token.role)
+    async with authenticated_connection(address, token, JOIN_HELLO) as server:
+        key, csr = create_csr(node)
+        request = JoinRequest(token.public_part, node, csr, token.host_proof(server.certificate_hash, node, csr))
+        reply = decode(await server.connection.call(JOIN, encode(request), TIMEOUT_S), JoinReply)
+        return Joined(reply, key, server.local_address)
 
 
 async def _join_with_retry(

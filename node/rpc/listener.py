@@ -20,7 +20,7 @@ from node.rpc.client import EarlyData
 from node.rpc.mass_disconnects import ConnectionLosses
 from node.rpc.server import Methods, ServerConnection
 from node.tasks import Tasks
-from node.tls.contexts import ALPN_JOIN, ALPN_PEER, ALPN_RAFT, ALPN_RPC, Peer, cluster_offered, peer_of
+from node.tls.contexts import ALPN_JOIN, ALPN_PEER, ALPN_RAFT, ALPN_RPC, Peer, cluster_offered, link_origin, peer_of
 from proxy.logs.limited_log import BurstLog, LimitedLog
 from proxy.net.hello import ALERT_BUSY, ALERT_OTHER_CLUSTER, HELLO_BYTES_MAX, alpn_offered, bytes_needed
 from raftstate.model.levels import RAFT_PROTOCOLS
@@ -51,6 +51,14 @@ class JoinEndpoint:
 
     context: ssl.SSLContext
     methods: Methods
+
+
+@dataclass
+class LinkEndpoint:
+    """How to accept a server of another cluster. ``accept`` gets the TLS connection, and may raise PkiError."""
+
+    context: ssl.SSLContext
+    accept: Callable[[Any], asyncio.Protocol]
 
 
 RaftAccept = Callable[[Peer, str], asyncio.Protocol]
@@ -92,6 +100,8 @@ class _PendingConnection:
     """Loop time at which the handshake must be complete."""
     joins: bool = False
     """Whether this is a join request, which has no certificate."""
+    link: LinkEndpoint | None = None
+    """Set if it claims to come from another cluster's server."""
 
     def hung_up(self) -> bool:
         """Whether the client has closed the connection."""
@@ -118,7 +128,10 @@ class Listener:
         blocked: Callable[[str], bool] = lambda node: False,
         cluster_id: Callable[[], str] = lambda: "",
         joining: JoinEndpoint | None = None,
+        link_endpoint: Callable[[str], LinkEndpoint] | None = None,
     ) -> None:
+        """``link_endpoint`` gets the origin that a link claims, and raises PkiError to reject it."""
+        self._link_endpoint = link_endpoint
         self._cluster_id = cluster_id
         self.context = context
         """Replaced when the certificate is renewed; applies to new handshakes."""
@@ -278,6 +291,14 @@ class Listener:
                 pending, f"it belongs to cluster {peer_cluster_id}, but this server belongs to {own_cluster_id}"
             )
             return
+        if self._link_endpoint is not None and (origin := link_origin(protocols)):
+            try:
+                pending.link = self._link_endpoint(origin)
+            except PkiError as error:
+                self._send_alert(pending, ALERT_OTHER_CLUSTER)
+                pending.sock.close()
+                self._log_rejection(pending.address, str(error), recurring=True)
+                return
         pending.joins = self.joining is not None and ALPN_JOIN in protocols
         lane = Lane.AGENT if {ALPN_RAFT, ALPN_PEER}.isdisjoint(protocols) else Lane.PEER
         reason = self._limit_reached() if lane is Lane.AGENT else ""
@@ -341,7 +362,7 @@ class Listener:
             transport, _ = await loop.connect_accepted_socket(
                 lambda: early,
                 sock,
-                ssl=self.joining.context if pending.joins and self.joining else self.context,
+                ssl=self._context_for(pending),
                 ssl_handshake_timeout=max(HANDSHAKE_S_MIN, pending.deadline - loop.time()),
                 ssl_shutdown_timeout=1.0,
             )
@@ -359,11 +380,19 @@ class Listener:
             self._serve_joining(pending.address, transport, early)
             return
         try:
-            peer = peer_of(transport.get_extra_info("ssl_object"), self._datacenter)
-            self._serve(peer, transport, early)
+            ssl_object = transport.get_extra_info("ssl_object")
+            if pending.link is not None:
+                early.hand_over(transport, pending.link.accept(ssl_object))
+            else:
+                self._serve(peer_of(ssl_object, self._datacenter), transport, early)
         except PkiError as error:
             self._log_rejection(pending.address, str(error), recurring=isinstance(error, OlderRelease))
             transport.abort()
+
+    def _context_for(self, pending: _PendingConnection) -> ssl.SSLContext:
+        if pending.joins and self.joining is not None:
+            return self.joining.context
+        return self.context if pending.link is None else pending.link.context
 
     def _serve_joining(self, address: str, transport: Any, early: EarlyData) -> None:
         if self.joining is None or len(self._joins) >= JOINING_MAX:

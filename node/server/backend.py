@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -14,6 +14,7 @@ from node.backend import (
     QUERY_TIMEOUT_S,
     WAIT_S_MAX,
     Applied,
+    Backend,
     Contact,
     OnApplied,
     QueryResult,
@@ -43,7 +44,10 @@ CATCH_UP_TIMEOUT_S = 2.0
 class ServerBackend:
     """Backend of a server. Reads on this node are monotonic, and reflect its own earlier writes."""
 
-    def __init__(self, replica: Replica, route: LeaderRoute, *, node: str) -> None:
+    def __init__(self, replica: Replica, route: LeaderRoute, *, node: str, datacenter: str) -> None:
+        self._datacenter = datacenter.lower()
+        self.remote: Callable[[str], Backend] | None = None
+        """Returns the backend of another datacenter."""
         self.replica, self.route, self.node = replica, route, node
         self.reads = StoreReads(replica.machine, replica.watches, lambda: replica.applied_index)
         self.authority: MeshCa | None = None
@@ -56,6 +60,11 @@ class ServerBackend:
     def applied_index(self) -> int:
         """This server's applied index, comparable with the ``ModifyIndex`` of rows."""
         return self.replica.applied_index
+
+    def at(self, datacenter: str) -> Backend:
+        """See Backend.at."""
+        assert self.remote is not None, "federation is set when the server starts"
+        return self if datacenter.lower() in ("", self._datacenter) else self.remote(datacenter)
 
     def _min_read_index(self, query: str) -> int:
         """Return the index that this server must have applied, so that stale reads never go back in time."""

@@ -13,18 +13,22 @@ from typing import Any
 import msgspec
 
 from node.access.agent_calls import RpcAuthorizer
-from node.acl_tokens import create_token_resolver, initial_management_token
+from node.acl_tokens import TokenResolver, create_token_resolver, initial_management_token
 from node.acme.orders import CertificateOrders
 from node.ca.authority import MeshCa
 from node.config import SERVER, ClusterConfig, NodeConfig
 from node.errors import NodeError, OlderRelease, PkiError
 from node.external.rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
+from node.federation.local_cluster import LocalCluster
+from node.federation.server import Federation
 from node.host.data_dir import node_id
 from node.mesh.reports import CALLS, HISTORY, PROBE, PROBE_RESULTS, REPORT, ROUTES, SEEN, TAP, TRAFFIC
 from node.operator_rpcs import (
     CreateJoinToken,
     GetFeatureLevel,
+    GetFederation,
     GetRotationStatus,
+    JoinWan,
     Login,
     LoginCallback,
     LoginUrl,
@@ -32,6 +36,7 @@ from node.operator_rpcs import (
     OpenKeys,
     OpenSecrets,
     RaiseFeatureLevel,
+    RemoveDatacenter,
     RenewAcmeCertificate,
     RotateNodeCa,
     SealKey,
@@ -39,8 +44,9 @@ from node.operator_rpcs import (
     WriteAcl,
     WriteBatch,
 )
-from node.protocol import CERTIFICATE, OPERATOR, CertificateReply, Heartbeat
+from node.protocol import CERTIFICATE, LINK_HELLO, LINK_JOIN, OPERATOR, CertificateReply, Heartbeat
 from node.rpc.listener import JoinEndpoint, Listener
+from node.rpc.server import Methods
 from node.server.acl_writes import AclWrites
 from node.server.agent_reports import REPORT_INTERVAL_S, AgentReports
 from node.server.backend import ServerBackend
@@ -131,6 +137,7 @@ class ServerNode:
         self.on_assigned_checks: Callable[[str], None] = lambda version: None
         """Called with the version of the external node checks assigned to this host's agent."""
         self._files = TlsFiles(config.tls_dir)
+        self._wan_listener: Listener | None = None
         self._listening = self._running = False
         """Whether there is anything to stop, and whether startup has completed."""
 
@@ -160,7 +167,7 @@ class ServerNode:
         self.nodes = KnownNodes(self.replica, config.liveness)
         startup = RaftStartup(cluster, member, self.replica, self.peers, marker=rejoin, on_failure=self._on_failure)
         route = LeaderRoute(self.replica, self.peers, unreachable=self.transport.unreachable)
-        self.backend = ServerBackend(self.replica, route, node=node.name)
+        self.backend = ServerBackend(self.replica, route, node=node.name, datacenter=config.datacenter)
         self.backend.authority = authority = self._make_ca(cluster_key)
         self.backend.handlers = handlers = OperatorHandlers(
             self.replica,
@@ -175,7 +182,8 @@ class ServerNode:
         self.level = self._make_feature_level(handlers)
         self.mesh = self._make_mesh(handlers)
         secrets = TokenSecrets(cluster_key)
-        access = self._make_access(handlers, secrets)
+        tokens = create_token_resolver(config, self.backend) if config.acl_enabled else None
+        access = self._make_access(handlers, secrets, tokens)
         keys = GatewayKeys(lambda: self.nodes.store, secrets)
         self.backend.writes.admission.keys = KeyAdmission(lambda: self.nodes.store, keys)
         handlers.add(SealKey, keys.seal)
@@ -203,6 +211,7 @@ class ServerNode:
         self.rpc.external = self.external.version
         self.rpc.clock.node = node.name
         self.node_warnings = NodeWarnings(self.renewal, self.rpc.clock)
+        self.federation = self._make_federation(handlers, cluster_key, tokens)
         self.listener = self._make_listener()
         self.rpc.is_overloaded = lambda: self.listener.is_overloaded
         try:
@@ -217,6 +226,8 @@ class ServerNode:
         await startup.start(marker, journal, snapshots)
         self.rpc.start()
         self.duties.start()
+        self.federation.start()
+        await self._open_wan_port()
         for work in (
             self._send_own_heartbeats(await asyncio.to_thread(node_id, node.data_dir)),
             self._keep_peers_connected(),
@@ -323,10 +334,11 @@ class ServerNode:
         handlers.add(ListExternal, external.list_nodes)
         return external
 
-    def _make_access(self, handlers: OperatorHandlers, secrets: TokenSecrets) -> RpcAuthorizer | None:
+    def _make_access(
+        self, handlers: OperatorHandlers, secrets: TokenSecrets, tokens: TokenResolver | None
+    ) -> RpcAuthorizer | None:
         """Add the RPCs for ACL-protected writes. Return the authorizer for agents' calls, if ACLs are enabled."""
         config, apply = self.config, self.backend.apply
-        tokens = create_token_resolver(config, self.backend) if config.acl_enabled else None
         handlers.add(WriteBatch, BatchWrites(apply, tokens, self._query_locally).run)
         if tokens is None:
             return None
@@ -376,7 +388,49 @@ class ServerNode:
             blocked=self.faults.blocks,
             cluster_id=lambda: self.replica.cluster_id,
             joining=self._join_endpoint(),
+            link_endpoint=self.federation.endpoint,
         )
+
+    def _make_federation(
+        self, handlers: OperatorHandlers, cluster_key: bytes, tokens: TokenResolver | None
+    ) -> Federation:
+        local = LocalCluster(
+            self.config,
+            self.node,
+            self.replica,
+            self.backend,
+            store=lambda: self.nodes.store,
+            tokens=tokens,
+            methods=self.rpc.methods,
+            node_ca=self.certificates.trusted_pem,
+            server_names=self.nodes.server_names,
+            certificate_hash=lambda: self.certificates.certificate_hash,
+            cluster_key=cluster_key,
+            shared_key=self._shared_key,
+            blocked=self.faults.blocks,
+        )
+        federation = Federation(local, self.certificates.joining)
+        self.backend.remote = federation.backend
+        handlers.add(GetFederation, federation.status)
+        handlers.add(JoinWan, federation.join)
+        handlers.add(RemoveDatacenter, federation.remove)
+        return federation
+
+    async def _open_wan_port(self) -> None:
+        """Accept other datacenters' joins, and nothing else, on the WAN port. Raises OSError."""
+        if self.node.wan_port:
+            joining = self._wan_endpoint()
+            listener = Listener(
+                self.listener.context, self.config.datacenter, Methods(), limits=self.config.limits, joining=joining
+            )
+            await listener.start(self.node.bind_address, self.node.wan_port)
+            self._wan_listener = listener
+
+    def _wan_endpoint(self) -> JoinEndpoint:
+        endpoint, methods = self._join_endpoint(), Methods()
+        for name in (LINK_HELLO, LINK_JOIN):
+            methods.add(name, endpoint.methods.unary[name])
+        return JoinEndpoint(endpoint.context, methods)
 
     # -- shutdown --------------------------------------------------------------------------------------------------
 
@@ -397,6 +451,9 @@ class ServerNode:
             return
         self._listening = self._running = False
         await self._tasks.close()
+        await self.federation.stop()
+        if self._wan_listener is not None:
+            await self._wan_listener.close()
         await self.duties.stop()
         await self.replica.stop()
         await self.mesh.close()
@@ -447,6 +504,9 @@ class ServerNode:
         self._use_cluster_id(self.replica.cluster_id)
         self.listener.context = server_context(self._files, name)
         self.listener.joining = self._join_endpoint()
+        if self._wan_listener is not None:
+            self._wan_listener.joining = self._wan_endpoint()
+        self.federation.use_renewed_certificate()
         self.certificates.save_key()
 
     def _join_endpoint(self) -> JoinEndpoint:
@@ -464,7 +524,9 @@ class ServerNode:
                 self.renewal.announce(self.certificates.trust())
                 if self.duties.leading:
                     servers = [member.id for member in self.replica.members()]
-                    await self.certificates.advance_rotation(reports.without_trust, servers, self._now())
+                    await self.certificates.advance_rotation(
+                        reports.without_trust, servers, self._now(), self.federation.without_node_ca()
+                    )
                     if self.tokens_required is not None:
                         await self.tokens_required.update(reports.without_tokens, servers, self._now())
             except (NodeError, RaftError, OSError) as error:

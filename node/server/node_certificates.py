@@ -9,8 +9,10 @@ from __future__ import annotations
 import asyncio
 import datetime
 import logging
+import ssl
 import time
 from collections.abc import Awaitable, Callable, Collection
+from functools import cached_property
 from typing import Any
 
 from node.ca.sealing import SealError
@@ -31,7 +33,7 @@ from node.server.agent_reports import LaggingNodes
 from node.server.join_settings import join_settings
 from node.tls.contexts import TlsFiles
 from node.tls.expiry import read_certificates
-from node.tls.join_tokens import JoinToken, create_token, derive_token
+from node.tls.join_tokens import DATACENTER, TOKEN_ROLES, JoinToken, create_token, derive_token
 from node.tls.node_ca import NodeCa
 from raftstate.clock import utc_now
 from raftstate.model.kv import INTERNAL_PREFIX, KVEntry
@@ -97,6 +99,15 @@ class NodeCertificates:
         self.ca()
         return self._version
 
+    def trusted_pem(self) -> str:
+        """Return the trusted CAs in PEM format."""
+        ca = self.ca()
+        return ca.bundle if ca is not None else self._ca_file
+
+    @cached_property
+    def _ca_file(self) -> str:
+        return "".join(map(ssl.DER_cert_to_PEM_cert, read_certificates(self._files.ca)))
+
     def _trusts(self, ca: NodeCa) -> bool:
         """Whether this server's files contain one of the CA's certificates. If not, an operator replaced the CA."""
         own = set(read_certificates(self._files.ca))
@@ -154,12 +165,12 @@ class NodeCertificates:
     async def create_join_token(self, request: CreateJoinToken) -> JoinTokenAnswer:
         """Return a token for new hosts. Raises BadRequest, Refused."""
         role, ttl_s = request.role or CLIENT, request.ttl_s or JOIN_TTL_S
-        if role not in ROLES:
-            raise BadRequest(f"the role must be one of {', '.join(ROLES)}")
+        if role not in TOKEN_ROLES:
+            raise BadRequest(f"the role must be one of {', '.join(TOKEN_ROLES)}")
         if not 1 <= ttl_s <= JOIN_TTL_S_MAX:
             raise BadRequest("the lifetime of a join token must be between 1s and 168h")
         await self.share_key()  # a server that has just started may not have shared it yet
-        if self.ca() is None:
+        if self.ca() is None and role != DATACENTER:
             raise Refused(NO_KEY, http_status=409)
         expires_at = int(time.time() + ttl_s)
         token = create_token(self._cluster_key, role, expires_at).text()
@@ -175,7 +186,9 @@ class NodeCertificates:
         """Issue a certificate to a joining host. Raises Refused (403)."""
         request = decode(call.body, JoinRequest)
         token = self._token(request.token)
-        if not token.proves_host(self.certificate_hash, request.node, request.csr_pem, request.proof):
+        if token.role not in ROLES or not token.proves_host(
+            self.certificate_hash, request.node, request.csr_pem, request.proof
+        ):
             raise Refused("the join token is invalid", http_status=403)
         if self._alive(request.node):
             raise Refused(
@@ -230,13 +243,19 @@ class NodeCertificates:
         retention = datetime.timedelta(seconds=self._config.liveness.deregister_after_s)
         return datetime.datetime.fromisoformat(ca.signs_since) + retention
 
-    async def advance_rotation(self, lagging: LaggingNodes, servers: Collection[str], now: float) -> None:
-        """Advance the rotation once every live node has completed the current step. Runs on the leader."""
+    async def advance_rotation(
+        self, lagging: LaggingNodes, servers: Collection[str], now: float, datacenters: Collection[str] = ()
+    ) -> None:
+        """Advance the rotation once every live node has completed the current step. Runs on the leader.
+
+        ``datacenters``: the federated datacenters that do not trust the new CA yet.
+        """
         ca = self.ca()
         if ca is None or not ca.rotating or self._row is None:
             return
-        self._lagging = lagging.names(now)
-        if not lagging.no_lagging_nodes(servers, now):
+        waits_for = [f"datacenter {name}" for name in datacenters] if ca.next_key else []
+        self._lagging = [*lagging.names(now), *waits_for]
+        if waits_for or not lagging.no_lagging_nodes(servers, now):
             return
         timestamp, until = utc_now(), self._old_trusted_until(ca)
         if until is not None and timestamp < until:

@@ -44,6 +44,7 @@ from node.server.liveness import heartbeat_interval_s
 from node.server.operator_handlers import OperatorHandlers
 from node.tasks import Tasks
 from node.tls.clock import HostClock
+from node.tls.join_tokens import DATACENTER
 from raftstate.errors import RaftError
 from raftstate.state.envelope import any_command
 
@@ -133,7 +134,7 @@ class ServerRpc:
         """Handle a read; only the leader serves a forwarded read."""
         request = decode(call.body, QueryRequest)
         _check_servers_only(call, request.name, QUERIES_SERVERS_ONLY)
-        if request.forwarded:
+        if request.forwarded and call.peer.role == SERVER:  # that server has checked the token
             return await self._backend.query_leader(request, forwarded=True)
         mode = protocol.read_mode(request.mode)
         if (access := self._authorizer_for(call)) is not None:
@@ -209,14 +210,11 @@ class ServerRpc:
             raise BadRequest("faults must be set through each node's own API, not over RPC")
         access = self._authorizer_for(call)
         is_authorized = call.peer.role == SERVER or (access is not None and access.is_checked(request.token))
-        if (
-            request.rpc_name == CreateJoinToken.rpc_name
-            and request.params.get("role") == SERVER
-            and not is_authorized
-        ):
+        role = request.params.get("role")
+        if request.rpc_name == CreateJoinToken.rpc_name and role in (SERVER, DATACENTER) and not is_authorized:
             # Otherwise an agent's certificate could be traded for a server's, and for the cluster key.
             raise Refused(
-                "without ACLs, a join token for a server must be created on a server: point -http-addr at one",
+                f"without ACLs, a join token for a {role} must be created on a server: point -http-addr at one",
                 http_status=403,
             )
         if access is not None and request.rpc_name == TAP:

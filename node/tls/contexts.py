@@ -25,6 +25,11 @@ ALPN_CLUSTER = "lictor-cluster/"
 rejects the connection. Servers of version 0.1.0 ignore it."""
 ALPN_JOIN = "lictor-join/1"
 """Used by hosts that have a join token but no certificate yet."""
+ALPN_LINK = "lictor-link/1"
+"""RPC between the servers of two clusters."""
+ALPN_LINK_FROM = "lictor-link-from/"
+"""Prefix of an ALPN value with the caller's ``DATACENTER/CLUSTER_ID``. It is never selected, but determines the CAs
+that verify the caller."""
 CLUSTER_KEY_BYTES = 32
 
 
@@ -87,7 +92,7 @@ def require_private_file(path: Path) -> None:
         )
 
 
-def _context(purpose: int, files: TlsFiles, node: str, alpn: list[str]) -> ssl.SSLContext:
+def _context(purpose: int, files: TlsFiles, node: str, alpn: list[str], trusted: str = "") -> ssl.SSLContext:
     context = ssl.SSLContext(purpose)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False  # `peer_of` checks the names, which are roles and nodes
@@ -97,7 +102,10 @@ def _context(purpose: int, files: TlsFiles, node: str, alpn: list[str]) -> ssl.S
     for path in (files.ca, files.cert(node), files.key(node)):
         if not path.is_file():
             raise PkiError(f"{path} is missing: run `lictor tls cert create -node {node}` and copy the files here")
-    trust_file(context, files.ca)
+    if trusted:
+        context.load_verify_locations(cadata=trusted)
+    else:
+        trust_file(context, files.ca)
     read_key_pair(files.cert(node), files.key(node)).load_into(context)
     return context
 
@@ -120,6 +128,26 @@ def joining_context(files: TlsFiles, node: str) -> ssl.SSLContext:
 def client_context(files: TlsFiles, node: str, *alpn: str) -> ssl.SSLContext:
     """TLS 1.3 with this node's certificate, for one protocol or several versions of it."""
     return _context(ssl.PROTOCOL_TLS_CLIENT, files, node, [*alpn])
+
+
+def link_context(files: TlsFiles, node: str, trusted: str, alpn: list[str], *, incoming: bool) -> ssl.SSLContext:
+    """TLS 1.3 with this node's certificate that trusts only another cluster's CAs, given as PEM. Raises PkiError."""
+    if not trusted:
+        raise PkiError("it has no node CA")
+    try:
+        context = _context(
+            ssl.PROTOCOL_TLS_SERVER if incoming else ssl.PROTOCOL_TLS_CLIENT, files, node, alpn, trusted
+        )
+    except (ssl.SSLError, TypeError) as error:
+        raise PkiError(f"its node CA cannot be read: {error}") from None
+    if incoming:
+        context.num_tickets = 0
+    return context
+
+
+def link_origin(protocols: Iterable[str]) -> str:
+    """Return the ``DATACENTER/CLUSTER_ID`` among a client's ALPN values; empty if there is none."""
+    return next((name.removeprefix(ALPN_LINK_FROM) for name in protocols if name.startswith(ALPN_LINK_FROM)), "")
 
 
 def offer_protocols(context: ssl.SSLContext, protocols: Iterable[str], cluster_id: str) -> None:

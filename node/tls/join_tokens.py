@@ -15,13 +15,16 @@ import hmac
 import struct
 from dataclasses import dataclass
 
-from node.config import CLIENT, ROLES, SERVER
+from node.config import CLIENT, SERVER
 from node.errors import PkiError
 
 PREFIX = "lictor-join-"
 SECRET_BYTES = 16
 _HEADER = struct.Struct(">BI")
-_CODES = {CLIENT: 1, SERVER: 2}
+DATACENTER = "datacenter"
+"""The role of a token with which another datacenter joins the federation. It yields no node certificate."""
+_CODES = {CLIENT: 1, SERVER: 2, DATACENTER: 3}
+TOKEN_ROLES = tuple(_CODES)
 _SHARED = 0x10
 """Added to the role's code if the token is derived from the hosts' shared secret instead of the cluster key."""
 
@@ -71,8 +74,8 @@ def create_token(key: bytes, role: str, expires_at: int, *, shared: bool = False
 
     ``key`` is the cluster key, or with ``shared`` the one that hosts derive from their secret.
     """
-    if role not in ROLES:
-        raise PkiError(f"role must be one of {', '.join(ROLES)}, not {role!r}")
+    if role not in TOKEN_ROLES:
+        raise PkiError(f"role must be one of {', '.join(TOKEN_ROLES)}, not {role!r}")
     head = _HEADER.pack(_code(role, shared=shared), expires_at)
     mac = hmac.digest(key, b"lictor-join-token/1 " + head, "sha256")
     return JoinToken(role, expires_at, mac[:SECRET_BYTES], shared)

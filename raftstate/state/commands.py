@@ -20,6 +20,7 @@ from raftstate.model.certificates import CARoot
 from raftstate.model.intention import Intention
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.kv import Session
+from raftstate.model.link import Link
 from raftstate.model.prepared_query import PreparedQuery
 
 CasIndex = int | None
@@ -448,6 +449,21 @@ class SetAcmeAccount(Command, frozen=True):
 
     since_level: ClassVar[int] = 1
     account: AcmeAccount
+
+
+class SetLink(Command, frozen=True):
+    """Write the link to another cluster. Result: whether it was written (False if ``cas_index`` did not match)."""
+
+    since_level: ClassVar[int] = 2
+    link: Link
+    cas_index: CasIndex = None
+
+
+class DeleteLink(Command, frozen=True):
+    """Delete a link. Result: whether it existed."""
+
+    since_level: ClassVar[int] = 2
+    name: str
 
 
 class ForgetRequests(Command, frozen=True):

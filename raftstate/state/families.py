@@ -28,6 +28,7 @@ from raftstate.state import (
     external,
     intentions,
     kv,
+    links,
     prepared_queries,
     rename,
     requests,
@@ -192,6 +193,12 @@ FAMILIES: dict[str, Family] = {
             "public_certificates.challenges": acme_certificates.challenges,
         },
         read="mesh",
+    ),
+    "links": Family(
+        tables=(links.Links,),
+        commands={c.SetLink: links.put, c.DeleteLink: links.delete},
+        queries={"federation.link": links.get},
+        read="operator",
     ),
     "transactions and batches": Family(
         commands={c.Txn: txn.txn, c.Batch: batch.batch},

@@ -12,7 +12,7 @@ from msgspec import to_builtins
 
 from node import operator_rpcs as rpcs
 from node.backend import APPLY_TIMEOUT_S, Applied, Contact, OnApplied, QueryResult, ReadMode, ViewEvent
-from node.errors import Refused, Unreachable
+from node.errors import NoPath, Refused, Unreachable
 from node.external.rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
 from node.mesh.reports import CALLS, HISTORY, REPORT, ROUTES, SEEN, TAP, TRAFFIC
 from node.reads.store_reads import StoreReads, outcome
@@ -112,6 +112,12 @@ class LocalBackend:
     def contact(self) -> Contact:
         """See Backend.contact."""
         return Contact(True, 0)
+
+    def at(self, datacenter: str) -> Any:
+        """There are no other datacenters."""
+        if datacenter.lower() not in ("", "dc1"):
+            raise NoPath.unknown(datacenter)
+        return self
 
     def query_now(self, name: str, params: Mapping[str, Any]) -> QueryResult | None:
         """See Backend.query_now."""

@@ -20,7 +20,8 @@ def filtered_context(ctx: Context, reader: Reader) -> Context:
     """Return a context that exposes only what the request's token may read."""
     filtered = copy(ctx)
     filtered.reader = reader
-    filtered.backend = FilteredBackend(ctx.unfiltered, reader)
+    if not ctx.is_remote:  # another datacenter filters its results itself
+        filtered.backend = FilteredBackend(ctx.unfiltered, reader)
     filtered.local = FilteredLocalState(ctx.agent.local, reader)
     filtered.mesh = FilteredTraffic(ctx.mesh, reader)
     return filtered

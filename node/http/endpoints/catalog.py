@@ -6,6 +6,7 @@ from typing import Any
 
 from aiohttp import web
 
+from node.federation import api as federation
 from node.http.context import COMMAND, FILTER, OPEN, Context, Routes
 from node.http.endpoints.central_config import central_config
 from node.http.endpoints.registrations import Deregistration, Registration, check_datacenter, registration
@@ -36,8 +37,8 @@ routes = Routes("catalog", read=FILTER, write=COMMAND)
 
 @routes.add("GET", "/v1/catalog/datacenters", access=OPEN, response=list[str])
 async def datacenters(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """The list of datacenters, which contains only this one."""
-    return json_response([ctx.agent.options.datacenter])
+    """The datacenters of the federation: this one first, then the others by round-trip time."""
+    return json_response(await federation.datacenters(ctx.unfiltered, ctx.datacenter))
 
 
 @routes.add("GET", "/v1/catalog/nodes", response=list[NodeRow])

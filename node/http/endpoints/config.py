@@ -117,15 +117,15 @@ class Overrides(Wire, frozen=True):
 async def discovery_chain(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A service's discovery chain, compiled from its configuration entries."""
     overrides = await body_as(ctx, request, Overrides, optional=True) if request.method == "POST" else Overrides()
-    if request.query.get("compile-dc", "").lower() not in ("", ctx.agent.options.datacenter.lower()):
+    if request.query.get("compile-dc", "").lower() not in ("", ctx.datacenter.lower()):
         raise BadRequest('Invalid query parameter: "compile-dc" - Lictor supports only one datacenter')
     if not is_neutral(overrides.override_mesh_gateway):
         raise BadRequest("OverrideMeshGateway is not supported: there are no mesh gateways")
-    params = {"service": request.match_info["service"], "datacenter": ctx.agent.options.datacenter}
+    params = {"service": request.match_info["service"], "datacenter": ctx.datacenter}
     result = await read(ctx, request, "discovery.chain", params, rows=False)
     plan = msgspec.convert(result.value, Plan)
     roots = (await ctx.backend.query("connect.roots", {}, mode="stale")).decode(CARoots)
-    chain = chain_response(plan, ctx.agent.options.datacenter, roots.trust_domain)
+    chain = chain_response(plan, ctx.datacenter, roots.trust_domain)
     if overrides != Overrides():
         chain["CustomizationHash"] = hashlib.sha256(msgspec.json.encode(overrides)).hexdigest()[:8]
     if overrides.override_protocol:

@@ -61,7 +61,7 @@ async def datacenters(ctx: Context, request: web.Request) -> web.StreamResponse:
     servers = await ctx.backend.query("catalog.service", {"service": "consul"}, mode="stale")
     names = {row["Node"] for row in servers.value}
     entries = [entry for entry in await _entries(ctx) if entry["Node"] in names]
-    datacenter = ctx.agent.options.datacenter
+    datacenter = ctx.datacenter
     return json_response([{"Datacenter": datacenter, "AreaID": "wan", "Coordinates": entries}])
 
 

@@ -99,7 +99,7 @@ async def _wildcard_candidates(ctx: Context, entries: Entries) -> list[str]:
     names = set((await ctx.unfiltered.query("catalog.services", {}, mode="stale")).value)
     candidates = {name for name in names if name + SIDECAR_SUFFIX in names}
     for gateway in gateways(entries):  # a sidecar may be registered under any name
-        candidates.update(await wildcard_destinations(ctx.unfiltered, ctx.agent.options.datacenter, gateway, entries))
+        candidates.update(await wildcard_destinations(ctx.unfiltered, ctx.datacenter, gateway, entries))
     return sorted(candidates & names)
 
 
@@ -109,7 +109,7 @@ async def ingress_routes_to(ctx: Context, service: str, entries: Entries) -> lis
     backends = {item for gateway in gateways(entries) for item, _, _ in services_behind(gateway, entries, names)}
     route_backends = {service}
     for name in backends - route_backends:
-        params = {"service": name, "datacenter": ctx.agent.options.datacenter}
+        params = {"service": name, "datacenter": ctx.datacenter}
         plan = (await ctx.unfiltered.query("discovery.chain", params)).decode(Plan)
         if any(target.service == service for target in plan.targets.values()):
             route_backends.add(name)
@@ -129,7 +129,7 @@ async def gateway_services(ctx: Context, request: web.Request) -> web.StreamResp
     entries = await entries_of(ctx.unfiltered)
     if (TERMINATING_GATEWAY.name, name) in entries:
         return query_response(result, await _external_services(ctx, name) or None)
-    routed_to = await wildcard_destinations(ctx.unfiltered, ctx.agent.options.datacenter, name, entries)
+    routed_to = await wildcard_destinations(ctx.unfiltered, ctx.datacenter, name, entries)
     kind = API_GATEWAY.name if (API_GATEWAY.name, name) in entries else INGRESS
     rows = [
         {
@@ -162,7 +162,7 @@ async def ingress(ctx: Context, request: web.Request) -> web.StreamResponse:
     service = request.match_info["service"]
     entries = await entries_of(ctx.unfiltered) if ctx.may_read("service", service) else {}
     result = await read(ctx, request, "health.connect", {"service": service})
-    gateway_names = await gateways_to(ctx.unfiltered, ctx.agent.options.datacenter, service, entries)
+    gateway_names = await gateways_to(ctx.unfiltered, ctx.datacenter, service, entries)
     results = [await ctx.backend.query("health.service", {"service": name}) for name in gateway_names]
 
     def rows() -> list[InstanceHealth]:

@@ -241,7 +241,7 @@ async def check(ctx: Context, request: web.Request) -> web.StreamResponse:
     result = await read(
         ctx, request, "intentions.match", {"by": "destination", "name": service, "instance": instance}
     )
-    policy = compile_policy(result.decode(list[Intention]), ctx.agent.options.default_allow)
+    policy = compile_policy(result.decode(list[Intention]), ctx.default_allow)
     decision = policy.decide_l4(Identity(service=source_service, instance=source_instance), service, instance)
     # Reason is a Lictor extension, worded as in the sidecar's log.
     return query_response(result, {"Allowed": decision.allowed, "Reason": decision.reason})

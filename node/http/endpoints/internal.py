@@ -137,7 +137,7 @@ async def topology(ctx: Context, request: web.Request) -> web.StreamResponse:
     result = await read(ctx, request, "health.connect", {"service": name})
     proxies = result.decode(list[InstanceHealth])
     intentions = (await ctx.backend.query("intentions.list", {}, mode="stale")).decode(list[Intention])
-    policy = compile_policy(intentions, ctx.agent.options.default_allow)
+    policy = compile_policy(intentions, ctx.default_allow)
     services = await ctx.backend.query("catalog.services", {}, mode="stale")
     names = list(services.raw)[:SERVICES_MAX]
     upstream_names = {

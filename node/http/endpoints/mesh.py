@@ -70,7 +70,7 @@ async def simulate(ctx: Context, request: web.Request) -> web.StreamResponse:
     existing = (await ctx.backend.query("intentions.list", {})).decode(list[Intention])
     if unknown := set(body.delete) - {item.id for item in existing}:
         raise BadRequest(f"cannot delete intention {min(unknown)[:80]!r}: it does not exist")
-    default = ctx.agent.options.default_allow
+    default = ctx.default_allow
     after = changed(existing, upserts, body.delete), body.default == ALLOW if body.default else default
     pairs, hidden = await _pairs(ctx, request)
     return json_response(simulated(pairs, (existing, default), after), headers=filtered_by_acls(hidden))

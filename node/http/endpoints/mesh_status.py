@@ -237,7 +237,7 @@ async def _classify_pairs(ctx: Context, pairs: Iterable[dict[str, Any]]) -> tupl
     for destination in {to for _, to in denied}:
         params = {"by": "destination", "name": destination, "instance": "*"}
         rows = (await ctx.unfiltered.query("intentions.match", params, mode="stale")).decode(list[Intention])
-        policy = compile_policy(rows, ctx.agent.options.default_allow)
+        policy = compile_policy(rows, ctx.default_allow)
         for source, to in denied:
             if to == destination:
                 decision = policy.decide(Identity(service=source), destination, "")

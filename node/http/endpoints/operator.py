@@ -228,7 +228,7 @@ async def usage(ctx: Context, request: web.Request) -> web.StreamResponse:
         "ConnectServiceInstances": {kind: count for kind, count in kinds.items() if kind},
     }
     body: Usage = {
-        "Usage": {ctx.agent.options.datacenter: entry},
+        "Usage": {ctx.datacenter: entry},
         **freshness(ctx.backend.contact(), "leader", index=max(nodes.index, 1)),
     }
     return json_response(body)

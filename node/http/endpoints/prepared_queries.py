@@ -268,7 +268,7 @@ async def execute(ctx: Context, request: web.Request) -> web.StreamResponse:
         "Service": row.service.service,
         "Nodes": [health_shape(item) for item in (matches[:limit] if limit else matches)],
         "DNS": DnsRow(row.dns_ttl),
-        "Datacenter": ctx.agent.options.datacenter,
+        "Datacenter": ctx.datacenter,
         "PeerName": "",
         "Failovers": 0,
         # The body must not reveal whether hidden data exists; only the header does.

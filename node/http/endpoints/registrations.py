@@ -10,7 +10,7 @@ import msgspec
 from node.agent.definitions import ServiceAddress
 from node.http.body import IndexedBody
 from node.http.context import Context
-from node.http.errors import BadRequest, HttpError
+from node.http.errors import BadRequest, OtherDatacenter
 from node.http.ids import uuid_of
 from raftstate.model.catalog import STATUSES, Check, Node, ServiceInstance, Weights
 from raftstate.model.clean import Address, Name, TaggedAddress
@@ -180,7 +180,7 @@ class NodeBody(IndexedBody, frozen=True):
         check_datacenter(ctx, self.datacenter)
         if self.id:
             uuid_of(self.id, "Bad node ID")
-        return Node(self.node, self.address, self.id, ctx.agent.options.datacenter, self.tagged_addresses, meta)
+        return Node(self.node, self.address, self.id, ctx.datacenter, self.tagged_addresses, meta)
 
 
 class Registration(NodeBody, frozen=True):
@@ -210,9 +210,9 @@ class Deregistration(Wire, frozen=True):
 
 
 def check_datacenter(ctx: Context, provided: str) -> None:
-    """Reject a body for another datacenter, as Consul does. Raises HttpError."""
-    if provided and provided.lower() != ctx.agent.options.datacenter.lower():
-        raise HttpError(500, "No path to datacenter")
+    """Raise OtherDatacenter if a body names another datacenter, so that the request runs there."""
+    if provided and provided.lower() != ctx.datacenter.lower():
+        raise OtherDatacenter(provided, ctx.datacenter)
 
 
 def registration(ctx: Context, body: Registration) -> commands.CatalogRegister:

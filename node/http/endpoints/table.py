@@ -13,7 +13,7 @@ ENDPOINT_MODULES = (
     "gateways", "intentions", "certificate_authority", "operator", "kv", "session", "txn", "batch", "config", "event",
     "coordinate", "snapshot", "prepared_queries", "acl.policies", "acl.templated_policies", "acl.auth_methods",
     "acl.login", "acl.tokens", "node_certificates", "internal", "discovery", "mesh", "mesh_status", "why", "ingress",
-    "dashboard", "external", "acme", "ports", "sidecar_startup", "openapi", "unsupported",
+    "dashboard", "external", "acme", "federation", "ports", "sidecar_startup", "openapi", "unsupported",
 )  # fmt: skip
 """Modules of this folder, each with its ``routes``."""
 

@@ -192,7 +192,7 @@ class _FactCollector:
     async def facts(self) -> Facts:
         """Return all the facts, including probe results if there is anything to probe."""
         source, destination = self._source[0], self._destination[0]
-        datacenter = self._ctx.agent.options.datacenter
+        datacenter = self._ctx.datacenter
         names: dict[str, Any] = (await self._ctx.backend.query("catalog.services")).value
         plan: Plan = await self._rows("discovery.chain", Plan, service=destination, datacenter=datacenter)
         self._revocations = await self._rows("connect.revocations", tuple[Revocation, ...])
@@ -426,7 +426,7 @@ class _FactCollector:
         return first_denial
 
     def _policy(self, rows: Iterable[Intention]) -> Policy:
-        return compile_policy(rows, self._ctx.agent.options.default_allow, JwtVerifier(assumes_valid=True))
+        return compile_policy(rows, self._ctx.default_allow, JwtVerifier(assumes_valid=True))
 
     async def _is_audited(self, service: str) -> bool:
         entries = [

@@ -73,7 +73,7 @@ async def _trace_request(
     if (failure := await _handshakes(ctx, url, gateway, listener, steps)) is not None:
         return failure
     name = "" if listener.name == f"port {url.port}" else listener.name
-    params = {"service": listener_service(gateway.name, name), "datacenter": ctx.agent.options.datacenter}
+    params = {"service": listener_service(gateway.name, name), "datacenter": ctx.datacenter}
     plan = (await ctx.unfiltered.query("gateway.plan", params)).decode(Plan)
     if (matched_rule := rule_for(url, method, plan)) is None:
         text = f"no rule matches {method} {url.host}{url.target}, so the gateway {gateway.name} responds with 404"

@@ -106,10 +106,11 @@ class ParkedQueries:
     async def _run(self, group: Group) -> None:
         """Wait for a newer result, then respond to the whole group."""
         head, parked = group.head, group.parked
+        wait_for_change = self._wait_for_change if parked.remote is None else parked.remote.wait_for_change
         while group.readers:
             may_block = True
             try:
-                await self._wait_for_change(parked.name, parked.params, parked.min_index, WAIT_S_MAX)
+                await wait_for_change(parked.name, parked.params, parked.min_index, WAIT_S_MAX)
             except NodeError as error:
                 log.debug("http: waiting for %s: %s", parked.name, error)
                 may_block = False

@@ -282,7 +282,7 @@ async def own(ctx: Context, request: web.Request) -> web.StreamResponse:
     principal = await ctx.access.principal(secret)
     accessor_id = principal.accessor_id
     if not accessor_id:  # this host's acl_token_file secret, which is valid regardless of cluster state
-        params = {"secret_hash": ctx.access.hash_for(secret), "datacenter": ctx.agent.options.datacenter}
+        params = {"secret_hash": ctx.access.hash_for(secret), "datacenter": ctx.datacenter}
         result = await ctx.backend.query("acl.resolve", params)
         if result.raw is None:
             raise NotFound(

@@ -148,7 +148,9 @@ async def test_bad_parameters_are_400(tmp_path: Path, query: str, said: str) -> 
 
 async def test_cross_cutting_rules(tmp_path: Path) -> None:
     async with serving(tmp_path, http_options=HttpOptions(body_bytes_max=2000)) as node:
-        assert await text(node, "GET", "/v1/catalog/nodes?dc=mars") == (500, "No path to datacenter")
+        status, message = await text(node, "GET", "/v1/catalog/nodes?dc=mars")
+        assert status == 500
+        assert message.startswith("No path to datacenter 'mars'")
         async with node.http.post(node.url + "/v1/agent/services") as answer:
             assert (answer.status, answer.headers["Allow"]) == (405, "OPTIONS,GET")
         assert (await text(node, "GET", "/v1/nothing"))[0] == 404

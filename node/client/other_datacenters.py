@@ -1,0 +1,26 @@
+"""How a client agent reaches other datacenters: through its server, which relays the calls over its links."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+from node.backend import QUERY_TIMEOUT_S
+from node.client.server_link import ServerLink
+from node.rpc.client import ClientConnection
+
+
+class ThroughServer:
+    """The `node.federation.backend.Route` of a client agent."""
+
+    def __init__(self, link: ServerLink) -> None:
+        self._link = link
+
+    async def connection(self, datacenter: str, timeout_s: float) -> ClientConnection:
+        """See Route.connection."""
+        return await self._link.connection(timeout_s)
+
+    @asynccontextmanager
+    async def bulk_connection(self, datacenter: str) -> AsyncIterator[ClientConnection]:
+        """See Route.bulk_connection. As for local snapshots, the agent's one connection is used."""
+        yield await self._link.connection(QUERY_TIMEOUT_S)

@@ -1,0 +1,121 @@
+"""What a call from another datacenter may do. It has no node identity, so with ACLs only its token counts."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from node import operator_rpcs as rpcs
+from node.access.agent_calls import COORDINATES, EVENTS, event_name
+from node.access.permissions import Permission
+from node.access.readable import rule_of
+from node.access.reading import FilteredBackend, Reader
+from node.acl_tokens import Principal, TokenResolver, lookup_key
+from node.backend import Backend, QueryResult, ReadMode
+from node.errors import Refused
+from node.external.rpcs import AGENT_RPCS, ListExternal
+from node.mesh import reports as mesh
+from node.protocol import OPERATOR_RPCS_SERVERS_ONLY, QUERIES_SERVERS_ONLY, QueryRequest
+from raftstate.acl import READ
+from raftstate.model.kv import KVEntry
+
+NODE_RPCS = frozenset({
+    mesh.REPORT, mesh.CALLS, mesh.PROBE_RESULTS, rpcs.OpenKeys.rpc_name, rpcs.ShareLimits.rpc_name,
+    rpcs.Block.rpc_name, *AGENT_RPCS, *OPERATOR_RPCS_SERVERS_ONLY,
+})  # fmt: skip
+"""Operator RPCs in which a node acts for itself, so no other datacenter may use them."""
+SELF_CHECKING_RPCS = frozenset(kind.rpc_name for kind in (
+    rpcs.LeaderAddress, rpcs.PeerAddresses, rpcs.GetKnownServers, rpcs.RaiseFeatureLevel, rpcs.WriteAcl,
+    rpcs.OpenSecrets, rpcs.WriteBatch, rpcs.SealKey, rpcs.Login, rpcs.Logout, rpcs.LoginUrl, rpcs.LoginCallback,
+)) | {mesh.TAP}  # fmt: skip
+"""Operator RPCs that are public, or check the token themselves."""
+CATALOG_RPCS = frozenset({mesh.TRAFFIC, mesh.ROUTES, mesh.HISTORY, mesh.PROBE, ListExternal.rpc_name})
+"""Operator RPCs whose results name any service or node. A local agent filters them; the servers cannot."""
+PUBLIC_QUERIES = frozenset({"acl.bootstrap", "prepared_query.resolve"})
+"""As in Consul, anyone who knows a prepared query's name or ID may execute it."""
+CATALOG_QUERIES = frozenset({
+    "catalog.node_name", "catalog.node_rows", "catalog.services_by_port", "catalog.services_by_address",
+    "gateway.plan", "gateway.trust",
+})  # fmt: skip
+"""Like `CATALOG_RPCS`: queries that have no filtering rule."""
+
+
+class RemoteAccess:
+    """Authorizes remote reads and operator RPCs. `RpcAuthorizer` authorizes writes, as it does for client agents."""
+
+    def __init__(self, backend: Backend, tokens: TokenResolver | None) -> None:
+        self._backend, self._tokens = backend, tokens
+
+    async def _reader(self, token: str) -> Reader:
+        assert self._tokens is not None
+        return Reader(await self._tokens.resolve(token), partial(self._tokens.resolve, token))
+
+    async def operate(self, token: str, rpc_name: str) -> None:
+        """Check what an operator RPC needs beyond what a client agent's token needs. Raises Refused (403)."""
+        if rpc_name in NODE_RPCS:
+            raise Refused(f"{rpc_name} cannot be called from another datacenter", http_status=403)
+        if self._tokens is None or rpc_name in SELF_CHECKING_RPCS:
+            return
+        reader = await self._reader(token)
+        if rpc_name in CATALOG_RPCS:
+            _require_catalog(reader)
+        else:
+            reader.require(Permission("operator", READ))
+
+    def principal_now(self, token: str) -> Principal | None:
+        """Return a token's principal, which stays the same object until its permissions change."""
+        return None if self._tokens is None else self._tokens.resolve_nowait(lookup_key(token))
+
+    async def query(self, request: QueryRequest, mode: ReadMode) -> QueryResult:
+        """Return the part of a query's result that the request's token may read. Raises Refused (403)."""
+        name, params, token = request.name, request.params, request.token or ""
+        if name in QUERIES_SERVERS_ONLY:
+            raise Refused(f"{name} cannot be read from another datacenter", http_status=403)
+        resolves_itself = name == "acl.resolve" and params.get("secret_hash") == lookup_key(token)
+        if self._tokens is not None and not resolves_itself:
+            reader = await self._reader(token)
+            if name == "kv.list" and params.get("prefix") in (EVENTS, COORDINATES):
+                return _readable_entries(reader, await self._backend.query(name, params, mode=mode))
+            if not _may_read_unfiltered(reader, name, params):
+                return await FilteredBackend(self._backend, reader).query(name, params, mode=mode)
+        return await self._backend.query(name, params, mode=mode)
+
+
+def _may_read_unfiltered(reader: Reader, name: str, params: Mapping[str, Any]) -> bool:
+    """Whether a query's result needs no filtering. Raises Refused if the token may not run it."""
+    principal = reader.principal
+    if principal.authorizer.allows_everything or name in PUBLIC_QUERIES:
+        return True
+    if name == "acl.token" and params == {"accessor_id": principal.accessor_id}:
+        return True
+    if rule_of(name) is not None:
+        return False
+    if name in CATALOG_QUERIES:
+        _require_catalog(reader)
+    else:
+        reader.require(Permission("acl", READ))
+    return True
+
+
+def _require_catalog(reader: Reader) -> None:
+    if not reader.can_read_all("service", "node"):
+        raise Refused(
+            "Permission denied: from another datacenter, this request needs read access to all services and nodes",
+            http_status=403,
+        )
+
+
+def _readable_entries(reader: Reader, result: QueryResult) -> QueryResult:
+    """Filter the events or coordinates, which are stored as keys but have permissions of their own."""
+
+    def is_readable(entry: KVEntry) -> bool:
+        if entry.key.startswith(EVENTS):
+            return reader.can_read("event", event_name(entry.value or b""))
+        return reader.can_read("node", entry.key.removeprefix(COORDINATES))
+
+    entries = msgspec.convert(result.raw or [], list[KVEntry])
+    readable = list(filter(is_readable, entries))
+    return result.with_value(readable, filtered=len(readable) < len(entries))

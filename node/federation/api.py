@@ -1,0 +1,23 @@
+"""What any node can ask about the federation. `Backend.at` reads and writes in another datacenter."""
+
+from __future__ import annotations
+
+from node.backend import Reads
+from node.errors import BadRequest
+from node.operator_rpcs import GetFederation, LinkStatus, call_operator
+
+UP, DOWN = "up", "down"
+"""The states of a link, and of each of its servers."""
+
+
+async def links(backend: Reads) -> list[LinkStatus]:
+    """Return the links as this node's server sees them: the nearest first, those that are down last."""
+    try:
+        return (await call_operator(backend, GetFederation()))["Links"]
+    except BadRequest:
+        return []  # a server of an older release has no links
+
+
+async def datacenters(backend: Reads, own: str) -> list[str]:
+    """Return the names of all datacenters: ``own`` first, then the others by round-trip time."""
+    return [own, *(link["Datacenter"] for link in await links(backend))]

@@ -1,0 +1,280 @@
+"""The backend of another datacenter, as `Backend.at` returns it on servers and on client agents.
+
+Every call is wrapped in a `RemoteRequest`. A server sends it over its link, and a client agent sends it to its
+server, which relays it. It carries the current `caller_token`, which the other datacenter checks.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import uuid
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import AbstractAsyncContextManager, aclosing, suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, Protocol, cast
+from weakref import WeakValueDictionary
+
+import msgspec
+
+from node import protocol
+from node.acl_tokens import caller_token
+from node.backend import (
+    APPLY_TIMEOUT_S,
+    QUERY_TIMEOUT_S,
+    WAIT_S_MAX,
+    Applied,
+    Backend,
+    Contact,
+    OnApplied,
+    QueryResult,
+    ReadMode,
+    ViewEvent,
+)
+from node.errors import BadRequest, NodeError, NoPath, Refused, Stopped, TimedOut, UnknownOutcome, Unreachable
+from node.federation.messages import RemoteRequest, RemoteResult, hops
+from node.federation.watches import Watches
+from node.protocol import (
+    ApplyReply,
+    ApplyRequest,
+    OperatorRequest,
+    QueryRequest,
+    RestoreRequest,
+    SaveRequest,
+    decode,
+    encode,
+)
+from node.reads.replies import as_applied, as_result
+from node.reads.views import ROW_KEYS, VALUE_TYPES, Rows, difference, rows_of
+from node.rpc.client import ClientConnection
+from node.tasks import Tasks
+from raftstate.model.link import is_link_name
+from raftstate.model.wire import to_msgpack
+
+if TYPE_CHECKING:
+    from raftstate.state.commands import Command
+
+OPERATOR_TIMEOUT_S = 35.0
+SNAPSHOT_TIMEOUT_S = 600.0
+TRANSIT_S = 2.0
+"""Added to the other datacenter's own timeout for a read, so that its error arrives before the call times out."""
+CONNECT_TIMEOUT_S = 3.0
+RETRY_S = 0.1
+
+
+class Route(Protocol):
+    """The first hop of a remote call: a link on a server, and the connection to a server on a client agent."""
+
+    async def connection(self, datacenter: str, timeout_s: float) -> ClientConnection:
+        """Return the connection for calls to a datacenter. Raises NoPath, Unreachable."""
+
+    def bulk_connection(self, datacenter: str) -> AbstractAsyncContextManager[ClientConnection]:
+        """Like `connection`, for a snapshot, which must not delay other calls."""
+
+
+class RemoteBackends:
+    """A node's backends for other datacenters. One that nobody holds and that has no watches is dropped."""
+
+    def __init__(self, route: Route, home: Callable[[str], Backend]) -> None:
+        """``home``: the `Backend.at` of this node."""
+        self._route, self._home, self._tasks = route, home, Tasks("remote watches")
+        self._backends: WeakValueDictionary[str, RemoteBackend] = WeakValueDictionary()
+
+    def get(self, datacenter: str) -> RemoteBackend:
+        """Return the backend of a datacenter, which need not exist."""
+        name = datacenter.lower()
+        backend = self._backends.get(name)
+        if backend is None:
+            backend = self._backends[name] = RemoteBackend(name, self._route, self._home, self._tasks)
+        return backend
+
+    async def close(self) -> None:
+        """End all watches."""
+        await self._tasks.close()
+
+
+class RemoteBackend:
+    """`Backend` for one other datacenter. Its indexes are that datacenter's."""
+
+    def __init__(self, datacenter: str, route: Route, home: Callable[[str], Backend], tasks: Tasks) -> None:
+        self.datacenter, self._route, self._home = datacenter, route, home
+        self.watches = Watches(datacenter, self._connect, tasks)
+
+    def at(self, datacenter: str) -> Backend:
+        """See Backend.at."""
+        return self._home(datacenter) if datacenter else self
+
+    async def _connect(self, timeout_s: float = CONNECT_TIMEOUT_S) -> ClientConnection:
+        if not is_link_name(self.datacenter):
+            raise NoPath.unknown(self.datacenter)
+        return await self._route.connection(self.datacenter, timeout_s)
+
+    def _wrap(self, method: str, request: msgspec.Struct) -> bytes:
+        return encode(RemoteRequest(self.datacenter, method, encode(request), hops.get()))
+
+    async def _call(
+        self, method: str, request: msgspec.Struct, timeout_s: float, *, write: bool = False, once: bool = False
+    ) -> bytes:
+        """Make a call, and repeat it if its connection breaks, unless ``once`` is set.
+
+        A ``write`` that fails after it may have been received raises UnknownOutcome.
+        """
+        loop, body = asyncio.get_running_loop(), self._wrap(method, request)
+        deadline, maybe_received = loop.time() + timeout_s, False
+        while True:
+            connection = None
+            try:
+                connection = await self._connect(deadline - loop.time())
+                return await connection.call(protocol.REMOTE, body, deadline - loop.time())
+            except BadRequest as error:
+                if str(error).startswith(f"unknown method {protocol.REMOTE!r}"):
+                    raise NoPath.unknown(self.datacenter, "the servers run a release without federation") from None
+                raise
+            except (Unreachable, Stopped, TimedOut, UnknownOutcome) as error:
+                maybe_received = maybe_received or connection is not None
+                if not (once and maybe_received) and deadline - loop.time() > 2 * RETRY_S:
+                    await asyncio.sleep(RETRY_S * random.uniform(0.2, 1.0))
+                    continue
+                if write and maybe_received:
+                    raise self._unknown_outcome(error) from None
+                raise NoPath.unreachable(self.datacenter, str(error)) from None
+            except Refused:
+                raise
+            except NodeError as error:
+                if write and maybe_received:
+                    raise self._unknown_outcome(error) from None
+                raise
+
+    def _unknown_outcome(self, cause: NodeError) -> UnknownOutcome:
+        detail = "" if isinstance(cause, UnknownOutcome) else f" ({cause})"
+        return UnknownOutcome(f"datacenter {self.datacenter}: {UnknownOutcome.text}{detail}")
+
+    # -- writes ----------------------------------------------------------------------------------------------------
+
+    async def apply(
+        self, command: Command, *, request_id: str | None = None, timeout_s: float = APPLY_TIMEOUT_S
+    ) -> Applied:
+        """See Backend.apply. Raises NoPath only if the write was certainly not applied."""
+        try:
+            raw = msgspec.Raw(to_msgpack(command))
+        except (TypeError, OverflowError) as error:
+            raise BadRequest(f"the command cannot be encoded: {error}") from None
+        request = ApplyRequest(request_id or uuid.uuid4().hex, raw, token=caller_token.get())
+        return as_applied(decode(await self._call(protocol.APPLY, request, timeout_s, write=True), ApplyReply))
+
+    def submit(self, command: Command, on_applied: OnApplied) -> bool:
+        """See Backend.submit. Remote writes have no fast path."""
+        return False
+
+    async def operator(self, rpc_name: str, params: Mapping[str, Any] | None = None) -> Any:
+        """See Backend.operator. Only an RPC that has a request ID is repeated after its connection broke."""
+        params = dict(params or {})
+        if has_id := "request_id" in params:
+            params["request_id"] = params["request_id"] or uuid.uuid4().hex
+        request = OperatorRequest(rpc_name, params, token=caller_token.get())
+        response = await self._call(protocol.OPERATOR, request, OPERATOR_TIMEOUT_S, write=has_id, once=not has_id)
+        return msgspec.msgpack.decode(response)
+
+    async def sign_leaf(self, csr_pem: str, *, service: str, instance: str = "") -> str:
+        """See Backend.sign_leaf. Always raises Refused."""
+        raise Refused(f"datacenter {self.datacenter} signs certificates only for its own nodes", http_status=403)
+
+    async def snapshot_save(self) -> AsyncIterator[bytes]:
+        """See Backend.snapshot_save."""
+        body = self._wrap(protocol.SNAPSHOT_SAVE, SaveRequest(caller_token.get()))
+        async with (
+            self._route.bulk_connection(self.datacenter) as connection,
+            aclosing(cast(Any, connection.stream(protocol.REMOTE_STREAM, body))) as chunks,
+        ):
+            async for chunk in chunks:
+                yield chunk
+
+    async def snapshot_restore(self, chunks: AsyncIterator[bytes], *, foreign: bool = False) -> None:
+        """See Backend.snapshot_restore."""
+        body = self._wrap(protocol.SNAPSHOT_RESTORE, RestoreRequest(foreign, caller_token.get()))
+        async with self._route.bulk_connection(self.datacenter) as connection:
+            await connection.upload(protocol.REMOTE, body, chunks, SNAPSHOT_TIMEOUT_S)
+
+    # -- reads -----------------------------------------------------------------------------------------------------
+
+    async def query(
+        self,
+        name: str,
+        params: Mapping[str, Any] | None = None,
+        *,
+        mode: ReadMode = "default",
+        min_index: int = 0,
+        wait_s: float = 0.0,
+    ) -> QueryResult:
+        """See Backend.query. Stale and blocking reads are served from a shared watch; others cross the link."""
+        request = _request(name, params, mode)
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + min(wait_s, WAIT_S_MAX)
+        while True:
+            result = await self._read(request, blocking=min_index > 0)
+            remaining_s = deadline - loop.time()
+            if min_index <= 0 or remaining_s <= 0 or result.ends_wait(min_index):
+                return result
+            await self.wait_for_change(name, request.params, min_index, remaining_s)
+
+    async def _read(self, request: QueryRequest, *, blocking: bool) -> QueryResult:
+        mode = protocol.read_mode(request.mode)
+        if (blocking and mode != "consistent") or (mode == "stale" and self._can_watch(request)):
+            watch = self.watches.get(request)
+            await watch.changed(0)
+            return watch.result() if watch.outage else replace(watch.result(), consistency=mode)
+        result = await self.fetch(request)
+        return as_result(result.reply, "stale" if result.outage else mode, request.name)
+
+    def _can_watch(self, request: QueryRequest) -> bool:
+        return self.watches.has_spare_room or self.watches.find(request) is not None
+
+    async def fetch(self, request: QueryRequest) -> RemoteResult:
+        """Run a query in the datacenter. During an outage, fall back to its watch unless it must be consistent."""
+        try:
+            return decode(await self._call(protocol.QUERY, request, QUERY_TIMEOUT_S + TRANSIT_S), RemoteResult)
+        except NoPath as error:
+            watch = self.watches.find(request)
+            if watch is None or watch.reply is None or request.mode == "consistent" or error.reason == NoPath.UNKNOWN:
+                raise
+            return watch.latest(str(error))
+
+    async def wait_for_change(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
+        """See Backend.wait_for_change. It also returns when an outage begins or ends."""
+        watch = self.watches.get(_request(name, params))
+        with suppress(TimeoutError):
+            async with asyncio.timeout(wait_s):
+                await watch.changed(0)
+                if not watch.result().ends_wait(min_index):
+                    await watch.changed(watch.version)
+
+    def query_now(self, name: str, params: Mapping[str, Any]) -> QueryResult | None:
+        """See Backend.query_now."""
+        watch = self.watches.find(_request(name, params))
+        return None if watch is None or watch.reply is None else watch.result()
+
+    def contact(self) -> Contact:
+        """See Backend.contact. It reflects the watches, which are the only state that this node holds."""
+        reply = next((watch.latest().reply for watch in self.watches if watch.reply is not None), None)
+        return Contact(True, 0) if reply is None else Contact(reply.known_leader, reply.last_contact_ms)
+
+    async def subscribe(self, name: str, params: Mapping[str, Any] | None = None) -> AsyncIterator[ViewEvent]:
+        """See Backend.subscribe. Raises NoPath if the first rows cannot be read, or the datacenter is removed."""
+        if name in ROW_KEYS and name not in VALUE_TYPES:
+            raise BadRequest(f"{name} cannot be subscribed to in another datacenter: use a blocking query")
+        watch = self.watches.get(_request(name, params))
+        rows: Rows | None = None
+        version = 0
+        with watch.reading():
+            while True:
+                await watch.changed(version)
+                version, result = watch.version, watch.result()
+                before, rows = rows, rows_of(name, result.raw)
+                if before is None:
+                    yield ViewEvent(result.index, True, rows)
+                elif any(changes := difference(before, rows)):
+                    yield ViewEvent(result.index, False, *changes)
+
+
+def _request(name: str, params: Mapping[str, Any] | None, mode: ReadMode = "stale") -> QueryRequest:
+    return QueryRequest(name, dict(params or {}), mode, token=caller_token.get())

@@ -1,0 +1,235 @@
+"""The outgoing side of one link: an mTLS connection to each server of the other datacenter, checked by pings."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+import ssl
+import time
+from collections.abc import Callable
+
+from node.config import SERVER
+from node.errors import NodeError, NoPath, OtherCluster, Refused, TimedOut, Unreachable
+from node.federation.api import DOWN, UP
+from node.federation.messages import PING, REMOVED, Pong
+from node.operator_rpcs import LinkServerStatus, LinkStatus
+from node.protocol import decode
+from node.rpc.client import ClientConnection, dial
+from node.tasks import Tasks, wait_for_event
+from node.tls.contexts import ALPN_LINK, Peer
+from raftstate.clock import utc_now
+from raftstate.model.link import Link, LinkServer
+from raftstate.transport.link import server_address
+
+log = logging.getLogger("lictor.federation")
+
+PING_INTERVAL_S = 1.0
+PING_TIMEOUT_S = 2.0
+"""A server is down once it has sent nothing at all for this long after a ping."""
+DIAL_TIMEOUT_S = 3.0
+RETRY_S_MIN, RETRY_S_MAX = 0.05, 2.0
+RTT_WEIGHT = 0.25
+"""The weight of a new sample in the moving average of the round-trip time."""
+
+
+def peer_name(server: str, datacenter: str) -> str:
+    """Return the name of another datacenter's server, as in ``members -wan``."""
+    return f"{server}.{datacenter}"
+
+
+class _RemoteServer:
+    """The state of the connection to one server."""
+
+    def __init__(self, server: LinkServer) -> None:
+        self.server = server
+        self.connection: ClientConnection | None = None
+        self.pong = Pong("", False, False)
+        self.rtt_s = 0.0
+        self.has_failed = False
+        """Whether the last attempt failed. If not, and there is no connection, calls wait for the current attempt."""
+        self.wake = asyncio.Event()
+        self.task: asyncio.Task[None] | None = None
+
+    @property
+    def is_up(self) -> bool:
+        return self.connection is not None and not self.connection.closed
+
+
+class OutgoingLink:
+    """This server's connections to one other datacenter."""
+
+    def __init__(self, row: Link, context: ssl.SSLContext, blocked: Callable[[str], bool], tasks: Tasks) -> None:
+        """``blocked``: whether a simulated partition cuts off the server with this `peer_name`."""
+        self.row, self.context = row, context
+        self._blocked, self._tasks = blocked, tasks
+        self._servers: dict[LinkServer, _RemoteServer] = {}
+        self._changed = asyncio.Event()
+        self._up_at = asyncio.get_running_loop().time()
+        self._logged_up = False
+        self._error, self._error_time = "", ""
+        self.was_removed = False
+        """Whether the other datacenter reports that this one was removed from the federation."""
+        self.update(row, context)
+
+    def update(self, row: Link, context: ssl.SSLContext) -> None:
+        """Follow a change of the datacenter's servers, or of either side's certificates."""
+        self.row, self.context = row, context
+        for server in self._servers.keys() - set(row.servers):
+            self._stop(server)
+        for server in row.servers:
+            if server not in self._servers:
+                remote = self._servers[server] = _RemoteServer(server)
+                remote.task = self._tasks.spawn(self._maintain(remote))
+        self.retry_now()
+        self._notify()
+
+    def close(self) -> None:
+        """Close all connections."""
+        for server in tuple(self._servers):
+            self._stop(server)
+        self._changed.set()
+
+    def _stop(self, server: LinkServer) -> None:
+        if (task := self._servers.pop(server).task) is not None:
+            task.cancel()
+
+    def retry_now(self) -> None:
+        """End the backoff for the servers that are down."""
+        for remote in self._servers.values():
+            if not remote.is_up:
+                remote.wake.set()
+
+    @property
+    def is_up(self) -> bool:
+        """Whether any server responds."""
+        return any(remote.is_up for remote in self._servers.values())
+
+    def _best(self) -> _RemoteServer | None:
+        """Return the server for calls: the leader, which need not forward them, or else one that knows a leader."""
+        candidates = (remote for remote in self._servers.values() if remote.is_up)
+        return max(candidates, key=lambda remote: (remote.pong.is_leader, remote.pong.known_leader), default=None)
+
+    async def _wait_for_best(self) -> _RemoteServer:
+        while (best := self._best()) is None:
+            if all(remote.has_failed for remote in self._servers.values()):
+                raise NoPath.unreachable(self.row.name, self._error or "it has no servers")
+            self._changed.clear()
+            await self._changed.wait()
+        return best
+
+    async def connection(self) -> ClientConnection:
+        """Return the connection for calls. Raises NoPath, without waiting if the link is known to be down."""
+        connection = (await self._wait_for_best()).connection
+        assert connection is not None
+        return connection
+
+    async def extra_connection(self) -> ClientConnection:
+        """Open another connection, which the caller must close. Raises NoPath."""
+        try:
+            return await self._dial((await self._wait_for_best()).server, lambda connection: None)
+        except Unreachable as error:
+            raise NoPath.unreachable(self.row.name, str(error)) from None
+
+    def status(self) -> LinkStatus:
+        """Return the link's state for operators."""
+        best, now = self._best(), asyncio.get_running_loop().time()
+        servers: list[LinkServerStatus] = [
+            {
+                "Name": remote.server.name,
+                "Address": remote.server.address,
+                "State": UP if remote.is_up else DOWN,
+                "Leader": remote.is_up and remote.pong.is_leader,
+                "RTTMs": round(remote.rtt_s * 1000, 3) if remote.is_up else 0.0,
+            }
+            for remote in sorted(self._servers.values(), key=lambda remote: remote.server.name)
+        ]
+        return {
+            "Datacenter": self.row.name,
+            "State": DOWN if best is None else UP,
+            "RTTMs": min((server["RTTMs"] for server in servers if server["State"] == UP), default=0.0),
+            "DownForMs": int((now - self._up_at) * 1000) if best is None else 0,
+            "Servers": servers,
+            "LastError": self._error,
+            "LastErrorTime": self._error_time,
+        }
+
+    # -- staying connected -----------------------------------------------------------------------------------------
+
+    async def _maintain(self, remote: _RemoteServer) -> None:
+        failures = 0
+        while True:
+            connection = None
+            try:
+                connection = await self._dial(remote.server, lambda connection: remote.wake.set())
+                while True:
+                    remote.wake.clear()
+                    await self._ping(remote, connection)
+                    remote.connection, remote.has_failed, failures = connection, False, 0
+                    self._notify()
+                    await wait_for_event(remote.wake, PING_INTERVAL_S * random.uniform(0.8, 1.0))
+            except NodeError as error:
+                # A connection that was closed, not timed out, gets one more attempt before calls fail.
+                remote.has_failed = remote.connection is None or isinstance(error, TimedOut)
+                self._record_error(remote, error)
+            finally:
+                remote.connection = None
+                if connection is not None:
+                    connection.abort()
+            self._notify()
+            remote.wake.clear()
+            if remote.has_failed:
+                failures += 1
+                backoff_s = min(RETRY_S_MAX, RETRY_S_MIN * 2 ** min(failures, 8))
+                await wait_for_event(remote.wake, backoff_s * random.uniform(0.5, 1.0))
+
+    async def _dial(self, server: LinkServer, on_end: Callable[[ClientConnection], None]) -> ClientConnection:
+        name = peer_name(server.name, self.row.name)
+        connection = await dial(
+            server_address(server.address),
+            self.context,
+            self.row.name,
+            expect_node=server.name,
+            timeout_s=DIAL_TIMEOUT_S,
+            blocked=lambda node: self._blocked(name),
+            on_end=on_end,
+            protocol=ALPN_LINK,
+        )
+        connection.peer = Peer(name, SERVER, self.row.name)
+        return connection
+
+    async def _ping(self, remote: _RemoteServer, connection: ClientConnection) -> None:
+        """Measure the round-trip time, and learn whether the server is the leader. Raises NodeError."""
+        loop = asyncio.get_running_loop()
+        sent_at, started_s = loop.time(), time.perf_counter()
+        try:
+            pong = decode(await connection.call(PING, b"", PING_TIMEOUT_S), Pong)
+        except TimedOut:
+            if remote.connection is not None and connection.last_read_at > sent_at + PING_TIMEOUT_S / 2:
+                return  # the response is queued behind a large result
+            raise
+        if pong.cluster_id != self.row.cluster_id:
+            raise OtherCluster(f"{connection.peer.node} at {remote.server.address} belongs to another cluster")
+        sample_s = time.perf_counter() - started_s
+        remote.rtt_s += (sample_s - remote.rtt_s) * (RTT_WEIGHT if remote.connection is not None else 1.0)
+        previous, remote.pong, self._up_at, self.was_removed = remote.pong, pong, loop.time(), False
+        others_have_leader = any(other.is_up and other.pong.known_leader for other in self._servers.values())
+        if remote.connection is not None and not (pong.known_leader or previous.known_leader) and others_have_leader:
+            # Watches on this connection would get no more changes. Closing it moves them to another server.
+            raise Unreachable(f"{connection.peer.node} has lost contact with its leader")
+
+    def _record_error(self, remote: _RemoteServer, error: NodeError) -> None:
+        self.was_removed = self.was_removed or (isinstance(error, Refused) and error.reason == REMOVED)
+        self._error = str(error)
+        self._error_time = utc_now().strftime("%Y-%m-%dT%H:%M:%SZ")
+        log.debug("federation: %s: %s", peer_name(remote.server.name, self.row.name), error)
+
+    def _notify(self) -> None:
+        """Wake the calls that wait for a connection, and log a change of the link's state."""
+        self._changed.set()
+        if self.is_up and not self._logged_up:
+            self._logged_up = True
+            log.info("federation: the link to datacenter %s is up", self.row.name)
+        elif self._logged_up and all(remote.has_failed for remote in self._servers.values()):
+            self._logged_up = False
+            log.warning("federation: the link to datacenter %s is down: %s", self.row.name, self._error)

@@ -1,0 +1,274 @@
+"""All links of one server: keeps them in step with the links table, and accepts the other datacenters' connections.
+
+The leader also sends its view of the federation over each link. That spreads new and removed datacenters, server
+addresses and node CAs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import ssl
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import Any
+
+from node import protocol
+from node.config import SERVER
+from node.errors import BadRequest, NodeError, NoPath, PkiError, Refused
+from node.federation.api import UP
+from node.federation.link import OutgoingLink, peer_name
+from node.federation.local_cluster import LocalCluster
+from node.federation.membership import after_update, removed_error, tombstone, without_indexes
+from node.federation.messages import PING, UPDATE, Membership, Pong
+from node.federation.serving import RemoteCalls
+from node.operator_rpcs import LinkStatus
+from node.protocol import decode, encode
+from node.rpc.client import ClientConnection
+from node.rpc.listener import LinkEndpoint
+from node.rpc.server import Call, Methods, ServerConnection
+from node.tasks import Tasks, wait_for_event
+from node.tls.contexts import ALPN_LINK, ALPN_LINK_FROM, ALPN_PEER, Peer, TlsFiles, link_context, peer_of
+from raftstate.errors import RaftError
+from raftstate.model.link import DATACENTER, Link
+from raftstate.state.commands import DeleteLink
+
+log = logging.getLogger("lictor.federation")
+
+UPDATE_CHECK_S = 0.5
+UPDATE_REPEAT_S = 30.0
+"""An unchanged view is sent again after this long, in case the other datacenter has restored a snapshot."""
+UPDATE_TIMEOUT_S = 10.0
+CALLS_MAX = 32768
+"""Calls and watches in progress on one incoming connection."""
+
+
+class Links:
+    """One server's links. It is the `Route` of that server's remote calls."""
+
+    def __init__(self, local: LocalCluster, methods: Methods) -> None:
+        """``methods``: receives the methods that federated datacenters may call; it may already have others."""
+        self._local, self._tasks = local, Tasks("links")
+        self._outgoing: dict[str, OutgoingLink] = {}
+        self._incoming: dict[ServerConnection, Link] = {}
+        self._contexts: dict[tuple[str, bool], tuple[tuple[str, str], ssl.SSLContext]] = {}
+        """By link and direction: the TLS context, with the CAs and the cluster ID that it was built from."""
+        self._sent: dict[str, tuple[Membership, float]] = {}
+        """By link: the last view that the datacenter acknowledged, and the loop time of that."""
+        self._sending: set[str] = set()
+        self._wake = asyncio.Event()
+        calls = RemoteCalls(local)
+        methods.add(protocol.REMOTE, calls.call)
+        methods.add_stream(protocol.REMOTE_STREAM, calls.stream)
+        methods.add_immediate(PING, self._ping)
+        methods.add(UPDATE, self._update)
+        self._methods_by_grade = {DATACENTER: methods}
+        self._removed_methods = Methods()
+        self._removed_methods.add_immediate(PING, _reject_removed)
+        self._tasks.spawn(self._send_updates())
+
+    async def close(self) -> None:
+        """Close all connections."""
+        for connection in tuple(self._incoming):
+            connection.close()
+        await self._tasks.close()
+
+    def sync(self) -> None:
+        """Follow a change of the links table."""
+        rows, own = self._local.rows(), self._local.config.datacenter.lower()
+        live = {key: row for key, row in rows.items() if not row.removed and key != own}
+        for key, link in tuple(self._outgoing.items()):
+            if key not in live or live[key].cluster_id != link.row.cluster_id:
+                self._outgoing.pop(key).close()
+                self._sent.pop(key, None)
+        for connection, accepted in tuple(self._incoming.items()):
+            row = rows.get(accepted.key)
+            if row is None or (row.cluster_id, row.removed) != (accepted.cluster_id, accepted.removed):
+                connection.abort()
+        for key, row in live.items():
+            try:
+                context = self._context(row, incoming=False)
+            except PkiError as error:
+                log.warning("federation: cannot connect to datacenter %s: %s", row.name, error)
+                continue
+            if key in self._outgoing:
+                self._outgoing[key].update(row, context)
+            else:
+                self._outgoing[key] = OutgoingLink(row, context, partial(self._blocked, row.name), self._tasks)
+        self._wake.set()
+
+    def use_renewed_certificate(self) -> None:
+        """Present this server's new certificate on new connections."""
+        self._contexts.clear()
+        self.sync()
+
+    def _context(self, row: Link, *, incoming: bool) -> ssl.SSLContext:
+        """Return a context that trusts only this datacenter's node CAs, so that none can speak for another."""
+        local = self._local
+        source, cached = (row.node_ca, local.replica.cluster_id), self._contexts.get((row.key, incoming))
+        if cached is None or cached[0] != source:
+            origin = f"{ALPN_LINK_FROM}{local.config.datacenter.lower()}/{local.replica.cluster_id}"
+            protocols = [ALPN_LINK] if incoming else [ALPN_LINK, origin, ALPN_PEER]
+            files = TlsFiles(local.config.tls_dir)
+            context = link_context(files, local.replica.id, row.node_ca, protocols, incoming=incoming)
+            cached = self._contexts[row.key, incoming] = source, context
+        return cached[1]
+
+    def _blocked(self, datacenter: str, server: str) -> bool:
+        return self._local.blocked(server) or self._local.blocked(peer_name("*", datacenter))
+
+    # -- outgoing --------------------------------------------------------------------------------------------------
+
+    def _link(self, datacenter: str) -> OutgoingLink:
+        if (link := self._outgoing.get(datacenter.lower())) is None:
+            raise NoPath.unknown(datacenter)
+        return link
+
+    async def connection(self, datacenter: str, timeout_s: float = 0.0) -> ClientConnection:
+        """See Route.connection. A link knows within its own timeouts whether it is up."""
+        return await self._link(datacenter).connection()
+
+    @asynccontextmanager
+    async def bulk_connection(self, datacenter: str) -> AsyncIterator[ClientConnection]:
+        """See Route.bulk_connection."""
+        connection = await self._link(datacenter).extra_connection()
+        try:
+            yield connection
+        finally:
+            connection.close()
+
+    def statuses(self) -> list[LinkStatus]:
+        """Return the state of each link: the nearest first, those that are down last."""
+        statuses = (link.status() for link in self._outgoing.values())
+        return sorted(statuses, key=lambda status: (status["State"] != UP, status["RTTMs"], status["Datacenter"]))
+
+    @property
+    def all_up(self) -> bool:
+        """Whether every link is up."""
+        return all(link.is_up for link in self._outgoing.values())
+
+    # -- incoming --------------------------------------------------------------------------------------------------
+
+    def endpoint(self, origin: str) -> LinkEndpoint:
+        """Return how to accept a connection that claims to come from ``DATACENTER/CLUSTER_ID``. Raises PkiError."""
+        name, _, cluster_id = origin.partition("/")
+        row = self._local.rows().get(name)
+        if row is None or row.cluster_id != cluster_id:
+            raise PkiError(f"datacenter {name[:64]!r} is not federated with this one, or is a different cluster now")
+        return LinkEndpoint(self._context(row, incoming=True), partial(self._accept, row))
+
+    def _accept(self, claimed: Link, ssl_object: Any) -> ServerConnection:
+        peer, row = peer_of(ssl_object, claimed.name), self._local.rows().get(claimed.key)
+        if peer.role != SERVER:
+            raise PkiError(f"{peer.node} is a {peer.role} in datacenter {claimed.name}: only servers may use a link")
+        if row is None or row.cluster_id != claimed.cluster_id:
+            raise PkiError(f"datacenter {claimed.name} was removed during the handshake")
+        connection = ServerConnection(
+            Peer(peer_name(peer.node, row.name), SERVER, row.name),
+            self._removed_methods if row.removed else self._methods_by_grade[row.grade],
+            self._tasks,
+            inflight_max=CALLS_MAX,
+            blocked=partial(self._blocked, row.name),
+            on_end=self._forget,
+        )
+        self._incoming[connection] = row
+        if (link := self._outgoing.get(row.key)) is not None:
+            link.retry_now()
+        return connection
+
+    def _forget(self, connection: ServerConnection) -> None:
+        self._incoming.pop(connection, None)
+
+    def _ping(self, call: Call) -> bytes:
+        replica = self._local.replica
+        return encode(Pong(replica.cluster_id, replica.is_leader, replica.leader is not None))
+
+    # -- membership ------------------------------------------------------------------------------------------------
+
+    def membership(self) -> Membership:
+        """Return this datacenter's view of the federation. Raises NoLeader."""
+        rows = self._local.rows()
+        return Membership(self._local.describe(), tuple(without_indexes(rows[key]) for key in sorted(rows)))
+
+    async def _update(self, call: Call) -> bytes:
+        update = decode(call.body, Membership)
+        if update.own.name != call.peer.datacenter:
+            raise BadRequest(f"{call.peer.node} may only describe its own datacenter")
+        rows = dict(await self._local.current_rows())
+        for link in after_update(self._local.describe(), rows, update):
+            if not await self._local.write(link, rows.get(link.key)):
+                raise Refused(f"the link to {link.name} was changed concurrently: try again", http_status=409)
+        return b""
+
+    async def remove(self, name: str) -> str:
+        """Remove a datacenter, given its name or ``SERVER.DATACENTER``; return its name. Raises Refused."""
+        rows, wanted = await self._local.current_rows(), name.lower()
+        row = rows.get(wanted) or next(
+            (
+                row
+                for row in rows.values()
+                for item in row.servers
+                if peer_name(item.name, row.name).lower() == wanted
+            ),
+            None,
+        )
+        if row is None:
+            raise Refused(f"agent: No node found with name '{name[:300]}'", http_status=500)
+        if row.key != wanted and (link := self._outgoing.get(row.key)) is not None and link.is_up:
+            raise Refused(
+                f"datacenter {row.name} is reachable, and maintains its own list of servers: remove the server "
+                f"there, or remove the whole datacenter with lictor force-leave -wan {row.name}",
+                http_status=409,
+            )
+        if not row.removed:
+            if not await self._local.write(tombstone(row), row):
+                raise Refused(f"the link to {row.name} was changed concurrently: try again", http_status=409)
+            log.warning("federation: datacenter %s was removed from the federation", row.name)
+        return row.name
+
+    def without_node_ca(self) -> list[str]:
+        """On the leader: return the datacenters that have not acknowledged the current node CAs."""
+        current = self._local.node_ca()
+        return [
+            link.row.name
+            for key, link in self._outgoing.items()
+            if key not in self._sent or self._sent[key][0].own.node_ca != current
+        ]
+
+    async def _send_updates(self) -> None:
+        loop = asyncio.get_running_loop()
+        while True:
+            await wait_for_event(self._wake, UPDATE_CHECK_S if self._outgoing else None)
+            self._wake.clear()
+            if not self._local.replica.is_leader:
+                self._sent.clear()
+                continue
+            try:
+                view = self.membership()
+            except (NodeError, RaftError):
+                continue
+            for key, link in self._outgoing.items():
+                sent, sent_at = self._sent.get(key, (None, 0.0))
+                is_due = link.is_up and (sent != view or loop.time() > sent_at + UPDATE_REPEAT_S)
+                if (is_due or link.was_removed) and key not in self._sending:
+                    self._sending.add(key)
+                    self._tasks.spawn(self._send_update(link, view))
+
+    async def _send_update(self, link: OutgoingLink, view: Membership) -> None:
+        try:
+            if link.was_removed:
+                link.was_removed = False
+                await self._local.backend.apply(DeleteLink(link.row.name))
+                log.warning("federation: %s reports that this datacenter was removed", link.row.name)
+                return
+            await (await link.connection()).call(UPDATE, encode(view), UPDATE_TIMEOUT_S)
+            self._sent[link.row.key] = view, asyncio.get_running_loop().time()
+        except NodeError as error:
+            log.debug("federation: cannot update datacenter %s yet: %s", link.row.name, error)
+        finally:
+            self._sending.discard(link.row.key)
+
+
+def _reject_removed(call: Call) -> bytes:
+    raise removed_error(call.peer.datacenter)

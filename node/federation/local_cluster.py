@@ -1,0 +1,88 @@
+"""What federation needs from the server that it runs on, and how that server describes its datacenter to others."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from node.acl_tokens import TokenResolver
+from node.backend import Backend
+from node.config import ClusterConfig, NodeConfig
+from node.errors import NoLeader
+from node.rpc.server import Methods
+from raftstate.model.address import host_port
+from raftstate.model.link import Link, LinkServer
+from raftstate.replica.replica import Replica
+from raftstate.state.commands import SetLink
+from raftstate.state.links import Links
+from raftstate.state.store import Store
+from raftstate.transport.link import server_address
+
+
+@dataclass(frozen=True)
+class LocalCluster:
+    """One server and its cluster."""
+
+    config: ClusterConfig
+    node: NodeConfig
+    replica: Replica
+    backend: Backend
+    store: Callable[[], Store]
+    tokens: TokenResolver | None
+    """None if ACLs are disabled."""
+    methods: Methods
+    """The methods that serve client agents. They also serve remote writes, operator RPCs and snapshots."""
+    node_ca: Callable[[], str]
+    """Returns the trusted node CAs in PEM format."""
+    server_names: Callable[[], dict[str, str]]
+    """Returns the servers' node names by Raft ID."""
+    certificate_hash: Callable[[], bytes]
+    """Returns the SHA-256 of this server's certificate."""
+    cluster_key: bytes
+    shared_key: bytes
+    """The key that is derived from ``encrypt``; empty if there is none."""
+    blocked: Callable[[str], bool]
+    """Whether a simulated partition cuts off a node."""
+
+    def rows(self) -> dict[str, Link]:
+        """Return the links table, including tombstones."""
+        return self.store().of(Links).rows
+
+    def describe(self) -> Link:
+        """Return this datacenter as the others store it. Raises NoLeader while the cluster is still forming."""
+        if not (self.replica.started and self.replica.cluster_id and (members := self.replica.members())):
+            raise NoLeader(f"No cluster leader: datacenter {self.config.datacenter} has not been bootstrapped yet")
+        names, config = self.server_names(), self.config
+        servers = (
+            LinkServer(item.id, self._wan_address(item.id, names.get(item.id), item.address)) for item in members
+        )
+        return Link(
+            config.datacenter,
+            self.replica.cluster_id,
+            tuple(sorted(servers, key=lambda server: server.name)),
+            self.node_ca(),
+            config.acl_enabled,
+            config.acl_default_policy,
+            config.default_intention_policy,
+        )
+
+    def _wan_address(self, id: str, name: str | None, lan_address: str) -> str:
+        """Return a server's RPC address on the WAN. Each server publishes its own in the catalog."""
+        host, port = server_address(lan_address)
+        row = self.store().nodes.rows.get(name or id)
+        if id == self.replica.id:
+            host = self.node.advertise_address_wan or host
+        elif row is not None and row.tagged_addresses.get("wan", row.address) != row.address:
+            host = row.tagged_addresses["wan"]
+        return host_port(host, port)
+
+    async def write(self, link: Link, replaced: Link | None) -> bool:
+        """Store a link; return False if its row is no longer ``replaced``. Raises NodeError."""
+        index = replaced.modify_index if replaced is not None else 0
+        return bool((await self.backend.apply(SetLink(link, index))).unwrap())
+
+    async def current_rows(self) -> dict[str, Link]:
+        """Return the links table once this server has caught up with the leader's. Raises NodeError."""
+        await self.backend.query("federation.link", {"name": ""})
+        await self.backend.query("federation.link", {"name": ""}, mode="stale")  # waits for the leader's index
+        return self.rows()

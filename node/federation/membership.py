@@ -1,0 +1,77 @@
+"""Which datacenters belong to the federation: how joins, updates and removals change the links table. Pure.
+
+A datacenter is the only source of its own description. Others only introduce it, and pass on that it was removed or
+has rejoined; `Link.generation` orders those events.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from msgspec.structs import replace
+
+from node.errors import Refused
+from node.federation.messages import REMOVED, SAME_CLUSTER, Membership
+from raftstate.model.link import Link, link_problem
+
+Rows = Mapping[str, Link]
+"""The links table."""
+
+
+def without_indexes(link: Link) -> Link:
+    """Return a link without its indexes, which mean nothing to another cluster."""
+    return replace(link, create_index=0, modify_index=0)
+
+
+def after_join(own: Link, rows: Rows, other: Membership, *, explicit: bool) -> Link:
+    """Return the row for a datacenter that has proven that it knows the secret. Raises Refused (409)."""
+    link = other.own
+    if problem := link_problem(link):
+        raise Refused(problem)
+    if link.cluster_id == own.cluster_id:
+        raise Refused(f"it is a server of this datacenter, {own.name}", reason=SAME_CLUSTER, http_status=409)
+    known = {**rows, own.key: own}
+    for candidate in (link, *other.links):
+        existing = known.get(candidate.key)
+        if existing and not (existing.removed or candidate.removed) and existing.cluster_id != candidate.cluster_id:
+            raise Refused(
+                f"two different clusters are named {candidate.name}: give each datacenter its own name. If the old "
+                f"{candidate.name} was replaced, remove it first: lictor force-leave -wan {candidate.name}",
+                http_status=409,
+            )
+    old = rows.get(link.key)
+    if old is not None and old.removed and old.cluster_id == link.cluster_id and not explicit:
+        raise removed_error(link.name)
+    generation = 0 if old is None else old.generation + old.removed
+    return replace(without_indexes(link), generation=generation, removed=False)
+
+
+def after_update(own: Link, rows: Rows, update: Membership) -> list[Link]:
+    """Return the rows that change because a linked datacenter has sent its view of the federation."""
+    changes = []
+    old = rows.get(update.own.key)
+    if old is not None and not old.removed and old.cluster_id == update.own.cluster_id:
+        described = replace(without_indexes(update.own), generation=old.generation, removed=False)
+        if described != without_indexes(old):
+            changes.append(described)
+    for link in update.links:
+        old = rows.get(link.key)
+        if link.key in (own.key, update.own.key):
+            continue
+        if old is None or link.generation > old.generation:
+            changes.append(without_indexes(link))
+    return [link for link in changes if not link_problem(link)]
+
+
+def tombstone(link: Link) -> Link:
+    """Return the row of a datacenter after its removal."""
+    return replace(link, generation=link.generation + 1, removed=True)
+
+
+def removed_error(name: str) -> Refused:
+    """Return the error for a datacenter that was removed."""
+    return Refused(
+        f"datacenter {name} was removed from the federation: to add it again, run lictor join -wan ADDRESS",
+        reason=REMOVED,
+        http_status=409,
+    )

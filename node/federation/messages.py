@@ -1,0 +1,77 @@
+"""The RPC methods of links, and the bodies of their requests and responses."""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+
+import msgspec
+
+from node.protocol import QueryReply
+from raftstate.model.link import Link
+
+WATCH = "watch"
+"""Within `protocol.REMOTE_STREAM`: streams a `RemoteResult` for each change of a query."""
+PING = "link.ping"
+UPDATE = "link.update"
+REMOVED = "datacenter-removed"
+"""The reason with which a datacenter rejects one that was removed from its federation."""
+SAME_CLUSTER = "same-cluster"
+"""The reason with which a server rejects a join by another server of its own cluster."""
+
+HOPS_MAX = 3
+hops: ContextVar[int] = ContextVar("hops", default=0)
+"""How many links the request that the current task serves has crossed."""
+
+
+class _Body(msgspec.Struct, frozen=True, array_like=True):
+    pass
+
+
+class RemoteRequest(_Body, frozen=True):
+    """A call for the servers of ``datacenter``.
+
+    It is wrapped in a method of its own because older servers ignore unknown fields, and would run it themselves.
+    """
+
+    datacenter: str
+    method: str
+    body: bytes
+    hops: int = 0
+
+
+class RemoteResult(_Body, frozen=True):
+    """The result of a remote query."""
+
+    reply: QueryReply
+    outage: str = ""
+    """If this is the last known result of a datacenter that cannot be reached: the reason."""
+
+
+class Pong(_Body, frozen=True):
+    """The response to `PING`."""
+
+    cluster_id: str
+    is_leader: bool
+    known_leader: bool
+
+
+class Membership(_Body, frozen=True):
+    """The federation according to one datacenter: its own description, and its links including tombstones."""
+
+    own: Link
+    links: tuple[Link, ...] = ()
+
+
+class LinkJoin(_Body, frozen=True):
+    """A request to join a federation. ``proof`` covers ``offer``, which is an encoded `JoinOffer`."""
+
+    token: bytes
+    offer: bytes
+    proof: bytes
+
+
+class JoinOffer(_Body, frozen=True):
+    """The joining datacenter. ``explicit``: an operator asked for this join, so it may undo a removal."""
+
+    membership: Membership
+    explicit: bool = False

@@ -1,0 +1,182 @@
+"""A server's entry point to federation. Until the cluster has a link, it runs no task and loads no other module."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable
+from contextlib import aclosing
+from functools import cached_property
+from typing import TYPE_CHECKING
+
+from node import protocol
+from node.backend import Backend
+from node.errors import NoPath, PkiError, Refused
+from node.federation.local_cluster import LocalCluster
+from node.operator_rpcs import FederationStatus, GetFederation, JoinWan, RemoveDatacenter
+from node.rpc.client import ClientConnection
+from node.rpc.listener import LinkEndpoint
+from node.rpc.server import Call, Methods, Streaming, Unary
+from node.tasks import Tasks
+from raftstate.state.links import LINKS
+
+if TYPE_CHECKING:
+    from node.federation.backend import RemoteBackends
+    from node.federation.links import Links
+    from node.federation.relay import Relay
+    from node.federation.wan_join import WanJoin
+
+
+class Federation:
+    """Federation on one server."""
+
+    def __init__(self, local: LocalCluster, joining: Methods) -> None:
+        """``joining``: the methods for callers without a certificate."""
+        self.local = local
+        self._link_methods, self._tasks = Methods(), Tasks("federation")
+        self._started_links: Links | None = None
+        self._on_linked: list[Callable[[], None]] = []
+        self._is_linked = self._is_stopped = False
+        self._unsubscribe: Callable[[], None] = lambda: None
+        local.methods.add(protocol.REMOTE, self._relay_call)
+        local.methods.add_stream(protocol.REMOTE_STREAM, self._relay_stream)
+        joining.add(protocol.LINK_HELLO, self._hello)
+        joining.add(protocol.LINK_JOIN, self._accept_join)
+
+    def start(self) -> None:
+        """Follow the links table, and join the configured datacenters. Raises PkiError for an unusable key file."""
+        loop, settings = asyncio.get_running_loop(), self.local.config.federation
+
+        def on_change() -> None:
+            loop.call_soon(self._sync)
+
+        self._unsubscribe = self.local.replica.watches.listen([LINKS], on_change)
+        self._sync()
+        if settings.key_file or settings.retry_join:
+            joins = self._joins
+            if settings.retry_join:
+                self._tasks.spawn(joins.retry_join(lambda: self._links.all_up))
+
+    async def stop(self) -> None:
+        """Close all links."""
+        self._is_stopped = True
+        self._unsubscribe()
+        await self._tasks.close()
+        if "_backends" in vars(self):
+            await self._backends.close()
+        if self._started_links is not None:
+            await self._started_links.close()
+
+    def _sync(self) -> None:
+        rows = self.local.rows()
+        if self._is_stopped or not (rows or self._started_links):
+            return
+        self._links.sync()
+        if not self._is_linked and any(not row.removed for row in rows.values()):
+            self._is_linked = True
+            for callback in self._on_linked:
+                callback()
+
+    # -- the parts that are loaded on first use ----------------------------------------------------------------------
+
+    @property
+    def _links(self) -> Links:
+        if self._started_links is None:
+            from node.federation.links import Links
+
+            self._started_links = Links(self.local, self._link_methods)
+        return self._started_links
+
+    @cached_property
+    def _backends(self) -> RemoteBackends:
+        from node.federation.backend import RemoteBackends
+
+        return RemoteBackends(self._links, self.local.backend.at)
+
+    @cached_property
+    def _relay(self) -> Relay:
+        from node.federation.relay import Relay
+
+        return Relay(self._links, self._backends)
+
+    @cached_property
+    def _joins(self) -> WanJoin:
+        from node.federation.wan_join import WanJoin
+
+        return WanJoin(self.local, self._links.membership)
+
+    async def _hello(self, call: Call) -> bytes:
+        return await self._joins.hello(call)
+
+    async def _accept_join(self, call: Call) -> bytes:
+        return await self._joins.accept(call)
+
+    async def _relay_call(self, call: Call) -> bytes:
+        return await self._relay.call(call)
+
+    async def _relay_stream(self, call: Call) -> AsyncGenerator[bytes, None]:
+        async with aclosing(self._relay.stream(call)) as items:
+            async for item in items:
+                yield item
+
+    # -- for the rest of the server ----------------------------------------------------------------------------------
+
+    def backend(self, datacenter: str) -> Backend:
+        """Return the backend of another datacenter."""
+        return self._backends.get(datacenter)
+
+    def add_method(self, name: str, method: Unary) -> None:
+        """Add a method that only the servers of federated datacenters can call. No ACL token is checked."""
+        self._link_methods.add(name, method)
+
+    def add_stream(self, name: str, method: Streaming) -> None:
+        """Like `add_method`, for a streaming method."""
+        self._link_methods.add_stream(name, method)
+
+    async def connection(self, datacenter: str) -> ClientConnection:
+        """Return the connection for calling another datacenter's `add_method` methods. Raises NoPath."""
+        if self._started_links is None:
+            raise NoPath.unknown(datacenter)
+        return await self._started_links.connection(datacenter)
+
+    def on_linked(self, callback: Callable[[], None]) -> None:
+        """Call ``callback`` once, as soon as the cluster has a link."""
+        if self._is_linked:
+            callback()
+        else:
+            self._on_linked.append(callback)
+
+    def endpoint(self, origin: str) -> LinkEndpoint:
+        """See `Links.endpoint`."""
+        if self._started_links is None:
+            raise PkiError("it is a server of another datacenter, and this one is not federated")
+        return self._started_links.endpoint(origin)
+
+    def use_renewed_certificate(self) -> None:
+        """Present this server's new certificate on new connections."""
+        if self._started_links is not None:
+            self._started_links.use_renewed_certificate()
+
+    def without_node_ca(self) -> list[str]:
+        """See `Links.without_node_ca`."""
+        return [] if self._started_links is None else self._started_links.without_node_ca()
+
+    # -- operator RPCs -----------------------------------------------------------------------------------------------
+
+    async def status(self, request: GetFederation) -> FederationStatus:
+        """Return this server's links."""
+        links = [] if self._started_links is None else self._started_links.statuses()
+        return {"Datacenter": self.local.config.datacenter, "Server": self.local.node.name, "Links": links}
+
+    async def join(self, request: JoinWan) -> str:
+        """Federate with another datacenter; return its name."""
+        try:
+            name = await self._joins.join(request.address, request.token, explicit=True)
+        except PkiError as error:
+            raise Refused(str(error), http_status=403) from None
+        await self.local.current_rows()
+        self._sync()  # so that the caller's next request finds the link
+        return name
+
+    async def remove(self, request: RemoveDatacenter) -> str:
+        """Remove a datacenter from the federation; return its name."""
+        return await self._links.remove(request.name)

@@ -1,0 +1,135 @@
+"""Serves the calls that arrive over a link. They always run in this datacenter, and are never relayed again."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+
+import msgspec
+from msgspec.structs import replace
+
+from node import protocol
+from node.backend import QueryResult
+from node.errors import BadRequest, NoLeader, Refused
+from node.federation.access import RemoteAccess
+from node.federation.local_cluster import LocalCluster
+from node.federation.messages import HOPS_MAX, WATCH, RemoteRequest, RemoteResult, hops
+from node.protocol import (
+    ApplyRequest,
+    OperatorRequest,
+    QueryReply,
+    QueryRequest,
+    RestoreRequest,
+    SaveRequest,
+    decode,
+    encode,
+)
+from node.rpc.server import Call
+from node.tls.contexts import Peer
+from raftstate.model.wire import to_msgpack
+
+REMOTE_ROLE = "remote"
+WATCH_PAUSE_S = 0.02
+"""The shortest time between two results of a watch. Changes in between are sent together."""
+WATCH_CHECK_S = 1.0
+"""How often an idle watch checks its token and this server's contact with the leader."""
+WATCH_WAIT_S = 300.0
+
+
+class RemoteCalls:
+    """The handlers of `protocol.REMOTE` and `protocol.REMOTE_STREAM` on links of the grade ``datacenter``."""
+
+    def __init__(self, local: LocalCluster) -> None:
+        self._local, self._access = local, RemoteAccess(local.backend, local.tokens)
+
+    def _unwrap(self, call: Call) -> RemoteRequest:
+        request, own = decode(call.body, RemoteRequest), self._local.config.datacenter
+        if request.datacenter.lower() != own.lower():
+            raise BadRequest(f"a call for datacenter {request.datacenter[:80]!r} was sent to {own}")
+        if not 0 <= request.hops < HOPS_MAX:
+            raise Refused(
+                f"the request was forwarded between datacenters {HOPS_MAX} times, last from {call.peer.datacenter} "
+                f"to {own}: check that all datacenters have the same primary_datacenter",
+                http_status=508,
+            )
+        hops.set(request.hops + 1)
+        return request
+
+    async def call(self, call: Call) -> bytes:
+        """Run a read, a write, an operator RPC or a restore."""
+        request = self._unwrap(call)
+        try:
+            if request.method == protocol.QUERY:
+                query = decode(request.body, QueryRequest)
+                return _encode(await self._access.query(query, protocol.read_mode(query.mode)))
+            body = await self._authorized_body(request)
+            return await self._local.methods.unary[request.method](_without_identity(call, body))
+        except NoLeader as error:
+            raise NoLeader(f"{error} (datacenter {self._local.config.datacenter})") from None
+
+    async def _authorized_body(self, request: RemoteRequest) -> msgspec.Struct:
+        """Return the request as a client agent would send it. A missing token must not pass for an older agent."""
+        match request.method:
+            case protocol.APPLY:
+                write = decode(request.body, ApplyRequest)
+                return ApplyRequest(write.request_id, write.command, token=write.token or "")
+            case protocol.OPERATOR:
+                rpc = decode(request.body, OperatorRequest)
+                await self._access.operate(rpc.token or "", rpc.rpc_name)
+                return OperatorRequest(rpc.rpc_name, rpc.params, token=rpc.token or "")
+            case protocol.SNAPSHOT_RESTORE:
+                restore = decode(request.body, RestoreRequest)
+                return replace(restore, token=restore.token or "")
+        raise _unknown_method(request)
+
+    async def stream(self, call: Call) -> AsyncGenerator[bytes, None]:
+        """Stream a watch or a snapshot."""
+        request = self._unwrap(call)
+        if request.method == WATCH:
+            items = self._watch(decode(request.body, QueryRequest))
+        elif request.method == protocol.SNAPSHOT_SAVE:
+            body = SaveRequest(decode(request.body, SaveRequest).token or "")
+            items = self._local.methods.streaming[request.method](_without_identity(call, body))
+        else:
+            raise _unknown_method(request)
+        async with aclosing(items):
+            async for item in items:
+                yield item
+
+    async def _watch(self, request: QueryRequest) -> AsyncGenerator[bytes, None]:
+        """Yield a query's result, and again whenever it, the token's permissions or the leader's presence change."""
+        backend, token = self._local.backend, request.token or ""
+        while True:
+            principal = self._access.principal_now(token)
+            result = await self._access.query(request, "stale")
+            yield _encode(result)
+            await asyncio.sleep(WATCH_PAUSE_S)
+            change = asyncio.ensure_future(
+                backend.wait_for_change(request.name, request.params, result.index, WATCH_WAIT_S)
+            )
+            try:
+                while not (await asyncio.wait({change}, timeout=WATCH_CHECK_S))[0]:
+                    has_leader = backend.contact().known_leader
+                    if has_leader != result.known_leader or self._access.principal_now(token) is not principal:
+                        break
+                else:
+                    change.result()
+            finally:
+                change.cancel()
+
+
+def _without_identity(call: Call, body: msgspec.Struct) -> Call:
+    return Call(Peer("", REMOTE_ROLE, call.peer.datacenter), encode(body), call.deadline, call.chunks)
+
+
+def _encode(result: QueryResult) -> bytes:
+    value = msgspec.Raw(to_msgpack(result.raw))
+    reply = QueryReply(
+        result.index, result.applied_index, result.known_leader, result.last_contact_ms, value, result.filtered
+    )
+    return encode(RemoteResult(reply))
+
+
+def _unknown_method(request: RemoteRequest) -> BadRequest:
+    return BadRequest(f"{request.method[:64]!r} cannot be called from another datacenter")

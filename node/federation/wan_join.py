@@ -1,0 +1,186 @@
+"""Joining a federation: two servers prove to each other that they know a secret, and exchange their descriptions.
+
+The exchange is that of a joining host (`node.rpc.join`), with a token of the role ``datacenter``. The token is
+created by an operator, or derived from the key that both datacenters share.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import logging
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+from node.config import is_loopback
+from node.errors import NodeError, PkiError, Refused, Unreachable
+from node.federation.local_cluster import LocalCluster
+from node.federation.membership import after_join
+from node.federation.messages import SAME_CLUSTER, JoinOffer, LinkJoin, Membership
+from node.join_port.port import split_address
+from node.join_port.secret import SharedSecret
+from node.protocol import LINK_HELLO, LINK_JOIN, JoinHello, decode, encode
+from node.rpc.join import TIMEOUT_S, authenticated_connection
+from node.rpc.server import Call
+from node.tls.contexts import require_private_file
+from node.tls.join_tokens import DATACENTER, JoinToken, create_token, derive_token, parse_token
+
+log = logging.getLogger("lictor.federation")
+
+WAN_PORT, RPC_PORT = 8302, 8300
+TOKEN_TTL_S = 600
+RETRY_S_MIN = 0.25
+WRITE_ATTEMPTS = 5
+LOOPBACK_KEY = b"lictor development servers on loopback"
+"""Takes the place of the shared key if ``federation.open_on_loopback`` is set. It is not a secret."""
+NEEDS_KEY = (
+    "joining a federation needs a secret: give both datacenters the same `encrypt` key or federation.key_file, or "
+    "use a token from `lictor join-token create -role datacenter`"
+)
+
+
+async def resolve(addresses: Sequence[str]) -> list[str]:
+    """Return the ``HOST`` or ``HOST:PORT`` that the configured join addresses stand for."""
+    return list(addresses)
+
+
+def shared_key(local: LocalCluster) -> bytes:
+    """Return the key that this datacenter shares with others; empty if there is none. Raises PkiError."""
+    settings = local.config.federation
+    if not settings.key_file:
+        return local.shared_key or (LOOPBACK_KEY if settings.open_on_loopback else b"")
+    path = Path(settings.key_file)
+    require_private_file(path)
+    try:
+        text = path.read_text().strip()
+        if len(text) < 24:
+            raise ValueError("it is too short")
+        return SharedSecret(text).join_key
+    except (OSError, ValueError) as error:
+        raise PkiError(
+            f"federation.key_file {path} cannot be used ({error}): copy it from another datacenter, or create it "
+            "with `lictor keygen`"
+        ) from None
+
+
+class WanJoin:
+    """Both sides of a join. Raises PkiError if the key file is unusable."""
+
+    def __init__(self, local: LocalCluster, membership: Callable[[], Membership]) -> None:
+        self._local, self._membership, self._key = local, membership, shared_key(local)
+
+    # -- the accepting side ----------------------------------------------------------------------------------------
+
+    def _token(self, public_part: bytes) -> JoinToken:
+        try:
+            token = derive_token(self._local.cluster_key, public_part, time.time(), self._key)
+        except PkiError as error:
+            raise Refused(str(error), http_status=403) from None
+        if token.role != DATACENTER:
+            raise _wrong_role(token)
+        return token
+
+    async def hello(self, call: Call) -> bytes:
+        """Prove to a joining server that this server knows its token."""
+        request = decode(call.body, JoinHello)
+        return self._token(request.token).server_proof(self._local.certificate_hash(), request.nonce)
+
+    async def accept(self, call: Call) -> bytes:
+        """Add the calling datacenter, and respond with this one's view of the federation. Raises Refused."""
+        request = decode(call.body, LinkJoin)
+        token, digest = self._token(request.token), hashlib.sha256(request.offer).hexdigest()
+        if not token.proves_host(self._local.certificate_hash(), LINK_JOIN, digest, request.proof):
+            raise Refused("the join token is invalid", http_status=403)
+        offer = decode(request.offer, JoinOffer)
+        await self._add(offer.membership, explicit=offer.explicit)
+        return encode(self._membership())
+
+    async def _add(self, other: Membership, *, explicit: bool) -> None:
+        for _ in range(WRITE_ATTEMPTS):
+            rows = await self._local.current_rows()
+            old = rows.get(other.own.key)
+            if await self._local.write(after_join(self._local.describe(), rows, other, explicit=explicit), old):
+                if old is None or old.removed:
+                    log.warning("federation: now federated with datacenter %s", other.own.name)
+                return
+        raise Refused(f"the link to {other.own.name} was changed concurrently: try again", http_status=409)
+
+    # -- the joining side ------------------------------------------------------------------------------------------
+
+    async def join(self, address: str, token_text: str = "", *, explicit: bool) -> str:
+        """Federate with the datacenter of the server at ``HOST[:PORT]``; return its name. Raises NodeError."""
+        node = self._local.node
+        host, port = split_address(address, node.wan_port or WAN_PORT)
+        if not (host and 0 < port < 65536):
+            raise Refused(f"{address[:300]!r} is not an address: use HOST or HOST:PORT")
+        token = self._own_token(host, token_text)
+        await self._local.current_rows()  # without a leader, only the other side would store the link
+        # A server without federation settings does not open the WAN port, but accepts joins on its RPC port.
+        ports = (port, node.rpc_port, RPC_PORT) if port in (WAN_PORT, node.wan_port) else (port,)
+        failures: list[NodeError] = []
+        for candidate in dict.fromkeys(ports):
+            try:
+                return await self._join_at((host, candidate), token, explicit=explicit)
+            except (Unreachable, Refused) as error:
+                if isinstance(error, Refused) and (error.reason != SAME_CLUSTER or not failures):
+                    raise
+                failures.append(error)
+        raise failures[0]
+
+    def _own_token(self, host: str, text: str) -> JoinToken:
+        if text:
+            token = parse_token(text)
+            if token.role != DATACENTER:
+                raise _wrong_role(token)
+            return token
+        if not self._key or (self._key == LOOPBACK_KEY and not is_loopback(host)):
+            raise Refused(NEEDS_KEY)
+        return create_token(self._key, DATACENTER, int(time.time()) + TOKEN_TTL_S, shared=True)
+
+    async def _join_at(self, address: tuple[str, int], token: JoinToken, *, explicit: bool) -> str:
+        offer = encode(JoinOffer(self._membership(), explicit))
+        async with authenticated_connection(address, token, LINK_HELLO) as server:
+            proof = token.host_proof(server.certificate_hash, LINK_JOIN, hashlib.sha256(offer).hexdigest())
+            request = LinkJoin(token.public_part, offer, proof)
+            other = decode(await server.connection.call(LINK_JOIN, encode(request), TIMEOUT_S), Membership)
+        await self._add(other, explicit=explicit)
+        return other.own.name
+
+    async def retry_join(self, all_links_up: Callable[[], bool]) -> None:
+        """Join the configured addresses, and again whenever a link is down: its servers or CA may have changed."""
+        settings = self._local.config.federation
+        loop = asyncio.get_running_loop()
+        started_at, delay_s, has_joined, reported = loop.time(), RETRY_S_MIN, False, ""
+        while True:
+            if not has_joined or not all_links_up():
+                succeeded, problems = await self._join_all(await resolve(settings.retry_join))
+                has_joined = has_joined or succeeded
+                if problems and not succeeded and problems != reported:
+                    log.warning("federation: cannot join yet, and will keep trying: %s", problems)
+                reported = problems
+            if not has_joined and 0 < settings.retry_max * settings.retry_interval_s < loop.time() - started_at:
+                log.error("federation: giving up after %d attempts to join: %s", settings.retry_max, reported)
+                return
+            await asyncio.sleep(settings.retry_interval_s if has_joined else delay_s)
+            delay_s = min(settings.retry_interval_s, delay_s * 1.5)
+
+    async def _join_all(self, addresses: Sequence[str]) -> tuple[bool, str]:
+        """Return whether any address was joined, and the errors of the others."""
+
+        async def attempt(address: str) -> str | None:
+            try:
+                await self.join(address, explicit=False)
+            except NodeError as error:
+                return "" if error.reason == SAME_CLUSTER else f"{address}: {error}"
+            return None
+
+        outcomes = await asyncio.gather(*map(attempt, addresses))
+        return None in outcomes, "; ".join(filter(None, outcomes))
+
+
+def _wrong_role(token: JoinToken) -> Refused:
+    return Refused(
+        f"this join token is for a {token.role}: create one with `lictor join-token create -role datacenter`",
+        http_status=403,
+    )

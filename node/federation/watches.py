@@ -1,0 +1,189 @@
+"""Watches on another datacenter: one stream per query and token, shared by all readers.
+
+While the datacenter is unreachable, a watch keeps its last result and reports its age.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import aclosing, contextmanager
+from typing import Any, cast
+
+from msgspec.structs import replace
+
+from node import protocol
+from node.backend import QueryResult
+from node.errors import BadRequest, Busy, NodeError, NoPath, Refused
+from node.federation.messages import WATCH, RemoteRequest, RemoteResult
+from node.protocol import QueryReply, QueryRequest, decode, encode
+from node.reads.replies import as_result
+from node.reads.views import canonical
+from node.rpc.client import ClientConnection
+from node.tasks import Tasks
+
+WATCHES_MAX = 16384
+"""Per datacenter. Reads that do not block may fill only half of it."""
+IDLE_TIMEOUT_S = 60.0
+"""A watch ends after being unused for between one and two of these periods."""
+RETRY_S_MIN, RETRY_S_MAX = 0.02, 1.0
+
+Connect = Callable[[], Awaitable[ClientConnection]]
+
+
+class Watch:
+    """One query of one token, and its latest result."""
+
+    def __init__(self, request: QueryRequest) -> None:
+        self.request = request
+        self.reply: QueryReply | None = None
+        self.outage = ""
+        """Why the result may be out of date; empty while the stream works."""
+        self.failure: NodeError | None = None
+        """Set once the watch has ended."""
+        self.version = 0
+        """Incremented by each change of `reply`, `outage` or `failure`."""
+        self.readers = 0
+        self.was_used = True
+        self.current_at = 0.0
+        """The loop time at which the result was last known to be current."""
+        self._decoded: QueryResult | None = None
+        self._changed = asyncio.Event()
+
+    def store(self, item: RemoteResult) -> None:
+        """Store an item of the stream, unless it comes from a server that is behind the previous one."""
+        old, new = self.reply, item.reply
+        if old is None or new.index >= old.index or new.applied_index >= old.applied_index:
+            self.reply, self._decoded = new, None
+        self.current_at = asyncio.get_running_loop().time() - new.last_contact_ms / 1000
+        self.outage = item.outage
+        self.wake()
+
+    def wake(self) -> None:
+        """Wake all readers."""
+        self.version += 1
+        changed, self._changed = self._changed, asyncio.Event()
+        changed.set()
+
+    def latest(self, outage: str = "") -> RemoteResult:
+        """Return the result; during an outage, with its age."""
+        assert self.reply is not None
+        if not (outage := outage or self.outage):
+            return RemoteResult(self.reply)
+        age_ms = max(1, int((asyncio.get_running_loop().time() - self.current_at) * 1000))
+        return RemoteResult(replace(self.reply, known_leader=False, last_contact_ms=age_ms), outage)
+
+    def result(self) -> QueryResult:
+        """Return `latest` as a query result. Its value is decoded once for all readers."""
+        reply = self.latest().reply
+        if self._decoded is None:
+            self._decoded = as_result(reply, "stale", self.request.name)
+        return QueryResult(
+            reply.index, reply.known_leader, reply.last_contact_ms, self._decoded.raw, "stale", reply.applied_index,
+            reply.filtered,
+        )  # fmt: skip
+
+    @contextmanager
+    def reading(self) -> Iterator[None]:
+        """Keep the watch from expiring."""
+        self.readers += 1
+        try:
+            yield
+        finally:
+            self.readers -= 1
+            self.was_used = True
+
+    async def changed(self, version: int) -> None:
+        """Return once the watch has a result and is past ``version``. Raises the error that ended it."""
+        with self.reading():
+            while self.failure is None and (self.reply is None or self.version == version):
+                await self._changed.wait()
+        if self.failure is not None:
+            raise self.failure.with_traceback(None)
+
+
+class Watches:
+    """All watches on one datacenter."""
+
+    def __init__(self, datacenter: str, connect: Connect, tasks: Tasks) -> None:
+        self._datacenter, self._connect, self._tasks = datacenter, connect, tasks
+        self._watches: dict[tuple[str, str], Watch] = {}
+
+    def __len__(self) -> int:
+        return len(self._watches)
+
+    def __iter__(self) -> Iterator[Watch]:
+        return iter(self._watches.values())
+
+    @property
+    def has_spare_room(self) -> bool:
+        """Whether a read that does not block may start a watch."""
+        return len(self._watches) < WATCHES_MAX // 2
+
+    def find(self, request: QueryRequest) -> Watch | None:
+        """Return the watch of a query if there is one, and count that as a use."""
+        watch = self._watches.get(_key(request))
+        if watch is not None:
+            watch.was_used = True
+        return watch
+
+    def get(self, request: QueryRequest) -> Watch:
+        """Return the watch of a query, starting it if necessary. Raises Busy."""
+        if (watch := self.find(request)) is not None:
+            return watch
+        if len(self._watches) >= WATCHES_MAX:
+            raise Busy(f"{WATCHES_MAX} different queries are watching datacenter {self._datacenter}: try again later")
+        watch = Watch(QueryRequest(request.name, request.params, "stale", token=request.token))
+        self._watches[_key(request)] = watch
+        self._tasks.spawn(self._run(watch))
+        return watch
+
+    async def _run(self, watch: Watch) -> None:
+        """Follow the query until it is idle or fails."""
+        following = asyncio.get_running_loop().create_task(self._follow(watch))
+        try:
+            while (watch.was_used or watch.readers) and not following.done():
+                watch.was_used = False
+                await asyncio.wait({following}, timeout=IDLE_TIMEOUT_S)
+            if following.done():
+                watch.failure = following.result()
+        finally:
+            following.cancel()
+            del self._watches[_key(watch.request)]
+            watch.failure = watch.failure or NodeError(f"the watch on datacenter {self._datacenter} has ended")
+            watch.wake()
+
+    async def _follow(self, watch: Watch) -> NodeError:
+        """Keep the result current, across reconnects. Return the error that ends the watch."""
+        body = encode(RemoteRequest(self._datacenter, WATCH, encode(watch.request)))
+        failures = 0
+        while True:
+            connection, received = None, False
+            try:
+                connection = await self._connect()
+                stream = connection.stream(protocol.REMOTE_STREAM, body, resumable=True)
+                async with aclosing(cast(Any, stream)) as items:
+                    async for item in items:
+                        failures, received = 0, True
+                        watch.store(decode(item, RemoteResult))
+            except (BadRequest, Refused) as error:
+                return error
+            except NodeError as error:
+                if isinstance(error, NoPath) and (watch.reply is None or error.reason == NoPath.UNKNOWN):
+                    return error
+                if received and connection is not None:
+                    if not watch.outage:
+                        watch.current_at = connection.last_read_at
+                elif watch.reply is None:
+                    if failures:
+                        return error
+                elif not watch.outage:  # only if the first attempt to resume has failed too
+                    watch.outage = str(error)
+                    watch.wake()
+            failures += 1
+            await asyncio.sleep(min(RETRY_S_MAX, RETRY_S_MIN * 2 ** min(failures, 8)) * random.uniform(0.5, 1.0))
+
+
+def _key(request: QueryRequest) -> tuple[str, str]:
+    return canonical(request.name, request.params), request.token or ""

@@ -1,0 +1,105 @@
+"""Requests for another datacenter: the usual handler runs with a context whose backend is that datacenter's."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import msgspec
+from aiohttp import web
+
+from node.acl_tokens import AccessControl, AgentTokens, TokenResolver
+from node.errors import BadRequest, NodeError, NoPath, Refused
+from node.http.acl.middleware import create_acl_middleware
+from node.http.context import REQUEST_CONTEXT, Context, Route
+from node.http.errors import HttpError
+from node.http.middleware import cross_site_error
+from node.http.permit import COMMAND_AUTHORIZED, PERMISSIONS, PRINCIPAL
+from raftstate.model.link import Link, is_link_name
+from raftstate.model.reason_codes import TOKEN_UNVERIFIED
+
+LOCAL_PATHS = ("/v1/agent/", "/v1/event/list", "/v1/catalog/datacenters", "/v1/coordinate/datacenters", "/v1/openapi")
+"""The endpoints that describe this agent or the whole federation. As in Consul, they ignore ``?dc=``."""
+NODE_PATHS = ("/v1/operator/debug/", "/v1/mesh/ports")
+"""The endpoints that act on this node, although they are not below ``/v1/agent/``."""
+LEADER_TIMEOUT_S = 1.0
+
+
+class OtherDatacenters:
+    """Serves the requests of one agent that name another datacenter."""
+
+    def __init__(self, home: Context, routes: Mapping[str, Route]) -> None:
+        """``routes``: see `routes_by_name`."""
+        self._home, self._routes = home, routes
+        self._contexts: dict[str, tuple[Any, Context]] = {}
+        """By datacenter: the link, and the context that was built from it."""
+
+    async def handle(self, request: web.Request, datacenter: str) -> web.StreamResponse | None:
+        """Return the response, or None if the endpoint is always served locally. Raises NoPath."""
+        resource = request.match_info.route.resource
+        route = self._routes.get(f"{request.method} {resource.canonical}") if resource is not None else None
+        if route is None or request.path.startswith(LOCAL_PATHS) or not request.path.startswith("/v1/"):
+            return None
+        if request.path.startswith(NODE_PATHS):
+            raise HttpError(400, f"{route.path} applies only to the agent that receives it: remove ?dc=")
+        ctx = await self.context(datacenter)
+        for key in (REQUEST_CONTEXT, PRINCIPAL, PERMISSIONS, COMMAND_AUTHORIZED):
+            request.pop(key, None)  # set if the datacenter was only found in the body
+        if ctx.enforcer is None:
+            if rejection := cross_site_error(request.method, request.headers, ctx.options.allowed_hosts):
+                raise HttpError(403, rejection)
+            return await route.handler(ctx, request)
+        try:
+            response: web.StreamResponse = await ctx.enforcer(request, partial(_run, route, ctx))
+        except Refused as error:
+            if error.reason == TOKEN_UNVERIFIED:
+                raise NoPath.unreachable(ctx.datacenter, "the ACL token cannot be checked there") from None
+            raise
+        return response
+
+    async def context(self, datacenter: str) -> Context:
+        """Return the context of another datacenter. Raises NoPath if there is no link to it."""
+        key = datacenter.lower()
+        raw = await self._link(key) if is_link_name(key) else None
+        if raw is None:
+            self._contexts.pop(key, None)
+            raise NoPath.unknown(datacenter)
+        cached = self._contexts.get(key)
+        if cached is None or not (cached[0] is raw or cached[0] == raw):
+            cached = self._contexts[key] = raw, self._create_context(msgspec.convert(raw, Link))
+        return cached[1]
+
+    async def _link(self, key: str) -> Any:
+        backend, params = self._home.unfiltered, {"name": key}
+        try:
+            result = backend.query_now("federation.link", params) or await backend.query(
+                "federation.link", params, mode="stale"
+            )
+        except BadRequest:
+            return None  # the servers run a release without federation
+        if result.raw is None:  # the link may be new, and not known on this node yet
+            with suppress(NodeError, TimeoutError):
+                async with asyncio.timeout(LEADER_TIMEOUT_S):
+                    result = await backend.query("federation.link", params)
+        return result.raw
+
+    def _create_context(self, link: Link) -> Context:
+        """Tokens are resolved in the other datacenter, under its default policy; this one's ACLs do not apply."""
+        home = self._home
+        ctx = Context(
+            home.unfiltered.at(link.name), home.agent, home.options, request_log=home.request_log, link=link
+        )
+        ctx.home = home
+        if link.acl_enabled:
+            default_allow = link.acl_default_policy == "allow"
+            tokens = TokenResolver(ctx.unfiltered, datacenter=link.name, default_allow=default_allow)
+            ctx.access = AccessControl(tokens, home.access.agent_tokens if home.access else AgentTokens())
+            ctx.enforcer = create_acl_middleware(ctx, ctx.access, self._routes)
+        return ctx
+
+
+async def _run(route: Route, ctx: Context, request: web.Request) -> web.StreamResponse:
+    return await route.handler(request.get(REQUEST_CONTEXT, ctx), request)

@@ -1,0 +1,76 @@
+"""Links: what a cluster stores about each of the other clusters that its servers connect to."""
+
+from __future__ import annotations
+
+import re
+
+from raftstate.model.wire import Row, Wire
+
+DATACENTER = "datacenter"
+"""The grade of a link between federated datacenters: a call may do whatever its ACL token allows."""
+LINKS_MAX = 256
+SERVERS_MAX = 32
+NODE_CA_CHARS_MAX = 32 * 1024
+
+_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}")
+_CLUSTER_ID = re.compile(r"[A-Za-z0-9-]{1,64}")
+_SERVER_NAME = re.compile(r"[A-Za-z0-9_.-]{1,200}")
+_ADDRESS = re.compile(r"(?:[A-Za-z0-9_.-]{1,253}|\[[0-9A-Fa-f:.]{2,45}\]):([0-9]{1,5})")
+
+
+class LinkServer(Wire, frozen=True):
+    """A server of the other cluster: the name in its certificate, and ``host:port`` of its RPC port on the WAN."""
+
+    name: str
+    address: str
+
+
+class Link(Row, frozen=True):
+    """Another cluster, as that cluster describes itself."""
+
+    name: str
+    cluster_id: str
+    """Distinguishes two clusters that use the same name."""
+    servers: tuple[LinkServer, ...] = ()
+    node_ca: str = ""
+    """The CAs that sign its servers' certificates, in PEM format."""
+    acl_enabled: bool = False
+    acl_default_policy: str = "deny"
+    default_intention_policy: str = "deny"
+    grade: str = DATACENTER
+    """Selects what the other cluster may do over the link."""
+    generation: int = 0
+    """Incremented by each removal and each later join, so that all datacenters agree on which came last."""
+    removed: bool = False
+    """Marks a tombstone, which keeps other datacenters from reintroducing a removed one."""
+
+    @property
+    def key(self) -> str:
+        """The row's key. Datacenter names are case-insensitive."""
+        return self.name.lower()
+
+
+def is_link_name(name: str) -> bool:
+    """Whether a datacenter with this name can be federated."""
+    return _NAME.fullmatch(name) is not None
+
+
+def link_problem(link: Link) -> str:
+    """Return why a link is invalid, or an empty string."""
+    if not is_link_name(link.name):
+        return (
+            f"the datacenter name {link.name[:80]!r} must be at most 64 letters, digits, dashes, dots or underscores"
+        )
+    if not _CLUSTER_ID.fullmatch(link.cluster_id):
+        return f"datacenter {link.name} has an invalid cluster ID"
+    if link.grade != DATACENTER:
+        return f"datacenter {link.name} has the unknown link grade {link.grade[:40]!r}"
+    if len(link.servers) > SERVERS_MAX or len(link.node_ca) > NODE_CA_CHARS_MAX or not 0 <= link.generation < 2**62:
+        return f"the description of datacenter {link.name} is too large"
+    if not {link.acl_default_policy, link.default_intention_policy} <= {"allow", "deny"}:
+        return f"the default policies of datacenter {link.name} must be allow or deny"
+    for server in link.servers:
+        address = _ADDRESS.fullmatch(server.address)
+        if not (_SERVER_NAME.fullmatch(server.name) and address and 0 < int(address[1]) < 65536):
+            return f"datacenter {link.name} has an invalid server: {server.name[:80]!r} at {server.address[:80]!r}"
+    return ""
