@@ -114,6 +114,8 @@ class DnsSettings(msgspec.Struct, frozen=True):
 class FederationSettings(msgspec.Struct, frozen=True):
     """``[federation]``: how the servers join other datacenters."""
 
+    enabled: bool = True
+    """If false, the servers neither join nor accept other datacenters. Existing links keep working."""
     retry_join: tuple[str, ...] = ()
     """``HOST`` or ``HOST:PORT`` of servers in other datacenters. One that responds is enough."""
     retry_interval_s: Annotated[float, Setting(0.1, 86400)] = 30.0

@@ -233,6 +233,8 @@ def _check_cluster(config: ClusterConfig, problems: list[str]) -> None:
         problems.append('nodes: none has role = "server"; a cluster needs 1, 3 or 5')
     elif all(node.join for node in config.servers()):
         problems.append("nodes: every server has join = true; remove it from the servers that bootstrap the cluster")
+    if config.federation.retry_join and not config.federation.enabled:
+        problems.append("federation.retry_join: cannot be used while federation is disabled: remove one of the keys")
     if config.federation.open_on_loopback and not all(is_loopback(node.bind_address) for node in config.servers()):
         problems.append("federation.open_on_loopback: needs all servers to listen on loopback: set key_file instead")
     if config.fault_injection:

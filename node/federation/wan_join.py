@@ -70,9 +70,18 @@ class WanJoin:
     def __init__(self, local: LocalCluster, membership: Callable[[], Membership]) -> None:
         self._local, self._membership, self._key = local, membership, shared_key(local)
 
+    def _require_enabled(self) -> None:
+        if not self._local.config.federation.enabled:
+            raise Refused(
+                f"WAN federation is disabled in datacenter {self._local.config.datacenter}, by ports.serf_wan = -1 or "
+                "federation.enabled = false",
+                http_status=403,
+            )
+
     # -- the accepting side ----------------------------------------------------------------------------------------
 
     def _token(self, public_part: bytes) -> JoinToken:
+        self._require_enabled()
         try:
             token = derive_token(self._local.cluster_key, public_part, time.time(), self._key)
         except PkiError as error:
@@ -110,6 +119,7 @@ class WanJoin:
 
     async def join(self, address: str, token_text: str = "", *, explicit: bool) -> str:
         """Federate with the datacenter of the server at ``HOST[:PORT]``; return its name. Raises NodeError."""
+        self._require_enabled()
         node = self._local.node
         host, port = split_address(address, node.wan_port or WAN_PORT)
         if not (host and 0 < port < 65536):

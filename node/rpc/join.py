@@ -98,7 +98,7 @@ async def authenticated_connection(
 async def join(address: tuple[str, int], token: JoinToken, node: str) -> Joined:
     """Join under the name `node`. Raises Unreachable, PkiError, Refused."""
     if token.role == DATACENTER:
-        raise PkiError("this join token is for a datacenter: use it with `lictor join -wan -token-file FILE ADDRESS`")
+        raise PkiError("this join token is for a datacenter: use lictor join -wan -join-token-file FILE ADDRESS")
     require_node(node, token.role)
     async with authenticated_connection(address, token, JOIN_HELLO) as server:
         key, csr = create_csr(node)

@@ -417,14 +417,18 @@ class ServerNode:
         return federation
 
     async def _open_wan_port(self) -> None:
-        """Accept other datacenters' joins, and nothing else, on the WAN port. Raises OSError."""
+        """Accept other datacenters' joins, and nothing else, on the WAN port."""
         if self.node.wan_port:
             joining = self._wan_endpoint()
             listener = Listener(
                 self.listener.context, self.config.datacenter, Methods(), limits=self.config.limits, joining=joining
             )
-            await listener.start(self.node.bind_address, self.node.wan_port)
-            self._wan_listener = listener
+            try:
+                await listener.start(self.node.bind_address, self.node.wan_port)
+            except OSError as error:
+                log.warning("federation: other datacenters must join at %s: %s", self.node.rpc_endpoint, error)
+            else:
+                self._wan_listener = listener
 
     def _wan_endpoint(self) -> JoinEndpoint:
         endpoint, methods = self._join_endpoint(), Methods()

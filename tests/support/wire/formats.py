@@ -21,6 +21,7 @@ from cli.compiled import PACKAGES, ROOT
 from node import configured, operator_rpcs, protocol
 from node.agent import store as agent_store
 from node.agent.checks import ttl_states
+from node.federation import messages as link_messages
 from node.http.endpoints.event import Event
 from node.http.responses.agent import Coordinate
 from node.join_port import discovery
@@ -59,6 +60,12 @@ _MESSAGES: dict[str, Any] = {
     "rpc join hello": protocol.JoinHello,
     "rpc join request": protocol.JoinRequest,
     "rpc join reply": protocol.JoinReply,
+    "link remote request": link_messages.RemoteRequest,
+    "link remote result": link_messages.RemoteResult,
+    "link pong": link_messages.Pong,
+    "link membership": link_messages.Membership,
+    "link join request": link_messages.LinkJoin,
+    "link join offer": link_messages.JoinOffer,
     "join port greeting": discovery.Greeting,
     "oidc login state": logins._State,
     "mesh traffic report": reports.AgentTraffic,
@@ -104,6 +111,7 @@ def formats() -> dict[str, Any]:
     found |= {f"table {table.name}": table.row_type for table in Store(families.family_tables()).tables()}
     found |= {f"entry {name}": kind.schema for name, kind in KINDS.items()}
     found |= {f"rpc method {name}": None for name in _string_constants(protocol)}
+    found |= {f"link constant {name}": None for name in _string_constants(link_messages)}
     found |= {f"verb {name}": None for name in _string_constants(reports)}
     found["agent folders"] = Literal[agent_store.SavedService.folder, agent_store.SavedCheck.folder]
     for rpc in structs():
