@@ -73,8 +73,8 @@ class WanJoin:
     def _require_enabled(self) -> None:
         if not self._local.config.federation.enabled:
             raise Refused(
-                f"WAN federation is disabled in datacenter {self._local.config.datacenter}, by ports.serf_wan = -1 or "
-                "federation.enabled = false",
+                f"WAN federation is disabled in datacenter {self._local.config.datacenter}, by ports.serf_wan = -1 "
+                "or federation.enabled = false",
                 http_status=403,
             )
 
