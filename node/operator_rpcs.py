@@ -88,7 +88,7 @@ class RemovePeer(OperatorRpc[None], frozen=True):
     rpc_name = "raft.remove_peer"
     id: str = ""
     address: str = ""
-    asked: str = ""
+    previous_leader: str = msgspec.field(default="", name="asked")
     """On a retry after a lost response: the leader that received the previous attempt."""
 
 
@@ -104,7 +104,7 @@ class TransferLeader(OperatorRpc[None], frozen=True):
 
     rpc_name = "raft.transfer_leader"
     id: str = ""
-    asked: str = ""
+    previous_leader: str = msgspec.field(default="", name="asked")
     """As in `RemovePeer`."""
 
 

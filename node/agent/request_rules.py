@@ -54,7 +54,7 @@ class RequestRules:
         tests = [test for test in self.tests(service) if now < test.until] if self._tests.is_loaded else []
         return sorted({mirror.service for test in tests for mirror in test.mirrors})
 
-    def tested_services(self) -> list[str]:
+    def services_with_tests(self) -> list[str]:
         """Return the services that have a ``request-tests`` entry."""
         return [key.partition(SEPARATOR)[2] for key in self._tests.rows]
 

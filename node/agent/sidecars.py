@@ -457,7 +457,7 @@ class SidecarFeed:
         """Return the upstreams that receive mirrored requests, including those to a gateway's external services."""
         services = [self._proxy.destination_service_name]
         if self._external is not None:
-            services += filter(self._external.includes, self._rules.tested_services())
+            services += filter(self._external.includes, self._rules.services_with_tests())
         from_entries = (target for service in services for target in self._rules.mirror_targets(service, time.time()))
         targets = sorted({*from_entries, *from_routes})
         upstreams = [Upstream(target, upstream_name=f"copies for {target}") for target in targets]

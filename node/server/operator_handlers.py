@@ -111,7 +111,7 @@ class OperatorHandlers:
             try:
                 return await leader.call(protocol.OPERATOR, forward, remaining_s)
             except (Unreachable, TimedOut, UnknownOutcome):
-                params.setdefault("asked", leader.peer.node)
+                params.setdefault("asked", leader.peer.node)  # the wire name of `previous_leader`
                 raise
 
         return await self._route.run(
@@ -148,7 +148,7 @@ class OperatorHandlers:
             matches = [member for member in members if member.id == self._id_of(request.id)]
         else:
             matches = [member for member in members if member.address == request.address]
-        if not matches and request.asked:
+        if not matches and request.previous_leader:
             return  # an earlier attempt, whose response was lost, already removed it
         if not matches:
             known = ", ".join(f"{member.id} ({member.address})" for member in members)
@@ -167,7 +167,7 @@ class OperatorHandlers:
             raise Refused(f"{target!r} is not a voter; the voters are: {', '.join(voters)}", http_status=400)
         # The connection to the old leader closes when it steps down, so an attempt whose response was lost may have
         # succeeded. Repeating it on the new leader would move leadership back.
-        already_transferred = target is None and request.asked not in ("", self._replica.id)
+        already_transferred = target is None and request.previous_leader not in ("", self._replica.id)
         if not already_transferred and target != self._replica.leader:
             await self._replica.membership.transfer_leadership(target)
 

@@ -6,7 +6,7 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from node.xds.types import Rule, typed
+from node.xds.types import EnvoyConfig, typed
 from raftstate.model.sidecar import SidecarSelf
 
 SETTING = "access_logs"
@@ -43,17 +43,17 @@ _LOGGER_TYPES = {
 _STDOUT = "envoy.extensions.access_loggers.stream.v3.StdoutAccessLog"
 
 
-def http_access_log(sidecar: SidecarSelf) -> list[Rule]:
+def http_access_log(sidecar: SidecarSelf) -> list[EnvoyConfig]:
     """Return the access log of an HTTP connection manager: one line per request."""
     return _access_log(sidecar, {})
 
 
-def tcp_access_log(sidecar: SidecarSelf) -> list[Rule]:
+def tcp_access_log(sidecar: SidecarSelf) -> list[EnvoyConfig]:
     """Return the access log of a TCP proxy: one line per closed connection."""
     return _access_log(sidecar, {"filter": {"log_type_filter": {"types": ["TcpConnectionEnd"]}}})
 
 
-def listener_access_log(sidecar: SidecarSelf) -> list[Rule]:
+def listener_access_log(sidecar: SidecarSelf) -> list[EnvoyConfig]:
     """Return the access log of a listener: one line per connection that matches no filter chain."""
     if _settings(sidecar).get("DisableListenerLogs"):
         return []
@@ -65,13 +65,13 @@ def _settings(sidecar: SidecarSelf) -> Mapping[str, Any]:
     return settings if isinstance(settings, Mapping) and settings.get("Enabled") else {}
 
 
-def _access_log(sidecar: SidecarSelf, extra: Rule) -> list[Rule]:
+def _access_log(sidecar: SidecarSelf, extra: EnvoyConfig) -> list[EnvoyConfig]:
     settings = _settings(sidecar)
     if not settings:
         return []
     kind = str(settings.get("Type") or "")
     if text := settings.get("TextFormat"):
-        log_format: Rule = {"text_format_source": {"inline_string": f"{text}".rstrip("\n") + "\n"}}
+        log_format: EnvoyConfig = {"text_format_source": {"inline_string": f"{text}".rstrip("\n") + "\n"}}
     else:
         json_format = settings.get("JSONFormat")
         log_format = {"json_format": json.loads(json_format) if json_format else _DEFAULT_FORMAT}

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from node.xds import jwt_forwarding, lua, rbac, types
 from node.xds.snapshot import Snapshot
-from node.xds.types import Rule
+from node.xds.types import EnvoyConfig
 from raftstate.model.header_names import folded_name
 
 _REMOVE = """
@@ -69,9 +69,9 @@ def edits_after_verification(snapshot: Snapshot) -> bool:
     ) or any(map(jwt_forwarding.removed_cookies, snapshot.jwt_providers))
 
 
-def filters(snapshot: Snapshot) -> dict[str, Rule]:
+def filters(snapshot: Snapshot) -> dict[str, EnvoyConfig]:
     """Return the configurations of the Lua filters that are needed, by name."""
-    configs: dict[str, Rule] = {}
+    configs: dict[str, EnvoyConfig] = {}
     if removes_headers(snapshot):
         names, matched = protected(snapshot), rbac.matched_headers(snapshot)
         gateways = snapshot.trust.gateways if snapshot.trust is not None else ()

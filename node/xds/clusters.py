@@ -16,7 +16,7 @@ from node.xds.settings import (
     seconds,
 )
 from node.xds.snapshot import Snapshot
-from node.xds.types import Rule, address, extension, is_http, typed
+from node.xds.types import EnvoyConfig, address, extension, is_http, typed
 from node.xds.withdrawn_endpoints import HealthCheckAddress, WithdrawnEndpoint, cluster_name
 from raftstate.model.caller_name import caller_name
 from raftstate.model.expose import ExposedPath
@@ -33,7 +33,7 @@ CHECK_INTERVAL_S = 0.5
 """Delay between a health check response and the next request, which the agent holds open."""
 
 
-def local_app(snapshot: Snapshot) -> Rule:
+def local_app(snapshot: Snapshot) -> EnvoyConfig:
     """Return the local app's cluster. It has no endpoints if the app has no port."""
     sidecar = snapshot.self
     timeout = {"connect_timeout": configured_timeout(sidecar, "local_connect_timeout_ms", CONNECT_TIMEOUT_S)}
@@ -48,7 +48,7 @@ def exposed_cluster(sidecar: SidecarSelf, path: ExposedPath) -> str:
     return types.LOCAL_APP if path.local_path_port == sidecar.local_port else f"{types.EXPOSED}{path.local_path_port}"
 
 
-def exposed_clusters(snapshot: Snapshot) -> dict[str, Rule]:
+def exposed_clusters(snapshot: Snapshot) -> dict[str, EnvoyConfig]:
     """Return the clusters for exposed paths on ports other than the app's service port."""
     sidecar = snapshot.self
     ports = {exposed_cluster(sidecar, item): item.local_path_port for item in sidecar.exposed}
@@ -61,7 +61,7 @@ def exposed_clusters(snapshot: Snapshot) -> dict[str, Rule]:
 
 def upstream_clusters(
     upstream: SidecarUpstream, snapshot: Snapshot, check_address: HealthCheckAddress | None = None
-) -> dict[str, Rule]:
+) -> dict[str, EnvoyConfig]:
     """Return an upstream's clusters: one, or one per resolver if it has a plan.
 
     ``check_address`` is where Envoy sends health checks, if any (see :mod:`node.xds.withdrawn_endpoints`).
@@ -93,16 +93,16 @@ def _cluster(
     snapshot: Snapshot,
     settings: ClusterSettings,
     check_address: HealthCheckAddress | None,
-) -> Rule:
+) -> EnvoyConfig:
     """Return a cluster. Each endpoint must present a certificate for its own service."""
-    cluster: Rule = {
+    cluster: EnvoyConfig = {
         "name": name,
         "type": "EDS",
         "eds_cluster_config": {"eds_config": types.ADS},
         **settings.cluster(),
         "transport_socket": _upstream_tls(services[0], snapshot),
     }
-    matches: list[Rule] = []
+    matches: list[EnvoyConfig] = []
     if len(services) > 1:
         matches = [
             {"name": service, "match": {"service": service}, "transport_socket": _upstream_tls(service, snapshot)}
@@ -126,7 +126,7 @@ def _cluster(
     return cluster
 
 
-def _health_check_fields(check_address: HealthCheckAddress, outlier_detection: Rule) -> Rule:
+def _health_check_fields(check_address: HealthCheckAddress, outlier_detection: EnvoyConfig) -> EnvoyConfig:
     """Return the cluster fields that close an endpoint's connections only when its health check fails."""
     threshold_key = "consecutive_local_origin_failure"
     check = {
@@ -155,7 +155,7 @@ def upstream_endpoints(
     snapshot: Snapshot,
     check_address: HealthCheckAddress | None = None,
     withdrawn_by_key: Mapping[str, Mapping[Key, WithdrawnEndpoint]] = {},
-) -> dict[str, Rule]:
+) -> dict[str, EnvoyConfig]:
     """Return the endpoints of each of an upstream's clusters.
 
     ``withdrawn_by_key`` holds, by cluster, removed instances that are still listed but receive no calls.
@@ -184,10 +184,10 @@ def _load_assignment(
     settings: ClusterSettings,
     check_address: HealthCheckAddress | None,
     withdrawn_by_key: Mapping[Key, WithdrawnEndpoint],
-) -> Rule:
+) -> EnvoyConfig:
     """Return a cluster's endpoints in descending priority, without revoked instances."""
-    assignment: Rule = {"cluster_name": name}
-    rows: list[Rule] = []
+    assignment: EnvoyConfig = {"cluster_name": name}
+    rows: list[EnvoyConfig] = []
     usable = [
         [
             item
@@ -213,15 +213,17 @@ def _load_assignment(
     return assignment
 
 
-def _endpoint(instance: Endpoint, cluster: str, check_address: HealthCheckAddress | None, *, withdrawn: bool) -> Rule:
+def _endpoint(
+    instance: Endpoint, cluster: str, check_address: HealthCheckAddress | None, *, withdrawn: bool
+) -> EnvoyConfig:
     identity = {"instance": instance.service_id, "node": instance.node}
-    endpoint: Rule = {"address": address(instance.address, instance.port)}
+    endpoint: EnvoyConfig = {"address": address(instance.address, instance.port)}
     if check_address is not None:
         endpoint["health_check_config"] = {
             "address": address(check_address.address, check_address.port),
             "hostname": withdrawn_endpoints.label(cluster, key_of(instance)),
         }
-    socket_match: Rule = {"withdrawn": True} if withdrawn else {"service": instance.service}
+    socket_match: EnvoyConfig = {"withdrawn": True} if withdrawn else {"service": instance.service}
     return {
         "endpoint": endpoint,
         "health_status": "HEALTHY" if instance.healthy and not withdrawn else "UNHEALTHY",
@@ -230,15 +232,15 @@ def _endpoint(instance: Endpoint, cluster: str, check_address: HealthCheckAddres
     }
 
 
-def secrets(snapshot: Snapshot, access: rbac.Access, *, http: bool) -> dict[str, Rule]:
+def secrets(snapshot: Snapshot, access: rbac.Access, *, http: bool) -> dict[str, EnvoyConfig]:
     """Return the leaf certificate and key, the trust bundle, and the bundle restricted to allowed callers.
 
     TCP callers without an intention are rejected during the handshake. Envoy evaluates RBAC only on the caller's
     first byte, and with a server-first protocol the app would already have sent data.
     """
     leaf, sidecar = snapshot.leaf, snapshot.self
-    bundle: Rule = {"trusted_ca": {"inline_string": "\n".join(snapshot.roots)}}
-    names: list[Rule] = [{"prefix": f"spiffe://{sidecar.trust_domain}/"}]
+    bundle: EnvoyConfig = {"trusted_ca": {"inline_string": "\n".join(snapshot.roots)}}
+    names: list[EnvoyConfig] = [{"prefix": f"spiffe://{sidecar.trust_domain}/"}]
     if not http and access.sources is not None:
         # If no caller is allowed, use a name that no certificate has: an empty list would match every name.
         names = [{"exact": uri} for uri in access.sources] or [{"exact": _unmatchable_name(snapshot)}]
@@ -258,7 +260,7 @@ def secrets(snapshot: Snapshot, access: rbac.Access, *, http: bool) -> dict[str,
     }
 
 
-def common_tls(validation: Rule) -> Rule:
+def common_tls(validation: EnvoyConfig) -> EnvoyConfig:
     """Return the TLS settings for both directions: TLS 1.3, our certificate, and peer validation."""
     return {
         "tls_params": {"tls_minimum_protocol_version": "TLSv1_3", "tls_maximum_protocol_version": "TLSv1_3"},
@@ -267,7 +269,7 @@ def common_tls(validation: Rule) -> Rule:
     }
 
 
-def secret(name: str) -> Rule:
+def secret(name: str) -> EnvoyConfig:
     """Return an SDS reference to a secret that is delivered on this stream."""
     return {"name": name, "sds_config": types.ADS}
 
@@ -277,7 +279,7 @@ def _unmatchable_name(snapshot: Snapshot) -> str:
     return f"spiffe://{snapshot.self.trust_domain}/nobody"
 
 
-def peer_validation(service: str, snapshot: Snapshot) -> Rule:
+def peer_validation(service: str, snapshot: Snapshot) -> EnvoyConfig:
     """Return the validation context that requires a peer's certificate to be for this service."""
     uri = rbac.spiffe_uri(service, snapshot) if service else _unmatchable_name(snapshot)
     return {
@@ -293,7 +295,7 @@ _PLAINTEXT = extension(
 )
 
 
-def _upstream_tls(service: str, snapshot: Snapshot) -> Rule:
+def _upstream_tls(service: str, snapshot: Snapshot) -> EnvoyConfig:
     sidecar = snapshot.self
     return extension(
         "envoy.transport_sockets.tls",
@@ -306,15 +308,15 @@ def _upstream_tls(service: str, snapshot: Snapshot) -> Rule:
     )
 
 
-def _uri_sans(matchers: list[Rule]) -> list[Rule]:
+def _uri_sans(matchers: list[EnvoyConfig]) -> list[EnvoyConfig]:
     return [{"san_type": "URI", "matcher": matcher} for matcher in matchers]
 
 
-def _static_cluster(name: str, host: str, port: int, *, http: bool) -> Rule:
-    assignment: Rule = {"cluster_name": name}
+def _static_cluster(name: str, host: str, port: int, *, http: bool) -> EnvoyConfig:
+    assignment: EnvoyConfig = {"cluster_name": name}
     if port:
         assignment["endpoints"] = [{"lb_endpoints": [{"endpoint": {"address": address(host, port)}}]}]
-    cluster: Rule = {
+    cluster: EnvoyConfig = {
         "name": name,
         "type": "STATIC",
         "connect_timeout": seconds(CONNECT_TIMEOUT_S),

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from node.xds.types import Rule, extension
+from node.xds.types import EnvoyConfig, extension
 
 _SCHEMES = "(?i)(NTLM|Negotiate|Nego2|Kerberos)( .*)?"
 _AUTH_HEADERS = ("authorization", "proxy-authorization")
-_HAS_CONNECTION_AUTH: list[Rule] = [
+_HAS_CONNECTION_AUTH: list[EnvoyConfig] = [
     {
         "single_predicate": {
             "input": extension(field, "envoy.type.matcher.v3.HttpRequestHeaderMatchInput", header_name=field),
@@ -16,14 +16,14 @@ _HAS_CONNECTION_AUTH: list[Rule] = [
     for field in _AUTH_HEADERS
 ]
 _SKIP = extension("skip", "envoy.extensions.filters.common.matcher.action.v3.SkipFilter")
-_CLIENT_FILTER_STATE: Rule = {
+_CLIENT_FILTER_STATE: EnvoyConfig = {
     "object_key": "lictor.login",
     "factory_key": "envoy.hashable_string",
     "format_string": {"text_format_source": {"inline_string": "%CONNECTION_ID%"}},
     "shared_with_upstream": "ONCE",
 }
 
-_NO_CONNECTION_AUTH: Rule = {
+_NO_CONNECTION_AUTH: EnvoyConfig = {
     "predicate": {"not_matcher": {"or_matcher": {"predicate": _HAS_CONNECTION_AUTH}}},
     "on_match": {"action": _SKIP},
 }

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 from node.xds import types
-from node.xds.types import Rule, extension, metadata_matcher
+from node.xds.types import EnvoyConfig, extension, metadata_matcher
 
 FLUSH_INTERVAL = "1s"
 """How long a log entry may wait in Envoy."""
@@ -40,7 +40,7 @@ def handshake_log() -> dict[str, Any]:
     return _log("TcpGrpcAccessLogConfig", {"extension_filter": failed})
 
 
-def _log(kind: str, condition: Rule) -> dict[str, Any]:
+def _log(kind: str, condition: EnvoyConfig) -> dict[str, Any]:
     common = {
         "log_name": "denied",
         "transport_api_version": "V3",
@@ -51,7 +51,7 @@ def _log(kind: str, condition: Rule) -> dict[str, Any]:
     return {"access_log": [{**logger, "filter": condition}]}
 
 
-def _denied(filter_name: str) -> Rule:
+def _denied(filter_name: str) -> EnvoyConfig:
     """Return the condition that an RBAC filter has denied the call, or would have."""
     denied = [
         metadata_matcher(filter_name, [key], {"string_match": {"exact": "denied"}}) for key in (SHADOW, ENFORCED)

@@ -14,7 +14,7 @@ from node.xds import rbac, types
 from node.xds.callers import CallerAccess
 from node.xds.rejections import deny_all
 from node.xds.snapshot import Snapshot
-from node.xds.types import ANY, Rule
+from node.xds.types import ANY, EnvoyConfig
 
 QUICK_PERMISSIONS_MAX = 500
 """Envoy loads this many permissions in about 0.1 s, so they need no early denial."""
@@ -24,11 +24,11 @@ class EarlyDenials:
     """The services that have lost all access since one Envoy was last sent its filters."""
 
     def __init__(self) -> None:
-        self._own_filters: dict[str, dict[str, Rule]] = {}
+        self._own_filters: dict[str, dict[str, EnvoyConfig]] = {}
         """By service: the HTTP RBAC filters of its chains, denying everything."""
 
     def record(
-        self, before: CallerAccess, now: CallerAccess, snapshot: Snapshot, filters: Mapping[str, Rule]
+        self, before: CallerAccess, now: CallerAccess, snapshot: Snapshot, filters: Mapping[str, EnvoyConfig]
     ) -> None:
         """Record a change of access. ``filters`` are the filter configurations from before the change."""
         self._own_filters = {service: own for service, own in self._own_filters.items() if not now.admits(service)}
@@ -40,7 +40,7 @@ class EarlyDenials:
             if types.service_of(name) in removed and config["typed_config"]["@type"] == types.HTTP_RBAC_TYPE:
                 self._own_filters[types.service_of(name)][name] = deny_all(config)
 
-    def take(self, snapshot: Snapshot) -> dict[str, Rule]:
+    def take(self, snapshot: Snapshot) -> dict[str, EnvoyConfig]:
         """Return the temporary filter configurations by name, and forget the services."""
         own_filters, self._own_filters = self._own_filters, {}
         if not own_filters:

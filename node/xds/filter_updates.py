@@ -17,7 +17,7 @@ from collections.abc import Collection, Iterable
 
 from node.xds import jwt, types
 from node.xds.permissions import joined_headers
-from node.xds.types import Rule
+from node.xds.types import EnvoyConfig
 
 REMOVAL_DELAY_S = 5.0
 """How long a replaced configuration stays: enough for Envoy to warm the new listener and drain the old one."""
@@ -29,13 +29,13 @@ class FilterUpdates:
     """The transition between one Envoy's previous and current filter configurations."""
 
     def __init__(self) -> None:
-        self._sent: dict[str, Rule] = {}
-        self._latest: dict[str, Rule] = {}
+        self._sent: dict[str, EnvoyConfig] = {}
+        self._latest: dict[str, EnvoyConfig] = {}
         self._widened = False
         self._replaced_at: dict[str, float] = {}
         self._postponed_at = -math.inf
 
-    def widen(self, filters: dict[str, Rule]) -> None:
+    def widen(self, filters: dict[str, EnvoyConfig]) -> None:
         """Extend these configurations in place, so that they still store the metadata that old RBAC filters read."""
         self._latest = dict(filters)
         for name in filters.keys() & self._sent.keys():
@@ -72,7 +72,7 @@ class FilterUpdates:
         return min(max(replaced_at, self._postponed_at) + REMOVAL_DELAY_S, replaced_at + REMOVAL_DELAY_MAX_S)
 
 
-def _union(old: Rule, new: Rule) -> Rule:
+def _union(old: EnvoyConfig, new: EnvoyConfig) -> EnvoyConfig:
     if new["@type"] == types.JOINED_HEADERS_TYPE:
         return joined_headers({rule["header"] for rule in (*old["request_rules"], *new["request_rules"])})
     if new["@type"] == types.JWT_AUTHN_TYPE and not old["providers"].keys() <= new["providers"].keys():

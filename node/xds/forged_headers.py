@@ -6,7 +6,7 @@ CGI-like apps read ``_`` and ``.`` in a header name as ``-``, and some servers p
 from __future__ import annotations
 
 from node.xds.permissions import other_spellings
-from node.xds.types import Rule, extension
+from node.xds.types import EnvoyConfig, extension
 from proxy.matching.method_override import OVERRIDE_HEADERS
 
 _FORGED_TRAILERS = (
@@ -16,7 +16,7 @@ _FORGED_TRAILERS = (
 """Two expressions, because the bootstrap of an older release allows only short ones."""
 
 
-def removal_filter(*, trailers: bool = True) -> Rule:
+def removal_filter(*, trailers: bool = True) -> EnvoyConfig:
     """Return the filter that removes forged headers and trailers.
 
     If ``trailers`` is false, it removes all request trailers, because Envoy has no HTTP/2 option for that. The

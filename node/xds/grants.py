@@ -9,7 +9,7 @@ from weakref import WeakValueDictionary
 
 from node.xds.jwt import has_valid_jwt
 from node.xds.permissions import first_match_rules, for_plain_paths, headers_used
-from node.xds.types import ANY, Rule, SharedRules
+from node.xds.types import ANY, EnvoyConfig, SharedRules
 from raftstate.model.intention import Permission
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.wire import to_msgpack
@@ -19,7 +19,7 @@ from raftstate.model.wire import to_msgpack
 class Grant:
     """The requests that a caller may make. It is shared, and its rules must not be modified."""
 
-    rules: list[Rule]
+    rules: list[EnvoyConfig]
     """RBAC permissions, one of which must match; none if the caller is denied."""
     parts: frozenset[str]
     """Identifies each alternative in ``rules``. A grant allows at least as much as one with a subset of its parts."""
@@ -29,7 +29,7 @@ class Grant:
     """Whether the permissions depend on the method."""
 
 
-def _single(rule: Rule) -> Grant:
+def _single(rule: EnvoyConfig) -> Grant:
     return Grant([rule], frozenset({json.dumps(rule, sort_keys=True)}))
 
 

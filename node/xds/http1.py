@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from node.xds.types import Rule
+from node.xds.types import EnvoyConfig
 from proxy.http.options import HttpOptions
 
 UPGRADES = ("websocket", "tcp", "spdy/3.1")
@@ -17,7 +17,7 @@ REQUEST_HEADERS_MAX = _LIMITS.header_count_max + _HEADERS_ADDED
 RESPONSE_HEADERS_MAX = _LIMITS.response_header_count_max + _HEADERS_ADDED
 
 
-def server_options(service: str, *, trailers: bool = True) -> Rule:
+def server_options(service: str, *, trailers: bool = True) -> EnvoyConfig:
     """Return a connection manager's ``http_protocol_options``. ``service`` is the default host for HTTP/1.0."""
     return {
         "accept_http_10": True,

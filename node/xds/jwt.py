@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
-from node.xds.types import DENIED, JWT_AUTHN_TYPE, Rule, all_of, any_of, in_metadata, metadata_matcher, negated
+from node.xds.types import DENIED, JWT_AUTHN_TYPE, EnvoyConfig, all_of, any_of, in_metadata, metadata_matcher, negated
 from proxy.authz.claims import SPACE_SEPARATED_CLAIMS
 from raftstate.model.jwt import JwtRequirement, ProviderRef, SidecarJwtProvider, VerifyClaim
 
@@ -40,12 +40,12 @@ Envoy rejects an empty key set. Omitting the provider is not safe either: Envoy 
 """
 
 
-def authn_config(providers: Iterable[SidecarJwtProvider]) -> Rule:
+def authn_config(providers: Iterable[SidecarJwtProvider]) -> EnvoyConfig:
     """Return the ``jwt_authn`` filter's configuration."""
     return filter_config({provider.name: _provider(provider) for provider in providers})
 
 
-def filter_config(providers: dict[str, Rule]) -> Rule:
+def filter_config(providers: dict[str, EnvoyConfig]) -> EnvoyConfig:
     """Return the filter's configuration for providers in Envoy's form, by name.
 
     If several providers may accept the same JWT, they all set ``forward``. Otherwise the first one would strip the
@@ -73,9 +73,9 @@ def forwards(provider: SidecarJwtProvider) -> bool:
     return any(location.header.forward for location in provider.locations if location.header is not None)
 
 
-def _provider(provider: SidecarJwtProvider) -> Rule:
+def _provider(provider: SidecarJwtProvider) -> EnvoyConfig:
     headers = [location.header for location in provider.locations if location.header is not None]
-    config: Rule = {
+    config: EnvoyConfig = {
         "issuer": provider.issuer,
         "audiences": list(provider.audiences),
         "local_jwks": {"inline_string": _public_keys(provider.key_set)},
@@ -125,7 +125,7 @@ def header_key(provider: str) -> str:
     return f"header:{provider}"
 
 
-def has_valid_jwt(required: JwtRequirement) -> Rule:
+def has_valid_jwt(required: JwtRequirement) -> EnvoyConfig:
     """Return the permission for requests whose JWT meets the requirement."""
     verified = [_metadata_is([header_key(ref.name), "alg"], PRESENT) for ref in required.providers]
     alternatives = [
@@ -137,16 +137,16 @@ def has_valid_jwt(required: JwtRequirement) -> Rule:
     return any_of(alternatives)
 
 
-def _claim_rules(use: ProviderRef) -> Iterator[Rule]:
+def _claim_rules(use: ProviderRef) -> Iterator[EnvoyConfig]:
     for claim in use.verify_claims:
         values = _values(claim)
         in_list = [{"list_match": {"one_of": value}} for value in values]
         yield _metadata_is([claims_key(use.name), *claim.path], {"or_match": {"value_matchers": [*values, *in_list]}})
 
 
-def _values(claim: VerifyClaim) -> list[Rule]:
+def _values(claim: VerifyClaim) -> list[EnvoyConfig]:
     """Return the matchers for a claim's value: as a string, and as a number or boolean if it parses as one."""
-    values: list[Rule] = [{"string_match": {"exact": claim.value}}]
+    values: list[EnvoyConfig] = [{"string_match": {"exact": claim.value}}]
     if claim.path[-1] in SPACE_SEPARATED_CLAIMS:
         values.append({"string_match": {"safe_regex": {"regex": rf"(?:.* )?{re.escape(claim.value)}(?: .*)?"}}})
     if claim.value in ("true", "false"):
@@ -156,16 +156,16 @@ def _values(claim: VerifyClaim) -> list[Rule]:
     return values
 
 
-def _metadata_is(path: Sequence[str], value: Rule) -> Rule:
+def _metadata_is(path: Sequence[str], value: EnvoyConfig) -> EnvoyConfig:
     return in_metadata(FILTER, path, value)
 
 
-def unauthorized_replies() -> list[Rule]:
+def unauthorized_replies() -> list[EnvoyConfig]:
     """Return the local reply mappers that turn a denial for a missing or invalid JWT into a 401 (RFC 6750, 3)."""
     return [_unauthorized(MISSING, "Bearer"), _unauthorized(PRESENT, 'Bearer error="invalid_token"')]
 
 
-def _unauthorized(failure: Rule, challenge: str) -> Rule:
+def _unauthorized(failure: EnvoyConfig, challenge: str) -> EnvoyConfig:
     reason = f"%DYNAMIC_METADATA({FILTER}:{':'.join(FAILURE)})%"
     failed = {"matcher": metadata_matcher(FILTER, FAILURE, failure), "match_if_key_not_found": False}
     return {

@@ -14,7 +14,7 @@ from node.xds.permissions import joined_headers
 from node.xds.plan import DEFAULT_RETRY, http_routes, tcp_destination
 from node.xds.settings import configured_timeout, custom_message, exact_balance, tracing_fields
 from node.xds.snapshot import Snapshot
-from node.xds.types import Rule, address, extension, is_http
+from node.xds.types import EnvoyConfig, address, extension, is_http
 from node.xds.withdrawn_endpoints import cluster_name
 from raftstate.model.caller_name import caller_name, service_domain
 from raftstate.model.expose import CONNECTIONS_MAX as EXPOSED_CONNECTIONS_MAX
@@ -48,7 +48,7 @@ def mesh_listener(
     *,
     http: bool,
     report_denials: bool = False,
-) -> Rule:
+) -> EnvoyConfig:
     """Return the mesh listener, with a filter chain for each known caller.
 
     If ``report_denials``, calls that intentions deny are reported to the agent.
@@ -102,14 +102,16 @@ def _features(snapshot: Snapshot, access: rbac.Access) -> _Features:
     return _Features(access.headers, trailers, filters, variant(snapshot, access))
 
 
-def _chain(chain: CallerChain, snapshot: Snapshot, features: _Features, *, http: bool, report_denials: bool) -> Rule:
+def _chain(
+    chain: CallerChain, snapshot: Snapshot, features: _Features, *, http: bool, report_denials: bool
+) -> EnvoyConfig:
     """Return a caller's filter chain: matched by server name, and restricted to the caller's certificate."""
     service, instance = chain.caller
     filters = [_peer_state_filter(), _ecds_filter(_for_service(types.REVOKED_RBAC, service), types.NETWORK_RBAC_TYPE)]
     if service:
         validation = peer_validation(service, snapshot)
         names = [caller_name(service, instance) if instance else f"*.{service_domain(service)}"]
-        match: Rule = {"filter_chain_match": {"server_names": names}}
+        match: EnvoyConfig = {"filter_chain_match": {"server_names": names}}
     else:
         validation = {"validation_context_sds_secret_config": secret(types.INBOUND_TRUST_SECRET)}
         match = {}
@@ -154,21 +156,21 @@ def _chain(chain: CallerChain, snapshot: Snapshot, features: _Features, *, http:
     }
 
 
-def _add_access_logs(config: Rule, logs: list[Rule]) -> Rule:
+def _add_access_logs(config: EnvoyConfig, logs: list[EnvoyConfig]) -> EnvoyConfig:
     """Add access logs to a listener, or to the configuration of a connection manager or TCP proxy; return it."""
     if logs:
         config["access_log"] = [*config.get("access_log", ()), *logs]
     return config
 
 
-def _custom_filters(snapshot: Snapshot) -> list[Rule]:
+def _custom_filters(snapshot: Snapshot) -> list[EnvoyConfig]:
     """Return the filters in ``envoy_public_listener_json``: those of its first filter chain."""
     custom_listener = custom_message(snapshot.self, "envoy_public_listener_json") or {}
     chains = custom_listener.get("filter_chains") or [{}]
     return list(chains[0].get("filters") or ()) if isinstance(chains, list) and isinstance(chains[0], dict) else []
 
 
-def _merge_custom_manager(custom_filters: list[Rule], manager: Rule) -> list[Rule]:
+def _merge_custom_manager(custom_filters: list[EnvoyConfig], manager: EnvoyConfig) -> list[EnvoyConfig]:
     """Return the user's filters, with Lictor's authorization added to their HTTP connection manager.
 
     The result is empty if they have no connection manager. The user cannot override the settings that authorization
@@ -194,7 +196,7 @@ def _stat_prefix(dedicated: object) -> str:
     return "inbound" if dedicated else "inbound_shared"
 
 
-def _instance_filter(service: str, instance: str) -> Rule:
+def _instance_filter(service: str, instance: str) -> EnvoyConfig:
     """Return the filter that restricts a chain to one instance.
 
     Otherwise, other callers could use the chain and stay connected after being revoked.
@@ -210,7 +212,7 @@ _TLS_INSPECTOR = extension(
 """The filter that reads the SNI, which selects the chain."""
 
 
-def exposed_listeners(snapshot: Snapshot) -> dict[str, Rule]:
+def exposed_listeners(snapshot: Snapshot) -> dict[str, EnvoyConfig]:
     """Return a plaintext listener for each port with exposed paths. It serves only those paths."""
     sidecar = snapshot.self
     by_port: dict[int, list[ExposedPath]] = {}
@@ -249,7 +251,7 @@ def exposed_listeners(snapshot: Snapshot) -> dict[str, Rule]:
     return listeners
 
 
-def upstream_listener(upstream: SidecarUpstream, sidecar: SidecarSelf, generation: int = 0) -> Rule:
+def upstream_listener(upstream: SidecarUpstream, sidecar: SidecarSelf, generation: int = 0) -> EnvoyConfig:
     """Return the listener that the app connects to for an upstream.
 
     ``generation`` is incremented when an instance is revoked. That closes all connections of the previous filter
@@ -278,7 +280,7 @@ def upstream_listener(upstream: SidecarUpstream, sidecar: SidecarSelf, generatio
     }
 
 
-def upstream_routes(upstream: SidecarUpstream) -> Rule:
+def upstream_routes(upstream: SidecarUpstream) -> EnvoyConfig:
     """Return the routes of an HTTP upstream."""
     name = cluster_name(upstream)
     if upstream.plan is None or upstream.loopback_port:
@@ -286,7 +288,7 @@ def upstream_routes(upstream: SidecarUpstream) -> Rule:
     return _routes(name, http_routes(upstream.plan, name))
 
 
-def rbac_filters(snapshot: Snapshot, access: rbac.Access, services: Iterable[str]) -> dict[str, Rule]:
+def rbac_filters(snapshot: Snapshot, access: rbac.Access, services: Iterable[str]) -> dict[str, EnvoyConfig]:
     """Return the RBAC filter configurations, which can change without affecting connections.
 
     Each calling service, and the default chain, gets its own set of filters, with only the policies that apply to it.
@@ -299,7 +301,7 @@ def rbac_filters(snapshot: Snapshot, access: rbac.Access, services: Iterable[str
     audited = rbac.shadow(snapshot, http=is_http(snapshot.self.protocol)) if snapshot.audits else []
     for service in services:
         policies = rbac.policies_for(service, access.decisions, snapshot) if service else access.policies
-        allow: Rule = {"rules": {"action": "ALLOW", "policies": policies}}
+        allow: EnvoyConfig = {"rules": {"action": "ALLOW", "policies": policies}}
         if snapshot.audits:
             shadow = rbac.policies_for(service, audited, snapshot)
             allow["shadow_rules"] = {"action": "ALLOW", "policies": shadow}
@@ -311,7 +313,7 @@ def rbac_filters(snapshot: Snapshot, access: rbac.Access, services: Iterable[str
     return {name: {"name": name, "typed_config": config} for name, config in configs.items()}
 
 
-def _filters_before_rbac(snapshot: Snapshot) -> dict[str, Rule]:
+def _filters_before_rbac(snapshot: Snapshot) -> dict[str, EnvoyConfig]:
     """Return the configurations of the HTTP filters that prepare a request for RBAC, by name."""
     configs = claim_headers.filters(snapshot)
     if snapshot.jwt_providers:
@@ -335,7 +337,7 @@ def variant(snapshot: Snapshot, access: rbac.Access) -> str:
     return "".join(f"-{name}" for name, used in features.items() if used)
 
 
-def _peer_state_filter() -> Rule:
+def _peer_state_filter() -> EnvoyConfig:
     """Return the filter that stores the peer's subject and serial number for RBAC."""
     values = [
         {
@@ -357,11 +359,11 @@ def _peer_state_filter() -> Rule:
     )
 
 
-def _ecds_filter(name: str, type_url: str) -> Rule:
+def _ecds_filter(name: str, type_url: str) -> EnvoyConfig:
     return {"name": name, "config_discovery": {"config_source": types.ADS, "type_urls": [type_url]}}
 
 
-def _tcp_proxy(cluster: str, prefix: str, destination: Rule | None = None) -> Rule:
+def _tcp_proxy(cluster: str, prefix: str, destination: EnvoyConfig | None = None) -> EnvoyConfig:
     return extension(
         "envoy.filters.network.tcp_proxy",
         "envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy",
@@ -372,13 +374,13 @@ def _tcp_proxy(cluster: str, prefix: str, destination: Rule | None = None) -> Ru
     )
 
 
-def _connect_retries() -> Rule:
+def _connect_retries() -> EnvoyConfig:
     """Return the TCP connect retry settings. The backoff leaves time to eject an unreachable instance."""
     backoff = {"base_interval": "0.02s", "max_interval": "0.25s"}
     return {"max_connect_attempts": CONNECT_ATTEMPTS_MAX, "backoff_options": backoff}
 
 
-def _inbound_manager(snapshot: Snapshot, features: _Features, service: str, *, shared: bool) -> Rule:
+def _inbound_manager(snapshot: Snapshot, features: _Features, service: str, *, shared: bool) -> EnvoyConfig:
     """Return the connection manager in front of the app. ``shared`` means that several instances use the chain.
 
     Connections on a shared chain are closed between requests after a while. If an instance has its own chain by
@@ -387,7 +389,7 @@ def _inbound_manager(snapshot: Snapshot, features: _Features, service: str, *, s
     timeout = {"timeout": configured_timeout(snapshot.self, "local_request_timeout_ms")}
     routes = {"route_config": _route_table("inbound", types.LOCAL_APP, timeout)}
     denial = json.dumps({"error": f"destination {snapshot.self.service!r} denies this request"}) + "\n"
-    extra: Rule = {
+    extra: EnvoyConfig = {
         # Normalize even without a path-based policy: a new one would take effect before an updated listener does.
         # Escaped slashes are left to the policies, which never allow them.
         "normalize_path": True,
@@ -410,7 +412,7 @@ def _inbound_manager(snapshot: Snapshot, features: _Features, service: str, *, s
     }
     extra["http_protocol_options"] = http1.server_options(snapshot.self.service, trailers=features.trailers)
     extra |= tracing_fields(snapshot.self)
-    options: Rule = {"max_headers_count": http1.REQUEST_HEADERS_MAX}
+    options: EnvoyConfig = {"max_headers_count": http1.REQUEST_HEADERS_MAX}
     if (settings := snapshot.self.normalization) is not None:
         if settings.disabled:
             extra |= {"normalize_path": False, "merge_slashes": settings.merge_slashes}
@@ -434,7 +436,9 @@ def _inbound_manager(snapshot: Snapshot, features: _Features, service: str, *, s
     return _connection_manager(_stat_prefix(not shared), routes, filters, extra)
 
 
-def _connection_manager(prefix: str, routes: Rule, filters: list[Rule], extra: Rule | None = None) -> Rule:
+def _connection_manager(
+    prefix: str, routes: EnvoyConfig, filters: list[EnvoyConfig], extra: EnvoyConfig | None = None
+) -> EnvoyConfig:
     kind = "envoy.extensions.filters.http.router.v3.Router"
     router = extension("envoy.filters.http.router", kind, suppress_envoy_headers=True)
     return extension(
@@ -458,9 +462,9 @@ def _connection_manager(prefix: str, routes: Rule, filters: list[Rule], extra: R
     )
 
 
-def _route_table(name: str, cluster: str, extra: Rule) -> Rule:
+def _route_table(name: str, cluster: str, extra: EnvoyConfig) -> EnvoyConfig:
     return _routes(name, [{"match": {"prefix": "/"}, "route": {"cluster": cluster, "timeout": "0s", **extra}}])
 
 
-def _routes(name: str, routes: list[Rule]) -> Rule:
+def _routes(name: str, routes: list[EnvoyConfig]) -> EnvoyConfig:
     return {"name": name, "virtual_hosts": [{"name": name, "domains": ["*"], "routes": routes}]}

@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-from node.xds.types import LUA_TYPE, Rule
+from node.xds.types import LUA_TYPE, EnvoyConfig
 
 
-def filter_config(code: str) -> Rule:
+def filter_config(code: str) -> EnvoyConfig:
     """Return the configuration of a filter that runs ``code``."""
     return {"@type": LUA_TYPE, "default_source_code": {"inline_string": code}}
 

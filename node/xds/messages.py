@@ -159,7 +159,7 @@ def _encoded_rbac(resource: dict[str, Any]) -> bytes:
     return encoded
 
 
-def _encoded_permissions(rules: list[types.Rule]) -> bytes:
+def _encoded_permissions(rules: list[types.EnvoyConfig]) -> bytes:
     if isinstance(rules, types.SharedRules) and rules.encoded is not None:
         return rules.encoded
     encoded: bytes = policy_pb2.Policy(permissions=list(rules)).SerializeToString(deterministic=True)

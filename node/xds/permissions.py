@@ -26,7 +26,7 @@ from urllib.parse import quote
 from msgspec.structs import replace
 
 from node.xds.jwt import has_valid_jwt
-from node.xds.types import ANY, JOINED_HEADERS_TYPE, Rule, all_of, any_of, in_metadata, negated
+from node.xds.types import ANY, JOINED_HEADERS_TYPE, EnvoyConfig, all_of, any_of, in_metadata, negated
 from proxy.authz.permission import compile_permission
 from proxy.matching.method_override import OVERRIDE_HEADERS
 from raftstate.model.header_names import folded_name
@@ -58,10 +58,10 @@ class _Step(NamedTuple):
     """One rule of a first-match list: it allows or denies the requests that meet all its conditions."""
 
     allows: bool
-    conditions: list[Rule]
+    conditions: list[EnvoyConfig]
 
 
-def for_plain_paths(rules: list[Rule]) -> Rule:
+def for_plain_paths(rules: list[EnvoyConfig]) -> EnvoyConfig:
     """Return the permission for requests that have an unambiguous path and match one of the rules.
 
     Envoy compiles every occurrence of a regex separately, so the condition on the path is not repeated in each rule.
@@ -70,7 +70,9 @@ def for_plain_paths(rules: list[Rule]) -> Rule:
     return all_of([any_of(rules), _path_regex(PLAIN_PATH), *ambiguous])
 
 
-def first_match_rules(permissions: tuple[Permission, ...], intention_jwt: JwtRequirement | None = None) -> list[Rule]:
+def first_match_rules(
+    permissions: tuple[Permission, ...], intention_jwt: JwtRequirement | None = None
+) -> list[EnvoyConfig]:
     """Compile an ordered, first-match list of permissions to RBAC permissions, any of which may match.
 
     ``intention_jwt`` is the JWT requirement for all requests. The result is safe only within :func:`for_plain_paths`.
@@ -88,7 +90,7 @@ def _methods(permission: Permission) -> set[str]:
     return {method.upper() for method in permission.http.methods}
 
 
-def _unambiguous_method(methods: set[str]) -> Rule:
+def _unambiguous_method(methods: set[str]) -> EnvoyConfig:
     """Return the condition that a request does not specify a method in a form that apps accept but the rules miss.
 
     CGI-like apps read ``_`` and ``.`` in a header name as ``-``, and some frameworks ignore the case of the method.
@@ -106,7 +108,7 @@ def other_spellings(name: str) -> list[str]:
     return [spelling for spelling in spellings if spelling != name]
 
 
-def _head_as_get(permissions: tuple[Permission, ...]) -> list[Rule]:
+def _head_as_get(permissions: tuple[Permission, ...]) -> list[EnvoyConfig]:
     """Return the condition, if one is needed, that a HEAD request has the JWT that it would need as a GET request.
 
     Most apps run their GET handler for HEAD. A request is exempt if the permission that allows it names HEAD.
@@ -155,7 +157,7 @@ def _steps(permissions: tuple[Permission, ...], intention_jwt: JwtRequirement | 
     return steps
 
 
-def _first_match(steps: list[_Step]) -> list[Rule]:
+def _first_match(steps: list[_Step]) -> list[EnvoyConfig]:
     """Convert a first-match list to rules. A request matches some rule exactly if its first matching step allows it.
 
     RBAC is unordered, so an allowing step must exclude all earlier denying ones. A long list is split in half, and
@@ -168,7 +170,7 @@ def _first_match(steps: list[_Step]) -> list[Rule]:
     return _first_match(first) + ([all_of([any_of(later), *excluded])] if later and excluded else later)
 
 
-def _excluded(steps: list[_Step]) -> list[Rule]:
+def _excluded(steps: list[_Step]) -> list[EnvoyConfig]:
     """Return the condition, if any, that no denying step matches. An alternative that they share is listed once."""
     denials = [all_of(step.conditions) for step in steps if not step.allows]
     alternatives = {
@@ -182,7 +184,7 @@ def headers_used(permissions: Iterable[Permission]) -> set[str]:
     return {_header_name(match) for permission in permissions for match in permission.http.header}
 
 
-def joined_headers(names: Iterable[str]) -> Rule:
+def joined_headers(names: Iterable[str]) -> EnvoyConfig:
     """Return the filter that stores comma-joined header values in metadata for :func:`first_match_rules`.
 
     Envoy omits values that are empty or longer than 8 KiB, so no ``allow`` on a value matches those.
@@ -193,7 +195,7 @@ def joined_headers(names: Iterable[str]) -> Rule:
     return {"@type": JOINED_HEADERS_TYPE, "request_rules": rules}
 
 
-def _conditions(http: HTTPMatch, *, deny: bool) -> list[Rule]:
+def _conditions(http: HTTPMatch, *, deny: bool) -> list[EnvoyConfig]:
     rules = []
     if http.methods:
         names = [{"header": _exact(":method", method.upper())} for method in sorted(set(http.methods))]
@@ -204,7 +206,7 @@ def _conditions(http: HTTPMatch, *, deny: bool) -> list[Rule]:
     return rules + [_header(match, deny=deny) for match in http.header]
 
 
-def _overrides(methods: tuple[str, ...], *, deny: bool) -> list[Rule]:
+def _overrides(methods: tuple[str, ...], *, deny: bool) -> list[EnvoyConfig]:
     """Return a condition for each method-override header: it names a denied method, or only allowed ones."""
     listed = {method.upper() for method in methods}
     names = [name.decode() for name in OVERRIDE_HEADERS]
@@ -236,14 +238,14 @@ def _one_of(methods: set[str]) -> str:
     return "(?i:" + "|".join(map(re.escape, sorted(methods))) + ")"
 
 
-def _path(http: HTTPMatch, *, deny: bool) -> Rule | None:
+def _path(http: HTTPMatch, *, deny: bool) -> EnvoyConfig | None:
     """Return the path condition. A ``deny`` matches a path both with and without its segment parameters.
 
     An ``allow`` needs no such variant: its exact path has no parameters, and its prefix applies to both forms.
     """
     if http.path_exact:
         exact = quote(http.path_exact, safe=_PATH_SAFE)
-        rule: Rule = {"url_path": {"path": {"exact": exact}}}
+        rule: EnvoyConfig = {"url_path": {"path": {"exact": exact}}}
         return _or_without_parameters(rule, exact, "") if deny and ";" not in exact else rule
     if http.path_prefix:
         prefix = quote(http.path_prefix, safe=_PATH_SAFE)
@@ -264,7 +266,7 @@ _EMPTY_SEGMENTS = "(?:/;[^/]*)*"
 """Path segments that are empty without their parameters."""
 
 
-def _or_without_parameters(rule: Rule, path: str, rest: str) -> Rule:
+def _or_without_parameters(rule: EnvoyConfig, path: str, rest: str) -> EnvoyConfig:
     """Extend a rule to also match the path without its parameters. After a ``deny``, encoded paths are rejected."""
     first, *segments = path.split("/")
     bare = re.escape(first) + "".join(
@@ -275,12 +277,12 @@ def _or_without_parameters(rule: Rule, path: str, rest: str) -> Rule:
     return any_of([rule, all_of([{"url_path": {"path": {"contains": ";"}}}, _path_regex(bare + rest)])])
 
 
-def _header(match: HeaderMatch, *, deny: bool) -> Rule:
+def _header(match: HeaderMatch, *, deny: bool) -> EnvoyConfig:
     name = _header_name(match)
     if name.startswith(":"):  # a pseudo-header: Envoy always sees it, and a Lictor sidecar never does
         absent = match.invert and (match.present or deny)
         return ANY if absent else negated(ANY)
-    present: Rule = {"header": {"name": name, "present_match": True}}
+    present: EnvoyConfig = {"header": {"name": name, "present_match": True}}
     if match.present:
         return negated(present) if match.invert else present
     if deny is not match.invert:
@@ -298,12 +300,12 @@ def _header_name(match: HeaderMatch) -> str:
     return ".".join(map(folded_name, match.name.split(".")))
 
 
-def _any_element_matches(match: HeaderMatch) -> Rule:
+def _any_element_matches(match: HeaderMatch) -> EnvoyConfig:
     """Return the condition that a value matches, or a part of one between commas."""
     return _any_value_matches(_header_name(match), rf"(?:.*,)?\s*(?:{_element_regex(match)})\s*(?:,.*)?")
 
 
-def _all_elements_match(match: HeaderMatch) -> Rule:
+def _all_elements_match(match: HeaderMatch) -> EnvoyConfig:
     """Return the condition that the header is present and all of its values match."""
     element_regex, name = _element_regex(match), _header_name(match)
     if match.regex or "," in _expected_value(match):
@@ -314,7 +316,7 @@ def _all_elements_match(match: HeaderMatch) -> Rule:
     return all_of([all_match, negated(_any_value_matches(name, ".*,.*"))]) if match.exact else all_match
 
 
-def _occurs_once(name: str) -> Rule:
+def _occurs_once(name: str) -> EnvoyConfig:
     """Return the condition that a header has a single value, with up to 8 commas.
 
     That is true if the joined values have no comma. It is also true if they have at most 2n commas and each value has
@@ -327,12 +329,12 @@ def _occurs_once(name: str) -> Rule:
     return any_of(rules)
 
 
-def _any_value_matches(name: str, regex: str) -> Rule:
+def _any_value_matches(name: str, regex: str) -> EnvoyConfig:
     """Return the condition that some value of a header matches an expression."""
     return {"header": {"name": name, "string_match": {"safe_regex": {"regex": regex}}}}
 
 
-def _joined_value_matches(name: str, match: Rule) -> Rule:
+def _joined_value_matches(name: str, match: EnvoyConfig) -> EnvoyConfig:
     return in_metadata(JOINED, [name], {"string_match": match})
 
 
@@ -356,9 +358,9 @@ def _expected_value(match: HeaderMatch) -> str:
     return match.exact or match.prefix or match.suffix or match.contains
 
 
-def _exact(name: str, value: str) -> Rule:
+def _exact(name: str, value: str) -> EnvoyConfig:
     return {"name": name, "string_match": {"exact": value}}
 
 
-def _path_regex(regex: str) -> Rule:
+def _path_regex(regex: str) -> EnvoyConfig:
     return {"url_path": {"path": {"safe_regex": {"regex": regex}}}}

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Any
 
 from node.xds.settings import seconds
-from node.xds.types import Rule
+from node.xds.types import EnvoyConfig
 from raftstate.model.intention import HeaderMatch
 from raftstate.model.plan import (
     HeaderChange,
@@ -22,7 +22,7 @@ from raftstate.model.plan import (
     SplitterNode,
 )
 
-DEFAULT_RETRY: Rule = {"retry_on": "connect-failure,refused-stream,reset-before-request", "num_retries": 2}
+DEFAULT_RETRY: EnvoyConfig = {"retry_on": "connect-failure,refused-stream,reset-before-request", "num_retries": 2}
 """Retries only requests that cannot have reached an app."""
 
 
@@ -44,13 +44,13 @@ def services(plan: Plan, node: ResolverNode) -> list[str]:
     return list(dict.fromkeys(plan.targets[item].service for item in ids if item in plan.targets))
 
 
-def tcp_destination(plan: Plan, upstream: str) -> Rule:
+def tcp_destination(plan: Plan, upstream: str) -> EnvoyConfig:
     """Return the cluster or the weighted clusters of a TCP proxy."""
     node = plan.nodes.get(plan.start)
     if plan.error or node is None or isinstance(node, RouterNode):
         return {"cluster": upstream}  # no cluster has that name, so the connection is closed
     if isinstance(node, ResolverNode):
-        rule: Rule = {"cluster": node_cluster(upstream, plan.start)}
+        rule: EnvoyConfig = {"cluster": node_cluster(upstream, plan.start)}
         if any(part.source_ip for part in node.balancing.hash_policies):
             rule["hash_policy"] = [{"source_ip": {}}]
         return rule
@@ -60,7 +60,7 @@ def tcp_destination(plan: Plan, upstream: str) -> Rule:
     return {"weighted_clusters": {"clusters": [cluster for cluster in clusters if cluster["weight"]]}}
 
 
-def http_routes(plan: Plan, upstream: str) -> list[Rule]:
+def http_routes(plan: Plan, upstream: str) -> list[EnvoyConfig]:
     """Return the routes of an HTTP upstream; the first match applies."""
     node = plan.nodes.get(plan.start)
     if plan.error or node is None:
@@ -71,8 +71,8 @@ def http_routes(plan: Plan, upstream: str) -> list[Rule]:
     return [_route(plan, upstream, Route(match=Match(), next_node=plan.start))]
 
 
-def _route(plan: Plan, upstream: str, route: Route) -> Rule:
-    action: Rule = {"timeout": seconds(route.request_timeout_s), "retry_policy": _retry(route)}
+def _route(plan: Plan, upstream: str, route: Route) -> EnvoyConfig:
+    action: EnvoyConfig = {"timeout": seconds(route.request_timeout_s), "retry_policy": _retry(route)}
     if route.idle_timeout_s:
         action["idle_timeout"] = seconds(route.idle_timeout_s)
     if route.prefix_rewrite:
@@ -85,7 +85,7 @@ def _route(plan: Plan, upstream: str, route: Route) -> Rule:
     }
 
 
-def _destination(plan: Plan, upstream: str, route: Route) -> Rule:
+def _destination(plan: Plan, upstream: str, route: Route) -> EnvoyConfig:
     node = plan.nodes.get(route.next_node)
     if isinstance(node, SplitterNode):
         clusters = [
@@ -104,16 +104,16 @@ def _destination(plan: Plan, upstream: str, route: Route) -> Rule:
     return {"cluster": node_cluster(upstream, route.next_node), **_resolver_rule(node, route)}
 
 
-def _resolver_rule(node: object, route: Route) -> Rule:
+def _resolver_rule(node: object, route: Route) -> EnvoyConfig:
     if not isinstance(node, ResolverNode):
         return {}
-    rule: Rule = {}
+    rule: EnvoyConfig = {}
     if not route.request_timeout_s and node.request_timeout_s:
         rule["timeout"] = seconds(node.request_timeout_s)
     policies = []
     for part in node.balancing.hash_policies:
         if part.source_ip:
-            item: Rule = {"connection_properties": {"source_ip": True}}
+            item: EnvoyConfig = {"connection_properties": {"source_ip": True}}
         elif part.field == "header":
             item = {"header": {"header_name": part.field_value}}
         elif part.field == "cookie":
@@ -128,9 +128,9 @@ def _resolver_rule(node: object, route: Route) -> Rule:
     return rule
 
 
-def http_match(match: Match) -> Rule:
+def http_match(match: Match) -> EnvoyConfig:
     """Return a route's request matcher."""
-    rule: Rule = {"case_sensitive": False} if match.case_insensitive else {}
+    rule: EnvoyConfig = {"case_sensitive": False} if match.case_insensitive else {}
     if match.path_exact:
         rule["path"] = match.path_exact
     elif match.path_regex:
@@ -149,8 +149,8 @@ def http_match(match: Match) -> Rule:
     return rule
 
 
-def _header(condition: HeaderMatch) -> Rule:
-    rule: Rule = {"name": condition.name}
+def _header(condition: HeaderMatch) -> EnvoyConfig:
+    rule: EnvoyConfig = {"name": condition.name}
     if condition.invert:
         rule |= {"invert_match": True, "treat_missing_header_as_empty": not condition.present}
     if condition.present:
@@ -166,7 +166,7 @@ def _header(condition: HeaderMatch) -> Rule:
     return {**rule, "string_match": {kind: value, "ignore_case": condition.ignore_case}}
 
 
-def _query(condition: QueryCondition) -> Rule:
+def _query(condition: QueryCondition) -> EnvoyConfig:
     if condition.regex:
         return {"name": condition.name, "string_match": {"safe_regex": {"regex": condition.regex}}}
     if condition.exact:
@@ -174,7 +174,7 @@ def _query(condition: QueryCondition) -> Rule:
     return {"name": condition.name, "present_match": True}
 
 
-def _rewrite(route: Route) -> Rule:
+def _rewrite(route: Route) -> EnvoyConfig:
     if route.match.path_regex:
         pattern = ("(?i)" if route.match.case_insensitive else "") + route.match.path_regex
         substitution = route.prefix_rewrite.replace("\\", "\\\\")
@@ -182,7 +182,7 @@ def _rewrite(route: Route) -> Rule:
     return {"prefix_rewrite": route.prefix_rewrite}
 
 
-def _retry(route: Route) -> Rule:
+def _retry(route: Route) -> EnvoyConfig:
     reasons = list(route.retry_on)
     if route.retry_on_connect_failure and "connect-failure" not in reasons:
         reasons.append("connect-failure")
@@ -190,14 +190,14 @@ def _retry(route: Route) -> Rule:
         reasons.append("retriable-status-codes")
     if not reasons:
         return {**DEFAULT_RETRY, "num_retries": route.num_retries or DEFAULT_RETRY["num_retries"]}
-    rule: Rule = {"retry_on": ",".join(reasons), "num_retries": route.num_retries or 1}
+    rule: EnvoyConfig = {"retry_on": ",".join(reasons), "num_retries": route.num_retries or 1}
     if route.retry_on_status_codes:
         rule["retriable_status_codes"] = list(route.retry_on_status_codes)
     return rule
 
 
-def _headers(request: HeaderChange, response: HeaderChange) -> Rule:
-    rule: Rule = {}
+def _headers(request: HeaderChange, response: HeaderChange) -> EnvoyConfig:
+    rule: EnvoyConfig = {}
     for side, change in (("request", request), ("response", response)):
         rows: list[dict[str, Any]] = [
             {"header": {"key": key, "value": value.replace("%", "%%")}, "append_action": action}

@@ -12,7 +12,6 @@ serial number. The listener stores the subject and serial number in filter state
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
 
 import msgspec
 from cryptography import x509
@@ -21,13 +20,12 @@ from cryptography.x509.oid import NameOID
 from node.xds.grants import NOTHING, Grant, grant_of
 from node.xds.permissions import headers_used
 from node.xds.snapshot import Snapshot
-from node.xds.types import ANY, NETWORK_RBAC_TYPE
+from node.xds.types import ANY, NETWORK_RBAC_TYPE, EnvoyConfig
 from raftstate.model.certificates import Revocation
 from raftstate.model.identity import SpiffeId
 from raftstate.model.intention import ALLOW, ALLOW_JWT, DENY, WILDCARD, Intention, precedence
 from raftstate.model.jwt import JwtForwarding, JwtRequirement
 
-Rule = dict[str, Any]
 Source = tuple[str, str]
 """(service, instance id); the instance is empty for a whole service, and the service is ``*`` for anyone."""
 
@@ -49,7 +47,7 @@ class Decision(msgspec.Struct, frozen=True):
 class Access(msgspec.Struct, frozen=True):
     """Callers that may reach this instance."""
 
-    policies: dict[str, Rule]
+    policies: dict[str, EnvoyConfig]
     """RBAC policies with action ALLOW, by a name that identifies the source."""
     http: bool
     """Whether a policy depends on requests."""
@@ -101,7 +99,7 @@ def _fail_closed(intention: Intention, providers: set[str]) -> Intention:
     return msgspec.structs.replace(intention, permissions=permissions, jwt=strict(intention.jwt))
 
 
-def policies_for(service: str, decided: Iterable[Decision], snapshot: Snapshot) -> dict[str, Rule]:
+def policies_for(service: str, decided: Iterable[Decision], snapshot: Snapshot) -> dict[str, EnvoyConfig]:
     """Return RBAC policies with action ALLOW. If ``service`` is set, return only those for its instances."""
     return {
         _label(item.source): {
@@ -152,7 +150,7 @@ def shadow(snapshot: Snapshot, *, http: bool) -> list[Decision]:
     ]
 
 
-def revoked(snapshot: Snapshot, service: str = "") -> dict[str, Rule]:
+def revoked(snapshot: Snapshot, service: str = "") -> dict[str, EnvoyConfig]:
     """Return RBAC policies with action DENY for revoked identities. For ``service``, see :func:`policies_for`."""
     policies = {}
     for revocation in snapshot.revocations:
@@ -175,7 +173,7 @@ def revoked(snapshot: Snapshot, service: str = "") -> dict[str, Rule]:
     return policies
 
 
-def denial_filter(policies: dict[str, Rule]) -> Rule:
+def denial_filter(policies: dict[str, EnvoyConfig]) -> EnvoyConfig:
     """Return the configuration of the network filter that closes the connections which match a policy."""
     return {"@type": NETWORK_RBAC_TYPE, "stat_prefix": "revoked", "rules": {"action": "DENY", "policies": policies}}
 
@@ -189,7 +187,7 @@ def is_revoked(service: str, instance: str, revocations: Iterable[Revocation]) -
     )
 
 
-def principal(source: Source, snapshot: Snapshot) -> Rule:
+def principal(source: Source, snapshot: Snapshot) -> EnvoyConfig:
     """Return the RBAC principal of a source."""
     service, instance = source
     if source == ANY_CALLER:
@@ -253,14 +251,14 @@ def _label(source: Source) -> str:
     return f"{service}:{instance}" if instance else service
 
 
-def _excluding(rule: Rule, others: list[Rule]) -> Rule:
+def _excluding(rule: EnvoyConfig, others: list[EnvoyConfig]) -> EnvoyConfig:
     if not others:
         return rule
     excluded = others[0] if len(others) == 1 else {"or_ids": {"ids": others}}
     return {"and_ids": {"ids": [rule, {"not_id": excluded}]}}
 
 
-def _revoked_principals(item: Revocation, snapshot: Snapshot) -> list[Rule]:
+def _revoked_principals(item: Revocation, snapshot: Snapshot) -> list[EnvoyConfig]:
     if item.kind == "service":
         return [_uri_is(spiffe_uri(item.value, snapshot))]
     if item.kind == "serial":
@@ -279,14 +277,14 @@ def _revoked_principals(item: Revocation, snapshot: Snapshot) -> list[Rule]:
     return []
 
 
-def instance_is(service: str, instance: str) -> Rule:
+def instance_is(service: str, instance: str) -> EnvoyConfig:
     """Return the RBAC principal of an instance of any service, by its certificate's subject."""
     return _filter_state_is(SUBJECT_KEY, {"exact": subject(service, instance)})
 
 
-def _uri_is(uri: str) -> Rule:
+def _uri_is(uri: str) -> EnvoyConfig:
     return {"authenticated": {"principal_name": {"exact": uri}}}
 
 
-def _filter_state_is(key: str, match: Rule) -> Rule:
+def _filter_state_is(key: str, match: EnvoyConfig) -> EnvoyConfig:
     return {"filter_state": {"key": key, "string_match": match}}

@@ -11,10 +11,10 @@ import msgspec
 from node.xds import clusters, listeners, rbac, types
 from node.xds.callers import DEFAULT_CALLER, CallerChain
 from node.xds.snapshot import Snapshot
-from node.xds.types import Rule, is_http
+from node.xds.types import EnvoyConfig, is_http
 from node.xds.withdrawn_endpoints import HealthCheckAddress, WithdrawnEndpoints, cluster_name, groups
 
-Resources = dict[str, dict[str, Rule]]
+Resources = dict[str, dict[str, EnvoyConfig]]
 """Resources by type URL and name."""
 
 
@@ -63,10 +63,10 @@ def _text(value: object) -> bytes:
         return json.dumps(value, sort_keys=True).encode()
 
 
-def _with_digests(resource: Rule) -> Rule:
+def _with_digests(resource: EnvoyConfig) -> EnvoyConfig:
     """Return an RBAC filter with digests in place of its shared permissions, and any other resource unchanged."""
 
-    def short(policy: Rule) -> Rule:
+    def short(policy: EnvoyConfig) -> EnvoyConfig:
         rules = policy["permissions"]
         return {**policy, "permissions": rules.digest} if isinstance(rules, types.SharedRules) else policy
 
@@ -77,6 +77,6 @@ def _with_digests(resource: Rule) -> Rule:
     return {**resource, "typed_config": config} if config else resource
 
 
-def version_of(resource: Rule) -> str:
+def version_of(resource: EnvoyConfig) -> str:
     """Return a content hash as the version, so that it is stable across agent restarts."""
     return hashlib.sha256(_text(_with_digests(resource))).hexdigest()[:16]

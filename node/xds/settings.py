@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from node.xds import messages
-from node.xds.types import Rule, is_http
+from node.xds.types import EnvoyConfig, is_http
 from proxy.clusters.balancer import BalancerOptions
 from proxy.clusters.settings import UpstreamSettings
 from raftstate.model.plan import ResolverNode
@@ -36,7 +36,7 @@ class ClusterSettings:
             upstream.config, sidecar, http=is_http(upstream.protocol)
         ).balancer_of(node)
 
-    def cluster(self) -> Rule:
+    def cluster(self) -> EnvoyConfig:
         """Return the cluster's fields."""
         options = self._options
         return {
@@ -51,7 +51,7 @@ class ClusterSettings:
             **self._balancer(),
         }
 
-    def _balancer(self) -> Rule:
+    def _balancer(self) -> EnvoyConfig:
         options = self._options
         slow_start_field = {"slow_start_config": {"slow_start_window": seconds(options.slow_start_s)}}
         slow_start = slow_start_field if options.slow_start_s else {}
@@ -67,7 +67,7 @@ class ClusterSettings:
             return {}
         return {"least_request_lb_config": {"choice_count": max(options.choice_count, 2), **slow_start}}
 
-    def _circuit_breakers(self) -> Rule:
+    def _circuit_breakers(self) -> EnvoyConfig:
         limits = self._config.get("limits")
         limits = limits if isinstance(limits, Mapping) else {}
         return circuit_breakers(
@@ -76,7 +76,7 @@ class ClusterSettings:
             max_requests=as_uint32(limits.get("max_concurrent_requests")),
         )
 
-    def _outlier_detection(self) -> Rule:
+    def _outlier_detection(self) -> EnvoyConfig:
         """Return the outlier detection. It ejects unreachable instances and, with a passive check, those with 5xx."""
         options = self._options
         failures = min(options.failures_to_eject, 2**32 - 1)
@@ -132,7 +132,7 @@ def _split_by_locality(group: Sequence[Endpoint], tests: list[Callable[[Endpoint
 
 def circuit_breakers(
     *, max_connections: int | None = None, max_pending_requests: int | None = None, max_requests: int | None = None
-) -> Rule:
+) -> EnvoyConfig:
     """Return circuit breakers; None means no limit."""
     threshold = {
         "priority": "DEFAULT",
@@ -150,17 +150,17 @@ def configured_timeout(sidecar: SidecarSelf, name: str, default_s: float = 0.0) 
     return seconds(timeout_ms / 1000 if timeout_ms else default_s)
 
 
-def exact_balance(setting: object) -> Rule:
+def exact_balance(setting: object) -> EnvoyConfig:
     """Return a listener's field for ``balance_…_connections``, which spreads connections evenly over threads."""
     return {"connection_balance_config": {"exact_balance": {}}} if setting == "exact_balance" else {}
 
 
-def local_app_circuit_breakers(sidecar: SidecarSelf) -> Rule:
+def local_app_circuit_breakers(sidecar: SidecarSelf) -> EnvoyConfig:
     """Return the limit of connections to the app (``max_inbound_connections``)."""
     return circuit_breakers(max_connections=as_uint32(sidecar.config.get("max_inbound_connections")) or None)
 
 
-def tracing_fields(sidecar: SidecarSelf) -> Rule:
+def tracing_fields(sidecar: SidecarSelf) -> EnvoyConfig:
     """Return a connection manager's tracing fields; empty if no tracer is configured.
 
     As in Consul, the default is to trace only requests whose headers ask for it. Envoy decides by request ID, so
@@ -172,7 +172,7 @@ def tracing_fields(sidecar: SidecarSelf) -> Rule:
     return {"tracing": tracing or {"random_sampling": {"value": 0.0}}, "generate_request_id": True}
 
 
-def custom_message(sidecar: SidecarSelf, name: str) -> Rule | None:
+def custom_message(sidecar: SidecarSelf, name: str) -> EnvoyConfig | None:
     """Return an Envoy message that is configured as JSON text; None if there is no valid one."""
     message = messages.parse_custom_message(name, str(sidecar.config.get(name) or ""))
     return None if message is None else dict(message)

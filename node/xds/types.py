@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-Rule = dict[str, Any]
+EnvoyConfig = dict[str, Any]
 """Any piece of Envoy configuration in its JSON form, such as a listener, a filter or an RBAC rule."""
 
 
-class SharedRules(list[Rule]):
+class SharedRules(list[EnvoyConfig]):
     """The RBAC permissions of a policy that many versions of a filter share. They are hashed and encoded once."""
 
     digest = ""
@@ -47,7 +47,7 @@ JOINED_HEADERS_TYPE = _PREFIX + "envoy.extensions.filters.http.header_to_metadat
 JWT_AUTHN_TYPE = _PREFIX + "envoy.extensions.filters.http.jwt_authn.v3.JwtAuthentication"
 LUA_TYPE = _PREFIX + "envoy.extensions.filters.http.lua.v3.Lua"
 
-ADS: Rule = {"ads": {}, "resource_api_version": "V3"}
+ADS: EnvoyConfig = {"ads": {}, "resource_api_version": "V3"}
 
 
 def service_of(filter_name: str) -> str:
@@ -55,17 +55,17 @@ def service_of(filter_name: str) -> str:
     return filter_name.partition(":")[2]
 
 
-def typed(name: str, **fields: Any) -> Rule:
+def typed(name: str, **fields: Any) -> EnvoyConfig:
     """Return a message inside an Any; ``name`` is the message's full name."""
     return {"@type": _PREFIX + name, **fields}
 
 
-def extension(name: str, kind: str, **fields: Any) -> Rule:
+def extension(name: str, kind: str, **fields: Any) -> EnvoyConfig:
     """Return a named Envoy extension, such as a filter. ``kind`` is the full name of its configuration message."""
     return {"name": name, "typed_config": typed(kind, **fields)}
 
 
-def address(host: str, port: int) -> Rule:
+def address(host: str, port: int) -> EnvoyConfig:
     """Return an address and a TCP port."""
     return {"socket_address": {"address": host, "port_value": port}}
 
@@ -75,38 +75,38 @@ def is_http(protocol: str) -> bool:
     return protocol in ("http", "http2", "grpc")
 
 
-DENIED: Rule = {
+DENIED: EnvoyConfig = {
     "status_code_filter": {
         "comparison": {"op": "EQ", "value": {"default_value": 403, "runtime_key": "lictor.denied"}}
     }
 }
 """The filter that matches 403 responses."""
-ANY: Rule = {"any": True}
+ANY: EnvoyConfig = {"any": True}
 """The permission for every request."""
 
 
-def all_of(rules: list[Rule]) -> Rule:
+def all_of(rules: list[EnvoyConfig]) -> EnvoyConfig:
     """Return the permission for requests that all of these allow."""
     if not rules:
         return ANY
     return rules[0] if len(rules) == 1 else {"and_rules": {"rules": rules}}
 
 
-def any_of(rules: list[Rule]) -> Rule:
+def any_of(rules: list[EnvoyConfig]) -> EnvoyConfig:
     """Return the permission for requests that one of these allows."""
     return rules[0] if len(rules) == 1 else {"or_rules": {"rules": rules}}
 
 
-def negated(rule: Rule) -> Rule:
+def negated(rule: EnvoyConfig) -> EnvoyConfig:
     """Return the permission for requests that this one does not allow."""
     return {"not_rule": rule}
 
 
-def in_metadata(filter: str, path: Sequence[str], value: Rule) -> Rule:
+def in_metadata(filter: str, path: Sequence[str], value: EnvoyConfig) -> EnvoyConfig:
     """Return the permission for requests in whose metadata a filter has stored a matching value."""
     return {"sourced_metadata": {"metadata_matcher": metadata_matcher(filter, path, value)}}
 
 
-def metadata_matcher(filter: str, path: Sequence[str], value: Rule) -> Rule:
+def metadata_matcher(filter: str, path: Sequence[str], value: EnvoyConfig) -> EnvoyConfig:
     """Return a matcher for a value that a filter has stored in a request's metadata."""
     return {"filter": filter, "path": [{"key": key} for key in path], "value": value}
