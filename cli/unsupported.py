@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 _NO_TENANCY = "a cluster has no namespaces or partitions; run a separate cluster for each"
-_KUBERNETES = "use -type jwt, with the Kubernetes cluster's public keys as JWTValidationPubKeys in -config"
 _NO_PEERS = (
     "cluster peering is not supported. Register remote services as external services: docs/reference/http-api.md"
 )
@@ -34,9 +33,6 @@ COMMANDS = {
 
 FLAGS = {
     "acl from-token": "legacy tokens (before Consul 1.4) are not supported",
-    "acl kubernetes-ca-cert": _KUBERNETES,
-    "acl kubernetes-host": _KUBERNETES,
-    "acl kubernetes-service-account-jwt": _KUBERNETES,
     "acl meta": "-json shows every field",
     "acl no-merge": "updates always merge: fields that you omit keep their values",
     "acl token-secret": "legacy tokens (before Consul 1.4) are not supported",
@@ -57,9 +53,7 @@ FLAGS = {
     "debug archive": "the result is always an archive",
     "namespace": "there are no namespaces",
     "operator disable-upgrade-migration": "servers are replaced one by one: docs/tasks/rolling-upgrade.md",
-    "operator last-contact-threshold": "a server is healthy as long as the other servers can reach it",
     "operator redundancy-zone-tag": "every server votes",
-    "operator server-stabilization-time": "a server becomes a voter once it has caught up",
     "operator upgrade-version-tag": "servers are replaced one by one: docs/tasks/rolling-upgrade.md",
     "partition": "there are no partitions",
     "segment": "there are no network segments",

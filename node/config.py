@@ -222,6 +222,8 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     """File with the initial management token; if empty, ``lictor acl bootstrap`` creates the token."""
     acl_default_policy: Literal["deny", "allow"] = "deny"
     """The decision when no rule matches."""
+    acl_key_list_policy: Annotated[bool, Setting(consul="acl.enable_key_list_policy")] = False
+    """Whether listing keys requires the ``list`` permission on their prefix."""
     acme_proxy: Annotated[str, Setting(read=proxy_url)] = ""
     """The HTTP proxy through which servers reach ACME CAs; empty for none."""
     fault_injection: bool = False

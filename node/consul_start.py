@@ -58,7 +58,7 @@ class ConsulStart:
         adopt_state(state_dir, node, server=self._agent.server, others=self._other_nodes())
         config = self.write(self._agent)
         joining = self._agent.joining
-        if joining.secret and joining.port:
+        if (joining.secret or joining.keyless) and joining.port:
             node_config = config.node(self._agent.node)
             info = AgentInfo(
                 node_config.name,
@@ -75,7 +75,7 @@ class ConsulStart:
             self.join_port = JoinPort(info, SharedSecret(joining.secret), bind)
         if self._tls.cert(certified_name(state_dir / node) or node).exists():
             pass  # it has already joined
-        elif not joining.secret:
+        elif not joining.secret and (self._agent.server or self.join_port is None):
             from node.tls.certificates import ensure_local_pki
 
             ensure_local_pki(config)
@@ -151,7 +151,8 @@ class ConsulStart:
         if joining.bootstrap_expect == 1 or port is None:
             self._bootstrap((), config)
             return
-        await port.start()
+        if not port.keyless:  # only a -dev server tells agents without a key where to join
+            await port.start()
         notify_ready()  # otherwise a service manager would time out while the hosts are set up one by one
         try:
             if joining.addresses or joining.bootstrap_expect:

@@ -31,6 +31,7 @@ from node.http.front.guards import FrontOptions
 from node.http.listen_addresses import serve_containers, start_sites
 from node.installation import envoy_install_command
 from node.reload import Changes
+from node.server_names import SERVER_SERVICE
 from node.tasks import Tasks
 from node.tls.https import grpc_context, grpc_key_pair, https_context, https_key_pair
 from node.tls.node_warnings import NodeWarnings
@@ -43,6 +44,16 @@ log = logging.getLogger("lictor.node")
 WARNING_INTERVAL_S = 2.0
 CONTAINER_NAME = "consul"
 """The host name that containers use for their host's agent in Consul's guides."""
+
+
+def _own_dns_names(config: ClusterConfig, node: NodeConfig) -> set[str]:
+    """Return the names under which the cluster's DNS resolves the API. No web page can rebind them."""
+    return {
+        f"{name}{datacenter}.{domain}".lower()
+        for name in (f"{SERVER_SERVICE}.service", f"{node.name}.node")
+        for datacenter in ("", f".{config.datacenter}")
+        for domain in filter(None, (config.dns_domain, config.dns.alt_domain))
+    }
 
 
 class HostServices:
@@ -145,11 +156,14 @@ class HostServices:
             lictor_version=LICTOR_VERSION,
             body_timeout_s=config.limits.http_body_timeout_s,
             session_ttl_min_s=config.limits.session_ttl_min_s,
+            node_ttl_s=config.liveness.node_ttl_s,
+            key_list_policy=config.acl_key_list_policy,
             on_leave=lambda: self._on_stop("an operator asked this node to leave"),
             on_reload=self._on_reload,
             allowed_hosts=frozenset(
                 (
                     *config.http_allowed_hosts,
+                    *_own_dns_names(config, node),
                     *([CONTAINER_NAME] if node.container_address else []),
                     *([LOCAL_NAMES] if node.api_open_to_network else []),
                 )

@@ -33,6 +33,7 @@ from raftstate.model.address import host_port
 from raftstate.model.input_warnings import WarningsTo
 
 if TYPE_CHECKING:
+    from node.agent.options import AgentOptions
     from node.client.node import ClientNode
     from node.configured import ConfiguredAgent
     from node.consul_config.agent import ConsulAgent
@@ -73,6 +74,12 @@ async def servers_of(backend: Backend) -> tuple[AgentInfo, ...]:
 def _log_warnings(agent: ConsulAgent) -> None:
     for warning in agent.warnings:
         log.warning("configuration: %s", warning)
+
+
+def _describe(options: AgentOptions, config: ClusterConfig, agent: ConsulAgent | None) -> None:
+    """Set the options that the agent only reports, in ``/v1/agent/self``."""
+    options.log_level = agent.log_level if agent is not None else config.log_level.upper()
+    options.bootstrap = agent is not None and agent.joining.bootstrap_expect == 1
 
 
 class NodeProcess:
@@ -133,8 +140,7 @@ class NodeProcess:
         backend: Backend = self.member.backend
         if self._consul is not None and (port := self._consul.join_port) is not None:
             port.fetch_servers = partial(servers_of, backend)
-            await port.start()
-            self._cleanups.append(port.stop)
+            await self._open_join_port(port)
 
         # Imported late: the other servers are waiting for this server's Raft, while only local programs wait for
         # these services.
@@ -149,6 +155,7 @@ class NodeProcess:
             certificate=client.certificate if not node.is_server else None,
             configured_scripts=await self._configured_scripts(),
         )
+        _describe(services.agent.options, config, self._consul.agent if self._consul is not None else None)
         self._cleanups.append(services.stop)
         await services.start()
         self._services = services
@@ -159,6 +166,19 @@ class NodeProcess:
             self._configured = await self._configured_agent(services, backend)
             self._cleanups.append(self._configured.close)
             self._tasks.spawn(self._configure(self._configured, self._consul.agent))
+
+    async def _open_join_port(self, port: JoinPort) -> None:
+        """Without a key, only a ``-dev`` server listens, and several of them may be configured with one port."""
+        if port.keyless and not self.node.is_server:
+            return
+        try:
+            await port.start()
+        except OSError as error:
+            if not port.keyless:
+                raise
+            log.warning("join: no agent can join this one: %s; to allow it, set another ports.serf_lan", error)
+            return
+        self._cleanups.append(port.stop)
 
     def _raft_failed(self, error: BaseException) -> None:
         self.failed = True
@@ -193,6 +213,7 @@ class NodeProcess:
         node = config.node(self.node.name)
         if self._services is not None:
             await self._services.reload(node, config.dns)
+            _describe(self._services.agent.options, config, consul_agent)
         if self._reload_client is not None:
             self._reload_client(config)
         set_log_level(config.log_level)

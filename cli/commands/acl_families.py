@@ -30,6 +30,11 @@ from cli.flags import Args, Command, Flag
 _ID_OR_NAME = (Flag("id", "id, or a unique prefix of it", "ID"), Flag("name", "name, instead of -id", "NAME"))
 _NAME = Flag("name", "name", "NAME", required=True)
 _ID = Flag("id", "id, or a unique prefix of it", "ID", required=True)
+_KUBERNETES_FLAGS = {
+    "kubernetes-host": "Host",
+    "kubernetes-ca-cert": "CACert",
+    "kubernetes-service-account-jwt": "ServiceAccountJWT",
+}
 _OVERWRITE = Flag("no-merge", "replace the whole object: omitted fields are reset to their defaults", switch=True)
 
 
@@ -183,6 +188,11 @@ def _method(args: Args, old: dict[str, Any]) -> dict[str, Any]:
     body = {"Type": old["Type"]} if args.boolean("no-merge") else dict(old)
     if args.given("config"):
         body["Config"] = parse_text(resolve_text_argument(args.text("config")), JSON, "-config")
+    kubernetes = {
+        key: resolve_text_argument(args.text(flag)) for flag, key in _KUBERNETES_FLAGS.items() if args.given(flag)
+    }
+    if kubernetes:
+        body["Config"] = dict(body.get("Config") or {}) | kubernetes
     return body | _fields_from_flags(args, fields)
 
 
@@ -226,7 +236,7 @@ METHODS = ObjectType(
     (_NAME,),
     "-name ci",
     dependents="binding rules and tokens",
-    purpose=", which lets clients log in with a JWT or OIDC",
+    purpose=", which lets clients log in with a JWT, OIDC or a Kubernetes service account",
 )
 RULES = ObjectType(
     "binding rule",
@@ -248,7 +258,10 @@ _METHOD_FLAGS = (
     DESCRIPTION,
     Flag("max-token-ttl", "lifetime of the tokens it issues, 1m to 24h (default: no expiry)", "TIME"),
     Flag("token-locality", "mark its tokens as local or global (default local)", "KIND"),
-    Flag("config", "JWT or OIDC configuration in JSON: inline, @FILE, or - for stdin", "JSON"),
+    Flag("config", "the type's configuration in JSON: inline, @FILE, or - for stdin", "JSON"),
+    Flag("kubernetes-host", "address of the Kubernetes API server", "URL"),
+    Flag("kubernetes-ca-cert", "CA certificate of the Kubernetes API server in PEM: inline or @FILE", "PEM"),
+    Flag("kubernetes-service-account-jwt", "token for calling the Kubernetes API: inline or @FILE", "JWT"),
 )
 _RULE_FLAGS = (
     Flag("bind-type", "what to bind: service, node, role, policy or templated-policy (default service)", "TYPE"),
@@ -275,7 +288,7 @@ COMMANDS = {
     ),
     **METHODS.commands(
         (
-            (_NAME, Flag("type", "jwt or oidc", "TYPE", required=True), *_METHOD_FLAGS),
+            (_NAME, Flag("type", "jwt, oidc or kubernetes", "TYPE", required=True), *_METHOD_FLAGS),
             "-name ci -type jwt -max-token-ttl 1h -config @ci.json",
         ),
         ((*_METHOD_FLAGS, _OVERWRITE), "-name ci -max-token-ttl 30m"),

@@ -34,6 +34,16 @@ def print_row(row: dict[str, Any], args: Args) -> None:
         echo("\n".join(f"  {line}" for line in row["Rules"].splitlines()))
 
 
+def print_expanded(token: dict[str, Any]) -> None:
+    """Print the roles and policies of a token that was read with ``?expanded``."""
+    for role in token.get("ExpandedRoles") or ():
+        echo(f"\nRole {one_line(link_text(role))}")
+        echo(f"  Policies:   {one_line(names('Policies')(role))}\n  Identities: {one_line(identities(role))}")
+    for policy in token.get("ExpandedPolicies") or ():
+        echo(f"\nPolicy {one_line(link_text(policy))}")
+        echo("\n".join(f"  {line}" for line in policy["Rules"].splitlines()))
+
+
 def print_rows(args: Args, objects: list[dict[str, Any]], columns: rows.Columns, *, policies: bool = False) -> None:
     """Print a table, or JSON. Set ``policies`` if the rows are policies, whose rules the list API omits."""
     text = format_objects(objects, policies=policies) if called_as_consul() and not args.boolean("json") else None

@@ -17,6 +17,7 @@ from cli.commands.acl_rows import (
     links,
     names,
     print_deleted,
+    print_expanded,
     print_row,
     print_rows,
     resolve_id_prefix,
@@ -86,7 +87,7 @@ def list_tokens(args: Args) -> None:
     "acl token read",
     Flag("accessor-id", "accessor id, a unique prefix of it, or anonymous", "ID", aliases=("id",)),
     Flag("self", "show the token that this command uses", switch=True),
-    Flag("expanded", "include the resolved policies and roles (with -json)", switch=True),
+    Flag("expanded", "also show the rules of its policies, including those of its roles", switch=True),
     *READ_FLAGS,
     example="-self",
 )
@@ -97,7 +98,10 @@ def read(args: Args) -> None:
         raise UsageError("give either -accessor-id or -self")
     path = "self" if args.boolean("self") else quote(_accessor(args, api))
     params = {"expanded": ""} if args.boolean("expanded") else {}
-    print_row(api.get(f"/v1/acl/token/{path}", params).json(), args)
+    token = api.get(f"/v1/acl/token/{path}", params).json()
+    print_row(token, args)
+    if args.boolean("expanded") and not args.boolean("json"):
+        print_expanded(token)
 
 
 @commands.add(

@@ -29,7 +29,7 @@ commands = Commands()
 @commands.add(
     "login",
     Flag("method", "the auth method's name", "NAME", required=True),
-    Flag("type", "auth method type: jwt, or oidc to log in with a browser", "TYPE"),
+    Flag("type", "auth method type: jwt, kubernetes, or oidc to log in with a browser", "TYPE"),
     Flag("bearer-token-file", "file with the bearer token (JWT), or - for stdin", "FILE"),
     Flag("token-sink-file", "the file to write the token's secret to", "FILE", required=True),
     Flag("meta", "metadata to add to the token's description", "KEY=VALUE", many=True),
@@ -45,8 +45,8 @@ commands = Commands()
 def login(args: Args) -> None:
     """Log in with an auth method, and write the ACL token to a file."""
     kind = args.text("type")
-    if kind not in ("", "jwt", "oidc"):
-        raise UsageError(f"lictor login: -type must be jwt or oidc, not {kind!r}")
+    if kind not in ("", "jwt", "kubernetes", "oidc"):
+        raise UsageError(f"lictor login: -type must be jwt, kubernetes or oidc, not {kind!r}")
     api = replace(Api.of(args), token="")
     token = _login_with_oidc(args, api) if kind == "oidc" else _login_with_jwt(args, api)
     sink = Path(args.text("token-sink-file"))

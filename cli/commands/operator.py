@@ -197,6 +197,8 @@ def get_config(args: Args) -> None:
     Flag("cleanup-dead-servers", "automatically remove dead servers", "true|false", go_bool),
     Flag("max-trailing-logs", "a server this many entries behind the leader is unhealthy", "N", whole_number),
     Flag("min-quorum", "minimum number of voters to keep", "N", whole_number),
+    Flag("last-contact-threshold", "a server that does not respond to the leader for this long is unhealthy", "TIME"),
+    Flag("server-stabilization-time", "how long a new server must stay caught up before it votes", "TIME"),
     *API_FLAGS,
     example="-cleanup-dead-servers false",
 )
@@ -205,12 +207,18 @@ def set_config(args: Args) -> None:
 
     liveness.remove_server_after in cluster.toml sets how long a server must be down before it is removed.
     """
-    settings: dict[str, bool | int] = {}
+    settings: dict[str, bool | int | str] = {}
     if args.given("cleanup-dead-servers"):
         settings["CleanupDeadServers"] = args.boolean("cleanup-dead-servers")
     for key, flag in (("MaxTrailingLogs", "max-trailing-logs"), ("MinQuorum", "min-quorum")):
         if args.given(flag):
             settings[key] = args.number(flag)
+    for key, flag in (
+        ("LastContactThreshold", "last-contact-threshold"),
+        ("ServerStabilizationTime", "server-stabilization-time"),
+    ):
+        if args.given(flag):
+            settings[key] = args.text(flag)
     if not settings:
         raise UsageError("lictor operator autopilot set-config: specify at least one setting; see -help")
     api = Api.of(args)

@@ -193,7 +193,9 @@ def force_leave(args: Args) -> None:
     lictor operator raft remove-peer -id NODE
     """
     name = args.positional[0]
-    Api.of(args).put(f"/v1/agent/force-leave/{quote(name)}", params={"prune": ""} if args.boolean("prune") else {})
+    params = {"prune": ""} if args.boolean("prune") else {}
+    if Api.of(args).put(f"/v1/agent/force-leave/{quote(name)}", params=params).headers.get("X-Lictor-Still-Member"):
+        raise CliError(f"node {name!r} is alive: stop its agent first")
     echo(f"Removed from the cluster: {name}")
 
 
@@ -206,8 +208,9 @@ def join(args: Args) -> None:
     succeeds if the addresses already belong to members.
     """
     api = Api.of(args)
-    member_addresses = {row["Addr"] for row in api.rows("/v1/agent/members")}
-    # An agent that knows no members is still waiting to join a cluster.
+    # An agent that is still waiting to join a cluster lists only itself, with this tag.
+    members = [row for row in api.rows("/v1/agent/members") if "waiting" not in row.get("Tags", ())]
+    member_addresses = {row["Addr"] for row in members}
     non_members = [
         address for address in args.positional if member_addresses and not member_addresses & _resolve(address)
     ]

@@ -13,6 +13,7 @@ from cli.commands.apply_rows import Row, imported_intention, parse_rows
 from cli.errors import UsageError
 from node.external.assignment import EXTERNAL_NODE, NODE_HEALTH, is_runnable, is_set
 from raftstate.model.acl import ANONYMOUS_ID
+from raftstate.model.auth_method import TYPES as AUTH_METHOD_TYPES
 
 TOKEN, QUERY, NODE = "token", "prepared query", "external node"
 METHOD, RULE = "auth method", "binding rule"
@@ -159,8 +160,8 @@ def _names(links: Sequence[Mapping[str, Any]] | None) -> list[str]:
 
 def method_row(row: Mapping[str, Any]) -> Row:
     """Return the row for an auth method."""
-    if row.get("Type") not in ("jwt", "oidc"):
-        raise NotImportable(f"its type is {row.get('Type')}: only jwt and oidc are supported")
+    if row.get("Type") not in AUTH_METHOD_TYPES:
+        raise NotImportable(f"its type is {row.get('Type')}: only {', '.join(AUTH_METHOD_TYPES)} are supported")
     fields = {key: value for key, value in row.items() if key not in ("Name", "Namespace", "Partition")}
     return Row(METHOD, row["Name"], _without_defaults(fields), index=row.get("ModifyIndex", 0))
 

@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 
 from node import operator_rpcs as rpcs
-from node.access.commands import RunQuery, required_permissions
+from node.access.commands import RunQuery, list_permissions, required_permissions
 from node.access.permissions import ANY, Permission, denial_message, first_missing
 from node.access.readable import visible_keys
 from node.acl_tokens import TokenResolver, lookup_key
@@ -23,7 +23,7 @@ from node.errors import Refused
 from node.external.rpcs import AGENT_RPCS, ListExternal
 from node.mesh import reports as mesh
 from node.protocol import TOKEN_QUERIES
-from raftstate.acl import DENY, READ, WRITE, Authorizer, compile_rules, node_rules, parse_rules
+from raftstate.acl import DENY, LIST, READ, WRITE, Authorizer, compile_rules, node_rules, parse_rules
 from raftstate.model.catalog import serves_gateway
 from raftstate.state import commands as c
 
@@ -59,8 +59,19 @@ ResultFilter = Callable[[Any], Any]
 class RpcAuthorizer:
     """Authorizes the calls of client agents. `run_query` reads this server's state."""
 
-    def __init__(self, tokens: TokenResolver, run_query: RunQuery, *, tokens_required: Callable[[], bool]) -> None:
-        """``tokens_required``: whether to check calls that have no token field, as sent by older agents."""
+    def __init__(
+        self,
+        tokens: TokenResolver,
+        run_query: RunQuery,
+        *,
+        tokens_required: Callable[[], bool],
+        key_list_policy: bool = False,
+    ) -> None:
+        """``tokens_required``: whether to check calls that have no token field, as sent by older agents.
+
+        ``key_list_policy``: see `ClusterConfig.acl_key_list_policy`; it applies whatever the agent's own setting is.
+        """
+        self._key_list_policy = key_list_policy
         self._tokens, self._run_query, self._required = tokens, run_query, tokens_required
 
     def is_checked(self, token: str | None) -> bool:
@@ -88,6 +99,8 @@ class RpcAuthorizer:
                 for permission in permissions
                 if not (permission.resource == "service" and permission.name in registered_names)
             ]
+        if self._key_list_policy and isinstance(command, c.Txn):
+            permissions = [*permissions, *(need for op in command.ops for need in list_permissions(op))]
         await self._require(node, token, permissions)
 
     async def _query_own_registration(self, query: str, params: dict[str, Any]) -> Any:
@@ -101,6 +114,8 @@ class RpcAuthorizer:
         if name == "kv.get" and not str(params.get("key", "")).startswith(_SHARED_PREFIXES):
             await self._require(node, token, [Permission("key", READ, str(params.get("key", "")))])
         elif name in _KV_PREFIX_QUERIES and not str(params.get("prefix", "")).startswith(_SHARED_PREFIXES):
+            if self._key_list_policy and name != "kv.locked":
+                await self._require(node, token, [Permission("key", LIST, str(params.get("prefix", "")))])
             authorizer = (await self._tokens.resolve(token or "")).authorizer
             is_visible = visible_keys(authorizer, params)
             return (

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any
 
 from node.access.permissions import BELOW, Permission, intention_permission, node_write, service_write
-from raftstate.acl import READ, WRITE, Authorizer
+from raftstate.acl import LIST, READ, WRITE, Authorizer
 from raftstate.chain import KINDS, BadEntry, check_entry
 from raftstate.model.catalog import Check, Node, ServiceInstance
 from raftstate.model.intention import AUDIT, MODE_KEY
@@ -258,6 +258,11 @@ async def _txn(command: c.Txn, run_query: RunQuery) -> list[Permission]:
 
 _DELETES = frozenset({"delete", "delete-cas"})
 _KV_READS = frozenset({"get", "get-or-empty", "check-index", "check-session", "check-not-exists"})
+
+
+def list_permissions(op: c.TxnOp) -> list[Permission]:
+    """Return what an operation also requires if ``acl.enable_key_list_policy`` is set."""
+    return [Permission("key", LIST, op.key)] if isinstance(op, c.TxnKV) and op.verb == "get-tree" else []
 
 
 async def txn_permissions(op: c.TxnOp, run_query: RunQuery) -> list[Permission]:

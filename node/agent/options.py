@@ -21,6 +21,10 @@ class AgentOptions:
     zone: str = ""
     meta: dict[str, str] = field(default_factory=dict)
     is_server: bool = False
+    bootstrap: bool = False
+    """Whether this server is configured to bootstrap a cluster alone."""
+    log_level: str = "INFO"
+    """As it is written in the configuration."""
     rpc_port: int = 0
     http_port: int = 8500
     dns_port: int = 8600

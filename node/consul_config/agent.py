@@ -22,6 +22,9 @@ class Joining:
     """This agent's join port, Consul's ``serf_lan``; 0 disables it."""
     secret: str = ""
     """The ``encrypt`` key, with which hosts authenticate each other."""
+    keyless: bool = False
+    """Whether it joins or accepts joins without that key. Only a ``-dev`` server accepts such agents, only as
+    clients, and both must have all their addresses on loopback."""
     bootstrap_expect: int = 0
     """The number of servers that bootstrap the cluster; 0 if this agent joins a running one."""
     interval_s: float = 30.0
@@ -43,6 +46,8 @@ class ConsulAgent:
     """Maps each ``cluster.toml`` key to the Consul key that it comes from, for error messages."""
     joining: Joining
     log: LogFile
+    log_level: str = "INFO"
+    """As it is written; `tables` has the level that it maps to."""
     initial_token: str = field(default="", repr=False)
     tokens: Mapping[str, str] = field(default_factory=dict, repr=False)
     """The agent's own tokens, by kind."""
@@ -53,7 +58,7 @@ class ConsulAgent:
     entries: tuple[Mapping[str, Any], ...] = ()
     """The initial configuration entries of a new cluster."""
     autopilot: Mapping[str, Any] = field(default_factory=dict)
-    """The initial autopilot settings of a new cluster, in the API's format."""
+    """The initial autopilot settings of a new cluster, as the fields of `AutopilotConfig`."""
     own_https_certificate: bool = False
     """Whether the node CA issues the certificate of the HTTPS API."""
     node_id: str = ""

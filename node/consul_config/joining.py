@@ -12,14 +12,16 @@ from node.consul_config.addresses import BadAddress, expand_templates
 from node.consul_config.agent import Joining
 from node.consul_config.host import Interfaces
 from node.consul_config.parsed_config import ParsedConfig
+from node.join_port.port import is_loopback_target
 
 KEY_BYTES = (16, 24, 32)
 
 
-def read_joining(parsed: ParsedConfig, host: Interfaces, *, dev: bool, complete: bool) -> Joining:
+def read_joining(parsed: ParsedConfig, host: Interfaces, *, dev: bool, complete: bool, local: bool) -> Joining:
     """Return how the agent joins or bootstraps a cluster, recording any errors in the `ParsedConfig`.
 
-    An agent that has the shared secret but no server address waits for an ``agent/join`` request.
+    An agent that has the shared secret but no server address waits for an ``agent/join`` request. ``local`` is
+    whether all of the agent's own addresses are on loopback.
     """
     server = parsed.boolean("server")
     addresses = read_join_entries(parsed, ("retry_join", "start_join"), host)
@@ -29,9 +31,13 @@ def read_joining(parsed: ParsedConfig, host: Interfaces, *, dev: bool, complete:
     secret = parsed.text("encrypt")
     if secret and not _is_key(secret):
         parsed.add_error("encrypt", "must be a key from `lictor keygen`: 32 bytes in base64, the same on all hosts")
-    if not secret and initial_servers != 1 and (complete or addresses or initial_servers):
+    port = max(parsed.integer("ports.serf_lan", 8301), 0)
+    keyless = not secret and local and port > 0 and (dev if server else all(map(is_loopback_target, addresses)))
+    if not secret and not keyless and initial_servers != 1 and (complete or addresses or initial_servers):
         is_standalone = server and not (addresses or initial_servers)
         hint = ". For a single-server cluster, set bootstrap_expect = 1" if is_standalone else ""
+        if not server:
+            hint = ". Without it, an agent can join only a -dev server, with all addresses on loopback"
         parsed.add_error(
             "encrypt",
             "is missing: hosts need a shared secret to join. Create one with `lictor keygen` and use it on all "
@@ -39,8 +45,9 @@ def read_joining(parsed: ParsedConfig, host: Interfaces, *, dev: bool, complete:
         )
     return Joining(
         addresses=addresses,
-        port=max(parsed.integer("ports.serf_lan", 8301), 0),
+        port=port,
         secret=secret,
+        keyless=keyless,
         bootstrap_expect=initial_servers,
         interval_s=parsed.seconds("retry_interval", "30s"),
         attempts_max=parsed.integer("retry_max"),

@@ -47,6 +47,7 @@ READ = """
     enable_local_script_checks:bool log_level:str log_json:bool log_file:str log_rotate_duration:duration
     log_rotate_bytes:int log_rotate_max_files:int enable_syslog:bool syslog_facility:str pid_file:str
     autopilot.cleanup_dead_servers:bool autopilot.max_trailing_logs:int autopilot.min_quorum:int
+    autopilot.last_contact_threshold:duration autopilot.server_stabilization_time:duration
     auto_reload_config:bool watches:tables
     limits.kv_max_value_size:int limits.txn_max_req_len:int primary_datacenter:str
     tls.defaults.ca_file:str tls.defaults.cert_file:str tls.defaults.key_file:str
@@ -141,9 +142,6 @@ NOT_NEEDED = {
     "an agent leaves the cluster with `lictor leave`, and rejoins when it is started": """
         skip_leave_on_interrupt:bool rejoin_after_leave:bool
     """,
-    "a server becomes a voter once it has caught up, and is healthy while the others can reach it": """
-        autopilot.last_contact_threshold:duration autopilot.server_stabilization_time:duration
-    """,
     "cluster peering is not supported, and the API reports that": """
         peering.enabled:bool peering.test_allow_peer_registrations:bool
     """,
@@ -214,7 +212,6 @@ UNSUPPORTED = {
     "node metadata is available in the catalog, not in DNS": "dns_config.enable_additional_node_meta_txt:bool",
     "a node has one address in the catalog: advertise_addr": "tagged_addresses:map",
     "an agent does not run remote commands: use ssh": "disable_remote_exec:bool",
-    "reading a tree of keys requires the list permission only in transactions": "acl.enable_key_list_policy:bool",
     "Connect.SidecarService uses ports 21000 to 21255: set its port explicitly": """
         ports.sidecar_min_port:int ports.sidecar_max_port:int
     """,

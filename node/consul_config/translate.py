@@ -37,6 +37,8 @@ _AUTOPILOT = {
     "cleanup_dead_servers": "CleanupDeadServers",
     "max_trailing_logs": "MaxTrailingLogs",
     "min_quorum": "MinQuorum",
+    "last_contact_threshold": "LastContactThresholdS",
+    "server_stabilization_time": "ServerStabilizationTimeS",
 }
 _TOKENS = ("default", "agent", "agent_recovery", "replication", "config_file_service_registration", "dns")
 
@@ -104,8 +106,12 @@ class _Translation:
             parsed.add_error("data_dir", "is missing: set it to the directory for this agent's data")
         if parsed.text("primary_datacenter", self._datacenter) != self._datacenter:
             parsed.add_error("primary_datacenter", "there is one datacenter: run a cluster for each")
-        joining = read_joining(parsed, self._host.interfaces, dev=self._dev, complete=self._complete)
-        if not joining.secret and not joining.addresses and not joining.bootstrap_expect:
+        joining = read_joining(
+            parsed, self._host.interfaces, dev=self._dev, complete=self._complete, local=self._is_local()
+        )
+        if joining.keyless and not self._server:
+            self._warnings.append("encrypt is not set, so this agent can join only a -dev server on this host")
+        elif not joining.secret and not joining.addresses and not joining.bootstrap_expect:
             self._warnings.append("this agent has no way to find its cluster: set encrypt and retry_join")
         services, checks = tuple(read_services(parsed)), tuple(read_checks(parsed))
         self._warnings += replacement_warnings(services, checks)
@@ -118,6 +124,7 @@ class _Translation:
             origins=self._origins,
             joining=joining,
             log=self._log_file(),
+            log_level=parsed.text("log_level", "INFO"),
             initial_token=self._initial_token(),
             tokens={
                 kind: parsed.text(f"acl.tokens.{kind}") for kind in _TOKENS if parsed.is_set(f"acl.tokens.{kind}")
@@ -126,11 +133,7 @@ class _Translation:
             checks=checks,
             local_scripts=parsed.boolean("enable_local_script_checks"),
             entries=tuple(self._entries()),
-            autopilot={
-                field: parsed.values[f"autopilot.{key}"]
-                for key, field in _AUTOPILOT.items()
-                if f"autopilot.{key}" in parsed.values
-            },
+            autopilot=self._autopilot(),
             own_https_certificate=issued_by_node_ca,
             node_id=self._node_id(),
             pid_file=self._path("pid_file"),
@@ -195,6 +198,16 @@ class _Translation:
         self._set("node.grpc_port", "ports.grpc", self._port("grpc", 0))
         if parsed.is_set("addresses.grpc") and not is_loopback(self._address("addresses.grpc", "127.0.0.1")):
             parsed.add_error("addresses.grpc", "private keys are sent unencrypted on this address: keep 127.0.0.1")
+
+    def _is_local(self) -> bool:
+        """Whether every address that the agent listens on or advertises is on loopback."""
+        addresses: list[str] = []
+        for key, value in self._tables["node"].items():
+            if key.endswith("_address"):
+                addresses.append(value)
+            elif key.endswith("_addresses"):
+                addresses += value
+        return all(map(is_loopback, addresses))
 
     def _http(self) -> None:
         sockets: list[str] = []
@@ -371,6 +384,14 @@ class _Translation:
             files_max=parsed.integer("log_rotate_max_files"),
             syslog_facility=parsed.text("syslog_facility", "LOCAL0") if parsed.boolean("enable_syslog") else "",
         )
+
+    def _autopilot(self) -> dict[str, Any]:
+        parsed = self._parsed
+        return {
+            field: parsed.seconds(key, "0s") if KEYS[key].kind == "duration" else parsed.values[key]
+            for name, field in _AUTOPILOT.items()
+            if (key := f"autopilot.{name}") in parsed.values
+        }
 
     def _entries(self) -> Sequence[Mapping[str, Any]]:
         rows = self._parsed.rows("config_entries.bootstrap")

@@ -37,6 +37,10 @@ class HttpOptions:
     body_timeout_s: float = 30.0
     """Timeout for receiving a body, or the next chunk of a snapshot."""
     session_ttl_min_s: float = 10.0
+    node_ttl_s: float = 5.0
+    """How long an agent that sends no heartbeats is still considered alive."""
+    key_list_policy: bool = False
+    """Whether listing keys requires the ``list`` permission on their prefix."""
     fault_injection: bool = False
     lictor_version: str = LICTOR_VERSION
     on_leave: Callable[[], None] | None = None

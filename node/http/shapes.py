@@ -24,6 +24,7 @@ from node.http.responses.catalog import (  # fmt: skip
     ServiceRow,
     UpstreamRow,
 )
+from node.version import CONSUL_VERSION
 from raftstate.model.catalog import (
     VERSION_META,
     CatalogService,
@@ -42,8 +43,11 @@ _NATIVE, _NOT_NATIVE = ConnectRow(native=True), ConnectRow()
 
 
 def _node_meta(meta: dict[str, str]) -> dict[str, str] | None:
-    """Return a node's metadata without the agent's internal keys."""
-    return {name: value for name, value in meta.items() if name not in (VERSION_META, CAPABILITIES_META)} or None
+    """Return a node's metadata without the agent's internal keys. As in Consul, an agent has ``consul-version``."""
+    visible = {name: value for name, value in meta.items() if name not in (VERSION_META, CAPABILITIES_META)}
+    if VERSION_META in meta:
+        visible["consul-version"] = CONSUL_VERSION
+    return visible or None
 
 
 def node_shape(node: Node) -> NodeRow:

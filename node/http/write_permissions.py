@@ -6,7 +6,7 @@ from typing import Any
 
 from aiohttp import web
 
-from node.access.commands import RunQuery, required_permissions, txn_permissions
+from node.access.commands import RunQuery, list_permissions, required_permissions, txn_permissions
 from node.access.permissions import Permission, denial_message, first_missing, is_hidden
 from node.acl_tokens import Principal
 from node.errors import Refused
@@ -38,7 +38,10 @@ async def denied_operations(ctx: Context, request: web.Request, ops: tuple[c.Txn
         return []
     run_query, errors = _cached_queries(ctx), []
     for number, op in enumerate(ops):
-        if missing := first_missing(principal, await txn_permissions(op, run_query)):
+        permissions = list(await txn_permissions(op, run_query))
+        if ctx.options.key_list_policy:
+            permissions += list_permissions(op)
+        if missing := first_missing(principal, permissions):
             errors.append({"OpIndex": number, "What": _denial(principal, op, missing)})
     request[COMMAND_AUTHORIZED] = not errors
     return errors

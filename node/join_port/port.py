@@ -16,6 +16,7 @@ from collections.abc import Awaitable, Callable, Sequence
 
 import msgspec
 
+from node.config import is_loopback
 from node.errors import NodeError
 from node.join_port.discovery import AgentInfo, DiscoveredCluster, Greeting, bootstrap_servers, decide, waiting_reason
 from node.join_port.secret import SharedSecret
@@ -39,6 +40,8 @@ class JoinPort:
         self.local, self._key, self._bind = local, secret.derive("join port"), bind_address
         self.join_key = secret.join_key
         """The key from which hosts that share the secret derive their join tokens."""
+        self.keyless = secret.is_public
+        """Whether there is no ``encrypt`` key. The agent then talks only to loopback addresses."""
         self.known: dict[str, AgentInfo] = {}
         self.servers: tuple[AgentInfo, ...] = ()
         """The servers of this agent's cluster, once it has one."""
@@ -95,6 +98,8 @@ class JoinPort:
         ]
 
     async def _greet(self, host: str, port: int) -> Greeting | None:
+        if self.keyless and not is_loopback(host):
+            return None
         try:
             async with asyncio.timeout(TIMEOUT_S):
                 reader, writer = await asyncio.open_connection(host, port)
@@ -149,11 +154,18 @@ class JoinPort:
             raise NodeError("it uses a different protocol")
         text, mac = await reader.readexactly(length), await reader.readexactly(MAC_BYTES)
         if not hmac.compare_digest(mac, self._mac(direction, nonces, text)):
-            raise NodeError("it has a different `encrypt` key")
+            raise NodeError(
+                "it has an `encrypt` key, and this agent has none"
+                if self.keyless
+                else "it has a different `encrypt` key"
+            )
         try:
             greeting = msgspec.json.decode(text, type=Greeting)
         except msgspec.MsgspecError as error:
             raise NodeError(f"its greeting cannot be read: {error}") from None
+        agents = (greeting.sender, *greeting.known, *greeting.servers)
+        if self.keyless and not all(is_loopback(agent.address) for agent in agents):
+            raise NodeError("without an `encrypt` key, all agents must have loopback addresses")
         if greeting.sender.datacenter != self.local.datacenter:
             raise NodeError(
                 f"it is in datacenter {greeting.sender.datacenter}, but this agent is in {self.local.datacenter}"
@@ -162,6 +174,11 @@ class JoinPort:
 
     def _mac(self, direction: bytes, nonces: bytes, text: bytes) -> bytes:
         return hmac.digest(self._key, direction + nonces + text, "sha256")
+
+
+def is_loopback_target(address: str) -> bool:
+    """Whether ``HOST`` or ``HOST:PORT`` is on loopback."""
+    return is_loopback(split_address(address, 0)[0])
 
 
 def split_address(address: str, port: int) -> tuple[str, int]:

@@ -11,9 +11,10 @@ import hmac
 
 
 class SharedSecret:
-    """One ``encrypt`` key."""
+    """One ``encrypt`` key. An empty one is for development agents on loopback: its derived keys are public."""
 
     def __init__(self, text: str) -> None:
+        self.is_public = not text
         self._pseudorandom = hmac.digest(b"lictor-encrypt/1", base64.b64decode(text), "sha256")
 
     def derive(self, purpose: str) -> bytes:
@@ -29,3 +30,7 @@ class SharedSecret:
     def join_key(self) -> bytes:
         """The key from which hosts with this secret derive their join tokens."""
         return self.derive("join tokens")
+
+
+PUBLIC_JOIN_KEY = SharedSecret("").join_key
+"""The join key of agents without ``encrypt``. Anyone can derive it, so it admits only client agents."""

@@ -3,16 +3,25 @@
 from __future__ import annotations
 
 import logging
+from typing import Any
 
 from aiohttp import web
 
 from node.config import NodeConfig, is_loopback
 from node.host.inherited_listeners import LISTENERS
 from node.join_port.port import JoinPort
+from node.version import CONSUL_VERSION
 
 log = logging.getLogger("lictor.join")
 
 NO_CLUSTER = "No known Consul servers: this agent is waiting for `lictor join ADDRESS`"
+NO_DEV_SERVER = (
+    "no -dev server without `encrypt` responds at {}: an agent without that key can join only such a server, on "
+    "loopback. Otherwise set the same `encrypt` key on all agents"
+)
+ALIVE = 1
+WAITING_TAG = "waiting"
+"""The member tag of an agent that has not joined yet."""
 
 
 class WaitingApi:
@@ -24,6 +33,7 @@ class WaitingApi:
         app = web.Application()
         app.router.add_put("/v1/agent/join/{address:.*}", self._join)
         app.router.add_get("/v1/agent/members", self._members)
+        app.router.add_get("/v1/agent/self", self._self)
         app.router.add_route("*", "/{path:.*}", self._reject)
         self._runner = web.AppRunner(app, access_log=None)
 
@@ -44,12 +54,24 @@ class WaitingApi:
     async def _join(self, request: web.Request) -> web.Response:
         address = request.match_info["address"]
         if not await self._port.is_reachable(address):
-            return web.Response(status=500, text=f"no agent with the same `encrypt` key responds at {address}")
+            text = NO_DEV_SERVER if self._port.keyless else "no agent with the same `encrypt` key responds at {}"
+            return web.Response(status=500, text=text.format(address))
         self.addresses.append(address)
         return web.Response()
 
     async def _members(self, _request: web.Request) -> web.Response:
-        return web.json_response([])
+        return web.json_response([self._member()])
+
+    async def _self(self, _request: web.Request) -> web.Response:
+        """Return the part of ``/v1/agent/self`` that is known without a cluster."""
+        local = self._port.local
+        config = {"Datacenter": local.datacenter, "NodeName": local.node, "Server": local.server}
+        return web.json_response({"Config": config | {"Version": CONSUL_VERSION}, "Member": self._member()})
+
+    def _member(self) -> dict[str, Any]:
+        local = self._port.local
+        tags = {"role": "consul" if local.server else "node", "dc": local.datacenter, WAITING_TAG: "1"}
+        return {"Name": local.node, "Addr": local.address, "Port": local.join_port, "Tags": tags, "Status": ALIVE}
 
     async def _reject(self, _request: web.Request) -> web.Response:
         return web.Response(status=500, text=NO_CLUSTER)

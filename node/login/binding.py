@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from node.errors import BadRequest, Refused
@@ -105,7 +105,8 @@ def check_rule(rule: BindingRule, method: AuthMethod) -> None:
         raise BadRequest("Invalid Binding Rule: no BindName is set")
     if rule.bind_vars is not None and rule.bind_type != TEMPLATED_POLICY:
         raise BadRequest(f"Invalid Binding Rule: BindVars applies only to BindType {TEMPLATED_POLICY}: remove it")
-    declared = empty_identity(method.config)
+    declared = empty_identity(method)
+    roots = declared.selectable()
     try:
         if rule.selector:
             for comparison in comparisons(rule.selector):
@@ -113,12 +114,14 @@ def check_rule(rule: BindingRule, method: AuthMethod) -> None:
                     "contains",
                     "empty",
                 )  # "team" in value
-                if comparison.path[0] not in ("value", "list") or not (tests_presence or len(comparison.path) == 2):
-                    raise BadFilter(f"{'.'.join(comparison.path)[:80]!r} is neither value.NAME nor list.NAME")
-            compile_filter(rule.selector)(declared.selectable())
+                if comparison.path[0] not in roots or not (tests_presence or len(comparison.path) == 2):
+                    expected = " nor ".join(f"{root}.NAME" for root in roots)
+                    negation = "neither" if len(roots) > 1 else "not"
+                    raise BadFilter(f"{'.'.join(comparison.path)[:80]!r} is {negation} {expected}")
+            compile_filter(rule.selector)(roots)
     except BadFilter as error:
         raise BadRequest(f"invalid Binding Rule: Selector is invalid: {error}") from None
-    example = Identity(dict.fromkeys(declared.values, "fake"), declared.lists)
+    example = replace(declared, values=dict.fromkeys(declared.values, "fake"))
     try:
         _name(rule, example)
         if rule.bind_type == TEMPLATED_POLICY:
@@ -129,7 +132,7 @@ def check_rule(rule: BindingRule, method: AuthMethod) -> None:
 
 def _interpolate(text: str, identity: Identity) -> str:
     """Interpolate claims into a string. Raises BadRequest."""
-    names = {f"value.{name}": value for name, value in identity.values.items()}
+    names = {f"{identity.prefix}.{name}": value for name, value in identity.values.items()}
 
     def value_of(expression: str) -> str | None:
         value = names.get(expression)

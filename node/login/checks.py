@@ -11,8 +11,9 @@ import msgspec
 
 from node.errors import BadRequest, Refused
 from node.login.fetch import checked_url, tls_context_for
+from node.login.kubernetes import api_server_url
 from node.login.verify import SIGNING_ALGORITHMS, pem_key
-from raftstate.model.auth_method import GLOBAL, JWT, LOCAL, OIDC, TYPES, AuthMethod, MethodConfig
+from raftstate.model.auth_method import GLOBAL, JWT, KUBERNETES, LOCAL, OIDC, TYPES, AuthMethod, MethodConfig
 from raftstate.model.durations import format_duration, input_duration_s
 
 TTL_MIN_S, TTL_MAX_S = 60.0, 24 * 3600.0
@@ -29,13 +30,14 @@ _OIDC_ONLY = (
     "OIDCClientUsePKCE",
     "AllowedRedirectURIs",
 )
+_KUBERNETES_FIELDS = ("Host", "CACert")
 _SOURCES = ("JWTValidationPubKeys", "JWKSURL", "OIDCDiscoveryURL")
 
 
 def check_method(method: AuthMethod, *, has_secret: bool) -> None:
     """Raise BadRequest for a method that nobody could log in with.
 
-    ``has_secret`` is whether it has an OIDCClientSecret.
+    ``has_secret`` is whether it has an OIDCClientSecret or a ServiceAccountJWT.
     """
     try:
         _check(method, has_secret=has_secret)
@@ -51,8 +53,11 @@ def _check(method: AuthMethod, *, has_secret: bool) -> None:
     if method.max_token_ttl_s and not TTL_MIN_S <= method.max_token_ttl_s <= TTL_MAX_S:
         raise ValueError(f"MaxTokenTTL {format_duration(method.max_token_ttl_s)} must be between 1m and 24h")
     config = method.config
+    if method.type == KUBERNETES:
+        _check_kubernetes(config, has_secret=has_secret)
+        return
     provided: dict[str, Any] = msgspec.to_builtins(config) | ({"OIDCClientSecret": True} if has_secret else {})
-    for name in _JWT_ONLY if method.type == OIDC else _OIDC_ONLY:
+    for name in (*(_JWT_ONLY if method.type == OIDC else _OIDC_ONLY), *_KUBERNETES_FIELDS):
         if name in provided:
             raise ValueError(f"{name!r} must not be set for type {method.type!r}")
     if method.type == JWT:
@@ -63,6 +68,18 @@ def _check(method: AuthMethod, *, has_secret: bool) -> None:
             if name not in provided:
                 raise ValueError(f"{name!r} must be set for type {OIDC!r}")
     _check_values(config)
+
+
+def _check_kubernetes(config: MethodConfig, *, has_secret: bool) -> None:
+    provided = msgspec.to_builtins(config)
+    for name in provided:
+        if name not in _KUBERNETES_FIELDS:
+            raise ValueError(f"{name!r} must not be set for type {KUBERNETES!r}")
+    for name, value in (("Host", config.host), ("CACert", config.ca_cert), ("ServiceAccountJWT", has_secret)):
+        if not value:
+            raise ValueError(f"Config.{name} is required for type {KUBERNETES!r}")
+    api_server_url(config.host)
+    tls_context_for(config.ca_cert, "CACert")
 
 
 def _check_values(config: MethodConfig) -> None:

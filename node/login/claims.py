@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from node.errors import Refused
-from raftstate.model.auth_method import MethodConfig
+from raftstate.model.auth_method import KUBERNETES, AuthMethod, MethodConfig
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,21 +22,33 @@ class Identity:
     lists: dict[str, list[str]] = field(default_factory=dict)
     missing: frozenset[str] = frozenset()
     """The names of values whose claims the bearer lacks."""
+    prefix: str = "value"
+    """What precedes the names of `values` in binding rules."""
 
     def selectable(self) -> dict[str, Any]:
         """Return the row that selectors are evaluated against; ``"team" in value`` tests whether the claim exists."""
-        return {"value": {name: self.values[name] for name in self.values.keys() - self.missing}, "list": self.lists}
+        values = {name: self.values[name] for name in self.values.keys() - self.missing}
+        return {self.prefix: values} | ({"list": self.lists} if self.prefix == "value" else {})
 
 
-def empty_identity(config: MethodConfig) -> Identity:
-    """Return the identity of a bearer without any claims."""
+def service_account(namespace: str, name: str, uid: str) -> Identity:
+    """Return the identity of a Kubernetes service account."""
+    return Identity({"namespace": namespace, "name": name, "uid": uid}, prefix="serviceaccount")
+
+
+def empty_identity(method: AuthMethod) -> Identity:
+    """Return an identity with all the names that the method's binding rules may use, and no values."""
+    return service_account("", "", "") if method.type == KUBERNETES else _without_claims(method.config)
+
+
+def _without_claims(config: MethodConfig) -> Identity:
     values = dict.fromkeys(config.claim_mappings.values(), "")
     return Identity(values, {name: [] for name in config.list_claim_mappings.values()})
 
 
 def identity_of(claims: dict[str, Any], config: MethodConfig) -> Identity:
     """Return the identity for these claims. Raises Refused for a claim that is not a string or a list of strings."""
-    identity, present = empty_identity(config), set()
+    identity, present = _without_claims(config), set()
     for claim, name in config.claim_mappings.items():
         if (value := _claim(claims, claim)) is not None:
             identity.values[name] = _text(value, claim)

@@ -36,7 +36,7 @@ _HEADERS = {"Accept": "application/json", "Accept-Encoding": "identity"}
 
 
 class BadStatus(Refused):
-    """A response with a status other than 200."""
+    """A response with a status that indicates failure."""
 
     def __init__(self, display_url: str, status: int) -> None:
         advice = ": redirects are not followed, so use the final URL" if status in _REDIRECTS else ""
@@ -72,14 +72,16 @@ async def fetch_json(
     tls: ssl.SSLContext,
     *,
     form: Mapping[str, str] | None = None,
+    json: Mapping[str, Any] | None = None,
     headers: Mapping[str, str] | None = None,
     client: tuple[str, str] | None = None,
     bytes_max: int = BYTES_MAX,
     timeout_s: float = TIMEOUT_S,
     connect_timeout_s: float = 0.0,
 ) -> dict[str, Any]:
-    """GET a URL, or POST a form to it; return the JSON object. Redirects are not followed. Raises Refused, BadStatus.
+    """GET a URL, or POST a form or JSON to it; return the JSON object. Raises Refused, BadStatus.
 
+    Redirects are not followed.
     ``client``: the ID and secret of an OAuth client, encoded as in RFC 6749, section 2.3.1.
     """
     display_url = str(url.with_query(None))
@@ -97,7 +99,12 @@ async def fetch_json(
                 timeout=aiohttp.ClientTimeout(total=timeout_s, sock_connect=connect_timeout_s or None),
             ) as session,
             session.request(
-                "GET" if form is None else "POST", url, data=form, ssl=tls, allow_redirects=False
+                "GET" if form is None and json is None else "POST",
+                url,
+                data=form,
+                json=json,
+                ssl=tls,
+                allow_redirects=False,
             ) as response,
         ):
             async for chunk in response.content.iter_any():
@@ -109,7 +116,7 @@ async def fetch_json(
         raise Refused(f"{display_url} did not respond within {timeout_s:g} s", http_status=502) from None
     except (aiohttp.ClientError, OSError, ValueError) as error:
         raise Refused(f"cannot fetch {display_url}: {reason_of(error.__cause__ or error)}", http_status=502) from None
-    if status != 200:
+    if status != 200 and (status != 201 or json is None):
         raise BadStatus(display_url, status)
     try:
         return msgspec.json.decode(bytes(data).removeprefix(codecs.BOM_UTF8), type=dict[str, Any])

@@ -1,8 +1,4 @@
-"""Autopilot: server health in Consul's format, and which failed servers may be removed. Pure.
-
-The replicated `AutopilotConfig` holds what an operator can set. The other fields of Consul's configuration are
-read-only; `settings_response` returns their fixed values.
-"""
+"""Autopilot: server health in Consul's format, and which failed servers may be removed. Pure."""
 
 from __future__ import annotations
 
@@ -25,13 +21,13 @@ def settings_response(config: AutopilotConfig, liveness: Liveness) -> AutopilotS
     """Return Consul's ``/v1/operator/autopilot/configuration``, plus the delay before removing dead servers."""
     return {
         "CleanupDeadServers": config.cleanup_dead_servers,
-        "LastContactThreshold": format_duration(liveness.node_ttl_s),
+        "LastContactThreshold": format_duration(config.last_contact_threshold_s or liveness.node_ttl_s),
         "MaxTrailingLogs": config.max_trailing_logs,
         "MinQuorum": config.min_quorum,
-        "ServerStabilizationTime": "0s",  # a server votes as soon as it has caught up
-        "RedundancyZoneTag": "",
-        "DisableUpgradeMigration": True,
-        "UpgradeVersionTag": "",
+        "ServerStabilizationTime": format_duration(config.server_stabilization_time_s),
+        "RedundancyZoneTag": config.redundancy_zone_tag,
+        "DisableUpgradeMigration": config.disable_upgrade_migration,
+        "UpgradeVersionTag": config.upgrade_version_tag,
         "RemoveServerAfter": format_duration(liveness.remove_server_after_s),
         "CreateIndex": config.create_index,
         "ModifyIndex": config.modify_index,
@@ -52,8 +48,10 @@ def health(
 
     `alive` reports whether a node's heartbeats arrive and `version` returns its version. `names` has the servers'
     node names by id, and `since` when each server's health last changed. A server is healthy if it follows the leader
-    of this term, over a working connection, and has responded within `last_contact_max_s`.
+    of this term, over a working connection, and has responded within the configured threshold, which defaults to
+    `last_contact_max_s`.
     """
+    last_contact_max_s = config.last_contact_threshold_s or last_contact_max_s
     servers: list[AutopilotServer] = []
     healthy_voters = voters = 0
     for member in status.members:

@@ -17,6 +17,8 @@ def join_settings(config: ClusterConfig) -> str:
         "acl_default_policy": config.acl_default_policy,
         "leaf_ttl": format_duration(config.leaf_ttl_s),
     }
+    if config.acl_key_list_policy:  # only if set, because older agents reject the key
+        cluster["acl_key_list_policy"] = True
     liveness = {
         "heartbeat": format_duration(config.liveness.heartbeat_s),
         "node_ttl": format_duration(config.liveness.node_ttl_s),

@@ -32,6 +32,7 @@ class KnownNodes:
 
     def __init__(self, replica: Replica, liveness: Liveness) -> None:
         self._replica, self._liveness = replica, liveness
+        replica.stabilization_s = lambda: self._autopilot().server_stabilization_time_s
 
     @property
     def store(self) -> Any:

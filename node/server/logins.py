@@ -17,7 +17,6 @@ import time
 import uuid
 from collections.abc import Mapping
 from secrets import token_urlsafe
-from typing import Any
 
 import msgspec
 
@@ -26,13 +25,14 @@ from node.backend import Backend
 from node.errors import BadRequest, Refused
 from node.login.binding import Bindings, bind, check_rule
 from node.login.checks import check_method
-from node.login.claims import identity_of
+from node.login.claims import Identity, identity_of
+from node.login.kubernetes import ApiServer
 from node.login.provider import Provider
 from node.operator_rpcs import Login, LoginCallback, LoginUrl, Logout, NewToken
 from node.server.token_secrets import TokenSecrets, method_name
 from raftstate.clock import utc_now
 from raftstate.model.acl import Policy, Role, Token
-from raftstate.model.auth_method import GLOBAL, OIDC, AuthMethod, BindingRule
+from raftstate.model.auth_method import GLOBAL, JWT, KUBERNETES, OIDC, AuthMethod, BindingRule
 from raftstate.state import commands as c
 
 log = logging.getLogger("lictor.acl")
@@ -72,7 +72,9 @@ class Logins:
         has_secret = bool(method.sealed_secret) or (
             existing.raw is not None and bool(existing.decode(AuthMethod).sealed_secret)
         )
-        check_method(method, has_secret=has_secret and method.type == OIDC)
+        check_method(method, has_secret=has_secret and method.type != JWT)
+        if method.type == KUBERNETES:
+            return  # as in Consul, the API server need not exist yet
         try:
             await Provider(method).check()
         except Refused as error:
@@ -89,8 +91,11 @@ class Logins:
                 f"auth method {method.name} is of type {OIDC}: log in with a browser, using POST "
                 "/v1/acl/oidc/auth-url"
             )
-        claims = await self._provider(method).claims(request.bearer_token)
-        return await self._create_token(method, claims, "token created via login", request.meta)
+        if method.type == KUBERNETES:
+            identity = await ApiServer(method, self._secret_of(method)).identity(request.bearer_token)
+        else:
+            identity = identity_of(await self._provider(method).claims(request.bearer_token), method.config)
+        return await self._create_token(method, identity, "token created via login", request.meta)
 
     async def url(self, request: LoginUrl) -> str:
         """Return the provider's URL for a browser login."""
@@ -117,12 +122,11 @@ class Logins:
                 "Provider login failed: ClientNonce does not match the one that started this login", http_status=403
             )
         method = await self._get_method(request.method)
-        name = method_name(method.name)
-        secret = self._secrets.open({name: method.sealed_secret}).get(name, "")
         claims = await self._provider(method).claims_for(
-            request.code, state.redirect_uri, state.nonce, state.verifier, secret
+            request.code, state.redirect_uri, state.nonce, state.verifier, self._secret_of(method)
         )
-        return await self._create_token(method, claims, "token created via OIDC login", state.meta)
+        identity = identity_of(claims, method.config)
+        return await self._create_token(method, identity, "token created via OIDC login", state.meta)
 
     async def logout(self, request: Logout) -> bool:
         """Delete the caller's own token, if it comes from a login. Raises Refused (403)."""
@@ -144,6 +148,10 @@ class Logins:
             raise Refused(f"{NOT_FOUND}: auth method {name[:80]!r} not found", http_status=http_status)
         return result.decode(AuthMethod)
 
+    def _secret_of(self, method: AuthMethod) -> str:
+        name = method_name(method.name)
+        return self._secrets.open({name: method.sealed_secret}).get(name, "")
+
     def _provider(self, method: AuthMethod) -> Provider:
         existing = self._providers.get(method.name)
         if existing is None or existing.method != method:
@@ -158,9 +166,9 @@ class Logins:
             return None
 
     async def _create_token(
-        self, method: AuthMethod, claims: dict[str, Any], description: str, meta: Mapping[str, str]
+        self, method: AuthMethod, identity: Identity, description: str, meta: Mapping[str, str]
     ) -> NewToken:
-        bindings = await self._bindings(method, claims)
+        bindings = await self._bindings(method, identity)
         if not bindings:
             log.info("acl: rejected a login with auth method %s: no binding rule matches", method.name)
             raise Refused("Permission denied: no binding rule of the auth method matches", http_status=403)
@@ -186,13 +194,13 @@ class Logins:
         (await self._backend.apply(c.UpsertToken(row, cas_index=0))).unwrap()
         return {"accessor_id": accessor_id, "secret": secret}
 
-    async def _bindings(self, method: AuthMethod, claims: dict[str, Any]) -> Bindings:
+    async def _bindings(self, method: AuthMethod, identity: Identity) -> Bindings:
         rules = await self._backend.query("acl.binding_rules", {"auth_method": method.name})
         roles = await self._backend.query("acl.roles")
         policies = await self._backend.query("acl.policies")
         return bind(
             rules.decode(list[BindingRule]),
-            identity_of(claims, method.config),
+            identity,
             roles={row.name: row.id for row in roles.decode(list[Role])},
             policies={row.name: row.id for row in policies.decode(list[Policy])},
             datacenter=self._datacenter,

@@ -351,7 +351,12 @@ class ServerNode:
         handlers.add(LoginUrl, logins.url)
         handlers.add(LoginCallback, logins.callback)
         self.tokens_required = TokenRequirement(lambda: self.nodes.store, apply)
-        return RpcAuthorizer(tokens, self._query_locally, tokens_required=self.tokens_required.is_required)
+        return RpcAuthorizer(
+            tokens,
+            self._query_locally,
+            tokens_required=self.tokens_required.is_required,
+            key_list_policy=self.config.acl_key_list_policy,
+        )
 
     def _make_acme_orders(self, secrets: TokenSecrets, keys: GatewayKeys) -> CertificateOrders:
         return CertificateOrders(

@@ -17,6 +17,7 @@ from dataclasses import dataclass
 
 from node.config import CLIENT, SERVER
 from node.errors import PkiError
+from node.join_port.secret import PUBLIC_JOIN_KEY
 
 PREFIX = "lictor-join-"
 SECRET_BYTES = 16
@@ -93,6 +94,8 @@ def derive_token(cluster_key: bytes, public_part: bytes, now: float, shared_key:
         raise PkiError(
             "this server has no `encrypt` key: set the same key as on the joining host, and restart the server"
         )
+    if shared and role != CLIENT and shared_key == PUBLIC_JOIN_KEY:
+        raise PkiError("a server cannot join without an `encrypt` key: set the same key on all servers")
     return create_token(shared_key if shared else cluster_key, role, expires_at, shared=shared)
 
 

@@ -2,14 +2,24 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Mapping
+from typing import ClassVar
+
 import msgspec
 
 from raftstate.model.acl import TemplateVariables
 from raftstate.model.wire import Row, Wire
 
-JWT, OIDC = "jwt", "oidc"
-TYPES = (JWT, OIDC)
+JWT, OIDC, KUBERNETES = "jwt", "oidc", "kubernetes"
+TYPES = (JWT, OIDC, KUBERNETES)
 LOCAL, GLOBAL = "local", "global"
+_JWT_SYNTAX = re.compile(r"[\w-]+\.[\w-]+\.[\w-]+", re.ASCII)
+
+
+def is_jwt(text: str) -> bool:
+    """Whether a string has the syntax of a signed JWT. Surrounding whitespace, as in a file, is allowed."""
+    return _JWT_SYNTAX.fullmatch(text.strip()) is not None
 
 
 class MethodConfig(Wire, frozen=True, omit_defaults=True):
@@ -41,6 +51,14 @@ class MethodConfig(Wire, frozen=True, omit_defaults=True):
     """None means true."""
     allowed_redirect_uris: tuple[str, ...] = msgspec.field(default=(), name="AllowedRedirectURIs")
 
+    host: str = ""
+    """The Kubernetes API server: a URL, ``HOST`` or ``HOST:PORT``."""
+    ca_cert: str = msgspec.field(default="", name="CACert")
+    service_account_jwt: str = msgspec.field(default="", name="ServiceAccountJWT")
+    """Empty in the stored row, which holds it encrypted in `AuthMethod.sealed_secret`."""
+
+    field_levels: ClassVar[Mapping[str, int]] = {"host": 2, "ca_cert": 2, "service_account_jwt": 2}
+
 
 class AuthMethod(Row, frozen=True):
     """Which JWTs are accepted at login, and the properties of the ACL tokens issued for them."""
@@ -50,7 +68,7 @@ class AuthMethod(Row, frozen=True):
     """One of `TYPES`."""
     config: MethodConfig = MethodConfig()
     sealed_secret: bytes = b""
-    """``OIDCClientSecret``, encrypted under the cluster key."""
+    """``OIDCClientSecret`` or ``ServiceAccountJWT``, encrypted under the cluster key."""
     display_name: str = ""
     description: str = ""
     max_token_ttl_s: float = 0.0

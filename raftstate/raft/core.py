@@ -72,6 +72,8 @@ class RaftCore(SnapshotTransfer):
         self._transfer: tuple[str, float, TransferDone] | None = None
         """The leadership transfer in progress: (target, deadline, callback)."""
         self._timeout_now_sent = False
+        self.stabilization_s: Callable[[], float] = lambda: 0.0
+        """Returns how long a learner must stay caught up before it becomes a voter."""
         self._apply_waiters: list[tuple[int, ReadDone]] = []
         """Confirmed reads that wait for the state machine."""
         snapshot = snapshots.latest()
@@ -111,7 +113,7 @@ class RaftCore(SnapshotTransfer):
             for peer, progress in self._progress.items():
                 if progress.snapshot is not None:
                     self._resend_stalled_snapshot(peer, progress)
-            self._promote_learner()
+            self._promote_learner(now)
         if self._transfer is not None and now >= self._transfer[1]:
             self._end_transfer(TransferFailed(f"{self._transfer[0]!r} did not take over in time: try again"))
 
@@ -231,15 +233,21 @@ class RaftCore(SnapshotTransfer):
             raise MembershipRefused(reason)
         self._append_members(after, done)
 
-    def _promote_learner(self) -> None:
-        """Promote one caught-up learner to voter."""
-        if not self.membership_committed or self._transfer is not None:
-            return
+    def _promote_learner(self, now: float) -> None:
+        """Promote one learner that has been caught up for `stabilization_s` to voter."""
         for member in self.members.all:
             progress = self._progress.get(member.id)
-            if member.voter or progress is None or progress.probing or progress.snapshot is not None:
+            if member.voter or progress is None:
                 continue
-            if progress.match and progress.match + self.config.learner_lag_max >= self.last_index:
+            stabilization_s = self.stabilization_s()
+            is_silent = progress.disconnected or now - progress.heard_at > self.config.election_timeout_max_s
+            is_behind = not progress.match or progress.match + self.config.learner_lag_max < self.last_index
+            if progress.probing or progress.snapshot is not None or is_behind or (stabilization_s and is_silent):
+                progress.caught_up_at = None
+                continue
+            if progress.caught_up_at is None:
+                progress.caught_up_at = now
+            if now - progress.caught_up_at >= stabilization_s and self.membership_committed and not self._transfer:
                 voter = Member(member.id, member.address, True)
                 self._append_members(self.members.put(voter), lambda _value, _error: None)
                 return

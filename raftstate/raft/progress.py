@@ -93,6 +93,8 @@ class Progress:
     """When the follower's last reply in our term arrived, by our clock."""
     disconnected: bool = False
     """Whether the connection to the follower broke after that reply."""
+    caught_up_at: float | None = None
+    """Since when a learner has been caught up without interruption."""
     acked_round: int = 0
     stalled_rounds: int = 0
     """The number of heartbeat replies since the follower's last reply to an append."""

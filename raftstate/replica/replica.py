@@ -80,6 +80,8 @@ class Replica:
         self._data_dir_locked_at, self._recovery = data_dir_locked_at, recovery
         self._on_failure = on_failure
         self._core: RaftCore | None = None
+        self.stabilization_s: Callable[[], float] = lambda: 0.0
+        """See `RaftCore.stabilization_s`."""
         self._driver: Driver | None = None
         self._syncs = GroupSync()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -137,6 +139,7 @@ class Replica:
         self.reads.started()
         self.wait_reason = ""
         self._core.backup = LogRestore(self.machine.restorer, self._replaced_by_backup)
+        self._core.stabilization_s = lambda: self.stabilization_s()  # noqa: PLW0108 - it may be set later
         self._syncs.open()
         self._driver = Driver(
             self._core,

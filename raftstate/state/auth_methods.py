@@ -53,6 +53,8 @@ def upsert_method(step: Step, command: UpsertAuthMethod) -> bool:
         raise Refused(INVALID, "the Type field of an Auth Method is immutable: create a new one")
     if method.config.oidc_client_secret:
         raise Refused(INVALID, "OIDCClientSecret is never stored in plaintext: it must be encrypted")
+    if method.config.service_account_jwt:
+        raise Refused(INVALID, "ServiceAccountJWT is never stored in plaintext: it must be encrypted")
     require_text(method.display_name, "DisplayName")
     require_description(method.description, "Description", TEXT_MAX)
     step.put(methods, method, METHODS)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from raftstate.model.autopilot import AutopilotConfig
 from raftstate.state.commands import SetAutopilot
+from raftstate.state.names import require_text
 from raftstate.state.refusal import INVALID, Refused
 from raftstate.state.result import ReadResult
 from raftstate.state.step import Step, cas_matches
@@ -11,6 +12,7 @@ from raftstate.state.store import Store
 
 TRAILING_LOGS_MAX = 1_000_000_000
 SERVERS_MAX = 99
+THRESHOLD_S_MAX = 24 * 3600.0
 
 
 def put(step: Step, command: SetAutopilot) -> bool:
@@ -23,6 +25,14 @@ def put(step: Step, command: SetAutopilot) -> bool:
         raise Refused(INVALID, f"MaxTrailingLogs must be from 1 to {TRAILING_LOGS_MAX}")
     if not 0 <= config.min_quorum <= SERVERS_MAX:
         raise Refused(INVALID, f"MinQuorum must be from 0 to {SERVERS_MAX}")
+    for name, seconds in (
+        ("LastContactThreshold", config.last_contact_threshold_s),
+        ("ServerStabilizationTime", config.server_stabilization_time_s),
+    ):
+        if not 0 <= seconds <= THRESHOLD_S_MAX:
+            raise Refused(INVALID, f"{name} must be from 0s to 24h")
+    require_text(config.redundancy_zone_tag, "RedundancyZoneTag")
+    require_text(config.upgrade_version_tag, "UpgradeVersionTag")
     step.put(step.store.autopilot, config, ("autopilot",))
     return True
 

@@ -1,4 +1,7 @@
-"""Hosts join with a shared secret, even if the cluster was bootstrapped without it or with a different one."""
+"""Hosts join with a shared secret, even if the cluster was bootstrapped without it or with a different one.
+
+Without a secret, an agent can join only a development server on loopback.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +10,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -15,6 +19,9 @@ from cli.client import Api
 from cli.demo.stage import wait_until
 from cli.errors import CliError
 from cli.main import main
+from node.errors import PkiError
+from node.join_port.secret import PUBLIC_JOIN_KEY
+from node.tls.join_tokens import create_token, derive_token
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 
@@ -45,10 +52,10 @@ def has_members(api: Api, *names: str) -> bool:
         return False
 
 
-def join_by_command(http: str, server: str) -> None:
+def join_by_command(http: str, name: str, server: str) -> None:
     """Tell the agent that serves its API at `http` of another one."""
     api = Api(http, wait_s=PATIENCE_S)
-    assert wait_until(lambda: has_members(api), 2 * PATIENCE_S)
+    assert wait_until(lambda: has_members(api, name), 2 * PATIENCE_S)
     with pytest.raises(CliError, match="no agent with the same `encrypt` key responds"):
         api.put("/v1/agent/join/127.0.0.1:1")
     assert wait_until(lambda: main(["join", "-http-addr", http, server]) == 0, 2 * PATIENCE_S)
@@ -69,7 +76,7 @@ def test_hosts_join_with_a_secret_that_was_added_or_changed_later(tmp_path: Path
         known.append(name)
         with agent(tmp_path / "first", *server, f"-encrypt={key}"), agent(tmp_path / name, *client):
             if not number:  # it waits to be told of a server
-                join_by_command(f"127.0.0.1:{others[0]}", f"127.0.0.1:{join}")
+                join_by_command(f"127.0.0.1:{others[0]}", name, f"127.0.0.1:{join}")
             assert wait_until(lambda: has_members(api, *known), 2 * PATIENCE_S), "see the logs"
 
 
@@ -91,3 +98,39 @@ def test_a_host_joins_the_addresses_that_a_command_prints(tmp_path: Path) -> Non
         with suppress(CliError):
             api.put(f"/v1/agent/join/exec=touch {marker}")
         assert not marker.exists()
+
+
+def test_an_agent_without_a_secret_joins_only_a_development_server(tmp_path: Path) -> None:
+    http, rpc, join, other_http, other_rpc, other_join, client_http = free_ports(7)
+    dev = (
+        "-dev",
+        "-node=dev",
+        f"-http-port={http}",
+        f"-server-port={rpc}",
+        f"-serf-lan-port={join}",
+        "-grpc-port=-1",
+    )
+    other = ("-server", "-bootstrap", "-node=other", f"-http-port={other_http}", f"-server-port={other_rpc}",
+             f"-serf-lan-port={other_join}")  # fmt: skip
+    api, other_api, client = (Api(f"127.0.0.1:{port}", wait_s=1.0) for port in (http, other_http, client_http))
+    with (
+        agent(tmp_path / "dev", *dev),
+        agent(tmp_path / "other", *other),
+        agent(tmp_path / "client", "-node=client", f"-http-port={client_http}"),
+    ):
+        for one, name in ((api, "dev"), (other_api, "other"), (client, "client")):
+            assert wait_until(partial(has_members, one, name), 2 * PATIENCE_S), name
+        assert client.get("/v1/agent/self").json()["Config"]["NodeName"] == "client"
+        with pytest.raises(CliError, match="no -dev server without `encrypt` responds"):
+            client.put(f"/v1/agent/join/127.0.0.1:{other_join}")
+        assert main(["join", "-http-addr", f"127.0.0.1:{client_http}", f"127.0.0.1:{join}"]) == 0
+        assert wait_until(lambda: has_members(client, "dev", "client"), 2 * PATIENCE_S)
+        api.put("/v1/kv/greeting", b"hello")
+        assert client.get("/v1/kv/greeting").json()[0]["Key"] == "greeting"
+
+
+def test_the_public_join_key_admits_no_server() -> None:
+    client, server = (create_token(PUBLIC_JOIN_KEY, role, 100, shared=True) for role in ("client", "server"))
+    assert derive_token(b"k" * 32, client.public_part, 0, PUBLIC_JOIN_KEY) == client
+    with pytest.raises(PkiError, match="a server cannot join without an `encrypt` key"):
+        derive_token(b"k" * 32, server.public_part, 0, PUBLIC_JOIN_KEY)

@@ -85,7 +85,16 @@ def test_servers_are_added_removed_moved_and_cleaned_up_in_a_running_cluster(tmp
                 api.put("/v1/operator/raft/peer", None, {"id": "server-9", "address": wrong})
         assert "server-9" not in voters(supervisor, third)
 
+        lictor(supervisor, other, "autopilot", "set-config", "-server-stabilization-time=1h")
         supervisor.start(["server-5"])  # this one asks by itself
+
+        def has_caught_up() -> bool:
+            servers = api.get("/v1/operator/autopilot/state").json()["Servers"].values()
+            return any(row["Name"] == "server-5" and row["Healthy"] for row in servers)
+
+        assert wait_until(has_caught_up, PATIENCE_S)
+        assert not wait_until(lambda: voters(supervisor, other)["server-5"], 0.5), "it must be stable for an hour"
+        lictor(supervisor, other, "autopilot", "set-config", "-server-stabilization-time=200ms")
         assert wait_until(lambda: voters(supervisor, other).get("server-5") is True, PATIENCE_S)
         supervisor.wait_ready(["server-5"], print)  # it votes before it serves its API
         assert lictor(supervisor, "server-5", "raft", "list-peers").count("true") == 5
@@ -128,8 +137,8 @@ def test_servers_are_added_removed_moved_and_cleaned_up_in_a_running_cluster(tmp
         assert (
             api.put("/v1/operator/autopilot/configuration", stale, {"cas": str(found["ModifyIndex"])}).json() is False
         )
-        with pytest.raises(CliError, match='ServerStabilizationTime can only be "0s"'):
-            api.put("/v1/operator/autopilot/configuration", {**stale, "ServerStabilizationTime": "10s"})
+        with pytest.raises(CliError, match="RemoveServerAfter can only be '4s'"):
+            api.put("/v1/operator/autopilot/configuration", {**stale, "RemoveServerAfter": "10s"})
         assert len(api.get("/v1/kv/k/", {"keys": ""}).json()) == 51
 
 

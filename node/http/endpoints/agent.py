@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import resource
+import shutil
 import time
 from contextlib import suppress
 
@@ -24,7 +25,17 @@ from node.reload import Changes
 from node.server_names import SERVER_SERVICE, node_names
 from node.version import CONSUL_BUILD_DATE, CONSUL_VERSION, ENVOY_VERSIONS
 from raftstate.model.address import host_port
-from raftstate.model.catalog import CRITICAL, NODE_WARNING, VERSION_META, WARNING, CatalogService, Check, Node
+from raftstate.model.catalog import (
+    CRITICAL,
+    NODE_WARNING,
+    SERF_HEALTH,
+    VERSION_META,
+    WARNING,
+    CatalogService,
+    Check,
+    Node,
+)
+from raftstate.model.input_warnings import warn
 from raftstate.model.wire import Wire
 from raftstate.state import commands
 
@@ -32,6 +43,8 @@ routes = Routes("agent", read=AGENT_READ, write=AGENT_WRITE)
 
 LOOKUP_TIMEOUT_S = 1.0
 """Timeout for cluster lookups whose results are optional in the response."""
+FORCE_LEAVE_WAIT_S_MAX = 8.0
+STILL_MEMBER_HEADER = "X-Lictor-Still-Member"
 ALIVE, FAILED = 1, 4
 SERF_PORT = 8301
 NO_LEADER = "this agent knows of no leader, so the status of the other nodes may be stale"
@@ -58,6 +71,8 @@ def _member(ctx: Context, node: Node, status: int, server_address: str, warning:
     }
     if server_address:
         tags |= {"port": port, "raft_vsn": "3"}
+    if ctx.agent.options.bootstrap and node.node == ctx.agent.options.node:
+        tags["bootstrap"] = "1"
     if version := node.meta.get(VERSION_META):
         tags["lictor"] = version
     if warning:
@@ -150,6 +165,8 @@ async def self_(ctx: Context, request: web.Request) -> web.StreamResponse:
             "DataDir": str(options.data_dir),
             "GRPCPort": options.grpc_port,
             "GRPCTLSPort": options.grpc_tls_port or -1,
+            "AdvertiseAddrLAN": member.addr,
+            "Logging": {"LogLevel": options.log_level},
             "SerfAdvertiseAddrLAN": f"tcp://{host_port(member.addr, member.port)}",
             "OpenFilesMax": resource.getrlimit(resource.RLIMIT_NOFILE)[1],
         },
@@ -170,10 +187,19 @@ async def self_(ctx: Context, request: web.Request) -> web.StreamResponse:
 async def host(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Basic information about the host."""
     usage = resource.getrusage(resource.RUSAGE_SELF)
+    data_dir = ctx.agent.options.data_dir
+    disk = await asyncio.to_thread(shutil.disk_usage, data_dir)
     body: AgentHost = {
         "Memory": {"rssMax": usage.ru_maxrss * 1024},
         "CPU": [],
         "Host": {"hostname": ctx.agent.options.node},
+        "Disk": {
+            "path": str(data_dir),
+            "total": disk.total,
+            "free": disk.free,
+            "used": disk.used,
+            "usedPercent": 100 * disk.used / max(disk.used + disk.free, 1),
+        },
         "CollectionTime": time.time_ns(),
         "Errors": None,
     }
@@ -234,7 +260,7 @@ async def leave(ctx: Context, request: web.Request) -> web.StreamResponse:
         raise NotSupported("Leaving on request", "stop the process with SIGTERM")
     reason = await ctx.agent.leave()
     asyncio.get_running_loop().call_later(0.1, ctx.options.on_leave)
-    return empty({"X-Lictor-Still-Member": ascii(reason)[1:-1]} if reason else None)
+    return empty({STILL_MEMBER_HEADER: ascii(reason)[1:-1]} if reason else None)
 
 
 @routes.add("PUT", "/v1/agent/join/{address:.*}")
@@ -246,15 +272,31 @@ async def join(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 @routes.add("PUT", "/v1/agent/force-leave/{node:.*}", access=OPERATOR_WRITE)
 async def force_leave(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Remove a failed node from the catalog."""
+    """Remove a failed node from the catalog.
+
+    As in Consul, a node whose agent is running stays a member. The response then has a warning.
+    """
     name = request.match_info["node"]
     catalog = await ctx.backend.query("catalog.node", {"node": name})
     if catalog.raw is None:
         raise HttpError(500, f"agent: No node found with name '{name}'")
-    if any(member.name == name and member.status == ALIVE for member in await members(ctx)):
-        raise HttpError(500, f"node {name!r} is alive: stop its agent first")
+    if name == ctx.agent.options.node or await _stays_alive(ctx, name):
+        warn(f"node {name!r} is alive and stays a member: run `lictor leave` on it, or stop its agent first")
+        return empty({STILL_MEMBER_HEADER: "its agent is running"})
     await write(ctx, request, commands.DeregisterNode(node=name))
     return empty()
+
+
+async def _stays_alive(ctx: Context, name: str) -> bool:
+    """Whether a node has an agent that keeps sending heartbeats. One that was just stopped still looks alive."""
+    loop = asyncio.get_running_loop()
+    deadline, index = loop.time() + min(ctx.options.node_ttl_s + 1, FORCE_LEAVE_WAIT_S_MAX), 0
+    while (wait_s := deadline - loop.time()) > 0:
+        result = await ctx.unfiltered.query("health.node", {"node": name}, min_index=index, wait_s=wait_s)
+        checks, index = result.decode(list[Check]), result.index
+        if not any(row.check_id == SERF_HEALTH and row.status != CRITICAL for row in checks):
+            return False
+    return True
 
 
 class TokenBody(Wire, frozen=True):

@@ -115,6 +115,9 @@ async def _decide(ctx: Context, source: SpiffeId, body: Authorize) -> tuple[bool
         default = ctx.agent.options.default_allow
         policy = intentions.memo("policy", lambda: compile_policy(intentions.typed(Intention), default))
         decision = policy.decide_l4(Identity(service=source.service, serial=serial), body.target, "")
+        if decision.intention is None:  # Consul's wording, which clients compare
+            follows_acls = default == (ctx.access is None or bool(ctx.access.tokens.default))
+            return default, "Default behavior configured by ACLs" if follows_acls else "Default intention policy"
         return decision.allowed, decision.reason
 
 

@@ -38,7 +38,8 @@ routes = Routes("catalog", read=FILTER, write=COMMAND)
 @routes.add("GET", "/v1/catalog/datacenters", access=OPEN, response=list[str])
 async def datacenters(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The datacenters of the federation: this one first, then the others by round-trip time."""
-    return json_response(await federation.datacenters(ctx.unfiltered, ctx.datacenter))
+    headers = {"X-Cache": "MISS", "Age": "0"} if "cached" in request.query else None
+    return json_response(await federation.datacenters(ctx.unfiltered, ctx.datacenter), headers=headers)
 
 
 @routes.add("GET", "/v1/catalog/nodes", response=list[NodeRow])

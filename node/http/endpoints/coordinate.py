@@ -6,16 +6,20 @@ zone.
 
 from __future__ import annotations
 
+import asyncio
+from typing import Any, cast
+
 import msgspec
 from aiohttp import web
 
 from node.access.permissions import node_write
+from node.backend import ReadMode
 from node.http.context import BODY, FILTER, OPEN_UNFILTERED, Context, Routes, requires_read
 from node.http.endpoints.registrations import check_datacenter
 from node.http.errors import BadRequest, HttpError
-from node.http.options import path_part
+from node.http.options import path_part, read_options
 from node.http.permit import COMMAND_AUTHORIZED, require_permissions
-from node.http.reading import query_response, read
+from node.http.reading import headers_of
 from node.http.respond import empty, json_response
 from node.http.responses.agent import DIMENSIONS, Coordinate, DatacenterCoords, NodeCoord
 from node.http.writing import body_as, write
@@ -43,6 +47,28 @@ async def _stored(ctx: Context) -> dict[str, Coordinate]:
     return {row.key.removeprefix(PREFIX): msgspec.json.decode(row.value or b"{}", type=Coordinate) for row in rows}
 
 
+async def _wait_for_change(ctx: Context, request: web.Request, name: str, params: dict[str, Any]) -> dict[str, str]:
+    """Run a blocking query on both a catalog query and the stored coordinates; return the response headers."""
+    options = read_options(request.query, request.headers)
+    mode = cast(ReadMode, options.mode)
+    queries = ((ctx.backend, name, params), (ctx.unfiltered, "kv.keys", {"prefix": PREFIX}))
+    if options.min_index:
+        waits = [
+            asyncio.ensure_future(
+                reads.query(query, arguments, mode=mode, min_index=options.min_index, wait_s=options.wait_s)
+            )
+            for reads, query, arguments in queries
+        ]
+        try:
+            await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            for wait in waits:
+                wait.cancel()
+            await asyncio.gather(*waits, return_exceptions=True)  # an error recurs in the queries below
+    catalog, stored = [await reads.query(query, arguments, mode=mode) for reads, query, arguments in queries]
+    return headers_of(catalog) | {"X-Consul-Index": str(max(catalog.index, stored.index, 1))}
+
+
 async def _entries(ctx: Context) -> list[NodeCoord]:
     """Return the coordinates of all nodes that run an agent or have a stored coordinate."""
     checks = await ctx.backend.query("health.state", {"state": "any"}, mode="stale")
@@ -68,19 +94,19 @@ async def datacenters(ctx: Context, request: web.Request) -> web.StreamResponse:
 @routes.add("GET", "/v1/coordinate/nodes", response=list[NodeCoord])
 async def nodes(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All nodes' coordinates."""
-    result = await read(ctx, request, "catalog.nodes")
-    return query_response(result, await _entries(ctx))
+    headers = await _wait_for_change(ctx, request, "catalog.nodes", {})
+    return json_response(await _entries(ctx), headers=headers)
 
 
 @routes.add("GET", "/v1/coordinate/node/{node:.*}", access=requires_read("node"), response=list[NodeCoord])
 async def node(ctx: Context, request: web.Request) -> web.StreamResponse:
     """One node's coordinates."""
     name = path_part(request, "node", "node name")
-    result = await read(ctx, request, "catalog.node", {"node": name}, rows=False)
+    headers = await _wait_for_change(ctx, request, "catalog.node", {"node": name})
     entries = [entry for entry in await _entries(ctx) if entry["Node"].lower() == name.lower()]
     if not entries:
-        raise HttpError(404, "", result.headers)
-    return query_response(result, entries)
+        raise HttpError(404, "", headers)
+    return json_response(entries, headers=headers)
 
 
 @routes.add("PUT", "/v1/coordinate/update", body=CoordinateBody)

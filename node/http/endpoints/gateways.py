@@ -138,8 +138,8 @@ async def gateway_services(ctx: Context, request: web.Request) -> web.StreamResp
             "GatewayKind": kind,
             "Port": listener.port,
             "Protocol": listener.protocol,
-            "Hosts": hosts if kind == INGRESS or "*" not in hosts else [host for host in hosts if host != "*"],
         }
+        | ({"Hosts": named} if (named := [host for host in hosts if kind == INGRESS or host != "*"]) else {})
         for service, listener, hosts in services_behind(name, entries, routed_to)
         if ctx.may_read("service", service)
     ]

@@ -14,7 +14,7 @@ from node.http.options import path_part, query_uint
 from node.http.reading import ReadResult, query_response, read
 from node.http.respond import json_response
 from node.http.writing import read_body, write
-from raftstate.acl import READ
+from raftstate.acl import LIST, READ
 from raftstate.model.kv import KVEntry
 from raftstate.state import commands
 
@@ -24,9 +24,11 @@ RESERVED_PREFIX = "_lictor/"
 
 
 def _permissions(ctx: Context, request: web.Request) -> tuple[Permission, ...]:
-    """A single key needs the read permission; lists are filtered."""
-    is_list = "recurse" in request.query or "keys" in request.query
-    return () if is_list else (Permission("key", READ, request.match_info["key"]),)
+    """A single key needs the read permission; lists are filtered, and may need the list permission."""
+    key = request.match_info["key"]
+    if "recurse" in request.query or "keys" in request.query:
+        return (Permission("key", LIST, key),) if ctx.options.key_list_policy else ()
+    return (Permission("key", READ, key),)
 
 
 def check_writable(key: str) -> None:

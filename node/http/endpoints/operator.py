@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import collections
-import json
-from collections.abc import Mapping
-from typing import Any, TypedDict
+from typing import TypedDict
 
 from aiohttp import web
 
@@ -15,10 +12,11 @@ from node.http.context import OPERATOR_READ, OPERATOR_WRITE, Context, Routes
 from node.http.errors import BadRequest, HttpError
 from node.http.instances import CatalogInstances
 from node.http.options import cas_index
+from node.http.reading import headers_of
 from node.http.respond import freshness, json_response
 from node.http.responses.common import FreshnessRow
 from node.http.writing import body_as, write
-from node.input.consul_json import is_neutral
+from node.input.consul_json import Duration
 from node.operator_rpcs import (
     AddPeer,
     AutopilotHealth,
@@ -36,9 +34,12 @@ from node.operator_rpcs import (
 )
 from node.server.autopilot import DEFAULTS, state
 from node.server.raft_servers import raft_servers
+from node.server_names import SERVER_SERVICE
 from raftstate.model.autopilot import AutopilotConfig
 from raftstate.model.catalog import Node
-from raftstate.model.wire import Wire, consul_name
+from raftstate.model.durations import format_duration
+from raftstate.model.input_warnings import warn
+from raftstate.model.wire import Wire
 from raftstate.state.commands import SetAutopilot
 
 
@@ -85,6 +86,8 @@ class UsageRow(TypedDict):
     Services: int
     ServiceInstances: int
     ConnectServiceInstances: dict[str, int]
+    BillableServiceInstances: int
+    """Consul's name for the instances that are neither proxies, gateways nor servers."""
 
 
 class Usage(FreshnessRow):
@@ -93,6 +96,9 @@ class Usage(FreshnessRow):
     Usage: dict[str, UsageRow]
 
 
+_MESH_KINDS = (
+    "api-gateway", "connect-native", "connect-proxy", "ingress-gateway", "mesh-gateway", "terminating-gateway",
+)  # fmt: skip
 routes = Routes("operator", read=OPERATOR_READ, write=OPERATOR_WRITE)
 
 
@@ -176,43 +182,48 @@ class AutopilotBody(IndexedBody, frozen=True):
     cleanup_dead_servers: bool = DEFAULTS.cleanup_dead_servers
     max_trailing_logs: int = DEFAULTS.max_trailing_logs
     min_quorum: int = DEFAULTS.min_quorum
-    last_contact_threshold: str | None = None
-    server_stabilization_time: str | None = None
-    redundancy_zone_tag: str | None = None
-    disable_upgrade_migration: bool | None = None
-    upgrade_version_tag: str | None = None
+    last_contact_threshold: Duration = 0.0
+    server_stabilization_time: Duration = 0.0
+    redundancy_zone_tag: str = ""
+    disable_upgrade_migration: bool = False
+    upgrade_version_tag: str = ""
     remove_server_after: str | None = None
-
-
-_READ_ONLY_FIELDS = {
-    "last_contact_threshold": "it is set by liveness.node_ttl in cluster.toml",
-    "server_stabilization_time": "a server becomes a voter as soon as it has caught up",
-    "redundancy_zone_tag": "redundancy zones are not supported",
-    "disable_upgrade_migration": "upgrade migration is not supported",
-    "upgrade_version_tag": "upgrade migration is not supported",
-    "remove_server_after": "it is set by liveness.remove_server_after in cluster.toml",
-}
-"""Fields that cannot be changed through the API, each with the reason."""
 
 
 @routes.add("PUT", "/v1/operator/autopilot/configuration", body=AutopilotBody, response=bool)
 async def set_autopilot_configuration(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Update the autopilot configuration. With ``?cas=``, only if its ModifyIndex matches.
-
-    Fields that cannot be changed must have their current value.
-    """
+    """Update the autopilot configuration. With ``?cas=``, only if its ModifyIndex matches."""
     body = await body_as(ctx, request, AutopilotBody)
-    current: Mapping[str, Any] = await call_operator(ctx.backend, GetAutopilotSettings())
-    for field, reason in _READ_ONLY_FIELDS.items():
-        name, provided = consul_name(field), getattr(body, field)
-        if provided != current[name] and not is_neutral(provided):
-            raise BadRequest(
-                f"{name} can only be {json.dumps(current[name])} here, not {json.dumps(provided)}: {reason}"
-            )
-    trailing = body.max_trailing_logs or DEFAULTS.max_trailing_logs  # Go clients send 0 for an unset field
-    config = AutopilotConfig(body.cleanup_dead_servers, trailing, body.min_quorum)
-    was_applied = await write(ctx, request, SetAutopilot(config, cas_index(request)))
-    return json_response(was_applied)
+    current = await call_operator(ctx.backend, GetAutopilotSettings())
+    if body.remove_server_after and body.remove_server_after != current["RemoveServerAfter"]:
+        raise BadRequest(
+            f"RemoveServerAfter can only be {current['RemoveServerAfter']!r} here: it is set by "
+            "liveness.remove_server_after in cluster.toml"
+        )
+    # Clients send back what they read. A default that was only reported is not stored, so that such a write works
+    # while the cluster has servers that cannot store the field.
+    stored = (await ctx.unfiltered.query("operator.autopilot", {})).decode(AutopilotConfig)
+    threshold_s = body.last_contact_threshold
+    if format_duration(threshold_s) == current["LastContactThreshold"]:
+        threshold_s = stored.last_contact_threshold_s
+    disable_migration = body.disable_upgrade_migration
+    if disable_migration == current["DisableUpgradeMigration"]:
+        disable_migration = stored.disable_upgrade_migration
+    config = AutopilotConfig(
+        body.cleanup_dead_servers,
+        body.max_trailing_logs or DEFAULTS.max_trailing_logs,  # Go clients send 0 for an unset field
+        body.min_quorum,
+        last_contact_threshold_s=threshold_s,
+        server_stabilization_time_s=body.server_stabilization_time,
+        redundancy_zone_tag=body.redundancy_zone_tag,
+        disable_upgrade_migration=disable_migration,
+        upgrade_version_tag=body.upgrade_version_tag,
+    )
+    if config.redundancy_zone_tag:
+        warn("RedundancyZoneTag has no effect: there are no redundancy zones, and every server becomes a voter")
+    if config.upgrade_version_tag:
+        warn("UpgradeVersionTag has no effect: there is no automated upgrade migration")
+    return json_response(await write(ctx, request, SetAutopilot(config, cas_index(request))))
 
 
 @routes.add("GET", "/v1/operator/usage", response=Usage)
@@ -220,18 +231,26 @@ async def usage(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Counts of nodes, services and instances."""
     nodes = await ctx.backend.query("catalog.nodes", {})
     services = await ctx.backend.query("catalog.services", {})
-    kinds = collections.Counter([row.service.kind async for row in CatalogInstances(ctx, services.raw)])
+    mesh = dict.fromkeys(_MESH_KINDS, 0)
+    instances = applications = 0
+    async for row in CatalogInstances(ctx, services.raw):
+        service = row.service
+        instances += 1
+        applications += not service.kind and service.service != SERVER_SERVICE
+        if kind := service.kind or ("connect-native" if service.connect_native else ""):
+            mesh[kind] = mesh.get(kind, 0) + 1
     entry: UsageRow = {
         "Nodes": len(nodes.raw),
         "Services": len(services.raw),
-        "ServiceInstances": kinds.total(),
-        "ConnectServiceInstances": {kind: count for kind, count in kinds.items() if kind},
+        "ServiceInstances": instances,
+        "ConnectServiceInstances": mesh,
+        "BillableServiceInstances": applications,
     }
     body: Usage = {
         "Usage": {ctx.datacenter: entry},
-        **freshness(ctx.backend.contact(), "leader", index=max(nodes.index, 1)),
+        **freshness(ctx.backend.contact(), "leader", index=max(nodes.index, services.index, 1)),
     }
-    return json_response(body)
+    return json_response(body, headers=headers_of(max(nodes, services, key=lambda result: result.index)))
 
 
 class Partition(Wire, frozen=True):

@@ -67,7 +67,7 @@ class RoleRow(ResponseBody, frozen=True, kw_only=True):
 
 
 class TokenRow(ResponseBody, frozen=True, kw_only=True):
-    """A token. The secret is shown only with ``acl:write``; the last four fields require ``?expanded``."""
+    """A token. The secret is shown only with ``acl:write``; the last five fields require ``?expanded``."""
 
     accessor_id: str
     secret_id: str
@@ -88,6 +88,7 @@ class TokenRow(ResponseBody, frozen=True, kw_only=True):
     expanded_roles: list[RoleRow] | UnsetType = UNSET
     default_policy: str | UnsetType = field(default=UNSET, name="AgentACLDefaultPolicy")
     down_policy: str | UnsetType = field(default=UNSET, name="AgentACLDownPolicy")
+    resolved_by_agent: str | UnsetType = UNSET
 
 
 class Replication(Wire, frozen=True):

@@ -64,6 +64,12 @@ class AgentConfig(TypedDict):
     BuildDate: str
 
 
+class LoggingConfig(TypedDict):
+    """The agent's log settings."""
+
+    LogLevel: str
+
+
 class AgentDebugConfig(TypedDict):
     """Further details of the agent's configuration."""
 
@@ -80,6 +86,8 @@ class AgentDebugConfig(TypedDict):
     GRPCPort: int
     GRPCTLSPort: int
     """-1 if xDS is not served over TLS."""
+    AdvertiseAddrLAN: str
+    Logging: LoggingConfig
     SerfAdvertiseAddrLAN: str
     """The address at which other nodes join this one. Clients pass it to ``/v1/agent/join``."""
     OpenFilesMax: int
@@ -124,12 +132,23 @@ class HostName(TypedDict):
     hostname: str
 
 
+class HostDisk(TypedDict):
+    """The file system of the data directory. Sizes are in bytes."""
+
+    path: str
+    total: int
+    free: int
+    used: int
+    usedPercent: float
+
+
 class AgentHost(TypedDict):
     """``/v1/agent/host``."""
 
     Memory: HostMemory
     CPU: list[Empty]
     Host: HostName
+    Disk: HostDisk
     CollectionTime: int
     """Unix time, in nanoseconds."""
     Errors: None

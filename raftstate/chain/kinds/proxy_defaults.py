@@ -11,8 +11,10 @@ from raftstate.chain.exposed import exposed_problems
 from raftstate.chain.kinds.definition import EditorHelp, Kind
 from raftstate.chain.schema import Entry, Problems, Schema
 from raftstate.chain.unsupported import CONNECTION_BALANCE, NO_LOCALITY, PROXY_FIELDS, is_non_default
+from raftstate.model.input_warnings import warn
 from raftstate.model.plan import PROTOCOLS
 from raftstate.model.sidecar import settings_of
+from raftstate.model.suggestions import most_similar
 
 _NUMBERS = (
     "max_inbound_connections", "handshake_timeout_ms", "local_connect_timeout_ms", "local_request_timeout_ms",
@@ -85,7 +87,9 @@ class GlobalEntry(Entry, frozen=True):
         for name, value in (self.config or {}).items():
             at, key = f"Config[{str(name)[:80]!r}]", str(name).lower()
             if key not in _CONFIG and not key.startswith(_GATEWAY_PREFIXES) and is_non_default(value, ()):
-                yield at, f"is not supported; known: {', '.join(_CONFIG)}"
+                similar = most_similar(key[:80], _CONFIG)
+                hint = f" (did you mean {similar!r}?)" if similar else ""
+                warn(f"proxy-defaults: {at} is stored, but has no effect on Lictor's proxies or Envoy{hint}")
             if key in _JSON and value and not _is_json(value):
                 yield at, "is not valid JSON"
             if key == "balance_inbound_connections" and is_non_default(value, CONNECTION_BALANCE[1]):

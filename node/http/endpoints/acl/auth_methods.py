@@ -18,7 +18,7 @@ from node.http.responses.acl import AuthMethodRow, BindingRuleRow
 from node.input.consul_json import Duration
 from node.server.token_secrets import method_name
 from raftstate.model.acl import TemplateVariables
-from raftstate.model.auth_method import AuthMethod, BindingRule, MethodConfig
+from raftstate.model.auth_method import KUBERNETES, AuthMethod, BindingRule, MethodConfig, is_jwt
 from raftstate.model.clean import Name
 from raftstate.model.durations import format_duration
 from raftstate.model.wire import from_fields_of
@@ -56,11 +56,12 @@ async def _method_from_body(
 ) -> tuple[AuthMethod, str]:
     if not name:
         raise BadRequest("Invalid Auth Method: no Name is set")
-    secret = body.config.oidc_client_secret
+    method_type = body.type or (old.type if old is not None else "")
+    secret = _secret_of(method_type, body.config)
     row = AuthMethod(
         name,
-        body.type or (old.type if old is not None else ""),
-        msgspec.structs.replace(body.config, oidc_client_secret=""),
+        method_type,
+        msgspec.structs.replace(body.config, oidc_client_secret="", service_account_jwt=""),
         sealed_secret=old.sealed_secret if old is not None and secret in ("", HIDDEN) else b"",
         display_name=body.display_name,
         description=body.description,
@@ -68,6 +69,20 @@ async def _method_from_body(
         token_locality=body.token_locality,
     )
     return row, "" if secret == HIDDEN else secret
+
+
+def _secret_of(method_type: str, config: MethodConfig) -> str:
+    """Return the secret in a configuration. Raises BadRequest if it is malformed or belongs to another type."""
+    if method_type != KUBERNETES:
+        if config.service_account_jwt:
+            raise BadRequest(f"Invalid Auth Method: 'ServiceAccountJWT' requires Type {KUBERNETES!r}")
+        return config.oidc_client_secret
+    if config.oidc_client_secret:
+        raise BadRequest(f"Invalid Auth Method: 'OIDCClientSecret' must not be set for type {KUBERNETES!r}")
+    secret = config.service_account_jwt
+    if secret not in ("", HIDDEN) and not is_jwt(secret):
+        raise BadRequest("Invalid Auth Method: ServiceAccountJWT is not a JWT: use the token of a service account")
+    return secret
 
 
 async def _methods(
@@ -85,13 +100,12 @@ async def _methods(
 
 
 async def _config(ctx: Context, request: web.Request, row: AuthMethod) -> dict[str, Any]:
-    """Return an auth method's configuration. The client secret is shown only with ``acl:write``."""
+    """Return an auth method's configuration. Its secret is shown only with ``acl:write``."""
     config: dict[str, Any] = msgspec.to_builtins(row.config)
     if row.sealed_secret:
         name = method_name(row.name)
-        config["OIDCClientSecret"] = (await decrypt_secrets(ctx, request, {name: row.sealed_secret})).get(
-            name, HIDDEN
-        )
+        secrets = await decrypt_secrets(ctx, request, {name: row.sealed_secret})
+        config["ServiceAccountJWT" if row.type == KUBERNETES else "OIDCClientSecret"] = secrets.get(name, HIDDEN)
     return config
 
 

@@ -149,6 +149,7 @@ async def _expanded(ctx: Context, row: Token, rendered: TokenRow) -> TokenRow:
         expanded_roles=[role_row(item, {id: policy.name for id, policy in policies.items()}) for item in token_roles],
         default_policy="allow" if ctx.access.tokens.default else "deny",
         down_policy="extend-cache",
+        resolved_by_agent=ctx.agent.options.node,
     )
 
 

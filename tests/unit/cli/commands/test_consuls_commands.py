@@ -42,8 +42,8 @@ def test_no_command_is_both_supported_and_unsupported() -> None:
 def test_unsupported_consul_flags_explain_why(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["members", "-segment", "alpha"]) == 2
     assert "-segment is not supported: there are no network segments" in capsys.readouterr().err
-    assert main(["acl", "auth-method", "create", "-type", "kubernetes", "-kubernetes-host", "h"]) == 2
-    assert "-kubernetes-host is not supported: use -type jwt" in capsys.readouterr().err
+    assert main(["acl", "token", "create", "-from-token", "t"]) == 2
+    assert "-from-token is not supported: legacy tokens" in capsys.readouterr().err
 
 
 def test_members_uses_consuls_columns_when_invoked_as_consul(

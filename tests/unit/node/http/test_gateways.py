@@ -70,7 +70,7 @@ async def test_the_services_behind_a_gateway_and_the_gateways_of_a_service(tmp_p
             await node.put("/v1/config", entry)
         await node.put("/v1/agent/service/register", {"Name": "edge", "Kind": "api-gateway", "Port": 8443})
         rows = await node.get("/v1/catalog/gateway-services/edge")
-        assert [(row["Service"]["Name"], row["Port"], row["Hosts"]) for row in rows] == [
+        assert [(row["Service"]["Name"], row["Port"], row.get("Hosts", [])) for row in rows] == [
             ("shop", 8443, ["*.example"]), ("pg", 5432, [])
         ]  # fmt: skip
         assert [row["Service"]["Service"] for row in await node.get("/v1/health/ingress/shop")] == ["edge"]
@@ -215,7 +215,7 @@ async def test_an_ingress_gateway_is_reported_as_in_consul(tmp_path: Path) -> No
         await node.put("/v1/agent/service/register", {"Name": "api", "Port": 8081, "Connect": sidecar})
         await node.put("/v1/agent/service/register", {"Name": "edge", "Kind": "ingress-gateway", "Port": 8080})
         rows = await node.get("/v1/catalog/gateway-services/edge")
-        found = [(row["Service"]["Name"], row["Port"], row["Protocol"], row["Hosts"]) for row in rows]
+        found = [(row["Service"]["Name"], row["Port"], row["Protocol"], row.get("Hosts", [])) for row in rows]
         assert found == [("api", 8080, "http", []), ("shop", 8080, "http", ["shop.example"]), ("pg", 5432, "tcp", [])]
         assert {row["GatewayKind"] for row in rows} == {"ingress-gateway"}
         for service in ("api", "shop", "pg"):

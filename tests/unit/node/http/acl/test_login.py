@@ -179,9 +179,9 @@ async def test_a_client_secret_stays_when_a_method_is_written_back_without_it(tm
     ("body", "reason"),
     [
         ({"Name": "a b"}, "Name"),
-        ({"Type": "kubernetes"}, "Type should be one of jwt, oidc"),
-        ({"Type": "kubernetes", "Config": {"ServiceAccountJWT": "x"}}, "set Type to jwt"),
-        ({"Type": "aws-iam", "Config": {"BoundIAMPrincipalARNs": ["x"]}}, "set Type to jwt or oidc"),
+        ({"Type": "aws-iam"}, "Type should be one of jwt, oidc, kubernetes"),
+        ({"Config": {"ServiceAccountJWT": "a.b.c"}}, "requires Type 'kubernetes'"),
+        ({"Type": "aws-iam", "Config": {"BoundIAMPrincipalARNs": ["x"]}}, "set Type to jwt, oidc or kubernetes"),
         ({"TokenLocality": "here"}, "TokenLocality"),
         ({"MaxTokenTTL": "1s"}, "between 1m and 24h"),
         ({"Config": {}}, "exactly one of"),

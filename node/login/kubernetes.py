@@ -1,0 +1,93 @@
+"""The ``kubernetes`` auth method: the Kubernetes API server verifies a service account's token.
+
+Source: Kubernetes' TokenReview API (``authentication.k8s.io/v1``), and Consul's "Kubernetes auth method" page.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+from typing import Any
+
+import msgspec
+from yarl import URL
+
+from node.config import is_loopback
+from node.errors import Refused
+from node.login.claims import Identity, service_account
+from node.login.fetch import BadStatus, checked_url, fetch_json, tls_context_for
+from node.login.verify import BadToken
+from raftstate.model.auth_method import AuthMethod, is_jwt
+
+log = logging.getLogger("lictor.acl")
+
+SERVICE_NAME_ANNOTATION = "consul.hashicorp.com/service-name"
+"""On a ServiceAccount, replaces its name in binding rules."""
+TOKEN_CHARS_MAX = 16 * 1024
+_DNS_NAME = "[a-z0-9][a-z0-9.-]{0,252}"
+_USERNAME = re.compile(f"system:serviceaccount:({_DNS_NAME}):({_DNS_NAME})")
+_PERMISSIONS = "the method's ServiceAccountJWT must be allowed to create tokenreviews and get serviceaccounts"
+
+
+class _User(msgspec.Struct):
+    username: str = ""
+    uid: str = ""
+
+
+class _ReviewStatus(msgspec.Struct):
+    authenticated: bool = False
+    user: _User = msgspec.field(default_factory=_User)
+    error: str = ""
+
+
+class _Metadata(msgspec.Struct):
+    annotations: dict[str, str] | None = None
+
+
+def api_server_url(host: str) -> URL:
+    """Return the API server's URL for ``Host``. Raises Refused."""
+    url = checked_url(host if "://" in host else f"https://{host}", "Host")
+    if url.scheme == "http" and not is_loopback(url.host or ""):
+        raise Refused("Host must use https, because tokens are sent to it; http is allowed only on loopback")
+    return url
+
+
+class ApiServer:
+    """The Kubernetes API server of an auth method. ``reviewer_token`` is the method's ``ServiceAccountJWT``."""
+
+    def __init__(self, method: AuthMethod, reviewer_token: str) -> None:
+        self.method = method
+        self._url, self._tls = api_server_url(method.config.host), tls_context_for(method.config.ca_cert, "CACert")
+        self._headers = {"Authorization": f"Bearer {reviewer_token.strip()}"}
+
+    async def identity(self, token: str) -> Identity:
+        """Return the service account that a token belongs to.
+
+        Raises Refused: 403 for an invalid token, 502 if the API server fails or is unreachable.
+        """
+        if len(token) > TOKEN_CHARS_MAX or not is_jwt(token):
+            raise BadToken("it is not a JWT")
+        review = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token.strip()}}
+        try:
+            reply = await self._request("apis/authentication.k8s.io/v1/tokenreviews", review)
+            status = msgspec.convert(reply.get("status"), _ReviewStatus)
+            if status.error or not status.authenticated:
+                log.info("acl: auth method %s: Kubernetes rejected a token: %.200s", self.method.name, status.error)
+                raise BadToken("Kubernetes does not accept it")
+            account = _USERNAME.fullmatch(status.user.username)
+            if account is None:
+                raise BadToken("it does not belong to a service account")
+            namespace, name = account.groups()
+            reply = await self._request(f"api/v1/namespaces/{namespace}/serviceaccounts/{name}")
+            annotations = msgspec.convert(reply.get("metadata"), _Metadata).annotations or {}
+        except msgspec.ValidationError as error:
+            raise Refused(f"{self._url} sent an unexpected response: {error}", http_status=502) from None
+        return service_account(namespace, annotations.get(SERVICE_NAME_ANNOTATION, name), status.user.uid)
+
+    async def _request(self, path: str, body: dict[str, Any] | None = None) -> dict[str, Any]:
+        try:
+            return await fetch_json(self._url / path, self._tls, json=body, headers=self._headers)
+        except BadStatus as error:
+            if error.status in (401, 403):
+                raise Refused(f"{error}: {_PERMISSIONS}", http_status=502) from None
+            raise
