@@ -16,6 +16,7 @@ from collections.abc import Sequence
 
 import msgspec
 
+from node.agent.app_probes import probe_apps
 from node.agent.connectivity_probes import run_probes
 from node.agent.leaf import LeafManager
 from node.agent.local import LocalState, worst
@@ -100,6 +101,14 @@ class MeshReports:
 
     async def run_probes(self, request: AgentProbeRequest) -> tuple[ProbeResult, ...]:
         """Probe other instances from an instance on this host, and return the results. Raises NodeError."""
+        if request.apps:
+            proxies = (service.row.proxy for service in self._local.services.values())
+            addresses = {
+                proxy.destination_service_id: (proxy.local_service_address, proxy.local_service_port)
+                for proxy in proxies
+                if proxy is not None
+            }
+            return await probe_apps([addresses.get(instance, ("", 0)) for instance in request.apps])
         return await run_probes(self._backend, self._leaves, self._probes, request)
 
     async def _probe(self, request: AgentProbeRequest) -> None:

@@ -61,12 +61,15 @@ def _dial_address(spec: SidecarUpstream) -> str:
 
 
 def _key(spec: SidecarUpstream) -> str:
-    """Return an upstream's address as ``/proc/net/tcp`` prints it; empty if it is not an IP address."""
-    host = spec.bind_address or LOOPBACK
+    return proc_address(spec.bind_address or LOOPBACK, spec.bind_port)
+
+
+def proc_address(host: str, port: int) -> str:
+    """Return an address as ``/proc/net/tcp`` prints it; empty if the host is not an IP address."""
     if not is_ip(host):
         return ""
     words = struct.iter_unpack("=I", ipaddress.ip_address(host).packed)
-    return "".join(f"{word:08X}" for (word,) in words) + f":{spec.bind_port:04X}"
+    return "".join(f"{word:08X}" for (word,) in words) + f":{port:04X}"
 
 
 def _listening() -> set[str]:

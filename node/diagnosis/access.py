@@ -8,17 +8,14 @@ from functools import cached_property
 from node.diagnosis.evidence import Evidence
 from node.diagnosis.objects import Finding, failing
 from node.diagnosis.references import services_of
+from node.diagnosis.routing import CHAIN_KINDS
 from node.mesh.problems import INFO, REFUSED
 from proxy.authz import compile_policy
 from raftstate.chain.kinds.service_resolver import SERVICE_RESOLVER
-from raftstate.chain.kinds.service_router import SERVICE_ROUTER
-from raftstate.chain.kinds.service_splitter import SERVICE_SPLITTER
 from raftstate.model.catalog import GATEWAYS
 from raftstate.model.identity import Identity
 from raftstate.model.intention import AUDIT
 from raftstate.state.intentions import describe
-
-CHAIN_KINDS = (SERVICE_ROUTER.name, SERVICE_SPLITTER.name, SERVICE_RESOLVER.name)
 
 
 class Access:
@@ -48,10 +45,14 @@ class Access:
             for name in queue:
                 others = {item for names in self.chain_entries(name).values() for item in names}
                 queue += sorted(others.difference(queue))
-                if name in self._evidence.services or not others:
+                if not others or (name in self._evidence.services and not self._only_redirects(name)):
                     destinations.append(name)
             self._targets[service] = destinations
         return self._targets[service]
+
+    def _only_redirects(self, service: str) -> bool:
+        resolver = self._evidence.entries.get((SERVICE_RESOLVER.name, service), {})
+        return (resolver.get("Redirect") or {}).get("Service", "") not in ("", service)
 
     @cached_property
     def sole_targets(self) -> set[str]:

@@ -22,7 +22,7 @@ ListenerKey = tuple[str, str, str]
 
 
 class ProxyState(Wire, frozen=True):
-    """A row of ``Sidecars`` in the mesh's traffic. Servers of older releases omit the last four fields."""
+    """A row of ``Sidecars`` in the mesh's traffic. Servers of older releases omit the fields from ``kind`` on."""
 
     service: str
     instance: str
@@ -33,6 +33,7 @@ class ProxyState(Wire, frozen=True):
     observations: ProxyObservations | None = None
     dependencies: Dependencies | None = None
     reports_calls: bool = True
+    connected: bool | None = None
 
     @property
     def display_name(self) -> str:
@@ -70,6 +71,8 @@ class Evidence:
     listener_probes: Mapping[ListenerKey, ProbeResult] = field(default_factory=dict)
     path_probes: Sequence[PathProbe] = ()
     upstream_probes: Mapping[ListenerKey, ProbeResult] = field(default_factory=dict)
+    app_probes: Mapping[tuple[str, str], ProbeResult] = field(default_factory=dict)
+    """By node and instance."""
 
     @property
     def entries(self) -> Entries:

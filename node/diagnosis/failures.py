@@ -1,7 +1,7 @@
 """Classifies the failure streaks that proxies report. A sustained streak is a problem, whatever its reason code.
 
-There are two exceptions. Client errors at a gateway, such as a 404 or a 401, produce at most a note, unless the proxy
-attributes them to a recent change of an entry. And a failure that the traffic counters for its source and destination
+There are two exceptions. Client errors at a gateway or from an application, such as a 404 or a 401, produce at most a
+note, unless such requests used to succeed. And a failure that the traffic counters for its source and destination
 already explain is not listed twice.
 """
 
@@ -16,6 +16,7 @@ from typing import Any
 from node.diagnosis.evidence import ProxyState
 from node.diagnosis.objects import LISTENER, SERVICE, UPSTREAM, object_id
 from node.diagnosis.references import read_command, services_of
+from node.diagnosis.routing import rewrites_requests
 from node.mesh.older import Entries
 from node.mesh.pairs import is_noise, refusals_per_s
 from node.mesh.problems import DEGRADED, ERRORS_MIN, FAILING_ERROR_RATE, STOPPED, Problem
@@ -23,7 +24,8 @@ from proxy.message import local_reply
 from raftstate.model.catalog import KIND_INGRESS_GATEWAY
 from raftstate.model.observations import (
     ABANDONED,
-    APP_BAD_REQUEST,
+    APP_CLIENT_ERROR,
+    APP_REGRESSION,
     CONNECTION,
     HANDSHAKE,
     INBOUND,
@@ -43,6 +45,7 @@ SAME_FAILURES_S = 6.0
 IF_INTENDED = f"if the change is intended, this is reported for at most {REGRESSION_S / 60:.0f} minutes"
 NO_CERTIFICATE = "no-certificate-here"
 _DELIBERATE = (local_reply.FAULT, local_reply.RATE_LIMITED)
+_REJECTIONS = (APP_CLIENT_ERROR, APP_REGRESSION)
 _TIMEOUTS = (local_reply.UPSTREAM_TIMEOUT.code, local_reply.IDLE_TIMEOUT.code)
 
 
@@ -72,7 +75,7 @@ def sustained_streaks(proxies: Iterable[ProxyState]) -> list[FailureStreak]:
 
 
 def failures(
-    streaks: Iterable[FailureStreak], pairs: Sequence[Mapping[str, Any]], entries: Entries, now: float
+    streaks: Sequence[FailureStreak], pairs: Sequence[Mapping[str, Any]], entries: Entries, now: float
 ) -> Iterator[Failure]:
     """Yield the sustained streaks that are not noise."""
     by_pair = {
@@ -80,30 +83,38 @@ def failures(
         for pair in pairs
         if refusals_per_s(pair) or not is_noise(pair, now)
     }
-    for streak in streaks:
-        if _is_problem(streak):
+    for streak in _distinct(streaks):
+        if _is_problem(streak, entries):
             yield Failure(streak, _problem(streak, entries), _subject(streak), _is_counted(streak, by_pair))
 
 
-def notes(streaks: Iterable[FailureStreak]) -> Iterator[str]:
-    """Yield a note for each listener whose clients mostly get client errors."""
-    for streak in streaks:
-        if streak.direction == INGRESS and not _is_problem(streak) and 2 * streak.count > streak.attempts:
+def notes(streaks: Sequence[FailureStreak], entries: Entries) -> Iterator[str]:
+    """Yield a note for each listener or upstream whose clients mostly get client errors."""
+    for streak in _distinct(streaks):
+        is_client_error = streak.direction == INGRESS or streak.reason == APP_CLIENT_ERROR
+        if is_client_error and not _is_problem(streak, entries) and 2 * streak.count > streak.attempts:
             yield f"{_where(streak)} are rejected, which may be harmless: {_evidence(streak)}"
 
 
-def _is_problem(streak: FailureStreak) -> bool:
+def _distinct(streaks: Sequence[FailureStreak]) -> Iterator[FailureStreak]:
+    """Omit the client errors that began a regression, before the proxy recognized it."""
+    regressions = {item.key[1:] for item in streaks if item.reason == APP_REGRESSION}
+    return (item for item in streaks if item.reason != APP_CLIENT_ERROR or item.key[1:] not in regressions)
+
+
+def _is_problem(streak: FailureStreak, entries: Entries) -> bool:
     is_outage = (
         streak.count >= max(OUTAGE_COUNT, OUTAGE_SHARE * streak.attempts) and streak.last - streak.since >= OUTAGE_S
     )
     if streak.origin in _DELIBERATE:
         return False
-    if streak.entry:
+    if streak.entry or streak.reason == APP_REGRESSION:
         return True
     if streak.reason == SERVER_ERROR:
         return streak.count >= ERRORS_MIN * streak.attempts
-    if streak.reason == APP_BAD_REQUEST:  # in the other directions, clients outside the mesh can cause it
-        return is_outage and streak.direction == OUTBOUND
+    if streak.reason == APP_CLIENT_ERROR:  # they have never succeeded, so the mesh is suspected only with a reason
+        is_suspect = streak.status == 400 or rewrites_requests(entries, streak.listener, streak.destination)
+        return is_outage and is_suspect and streak.direction == OUTBOUND
     if (streak.reason, streak.origin, streak.direction) == (ABANDONED, CONNECTION, INGRESS):
         return is_outage
     if streak.reason == ABANDONED:
@@ -116,7 +127,7 @@ def _is_problem(streak: FailureStreak) -> bool:
 
 
 def _is_counted(streak: FailureStreak, pairs: Mapping[tuple[str, str], Mapping[str, Any]]) -> bool:
-    if streak.origin == local_reply.MALFORMED or streak.entry:
+    if streak.origin == local_reply.MALFORMED or streak.entry or streak.reason in _REJECTIONS:
         return False
     if streak.destination:
         rows = [pairs[key] for key in [(streak.source, streak.destination)] if key in pairs]
@@ -177,9 +188,10 @@ def _explanation(streak: FailureStreak, entries: Entries) -> tuple[str, str, str
         return "timeout", f"exceed a timeout ({setting} in {kind} {name})", remedy
     if streak.reason == ABANDONED and streak.destination:
         return "errors", "get no response", f"{streak.destination} may be hung: check its log or restart it"
-    if streak.reason == APP_BAD_REQUEST:
-        remedy = f"check the log of {streak.destination}; a port that expects TLS responds to plain HTTP with 400"
-        return "errors", "are rejected by the application", remedy
+    if streak.reason in _REJECTIONS:
+        hint = "; a port that expects TLS responds to plain HTTP with 400" if streak.status == 400 else ""
+        before = ", although such requests succeeded before" if streak.reason == APP_REGRESSION else ""
+        return "errors", f"are rejected by the application{before}", f"check the log of {streak.destination}{hint}"
     if streak.origin == local_reply.MALFORMED and streak.direction != INGRESS:
         kind, name = _protocol_entry(streak.destination, entries)
         suffix = f"; the protocol is set in {kind} {name}" if kind else ""

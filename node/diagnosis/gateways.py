@@ -27,6 +27,8 @@ from raftstate.chain.references import providers_of
 from raftstate.model.catalog import ALL_GATEWAYS, GATEWAYS
 from raftstate.model.observations import HANDSHAKE
 
+NOT_CONNECTED = "no process is connected to the agent"
+
 
 def gateway_names(entries: Entries, proxies: Sequence[ProxyState]) -> list[str]:
     """Return the gateways that have an entry or are registered."""
@@ -183,6 +185,10 @@ class Gateways:
                 yield failing(
                     "port", text, f"check the firewall for port {port} on {proxy.node}", STOPPED, **location
                 )
+        if ready_proxies and all(proxy.connected is False for proxy in ready_proxies):
+            first = ready_proxies[0]
+            text = f"listener {name} of the gateway {first.display_name} cannot be verified: {NOT_CONNECTED}"
+            yield unknown(text, f"check that the gateway is running on {first.node}", node=first.node)
         for node in sorted({item.node.node for item in evidence.instances.get(gateway.name, ())}):
             if node in evidence.mesh.traffic["Silent"] and not ready_proxies:
                 text = f"listener {name} of the gateway {gateway.name} cannot be verified: {node} is not reporting"

@@ -9,12 +9,13 @@ import msgspec
 
 from node.diagnosis import failures
 from node.diagnosis.access import Access
+from node.diagnosis.applications import hung_applications, without_symptoms
 from node.diagnosis.certificates import certificates
 from node.diagnosis.closed_ports import closed_ports
 from node.diagnosis.entries import jwt_providers, missing_entries, other_entries
 from node.diagnosis.evidence import Evidence
 from node.diagnosis.failures import Failure
-from node.diagnosis.gateways import Gateways
+from node.diagnosis.gateways import NOT_CONNECTED, Gateways
 from node.diagnosis.objects import (
     FAILING,
     SERVICE,
@@ -26,6 +27,7 @@ from node.diagnosis.objects import (
     states_of,
 )
 from node.diagnosis.reachability import unreachable
+from node.diagnosis.routing import Routing
 from node.diagnosis.services import services, upstreams
 from node.mesh.problems import INFO, STOPPED, Problem, find_problems, named, worst_first
 from raftstate.model.observations import ABANDONED
@@ -55,7 +57,12 @@ class Report:
 
 def diagnose(evidence: Evidence) -> Report:
     """Return the state of every declared object, and the problems."""
-    known_problems = [problem for problem in find_problems(evidence.mesh) if problem.cause != "missing-entry"]
+    routing = Routing(evidence.entries, evidence.mesh.modified)
+    known_problems = [
+        problem
+        for problem in without_symptoms(find_problems(evidence.mesh), list(hung_applications(evidence)))
+        if problem.cause != "missing-entry" and not _is_obsolete(problem, evidence, routing)
+    ]
     known_problems += tuple(unreachable(evidence, known_problems))
     access = Access(evidence)
     declared = _declared(evidence, access, known_problems)
@@ -73,9 +80,42 @@ def diagnose(evidence: Evidence) -> Report:
                 proxy.reports_calls for proxy in evidence.proxies_of(destination)
             ):
                 _mark(declared, object_id(SERVICE, destination), failure.problem)  # only its callers can report it
+    problems = [_with_routing(problem, evidence, routing) for problem in problems]
     problems += closed_ports(evidence, declared)
-    notes = [*_unobserved(evidence), *failures.notes(streaks)]
+    notes = [*_unobserved(evidence), *failures.notes(streaks, evidence.entries)]
     return Report(worst_first(problems), states_of(declared.values()), notes[:NOTES_MAX])
+
+
+def _callers(problem: Problem) -> Sequence[str]:
+    return problem.callers or ([problem.source] if problem.source else [])
+
+
+def _upstreams(evidence: Evidence, source: str) -> set[str]:
+    reports = (proxy.dependencies for proxy in evidence.proxies_of(source))
+    return {upstream.service for report in reports if report is not None for upstream in report.upstreams}
+
+
+def _is_obsolete(problem: Problem, evidence: Evidence, routing: Routing) -> bool:
+    """Whether a problem is about calls that were denied earlier, on a path that no longer exists."""
+    if problem.cause != "denied" or problem.failing_per_second:
+        return False
+    for source in _callers(problem):
+        proxies = evidence.proxies_of(source)
+        if not proxies or any(proxy.dependencies is None for proxy in proxies):
+            return False
+        if {problem.service, "*"} & routing.reachable(source, _upstreams(evidence, source)):
+            return False
+    return True
+
+
+def _with_routing(problem: Problem, evidence: Evidence, routing: Routing) -> Problem:
+    """Add the entries that route the failing calls to a problem."""
+    if problem.level == INFO:
+        return problem
+    paths = (routing.path(source, _upstreams(evidence, source), problem.service) for source in _callers(problem))
+    path = routing.by_recency(key for keys in paths for key in keys)
+    text, remedy = routing.annotate(path, problem.service, problem.text, problem.remedy)
+    return msgspec.structs.replace(problem, text=text, remedy=remedy)
 
 
 def _declared(evidence: Evidence, access: Access, known: Sequence[Problem]) -> dict[str, DeclaredObject]:
@@ -152,7 +192,7 @@ def _add_failure(problems: list[Problem], failure: Failure, states: dict[str, Ob
         problems.remove(generic_problem)
     elif (
         failure.is_counted
-        or (failure.streak.reason == ABANDONED and any(item.cause == "errors" for item in related))
+        or (failure.streak.reason == ABANDONED and any(item.cause in ("errors", "app") for item in related))
         or any(item.level == STOPPED and item.cause != "errors" for item in related)
         or (
             (state := states.get(failure.subject)) is not None
@@ -174,7 +214,9 @@ def _mark(declared: dict[str, DeclaredObject], id: str, problem: Problem) -> Non
 
 def _unobserved(evidence: Evidence) -> Iterator[str]:
     """Yield notes on the proxies that report less detail than this release's proxies do."""
-    ready_proxies = [proxy for proxy in evidence.proxies if proxy.ready]
+    ready_proxies = [proxy for proxy in evidence.proxies if proxy.ready and proxy.connected is not False]
+    if names := sorted({item.service for item in evidence.proxies if item.ready and item.connected is False}):
+        yield f"the proxies of {named(names)} are not verified: {NOT_CONNECTED}"
     if nodes := sorted({item.node for item in ready_proxies if item.dependencies is None}):
         yield f"the upstreams and listeners on {named(nodes)} are not verified: an older release does not report them"
     if names := sorted(

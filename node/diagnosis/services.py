@@ -84,7 +84,7 @@ def services(evidence: Evidence, access: Access, problems: Sequence[Problem]) ->
     """Yield the services that have a sidecar or a dependent. ``problems``: the problems observed in traffic."""
     dependents = needed_services(evidence.entries, evidence.proxies)
     problem_by_service = {
-        item.service: item for item in reversed(problems) if item.cause in ("errors", "outside", "port")
+        item.service: item for item in reversed(problems) if item.cause in ("errors", "outside", "port", "app")
     }
     problem_by_service |= service_problems(evidence.mesh)
     gateway_by_service = {

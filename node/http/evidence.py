@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 import msgspec
@@ -39,7 +39,7 @@ def may_diagnose(ctx: Context) -> bool:
 
 
 async def collect_evidence(ctx: Context, mesh: Mesh, *, probe: bool) -> Evidence:
-    """Return the evidence. ``probe``: test the ports of listeners and upstreams, and paths whose calls have stalled.
+    """Return the evidence. ``probe``: test listeners, upstreams, applications, and paths whose calls have stalled.
 
     Raises NodeError.
     """
@@ -47,9 +47,11 @@ async def collect_evidence(ctx: Context, mesh: Mesh, *, probe: bool) -> Evidence
     gateways = gateway_names(mesh.entries, proxies)
     unreported = needed_services(mesh.entries, proxies).keys() - {proxy.service for proxy in proxies}
     service_names = sorted({*gateways, *unreported})
-    listener_probes, upstream_probes = await asyncio.gather(
+    reporting = [proxy for proxy in proxies if probe and proxy.node not in mesh.traffic["Silent"]]
+    listener_probes, upstream_probes, app_probes = await asyncio.gather(
         asyncio.gather(*(_probe(ctx, proxy) for proxy in proxies if probe and proxy.kind and proxy.ready)),
-        probe_upstreams(ctx, [proxy for proxy in proxies if probe and proxy.node not in mesh.traffic["Silent"]]),
+        probe_upstreams(ctx, reporting),
+        probe_apps(ctx, [(proxy.node, proxy.instance) for proxy in reporting if proxy.ready and not proxy.kind]),
     )
     evidence = Evidence(
         mesh,
@@ -60,6 +62,7 @@ async def collect_evidence(ctx: Context, mesh: Mesh, *, probe: bool) -> Evidence
         ctx.default_allow,
         {key: result for results in listener_probes for key, result in results.items()},
         upstream_probes=upstream_probes,
+        app_probes=app_probes,
     )
     paths = await asyncio.gather(*(_probe_path(ctx, *path) for path in (stalled_paths(evidence) if probe else ())))
     return replace(evidence, path_probes=[result for results in paths for result in results])
@@ -113,18 +116,36 @@ async def probe_upstreams(
             for upstream in proxy.dependencies.upstreams:
                 if service in ("", upstream.service):
                     by_node.setdefault(proxy.node, []).append((proxy.instance, upstream.name))
-    by_upstream: dict[ListenerKey, ProbeResult] = {}
+    results = await _probe_nodes(
+        ctx, [AgentProbeRequest(node, "", "", (), upstreams=tuple(keys)) for node, keys in by_node.items()]
+    )
+    return {(node, *key): item for node in results for key, item in zip(by_node[node], results[node], strict=False)}
+
+
+async def probe_apps(ctx: Context, instances: Iterable[tuple[str, str]]) -> dict[tuple[str, str], ProbeResult]:
+    """Have agents check whether applications, given by node and instance, are hung. Slow agents are skipped."""
+    by_node: dict[str, list[str]] = {}
+    for node, instance in instances:
+        by_node.setdefault(node, []).append(instance)
+    results = await _probe_nodes(
+        ctx, [AgentProbeRequest(node, "", "", (), apps=tuple(names)) for node, names in by_node.items()]
+    )
+    return {(node, name): item for node in results for name, item in zip(by_node[node], results[node], strict=False)}
+
+
+async def _probe_nodes(ctx: Context, requests: Sequence[AgentProbeRequest]) -> dict[str, tuple[ProbeResult, ...]]:
+    """Run one request on each node, and return the results that arrive in time."""
+    by_node: dict[str, tuple[ProbeResult, ...]] = {}
     slots = asyncio.Semaphore(CONCURRENT_READS)
 
-    async def probe_node(node: str) -> None:
+    async def probe_node(request: AgentProbeRequest) -> None:
         async with slots:
-            results = await run_probes(ctx, AgentProbeRequest(node, "", "", (), upstreams=tuple(by_node[node])))
-        by_upstream.update({(node, *key): result for key, result in zip(by_node[node], results, strict=False)})
+            by_node[request.node] = await run_probes(ctx, request)
 
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(LISTENER_PROBE_S):
-            await asyncio.gather(*map(probe_node, by_node))
-    return by_upstream
+            await asyncio.gather(*map(probe_node, requests))
+    return by_node
 
 
 async def run_probes(

@@ -34,6 +34,7 @@ def traffic_of(reports: Sequence[tuple[str, AgentTraffic]], silent: Iterable[str
                 "CertificateExpires": sidecar.certificate_expires,
                 "Trouble": sidecar.error,
                 "Intentions": sidecar.mode,
+                "Connected": sidecar.connected,
                 "Configuration": sidecar.configuration,
                 "Tested": sidecar.tested,
                 "TestedBy": sidecar.tested_by,

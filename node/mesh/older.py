@@ -50,11 +50,7 @@ def tests_entry(text: str) -> str:
 
 def older_sidecars(sidecars: Iterable[Mapping[str, Any]]) -> Iterator[tuple[str, str]]:
     """Yield the node and instance of each sidecar that does not report its configuration state."""
-    return (
-        (sidecar["Node"], sidecar["Instance"])
-        for sidecar in sidecars
-        if sidecar["Ready"] and sidecar.get("Configuration") == ""
-    )
+    return ((sidecar["Node"], sidecar["Instance"]) for sidecar in sidecars if _is_older(sidecar))
 
 
 def unapplied_settings(sidecars: Iterable[Mapping[str, Any]], entries: Entries) -> Iterator[tuple[str, str, str]]:
@@ -64,10 +60,14 @@ def unapplied_settings(sidecars: Iterable[Mapping[str, Any]], entries: Entries) 
     settings that an older sidecar ignores.
     """
     for sidecar in sidecars:
-        is_older = sidecar.get("Configuration") == "" and sidecar["Ready"] and not sidecar["Trouble"]
+        is_older = _is_older(sidecar) and not sidecar["Trouble"]
         if is_older and (configured := " and ".join(_configured_kinds(sidecar["Service"], entries))):
             where = f"{sidecar['Instance']} on {sidecar['Node']}, which runs an older release of Lictor"
             yield sidecar["Service"], sidecar["Node"], f"{configured}: not applied by {where}"
+
+
+def _is_older(sidecar: Mapping[str, Any]) -> bool:
+    return bool(sidecar["Ready"]) and sidecar.get("Configuration") == "" and sidecar.get("Connected") is not False
 
 
 def _configured_kinds(service: str, entries: Entries) -> Iterator[str]:

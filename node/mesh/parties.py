@@ -59,6 +59,8 @@ class Party(Wire, frozen=True):
     """Callees only: why its sidecar cannot verify the JWTs that the intentions require."""
     probe: ProbeResult | None = None
     """Callees only: the result of the probe; None if it was not probed."""
+    hung: str = ""
+    """Callees only: how its agent has found the application to be stopped or hung."""
     lacks_gateway: bool = False
     """Whether it is on an external node that no running terminating gateway serves."""
 
@@ -103,6 +105,25 @@ def blockers(party: Party, service: str) -> Iterator[Reason]:
         yield Reason(
             "revoked", f"the identity of {party.id} is revoked: {party.revoked}", f"lictor identity restore {flags}"
         )
+
+
+def exited_app(party: Party) -> Reason | None:
+    """Return the diagnosis for an instance whose application and sidecar are both down, or else None."""
+    is_running = party.acl_token or party.sidecar.endswith(HUNG)
+    if not (party.sidecar and party.failing) or party.agent or party.maintenance is not None or is_running:
+        return None
+    return Reason(
+        "app",
+        f"the application {party.named} is down: it is failing health check {party.failing}. Its sidecar is not "
+        "running either, and exits with the application if it started it",
+        f"check the application's log on {party.node}, then start it again with its sidecar; in a local cluster: "
+        f"lictor cluster start {shlex.quote(party.id)}",
+    )
+
+
+def hung_app(instance: str, evidence: str) -> Reason:
+    """Return the diagnosis for an application whose port is open, but whose process does not serve it."""
+    return Reason("app", f"the application {instance} is not responding: {evidence}", "resume or restart it")
 
 
 def token_reason(subject: str, node: str, error: str) -> Reason:

@@ -16,7 +16,16 @@ import msgspec
 from node.mesh import credentials, older
 from node.mesh.older import Entries, unapplied_settings
 from node.mesh.pairs import errors_per_s, failing_per_s, failure_reason, is_noise, refusal_of, refusals_per_s
-from node.mesh.parties import Party, blockers, health_problem, party_of, proxied_id, token_error, token_reason
+from node.mesh.parties import (
+    Party,
+    blockers,
+    exited_app,
+    health_problem,
+    party_of,
+    proxied_id,
+    token_error,
+    token_reason,
+)
 from node.mesh.why import CLOCK_REMEDY, EGRESS_REMEDY, limit_remedy, tests_remedy
 from raftstate.chain.certificate_status import CertificateStatus
 from raftstate.model.catalog import (
@@ -106,6 +115,8 @@ class Mesh:
     """Pairs whose calls were denied by an intention for exactly that pair."""
     exposed_keys: Sequence[ExposedKey] | None = None
     """None if the caller may not read certificates and JWT providers."""
+    modified: Mapping[tuple[str, str], int] = field(default_factory=dict)
+    """The ``ModifyIndex`` of each entry."""
 
 
 def find_problems(mesh: Mesh) -> list[Problem]:
@@ -199,9 +210,8 @@ def _gateway_token_problems(mesh: Mesh) -> dict[Key, Problem]:
         kind = kinds.get((node, proxied_id(row)))
         if proxy is not None and kind in ALL_GATEWAYS and (error := token_error(row.checks)):
             reason = token_reason(f"the gateway {proxied_id(row)} on {node}", node, error)
-            level, effect = (
-                (DEGRADED, "keeps serving its last known routes") if kind in GATEWAYS else (STOPPED, "rejects calls")
-            )
+            level = DEGRADED if kind in GATEWAYS else STOPPED
+            effect = "serves its last known routes for as long as it runs" if kind in GATEWAYS else "rejects calls"
             name = proxy.destination_service_name
             text = f"{reason.text}. It {effect}"
             problems["service", name] = Problem(reason.cause, level, text, reason.remedy, name, node=node)
@@ -221,7 +231,7 @@ def _service_problem(service: str, failing: Sequence[Party], count: int, has_por
         cause, why, remedy = "agent", f"the agent on {first.node} is not responding", reason.remedy if reason else ""
     elif first.acl_token and reason is not None:
         cause, why, remedy = reason.cause, reason.text, reason.remedy
-    elif (unhealthy := health_problem(first, service)) is not None:
+    elif (unhealthy := exited_app(first) or health_problem(first, service)) is not None:
         cause, why, remedy = unhealthy.cause, unhealthy.text, unhealthy.remedy
     else:
         cause, why = "sidecar", f"the sidecar of {first.named} is down: {first.sidecar}"

@@ -133,6 +133,8 @@ class SidecarState(_Row, frozen=True):
     """Ingress gateways only: the routes that have had requests."""
     outbound: tuple[RouteTraffic, ...] = ()
     """The requests that it has sent to each service, whose name is in ``route``."""
+    connected: bool | None = None
+    """Whether a process holds its configuration stream; None if the agent does not report this."""
 
 
 class AgentTraffic(_Row, frozen=True):
@@ -163,6 +165,8 @@ class AgentProbeRequest(_Row, frozen=True):
     """With ``listeners``: also perform a handshake for this hostname, which is never resolved."""
     upstreams: tuple[tuple[str, str], ...] = ()
     """If set, the agent tests the ports of these upstreams instead. Each is an instance ID and an upstream's name."""
+    apps: tuple[str, ...] = ()
+    """If set, the agent checks instead whether the applications of these instances are stopped or hung."""
 
 
 class AgentProbeReply(_Row, frozen=True):

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
 
-from node.mesh.parties import Party, Reason, blockers, health_problem
+from node.mesh.parties import Party, Reason, blockers, exited_app, health_problem, hung_app
 from raftstate.model.sidecar import ProbeResult
 from raftstate.model.suggestions import most_similar
 from raftstate.model.traffic import INJECTED_FAULT
@@ -128,7 +128,21 @@ class Facts(Wire, frozen=True):
 
 def explain(facts: Facts) -> Reason:
     """Return the first problem that blocks the calls, on the path from the caller to the application."""
-    return next(_reasons(facts), Reason(NOTHING, _success_text(facts)))
+    if (reason := first_problem(facts)) is not None:
+        return reason
+    if facts.routed_to:
+        return Reason(
+            "route",
+            f"calls to {facts.destination} succeed, but go to {' and '.join(facts.routed_to)}: {facts.routed_by} "
+            "routes them there",
+            f"lictor config chain {shlex.quote(facts.destination)}",
+        )
+    return Reason(NOTHING, _success_text(facts))
+
+
+def first_problem(facts: Facts) -> Reason | None:
+    """Like `explain`, but return None if the calls succeed, wherever they go."""
+    return next(_reasons(facts), None)
 
 
 def _success_text(facts: Facts) -> str:
@@ -200,13 +214,6 @@ def _reasons(facts: Facts) -> Iterator[Reason]:
     for recent in facts.recent:
         if recent.limited:
             yield Reason("limited", f"429: {recent.limited.rstrip('.')}", limit_remedy(recent.limit_entry))
-    if facts.routed_to:
-        yield Reason(
-            "route",
-            f"calls to {facts.destination} succeed, but go to {' and '.join(facts.routed_to)}: {facts.routed_by} "
-            "routes them there",
-            f"lictor config chain {shlex.quote(facts.destination)}",
-        )
 
 
 def _unregistered(service: str, services: Sequence[str]) -> Reason:
@@ -221,7 +228,7 @@ def _unregistered(service: str, services: Sequence[str]) -> Reason:
 
 def _caller_problems(facts: Facts) -> Iterator[Reason]:
     """Yield the first caller's problem, if every caller has one."""
-    reasons = [next(blockers(caller, facts.source), None) for caller in facts.callers]
+    reasons = [exited_app(caller) or next(blockers(caller, facts.source), None) for caller in facts.callers]
     yield from _first_with_count([reason for reason in reasons if reason is not None] if None not in reasons else [])
 
 
@@ -278,7 +285,9 @@ def _callee_problems(facts: Facts, callees: Sequence[Party]) -> Iterator[Reason]
     """Yield the first callee's problem, if every callee has one that prevents calls."""
     reasons = []
     for callee in callees:
-        reason = next(blockers(callee, (facts.routed_to or (facts.destination,))[0]), None)
+        reason = exited_app(callee) or next(blockers(callee, (facts.routed_to or (facts.destination,))[0]), None)
+        if reason is None and callee.hung:
+            reason = hung_app(callee.named, callee.hung)
         if reason is None and (reason := health_problem(callee, facts.destination)) is not None:
             text = f"{facts.destination} has no healthy instance, so calls go to the unhealthy ones: {reason.text}"
             reason = msgspec.structs.replace(reason, text=text)
@@ -425,6 +434,7 @@ def instance_problems(parties: Iterable[Party], cause: str) -> list[str]:
             party.agent,
             party.sidecar,
             party.revoked,
+            party.hung,
             party.failing,
             party.jwt_error,
             detail,

@@ -18,9 +18,17 @@ from raftstate.model.plan import Plan
 
 async def entries_of(backend: Reads, mode: ReadMode = "default") -> Entries:
     """Return all configuration entries that the backend can read."""
+    return (await entries_with_indexes(backend, mode))[0]
+
+
+async def entries_with_indexes(
+    backend: Reads, mode: ReadMode = "default"
+) -> tuple[Entries, dict[tuple[str, str], int]]:
+    """Return the same entries, and the ``ModifyIndex`` of each."""
     rows: list[dict[str, Any]] = (await backend.query("config.list", {"kind": ""}, mode=mode)).value
     metadata_keys = ("Kind", "Name", "CreateIndex", "ModifyIndex")
-    return {(row["Kind"], row["Name"]): {key: row[key] for key in row if key not in metadata_keys} for row in rows}
+    entries = {(row["Kind"], row["Name"]): {key: row[key] for key in row if key not in metadata_keys} for row in rows}
+    return entries, {(row["Kind"], row["Name"]): row.get("ModifyIndex", 0) for row in rows}
 
 
 async def gateways_to(backend: Reads, datacenter: str, service: str, entries: Entries) -> list[str]:

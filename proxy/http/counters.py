@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from proxy.message.head import RequestView
+from proxy.message.head import RequestHead
 from proxy.telemetry.failures import FailureLog
 from raftstate.model.grpc import FAILED_GRPC
 from raftstate.model.route_traffic import RouteCounts
@@ -82,10 +82,13 @@ class HttpCounters:
         self.failures = FailureLog()
         self.by_destination: dict[str, RouteCounters] = {}
         """The requests that were sent to an instance, by their route's service; ``""`` if they had no route."""
-        self.on_success: Callable[[str, RequestView, float], bool] | None = None
+        self.on_success: Callable[[str, RequestHead, float], bool] | None = None
         """Receives the service, head and start of each request with a status below 400, until it returns False."""
-        self.on_client_error: Callable[[RequestView], str] | None = None
-        """Receives each request that gets a 4xx from the app. Returns the route whose change causes it, if any."""
+        self.on_client_error: Callable[[str, RequestHead, int], tuple[str, str]] | None = None
+        """Receives the service, head and status of each request that the app rejects.
+
+        Returns the reason code, and the route whose change causes the failure, if any.
+        """
 
     @property
     def requests(self) -> dict[tuple[str, int, str], int]:

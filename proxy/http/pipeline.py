@@ -16,7 +16,8 @@ from proxy.http.exchange import Exchange
 from proxy.message.head import ResponseHead
 from proxy.message.local_reply import APP, FILTER_FAILED, UPSTREAM_UNAVAILABLE, LocalReply
 from proxy.net.mypyc_hints import mypyc_attr
-from raftstate.model.observations import ABANDONED, APP_BAD_REQUEST, APP_CLIENT_ERROR
+from raftstate.model.grpc import FAILED_GRPC
+from raftstate.model.observations import ABANDONED
 from raftstate.model.traffic import SERVER_ERROR
 
 log = logging.getLogger("lictor.proxy.http")
@@ -180,10 +181,10 @@ class Pipeline:
             counters.forwarded(service, exchange.status, exchange.grpc_status, bucket)
         if exchange.received.grpc:
             counters.grpc(exchange.received.target, exchange.grpc_status, exchange.origin)
-        if exchange.local_reply is not None or not 0 < exchange.status < 500 or exchange.status == 400:
+        if exchange.local_reply is not None or not 0 < exchange.status < 500:
             _count_failure(exchange)
-        elif exchange.status > 400:
-            _count_displaced(exchange)
+        elif exchange.status >= 400 or (exchange.received.grpc and exchange.grpc_status not in (b"", b"0")):
+            _count_client_error(exchange)
         elif counters.on_success is not None:
             _sample_success(exchange)
         for item in self._end:
@@ -209,39 +210,36 @@ def _counts_as_call(exchange: Exchange) -> bool:
 def _sample_success(exchange: Exchange) -> None:
     counters, route = exchange.client.counters, exchange.route
     on_success = counters.on_success
-    if on_success is None or route is None:
+    if on_success is None:
         return
-    if not on_success(route.service, exchange.received, exchange.started):
+    if not on_success(route.service if route is not None else "", exchange.received, exchange.started):
         counters.on_success = None
 
 
-def _count_displaced(exchange: Exchange) -> bool:
-    """Count a 4xx from the application if a route change causes it. Return whether it was counted."""
+def _count_client_error(exchange: Exchange) -> None:
+    """Record a 4xx from the application, or the gRPC equivalent. Only the caller's proxy does this."""
     counters, route = exchange.client.counters, exchange.route
     on_client_error = counters.on_client_error
-    if on_client_error is None or route is None or exchange.origin != APP:
-        return False
-    former = on_client_error(exchange.received)
-    if not former:
-        return False
-    status, calls = exchange.status, counters.latency_count
-    message = f"{exchange.instance or 'the application'} responded with {status}"
-    entry: tuple[str, ...] = ("http-route", former)
-    counters.failures.add(
-        APP_CLIENT_ERROR, APP, message, calls, time.time(), status, route.service, exchange.received, entry
-    )
-    return True
+    grpc_status = exchange.grpc_status.decode("latin-1")
+    if on_client_error is None or exchange.origin != APP or grpc_status in FAILED_GRPC:
+        return
+    status, calls, service = exchange.status, counters.latency_count, route.service if route is not None else ""
+    reason, former = on_client_error(service, exchange.received, status)
+    outcome = str(status) if status >= 400 else f"gRPC status {grpc_status}"
+    message = f"{exchange.instance or 'the application'} responded with {outcome}"
+    entry: tuple[str, ...] = ()
+    if former:
+        entry = ("http-route", former)
+    counters.failures.add(reason, APP, message, calls, time.time(), status, service, exchange.received, entry)
 
 
 def _count_failure(exchange: Exchange) -> None:
-    """Record a failure: a status of 400 or above, or a request that was aborted before any response bytes."""
+    """Record a failure: a local error, a 5xx, or a request that was aborted before any response bytes."""
     reply, status = exchange.local_reply, exchange.status
     if reply is not None:
         reason, status, message = reply.reason.code, reply.status, reply.message
-    elif status == 400 and _count_displaced(exchange):
-        return
     elif status:
-        reason = APP_BAD_REQUEST if status == 400 else SERVER_ERROR
+        reason = SERVER_ERROR
         message = f"{exchange.instance or 'the application'} responded with {status}"
     else:
         reason, message = ABANDONED, f"the request ended after {exchange.seconds:.1f} s without a response"

@@ -22,7 +22,7 @@ from proxy.listeners.proxied_connection import ProxiedConnection
 from proxy.listeners.upstream import Upstream
 from proxy.matching.conditions import DecodedRequest
 from proxy.matching.hostnames import Hostnames
-from proxy.message.head import RequestView
+from proxy.message.head import RequestHead
 from proxy.message.local_reply import LocalReply
 from proxy.net.address_lists import AddressLists
 from proxy.net.channel import Channel
@@ -36,8 +36,10 @@ from proxy.router.tcp import AppConnection, TcpCall
 from proxy.router.virtual_hosts import IngressHttp1Connection, IngressHttp2Connection, VirtualHost
 from proxy.telemetry.calls import CallTelemetry
 from proxy.telemetry.metrics import Metrics
+from proxy.telemetry.request_history import RequestHistory
 from raftstate.model.acme import challenge_path
 from raftstate.model.gateway_filters import ClientAddresses
+from raftstate.model.observations import APP_CLIENT_ERROR
 from raftstate.model.sidecar import GatewayListener, SidecarUpstream
 
 REQUESTS_MAX = 10_000
@@ -75,8 +77,7 @@ class IngressUpstream(Upstream):
         self._history = RouteHistory(self._current_match)
         self._arrivals: deque[AppConnection | HttpAppConnection] | None = None
         """The latest connections, while the listener's port is new and awaits its first client."""
-        self.http_counters.on_client_error = self._displaced_from
-        self.http_counters.on_success = self._history.record_success
+        self._requests = RequestHistory(is_ingress=True)
         self._settings = IngressSettings(FairShares(REQUESTS_MAX), route_history=self._history)
         self._mirrors = mirrors
         self._client_addresses: ClientAddresses | None = None
@@ -105,13 +106,18 @@ class IngressUpstream(Upstream):
     def tick(self, now: float) -> None:
         super().tick(now)
         self._history.resume_sampling()
-        self.http_counters.on_success = self._history.record_success
 
     def _current_match(self, request: DecodedRequest) -> IndexedMatch | None:
         return self.router.routing.gateway_match(request) if self.router.routing is not None else None
 
-    def _displaced_from(self, request: RequestView) -> str:
-        return self._history.changed_route_for(request, time.monotonic())
+    def _record_success(self, service: str, request: RequestHead, started: float) -> bool:
+        wants_more = self._history.record_success(service, request, started)
+        return super()._record_success(service, request, started) or wants_more
+
+    def _classify_client_error(self, service: str, request: RequestHead, status: int) -> tuple[str, str]:
+        if route := self._history.changed_route_for(request, time.monotonic()):
+            return APP_CLIENT_ERROR, route
+        return super()._classify_client_error(service, request, status)
 
     def traffic_total(self) -> int:
         """Return a total that grows with successful requests or the bytes of TCP clients, but not with probes."""

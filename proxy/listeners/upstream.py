@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
+import time
 from collections.abc import Sequence
 from dataclasses import replace
 
@@ -24,6 +25,7 @@ from proxy.http.counters import HttpCounters
 from proxy.http.manager import ConnectionManager, DownstreamConnection
 from proxy.http.options import HttpOptions
 from proxy.listeners.http_connection import HttpAppConnection
+from proxy.message.head import RequestHead
 from proxy.net.channel import Channel
 from proxy.net.tasks import Tasks
 from proxy.router.h1 import RoutedHttp1Connection
@@ -33,7 +35,9 @@ from proxy.router.routes import Routing
 from proxy.router.tcp import AppConnection, ClientConnection, TcpCall, TcpCalls
 from proxy.telemetry.calls import CallTelemetry
 from proxy.telemetry.metrics import Metrics
+from proxy.telemetry.request_history import RequestHistory
 from proxy.telemetry.upstream import UpstreamTelemetry
+from raftstate.model.observations import APP_CLIENT_ERROR, APP_REGRESSION
 from raftstate.model.plan import HTTP_PROTOCOLS
 from raftstate.model.sidecar import SidecarUpstream
 
@@ -62,6 +66,9 @@ class Upstream:
         self.router = Router(self.cluster, UpstreamTelemetry(name, metrics, telemetry.outbound))
         self.connections: set[ClientConnection] = set()
         self.http_counters = HttpCounters()
+        self.http_counters.on_success = self._record_success
+        self.http_counters.on_client_error = self._classify_client_error
+        self._requests = RequestHistory(is_ingress=False)
         self._config = config
         self._tracer = telemetry.tracer
         self._tcp = TcpCalls(self.router, self.connections)
@@ -148,6 +155,17 @@ class Upstream:
             observer=self.router.telemetry.observer,
         )
 
+    # Outcomes of requests
+
+    def _record_success(self, service: str, request: RequestHead, started: float) -> bool:
+        return self._requests.record_success(service, request, started)
+
+    def _classify_client_error(self, service: str, request: RequestHead, status: int) -> tuple[str, str]:
+        has_regressed = self._requests.record_failure(service, request, status, time.monotonic())
+        if self._requests.is_failing:
+            self.http_counters.on_success = self._record_success
+        return APP_REGRESSION if has_regressed else APP_CLIENT_ERROR, ""
+
     # Connections
 
     def new_connection(self) -> AppConnection | HttpAppConnection:
@@ -204,6 +222,8 @@ class Upstream:
     def tick(self, now: float) -> None:
         """Time out the connections that no instance has accepted. Called every second."""
         self._tcp.tick(now)
+        self._requests.tick(time.monotonic())
+        self.http_counters.on_success = self._record_success
         self.router.pools.tick(now)
 
     def sweep(self) -> None:

@@ -14,10 +14,10 @@ HANDSHAKE, CONNECTION = "handshake", "connection"
 """The origins of failures that have no HTTP request."""
 ABANDONED = "abandoned"
 """The reason code of a request or TCP connection that its client ended before any response."""
-APP_BAD_REQUEST = "app-bad-request"
-"""The reason code of a 400 response from the application."""
 APP_CLIENT_ERROR = "app-client-error"
-"""The reason code of a 4xx response from the application that a route change causes."""
+"""The reason code of a 4xx response, or a gRPC client error, from the application."""
+APP_REGRESSION = "app-regression"
+"""The same, if such requests used to succeed and no longer do."""
 REGRESSION_S = 900.0
 """How long after a configuration change the requests that it breaks are attributed to it."""
 STREAKS_MAX = 64
@@ -158,4 +158,4 @@ def merged_closed_ports(reported: Iterable[ClosedPort]) -> tuple[ClosedPort, ...
 
 def _streak_sort_key(failure: FailureStreak) -> tuple[bool, int]:
     """Return a sort key that puts the most frequent failures first, and those that clients cause last."""
-    return 0 < failure.status < 500 and not failure.entry, -failure.count
+    return 0 < failure.status < 500 and not failure.entry and failure.reason != APP_REGRESSION, -failure.count

@@ -11,12 +11,16 @@ import sys
 import urllib.request
 from contextlib import closing
 
+import psutil
 import pytest
 
+from cli.client import Api
 from cli.cluster.layout import Plan
 from cli.cluster.ports import free_offset, free_ports
 from cli.cluster.processes import LICTOR
-from tests.e2e.support_e2e import ROOT
+from cli.demo.stage import wait_until
+from tests.e2e.support_e2e import ROOT, running
+from tests.support.promises import PATIENCE_S
 
 ENTRIES = """
 ConfigEntries = [
@@ -105,6 +109,37 @@ def test_lifecycle_of_a_mesh_with_acls(project):
     assert not listens(project.app_port)
     assert not listens(project.edge_port)
     assert sorted(path.name for path in project.directory.iterdir()) == ["mesh.hcl", "mesh.toml"]
+
+
+def test_an_app_or_a_gateway_that_has_exited_is_reported_as_such(project):
+    acls = 'acl_enabled = true\nacl_token_file = "root.token"'
+    project.write(cluster=acls)
+    project.run("cluster", "up", "-config", "mesh.toml", "-token-file", "root.token")
+    nodes = project.status()
+    address = nodes["client-1"]["http"]
+    flags = ("-http-addr", address, "-token-file", "root.token")
+
+    def printed(words, *command):
+        assert wait_until(lambda: words in project.run(*command, *flags, code=None).stdout, PATIENCE_S), words
+
+    psutil.Process(nodes["api-1"]["pid"]).children()[0].kill()
+    printed("the application api-1 on client-1 is down", "why", "edge", "api")
+    printed("lictor cluster start api-1", "why", "edge", "api")
+    project.run("cluster", "start", "api-1")
+    printed("nothing is blocking", "why", "edge", "api")
+
+    api = Api(address, token=(project.directory / "root.token").read_text().strip())
+    policy = {"Name": "side", "Rules": 'service_prefix "" { policy = "write" }\nnode_prefix "" { policy = "read" }'}
+    token = api.put("/v1/acl/token", {"Policies": [{"ID": api.put("/v1/acl/policy", policy).json()["ID"]}]}).json()
+    listeners = [{"Name": "web", "Port": free_ports(27500, 1)[0]}]
+    api.put("/v1/config", {"Kind": "api-gateway", "Name": "side", "Listeners": listeners})
+    environment = os.environ | {"PYTHONPATH": str(ROOT), "LICTOR_HTTP_TOKEN": token["SecretID"]}
+    with running([*LICTOR, "gateway", "side", "-http-addr", address], env=environment) as gateway:
+        printed("listener web of the gateway side has no route", "status")
+        api.write("DELETE", f"/v1/acl/token/{token['AccessorID']}")
+        printed("serves its last known routes", "status")
+        gateway.kill()
+        printed("the gateway side is down: side on client-1: its process has exited", "status")
 
 
 def test_only_an_explicitly_given_file_runs_commands(project):

@@ -15,9 +15,10 @@ from pathlib import Path
 from typing import Any
 
 from cli.cluster.ports import free_ports
-from cli.demo.stage import app, wait_until
+from cli.demo.stage import wait_until
 from tests.e2e.support_e2e import Mesh, mesh, running
 from tests.e2e.test_gateway import get
+from tests.support import picky_app
 from tests.support.advice import commands_in
 from tests.support.firewall import Firewall, private_network
 from tests.support.gateways import certificate_for
@@ -65,7 +66,7 @@ class Shop:
         self.write_route()
         lictor.lictor("intentions", "create", "edge", "shop")
         environment = lictor.environment({"PORT": str(self.app_port)})
-        stack.enter_context(running([sys.executable, app("echo_server")], env=environment))
+        self.app = stack.enter_context(running([sys.executable, picky_app.__file__], env=environment))
         lictor.stand("shop", "shop-1", port=self.app_port)
         self.gateway = self.start("gateway", "edge")
         stack.enter_context(traffic(self.url))
@@ -151,6 +152,18 @@ class Shop:
         finally:
             self.gateway.send_signal(signal.SIGCONT)
 
+    def misroute(self, kind: str, words: str, **fields: object) -> None:
+        self.api.put("/v1/config", {"Kind": kind, "Name": "shop", **fields})
+        assert f"-kind {kind} -name shop" in self.await_problem(f"{kind} shop {words}")["Remedy"]
+        self.delete(kind, "shop")
+
+    def signal_app(self, start: signal.Signals, end: signal.Signals, words: str) -> None:
+        self.app.send_signal(start)
+        try:
+            self.await_problem(words)
+        finally:
+            self.app.send_signal(end)
+
     def change_listener(self, words: str, **fields: object) -> None:
         self.write_gateway(**fields)
         self.await_problem(words)
@@ -185,8 +198,14 @@ def test_each_breakage_is_named_and_its_repair_restores_health(lictor: Mesh) -> 
         assert "All is well." in lictor.lictor("status", "-check").stdout
         explained = lictor.lictor("why", f"{shop.url}/cart").stdout
         assert all(word in explained for word in ("web of the gateway edge", "store", "edge => shop", "shop-1"))
+        lictor.stand("billing", "billing-1", port=shop.app_port)
+        rewrite = {"Match": {"HTTP": {"PathPrefix": "/"}}, "Destination": {"PrefixRewrite": "/v2/"}}
         shop.suffer(
             [
+                partial(shop.misroute, "service-router", "rewrites", Routes=[rewrite]),
+                partial(shop.misroute, "service-resolver", "redirects", Redirect={"Service": "billing"}),
+                partial(shop.signal_app, signal.SIGUSR1, signal.SIGUSR1, "(403 app-regression)"),
+                partial(shop.signal_app, signal.SIGSTOP, signal.SIGCONT, "the application shop-1"),
                 partial(shop.misspell, "parent", "edge"),
                 partial(shop.misspell, "service", "shop"),
                 partial(shop.misspell, "section", "web"),

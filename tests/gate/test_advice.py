@@ -7,20 +7,23 @@ import ast
 from tests.e2e import test_advice, test_advice_cluster
 from tests.support.advice import ROOT, SOURCES, Advice, advice_in, advice_in_source, unquoted_in
 
-IN_HOSTS_LAYER = {Advice("certificate_status.remedy_for", "acme renew"): "tests/hosts/test_acme.py"}
-"""Commands that need an ACME server and several hosts, with the file that runs them."""
+IN_OTHER_FILES = {
+    Advice("certificate_status.remedy_for", "acme renew"): "tests/hosts/test_acme.py",
+    Advice("parties.exited_app", "cluster start"): "tests/e2e/test_cluster_from_file.py",
+}
+"""Commands that need another kind of cluster, with the file that runs them."""
 
 
 def untested(advice: set[Advice]) -> set[Advice]:
     """A command that changes something needs a test for each function that names it; any other needs one test."""
     inspections = {case.command for case in test_advice.INSPECTIONS} | test_advice_cluster.INSPECTIONS
     repairs = {Advice(case.function, case.command) for case in test_advice.REPAIRS} | test_advice_cluster.REPAIRS
-    return {item for item in advice - repairs - IN_HOSTS_LAYER.keys() if item.command not in inspections}
+    return {item for item in advice - repairs - IN_OTHER_FILES.keys() if item.command not in inspections}
 
 
 def test_every_advised_command_has_a_test() -> None:
     assert not untested(advice_in_source()), "add a case to tests/e2e/test_advice.py"
-    for advice, path in IN_HOSTS_LAYER.items():
+    for advice, path in IN_OTHER_FILES.items():
         assert ", ".join(f'"{word}"' for word in advice.command.split()) in (ROOT / path).read_text()
 
 

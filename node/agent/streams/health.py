@@ -22,6 +22,7 @@ log = logging.getLogger("lictor.agent")
 
 CONNECTED_OUTPUT = "the sidecar is connected"
 AUDIT_OUTPUT = "audit mode: calls that intentions deny are allowed"
+EXIT_POLL_S = 1.0
 ACK_CHECKS_PER_TIMEOUT = 5
 """How many times acknowledgements are checked within the acknowledgement timeout."""
 
@@ -62,6 +63,23 @@ class StreamHealth:
         self.end_grace(stream_check_id(sidecar_id))
         self._set_check(stream_check_id(sidecar_id), CRITICAL, f"the sidecar gets no configuration: {error}")
         self._publish(sidecar_id)
+
+    async def await_exit(self, sidecar_id: str, pid: str) -> None:
+        """Report when a sidecar whose token was rejected exits. It has no stream whose end would show this.
+
+        Does nothing if the process is not visible to the agent.
+        """
+        check = self._local.checks.get(check_id := _token_check_id(sidecar_id))
+        if check is None or not _is_running(pid):
+            return
+        error = check.row.output
+        while self._local.checks.get(check_id) is check:
+            if not _is_running(pid):
+                self._local.drop_check(check_id)
+                self._set(sidecar_id, CRITICAL, f"its process has exited, after its ACL token was rejected: {error}")
+                self._publish(sidecar_id)
+                return
+            await asyncio.sleep(EXIT_POLL_S)
 
     def record_ack(self, sidecar: ConnectedSidecar, ack: SidecarAck) -> None:
         """Update the check from an acknowledgement."""
@@ -145,6 +163,15 @@ class StreamHealth:
     def _publish(self, sidecar_id: str) -> None:
         """Sync the check to the catalog now. Otherwise an output-only change would take minutes to sync."""
         self._local.changed(("check", stream_check_id(sidecar_id)))
+
+
+def _is_running(pid: str) -> bool:
+    import psutil  # imported late: few agents need it
+
+    try:
+        return pid.isdecimal() and psutil.Process(int(pid)).status() != psutil.STATUS_ZOMBIE
+    except (psutil.Error, OverflowError):
+        return False
 
 
 def _token_check_id(sidecar_id: str) -> str:

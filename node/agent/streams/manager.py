@@ -204,6 +204,7 @@ class SidecarStreams:
         self.health.token_rejected(sidecar_id, token_error)
         if (sidecar := self._connected.get(sidecar_id)) is not None:
             sidecar.feed.suspend(token_error)
+            self._tasks.spawn(self.health.await_exit(sidecar_id, sidecar.owner.pid))
 
     def end_all(self) -> None:
         """End all streams for an agent shutdown. The sidecars keep running, and their checks keep their status."""

@@ -91,7 +91,9 @@ class TrafficReports:
 
     def with_reported_state(self, sidecar_id: str, state: SidecarState) -> SidecarState:
         """Return a sidecar's state, completed with what its process has reported."""
-        state = msgspec.structs.replace(state, counts=sidecar_id in self._complete)
+        state = msgspec.structs.replace(
+            state, counts=sidecar_id in self._complete, connected=sidecar_id in self._connected
+        )
         if (sidecar := self._connected.get(sidecar_id)) is None:
             return state
         is_current = sidecar.feed.is_current(sidecar.applied)

@@ -21,7 +21,7 @@ from node.http.respond import filtered_by_acls, json_response
 from node.http.responses.mesh import MeshStatus
 from node.mesh.problems import STOPPED, Mesh, find_problems
 from node.operator_rpcs import GetAutopilotHealth, call_operator
-from node.queries.gateways import certificate_statuses_of, entries_of
+from node.queries.gateways import certificate_statuses_of, entries_with_indexes
 from node.server_names import SERVER_SERVICE
 from proxy.authz import compile_policy
 from raftstate.model.catalog import (
@@ -143,7 +143,7 @@ async def _mesh(ctx: Context, lost_quorum: str) -> tuple[Mesh, dict[str, int], b
     server_nodes = frozenset(row.node for row in servers.decode(list[CatalogService]))
     unreachable = frozenset() if lost_quorum else await _unreachable_servers(ctx)
     external = [] if lost_quorum else await _external(ctx)
-    entries = {} if lost_quorum else await entries_of(ctx.unfiltered)
+    entries, modified = ({}, {}) if lost_quorum else await entries_with_indexes(ctx.unfiltered)
     allowed, per_request, explicitly_denied = await _classify_pairs(ctx, traffic["Pairs"])
     mesh = Mesh(
         traffic,
@@ -159,6 +159,7 @@ async def _mesh(ctx: Context, lost_quorum: str) -> tuple[Mesh, dict[str, int], b
         time.time(),
         entries,
         per_request=per_request,
+        modified=modified,
         explicitly_denied=explicitly_denied,
         exposed_keys=await _exposed_keys(ctx) if not lost_quorum and ctx.may_read("mesh", "") else None,
     )

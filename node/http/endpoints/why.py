@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -15,16 +16,17 @@ from node.agent.traffic import endpoints_of, mode_of
 from node.diagnosis.evidence import proxies_of
 from node.diagnosis.failures import failures, sustained_streaks
 from node.diagnosis.request import parse_url
+from node.diagnosis.routing import Routing
 from node.diagnosis.services import blocked_upstream
 from node.errors import BadRequest as BadRequestFromServer
 from node.errors import Refused
 from node.http.context import BODY, Context, Routes
 from node.http.endpoints.gateways import ingress_routes_to
 from node.http.endpoints.intentions import resolve_reference
-from node.http.endpoints.mesh_status import RESTRICTED
+from node.http.endpoints.mesh_status import RESTRICTED, report_of
 from node.http.endpoints.why_url import explain_url
 from node.http.errors import BadRequest
-from node.http.evidence import may_diagnose, probe_upstreams
+from node.http.evidence import may_diagnose, probe_apps, probe_upstreams
 from node.http.permit import require_permissions
 from node.http.respond import json_response
 from node.http.responses.mesh import InstanceProbe, Why
@@ -32,10 +34,19 @@ from node.mesh.merge import time_text
 from node.mesh.older import older_sidecars
 from node.mesh.pairs import errors_per_s, failure_reason, is_noise, refusal_of, refusals_per_s
 from node.mesh.parties import Party, Reason, gateways_among, party_of, proxied_id
-from node.mesh.problems import RECENT_S
+from node.mesh.problems import INFO, RECENT_S
 from node.mesh.reports import PROBE, AgentProbeReply, AgentProbeRequest
-from node.mesh.why import CAUSES, NOTHING, Facts, RecentCalls, Share, Verdict, explain, instance_problems
-from node.queries.gateways import entries_of
+from node.mesh.why import (
+    CAUSES,
+    Facts,
+    RecentCalls,
+    Share,
+    Verdict,
+    explain,
+    first_problem,
+    instance_problems,
+)
+from node.queries.gateways import entries_of, entries_with_indexes
 from proxy.authz import JwtVerifier, Policy, Request, compile_policy
 from proxy.message.head import RequestView
 from proxy.message.headers import NO_HEADERS
@@ -138,15 +149,35 @@ async def diagnose_calls(
     """
     collector = _FactCollector(ctx, source, destination, request_line)
     facts = await collector.facts()
-    reason = explain(facts)
-    if reason.cause == NOTHING:
+    if first_problem(facts) is None:
         await ctx.mesh.refresh()
     facts = await collector.with_calls(facts, include_jwt=include_jwt)
-    reason = explain(facts)
-    if reason.cause in (NOTHING, "errors"):
-        reason = await _proxy_failure(ctx, facts, is_failing=reason.cause != NOTHING) or reason
+    reason = first_problem(facts)
+    if reason is None or reason.cause == "errors":
+        reason = await _proxy_failure(ctx, facts, is_failing=reason is not None) or reason
         reason = await _blocked_upstream(ctx, facts) or reason
-    return facts, reason
+    if reason is not None:
+        return facts, await _with_routing(ctx, facts, reason)
+    return facts, (None if request_line else await _failing_route(ctx, facts)) or explain(facts)
+
+
+async def _failing_route(ctx: Context, facts: Facts) -> Reason | None:
+    """Return a problem of the calls that a router sends to other services. The facts cover only its default route."""
+    entries = await entries_of(ctx.backend)
+    others = Routing(entries, {}).reachable("", [facts.destination]) - {facts.destination, *facts.routed_to}
+    for problem in (await report_of(ctx, probe=False)).problems if others else ():
+        if problem.service in others and facts.source in problem.callers and problem.level < INFO:
+            return Reason(problem.cause if problem.cause in CAUSES else "errors", problem.text, problem.remedy)
+    return None
+
+
+async def _with_routing(ctx: Context, facts: Facts, reason: Reason) -> Reason:
+    """Add the entries that route the calls to a problem."""
+    if not facts.callers or not facts.has_upstream or reason.cause == "limited":
+        return reason
+    routing, service = Routing(*await entries_with_indexes(ctx.backend)), (*facts.routed_to, facts.destination)[0]
+    path = routing.path(facts.source, [facts.destination], service)
+    return Reason(reason.cause, *routing.annotate(path, service, reason.text, reason.remedy))
 
 
 async def _blocked_upstream(ctx: Context, facts: Facts) -> Reason | None:
@@ -447,10 +478,15 @@ class _FactCollector:
         ][:PROBE_TARGETS_MAX]
         if caller is None or not targets:
             return facts
-        outcomes = await self._probe(caller, [(item.service, item.node, item.service_id) for item in targets])
+        outcomes, apps = await asyncio.gather(
+            self._probe(caller, [(item.service, item.node, item.service_id) for item in targets]),
+            probe_apps(self._ctx, [(item.node, item.service_id) for item in targets if not item.gateway]),
+        )
         probes = {(item.node, item.service_id): outcome for item, outcome in zip(targets, outcomes, strict=False)}
         callees = [
-            msgspec.structs.replace(callee, probe=probes.get((callee.node, callee.id))) for callee in facts.callees
+            msgspec.structs.replace(callee, probe=probes.get(key), hung=apps[key].text if key in apps else "")
+            for callee in facts.callees
+            for key in [(callee.node, callee.id)]
         ]
         return msgspec.structs.replace(facts, callees=tuple(callees))
 

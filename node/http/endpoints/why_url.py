@@ -118,7 +118,7 @@ async def _handshakes(
     for request, results in zip(requests, replies, strict=True):
         where = f"{request.instance} on {request.node}"
         if not results or not results[0].text:
-            reason = "its agent did not respond or is an older release, or its configuration is being updated"
+            reason = "it is not connected to its agent or is being reconfigured, or the agent ran no test"
             steps.append(Step("handshake", f"{where} is not tested: {reason}"))
         elif (result := results[0]).cause:
             text = f"listener {listener.name} of the gateway {where}, at {result.address}: {result.text}"

@@ -78,6 +78,8 @@ class SidecarState(TypedDict):
     CertificateExpires: str
     Trouble: str
     Intentions: str
+    Connected: bool | None
+    """Whether a process holds its configuration stream; null if the agent does not report this."""
     Configuration: str
     Tested: str
     """A description of its active fault injection and mirroring."""

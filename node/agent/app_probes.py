@@ -1,0 +1,99 @@
+"""Finds applications on this host that are stopped or hung, without connecting to them. Linux only.
+
+The kernel completes connections to such an application, so TCP health checks and probes succeed. But its process is
+in the stopped state, or its connections stay in the accept queue.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import os
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from node.agent.upstream_probes import proc_address
+from raftstate.model.address import LOOPBACK, host_port
+from raftstate.model.sidecar import ProbeResult
+
+HUNG = "hung"
+"""The cause in a probe's result."""
+WAITS_S = (0.1, 0.6, 1.8)
+"""The pauses between observations. An application is hung if it accepts nothing during all of them."""
+_LISTEN, _CONNECTED = "0A", ("01", "08")
+_NO_INODE = "0"
+
+
+@dataclass
+class _Port:
+    """The sockets of one listening address."""
+
+    listeners: set[str] = field(default_factory=set)
+    """Inodes."""
+    backlog: int = 0
+    waiting: set[str] = field(default_factory=set)
+    """The peers of the connections in the accept queue. Filled in only if there is a backlog."""
+
+
+async def probe_apps(addresses: Sequence[tuple[str, int]]) -> tuple[ProbeResult, ...]:
+    """Return a result for each host and port. Those not listening in this network namespace have no cause."""
+    ports = await asyncio.to_thread(_ports, addresses)
+    stopped = await asyncio.to_thread(_stopped_processes) if ports else {}
+    texts = {
+        address: f"its process {stopped[min(inodes)]} is stopped"
+        for address, port in ports.items()
+        if (inodes := port.listeners & stopped.keys())
+    }
+    stuck = {address: port.waiting for address, port in ports.items() if port.waiting and address not in texts}
+    for wait_s in WAITS_S:
+        if stuck:
+            await asyncio.sleep(wait_s)
+            ports = await asyncio.to_thread(_ports, list(stuck))
+            stuck = {key: peers for key, peers in stuck.items() if key in ports and peers <= ports[key].waiting}
+    for address, peers in stuck.items():
+        texts[address] = f"it has accepted no connection for {sum(WAITS_S):g} s, with {len(peers)} waiting"
+    return tuple(
+        ProbeResult(HUNG, texts[address], host_port(*address)) if address in texts else ProbeResult()
+        for address in addresses
+    )
+
+
+def _ports(addresses: Sequence[tuple[str, int]]) -> dict[tuple[str, int], _Port]:
+    """Return the sockets of the addresses that are listening."""
+    by_local: dict[str, list[tuple[str, int]]] = {}
+    for host, port in set(addresses):
+        ip = LOOPBACK if host in ("", "localhost") else host
+        wildcards = ("0.0.0.0", "::") if ip.startswith("127.") or ip == "::1" else ()
+        for spelling in (ip, f"::ffff:{ip}", *wildcards):
+            by_local.setdefault(proc_address(spelling, port), []).append((host, port))
+    ports: dict[tuple[str, int], _Port] = {}
+    for name in ("tcp", "tcp6"):
+        for _, local, peer, state, queues, _, _, _, _, inode, *_ in _rows(name):
+            if state != _LISTEN and not any(port.backlog for port in ports.values()):
+                break  # the kernel lists the listening sockets first
+            for address in by_local.get(local, ()):
+                if state == _LISTEN:
+                    sockets = ports.setdefault(address, _Port())
+                    sockets.listeners.add(inode)
+                    sockets.backlog += int(queues.partition(":")[2], 16)
+                elif state in _CONNECTED and inode == _NO_INODE and address in ports and ports[address].backlog:
+                    ports[address].waiting.add(peer)
+    return ports
+
+
+def _rows(table: str) -> Iterator[list[str]]:
+    with contextlib.suppress(OSError), Path("/proc/net", table).open(encoding="ascii") as lines:
+        yield from (line.split() for line in itertools.islice(lines, 1, None))
+
+
+def _stopped_processes() -> dict[str, int]:
+    """Return, by the inode of each of their sockets, the stopped processes whose files this user may list."""
+    owners: dict[str, int] = {}
+    for process in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):  # it has exited, or belongs to another user
+            if (process / "stat").read_bytes().rpartition(b") ")[2].startswith(b"T"):
+                links = map(os.readlink, (process / "fd").iterdir())
+                owners |= {link[8:-1]: int(process.name) for link in links if link.startswith("socket:[")}
+    return owners
