@@ -76,7 +76,7 @@ FAMILIES = {
     "tls": ("cli.commands.tls", "Manage the node CA and node certificates"),
     "join-token": ("cli.commands.join_token", "Create tokens that let new hosts join the cluster"),
     "keygen": ("cli.commands.keygen", "Generate the cluster's shared secret"),
-    "operator": ("cli.commands.operator", "Manage the servers: Raft peers, leadership, autopilot"),
+    "operator": ("cli.commands.operator", "Manage the servers: Raft peers, leadership, autopilot, federation"),
     "upgrade": ("cli.commands.upgrade", "Run a rolling upgrade, with a health check after each node"),
     "snapshot": ("cli.commands.snapshot", "Save, restore and inspect the replicated state"),
     "agent": ("cli.commands.agent", "Run an agent, as a server or a client"),

@@ -373,6 +373,10 @@ class AgentTokens:
         value = self._by_kind.get(kind) or self._by_kind.get("default", "")
         return value.removeprefix(self._PREFIX) if value.startswith(self._PREFIX) else ""
 
+    def replication_secret(self) -> str:
+        """Return the ``replication`` token's secret, empty for none. It does not fall back to ``default``."""
+        return self.secret_for("replication") if "replication" in self._by_kind else ""
+
     def hash_for(self, kind: str) -> str:
         """Return the hash of the secret to use, empty for none."""
         if secret := self.secret_for(kind):

@@ -160,6 +160,8 @@ class NodeProcess:
         await services.start()
         self._services = services
         self.member.on_assigned_checks = services.agent.external.announce
+        if node.is_server and services.access is not None:
+            server.replication.local.token = services.access.agent_tokens.replication_secret
         if not node.is_server and (access := services.access) is not None:
             client.link.sends_tokens = lambda: not access.agent_tokens.without_secret()
         if self._consul is not None:

@@ -212,7 +212,7 @@ ACL_COMMANDS = frozenset({
 """ACL commands. They are written with the RPC ``acl.write``, which checks the caller's token."""
 SERVERS_ONLY = frozenset({
     "AddCARoot", "RetireCARoot", "ForgetRequests", "Batch", "SetPublicCertificate", "DeletePublicCertificate",
-    "SetAcmeAccount", "SetLink", "DeleteLink", *ACL_COMMANDS,
+    "SetAcmeAccount", "SetLink", "DeleteLink", "SetReplicationState", "ReplicateObjects", *ACL_COMMANDS,
 })  # fmt: skip
 """Commands that a client agent may not write. Otherwise one compromised host could add a root certificate and assume
 any identity, or give itself a management token. Batches may contain such commands, so they use ``batch.write``."""

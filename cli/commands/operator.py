@@ -6,6 +6,7 @@ import json
 from typing import TYPE_CHECKING, Any
 
 from cli.client import API_FLAGS, READ_FLAGS, Api
+from cli.commands import replication
 from cli.commands.rows import Columns, print_if_json, print_rows
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, go_bool, whole_number
@@ -237,3 +238,6 @@ def usage(args: Args) -> None:
     else:
         rows = [(datacenter, row["Nodes"], row["Services"]) for datacenter, row in response["Usage"].items()]
         print_table(("DC", "Nodes", "Services"), rows)
+
+
+commands |= replication.commands

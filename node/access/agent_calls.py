@@ -23,6 +23,7 @@ from node.errors import Refused
 from node.external.rpcs import AGENT_RPCS, ListExternal
 from node.mesh import reports as mesh
 from node.protocol import TOKEN_QUERIES
+from node.replication_rpcs import GetReplicationStatus
 from raftstate.acl import DENY, LIST, READ, WRITE, Authorizer, compile_rules, node_rules, parse_rules
 from raftstate.model.catalog import serves_gateway
 from raftstate.state import commands as c
@@ -39,7 +40,7 @@ _UNRESTRICTED_RPCS = frozenset({
     rpcs.WriteBatch.rpc_name, rpcs.SealKey.rpc_name, rpcs.OpenKeys.rpc_name, rpcs.ShareLimits.rpc_name,
     rpcs.Login.rpc_name, rpcs.Logout.rpc_name, rpcs.LoginUrl.rpc_name, rpcs.LoginCallback.rpc_name, mesh.REPORT,
     mesh.TRAFFIC, mesh.ROUTES, mesh.HISTORY, mesh.CALLS, mesh.PROBE, mesh.PROBE_RESULTS, ListExternal.rpc_name,
-    rpcs.GetFederation.rpc_name, *AGENT_RPCS,
+    rpcs.GetFederation.rpc_name, GetReplicationStatus.rpc_name, *AGENT_RPCS,
 })  # fmt: skip
 """Operator RPCs that need no permission, or check a token themselves."""
 _READ_RPCS = frozenset(

@@ -25,6 +25,9 @@ IGNORED: dict[str, dict[str, tuple[Any, ...]]] = {
     "while the servers are unreachable, cached tokens stay valid and unknown tokens are denied": {
         "acl.down_policy": ("", "extend-cache", "async-cache"),
     },
+    "secondary datacenters always replicate global tokens, and store their secrets encrypted": {
+        "acl.enable_token_replication": (True,),
+    },
     "tokens that are set through the API are always saved in the data directory": {
         "acl.enable_token_persistence": (True,),
     },

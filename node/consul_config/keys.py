@@ -49,7 +49,7 @@ READ = """
     autopilot.cleanup_dead_servers:bool autopilot.max_trailing_logs:int autopilot.min_quorum:int
     autopilot.last_contact_threshold:duration autopilot.server_stabilization_time:duration
     auto_reload_config:bool watches:tables
-    limits.kv_max_value_size:int limits.txn_max_req_len:int primary_datacenter:str
+    limits.kv_max_value_size:int limits.txn_max_req_len:int
     tls.defaults.ca_file:str tls.defaults.cert_file:str tls.defaults.key_file:str
     tls.defaults.verify_incoming:bool tls.https.ca_file:str tls.https.cert_file:str tls.https.key_file:str
     tls.https.verify_incoming:bool ports.grpc_tls:int tls.grpc.cert_file:str tls.grpc.key_file:str
@@ -96,7 +96,6 @@ NOT_NEEDED = {
     "there is one datacenter": """
         advertise_addr_wan:str advertise_addr_wan_ipv4:str advertise_addr_wan_ipv6:str translate_wan_addrs:bool
         retry_interval_wan:duration retry_max_wan:int primary_gateways_interval:duration
-        acl.enable_token_replication:bool
     """,
     "the web UI is always served at /ui and has built-in metrics": """
         ui_config.enabled:bool ui_config.dir:str ui_config.metrics_provider:str
@@ -116,6 +115,7 @@ NOT_NEEDED = {
         limits.https_handshake_timeout:duration performance.grpc_keepalive_interval:duration
         performance.grpc_keepalive_timeout:duration
     """,
+    "secondary datacenters always replicate global tokens": "acl.enable_token_replication:bool",
     "ACL changes take effect within a second": """
         acl.policy_ttl:duration acl.role_ttl:duration acl.token_ttl:duration acl.down_policy:str
     """,

@@ -104,8 +104,6 @@ class _Translation:
         self._size_limits()
         if not parsed.is_set("data_dir") and not self._dev:
             parsed.add_error("data_dir", "is missing: set it to the directory for this agent's data")
-        if parsed.text("primary_datacenter", self._datacenter) != self._datacenter:
-            parsed.add_error("primary_datacenter", "there is one datacenter: run a cluster for each")
         joining = read_joining(
             parsed, self._host.interfaces, dev=self._dev, complete=self._complete, local=self._is_local()
         )
@@ -132,7 +130,7 @@ class _Translation:
             services=services,
             checks=checks,
             local_scripts=parsed.boolean("enable_local_script_checks"),
-            entries=tuple(self._entries()),
+            entries=self._own_entries(),
             autopilot=self._autopilot(),
             own_https_certificate=issued_by_node_ca,
             node_id=self._node_id(),
@@ -156,6 +154,15 @@ class _Translation:
     @property
     def _datacenter(self) -> str:
         return self._parsed.text("datacenter", "dc1")
+
+    def _own_entries(self) -> tuple[Mapping[str, Any], ...]:
+        """Return the initial configuration entries. As in Consul, only the primary datacenter writes them."""
+        entries = tuple(self._entries())
+        primary = self._parsed.text("primary_datacenter") or self._datacenter
+        if not entries or primary.lower() == self._datacenter.lower():
+            return entries
+        self._warnings.append(f"config_entries.bootstrap has no effect: entries are replicated from {primary}")
+        return ()
 
     def _node(self) -> str:
         name = self._parsed.text("node_name", self._host.name)

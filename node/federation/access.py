@@ -19,6 +19,7 @@ from node.errors import Refused
 from node.external.rpcs import AGENT_RPCS, ListExternal
 from node.mesh import reports as mesh
 from node.protocol import OPERATOR_RPCS_SERVERS_ONLY, QUERIES_SERVERS_ONLY, QueryRequest
+from node.replication_rpcs import GetReplicationStatus
 from raftstate.acl import READ
 from raftstate.model.kv import KVEntry
 
@@ -30,6 +31,7 @@ NODE_RPCS = frozenset({
 SELF_CHECKING_RPCS = frozenset(kind.rpc_name for kind in (
     rpcs.LeaderAddress, rpcs.PeerAddresses, rpcs.GetKnownServers, rpcs.RaiseFeatureLevel, rpcs.WriteAcl,
     rpcs.OpenSecrets, rpcs.WriteBatch, rpcs.SealKey, rpcs.Login, rpcs.Logout, rpcs.LoginUrl, rpcs.LoginCallback,
+    GetReplicationStatus,
 )) | {mesh.TAP}  # fmt: skip
 """Operator RPCs that are public, or check the token themselves."""
 CATALOG_RPCS = frozenset({mesh.TRAFFIC, mesh.ROUTES, mesh.HISTORY, mesh.PROBE, ListExternal.rpc_name})

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from node.access.commands import RunQuery, required_permissions
 from node.access.permissions import denial_message, first_missing
-from node.acl_tokens import TokenResolver, hash_secret
+from node.acl_tokens import TokenResolver, hash_secret, using_token
 from node.backend import Applied, Backend
 from node.errors import BadRequest, Refused
 from node.host.text_files import NotText, read_text
@@ -115,7 +115,8 @@ class AclWrites:
             raise Refused("Permission denied: the token lacks permission 'acl:write'", http_status=403)
         if isinstance(command, c.UpsertAuthMethod | c.UpsertBindingRule) and self._validate is not None:
             await self._validate(command)
-        applied = await self._apply(command, request_id=request.request_id or None)
+        with using_token(token):  # a secondary datacenter forwards it to the primary
+            applied = await self._apply(command, request_id=request.request_id or None)
         if isinstance(command, c.BootstrapACL) and applied.value is True:
             await asyncio.to_thread(self._reset_file.unlink, missing_ok=True)
         return to_outcome(applied)

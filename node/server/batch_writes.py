@@ -12,7 +12,7 @@ import msgspec
 
 from node.access.commands import RunQuery, required_permissions
 from node.access.permissions import denial_message, first_missing
-from node.acl_tokens import TokenResolver
+from node.acl_tokens import TokenResolver, using_token
 from node.backend import Applied, Backend
 from node.errors import BadRequest, Refused
 from node.operator_rpcs import Outcome, WriteBatch, call_operator
@@ -49,7 +49,8 @@ class BatchWrites:
                 raise Refused(denial_message(principal, missing), http_status=403)
         elif any(isinstance(change.command, _ACL_CHANGES) for change in command.changes):
             raise Refused("policies and roles require ACLs, which are disabled in this cluster", http_status=401)
-        return to_outcome(await self._apply(command, request_id=request.request_id or None))
+        with using_token(request.token):  # a secondary datacenter forwards it to the primary
+            return to_outcome(await self._apply(command, request_id=request.request_id or None))
 
 
 async def write_batch(backend: Backend, token: str, command: c.Batch, request_id: str | None = None) -> Any:

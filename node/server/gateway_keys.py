@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import base64
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 
 import msgspec
 
@@ -60,6 +61,13 @@ class GatewayKeys:
     def encrypt_if_plain(self, kind: str, name: str, key: str) -> str:
         """Like `encrypt`, but a value that is empty or encrypted already is returned unchanged."""
         return self.encrypt(kind, name, key) if key and not key.startswith(SEALED) else key
+
+    def decrypt_if_sealed(self, kind: str, name: str, key: str) -> str:
+        """Reverse `encrypt_if_plain`. A value that another cluster encrypted is returned unchanged."""
+        sealed_as = account_name(name) if kind == ACME_CERTIFICATE.name else _certificate_name(name)
+        with suppress(ValueError):
+            return self.decrypt(sealed_as, key) if key.startswith(SEALED) else key
+        return key
 
     def _is_stored(self, name: str, certificate: str, key: str) -> bool:
         entries = self._store().config_entries

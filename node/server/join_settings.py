@@ -7,8 +7,8 @@ from node.toml_text import toml_of
 from raftstate.model.durations import format_duration
 
 
-def join_settings(config: ClusterConfig) -> str:
-    """Return the settings as TOML."""
+def join_settings(config: ClusterConfig, *, with_primary: bool = False) -> str:
+    """Return the settings as TOML. ``with_primary``: whether the host is a server that knows that key."""
     cluster = {
         "datacenter": config.datacenter,
         "dns_domain": config.dns_domain,
@@ -19,6 +19,8 @@ def join_settings(config: ClusterConfig) -> str:
     }
     if config.acl_key_list_policy:  # only if set, because older agents reject the key
         cluster["acl_key_list_policy"] = True
+    if with_primary and config.primary_datacenter:
+        cluster["primary_datacenter"] = config.primary_datacenter
     liveness = {
         "heartbeat": format_duration(config.liveness.heartbeat_s),
         "node_ttl": format_duration(config.liveness.node_ttl_s),

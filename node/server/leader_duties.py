@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 import msgspec
@@ -81,6 +81,8 @@ class LeaderDuties:
         self._wake = asyncio.Event()
         self._status_pending: set[str] = set()
         self.leading = False
+        self.is_secondary: Callable[[], bool] = lambda: False
+        """Whether global tokens are replicated from another datacenter, which then creates and deletes them."""
         self._ticked_at = 0.0
         replica.on_leader(lambda leader: self._wake.set())
         backend.writes.on_session_renewed = self._session_renewed
@@ -165,7 +167,7 @@ class LeaderDuties:
     async def _establish_leadership(self) -> None:
         await self._replica.reads.barrier("consistent", PROPOSE_TIMEOUT_S)
         await self._authority.ensure_root()
-        if self._first_token is not None and not self._store.acl_bootstrap.rows:
+        if self._first_token is not None and not self._store.acl_bootstrap.rows and not self.is_secondary():
             await self._propose(BootstrapACL(self._first_token))
         now = asyncio.get_running_loop().time()
         self._monitored.invalidate()
@@ -268,8 +270,8 @@ class LeaderDuties:
 
     async def _delete_expired_tokens(self) -> None:
         """Delete expired tokens. Each node already rejects them after their expiry, using its own clock."""
-        now = utc_now()
-        rows = self._store.tokens.rows.values()
+        now, is_secondary = utc_now(), self.is_secondary()
+        rows = [row for row in self._store.tokens.rows.values() if row.local or not is_secondary]
         for row in [item for item in rows if item.expiration_time and expired(item.expiration_time, now)]:
             log.info("acl: deleting token %s, which expired at %s", row.accessor_id, row.expiration_time)
             await self._propose(DeleteToken(row.accessor_id))

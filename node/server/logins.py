@@ -15,12 +15,12 @@ import json
 import logging
 import time
 import uuid
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from secrets import token_urlsafe
 
 import msgspec
 
-from node.acl_tokens import NOT_FOUND, hash_secret
+from node.acl_tokens import NOT_FOUND, hash_secret, using_token
 from node.backend import Backend
 from node.errors import BadRequest, Refused
 from node.login.binding import Bindings, bind, check_rule
@@ -56,7 +56,11 @@ class _State(msgspec.Struct, frozen=True, array_like=True):
 class Logins:
     """Handles login and logout. ``backend`` reads from the leader, so a rule takes effect immediately."""
 
-    def __init__(self, backend: Backend, secrets: TokenSecrets, datacenter: str) -> None:
+    def __init__(
+        self, backend: Backend, secrets: TokenSecrets, datacenter: str, is_secondary: Callable[[], bool] = bool
+    ) -> None:
+        """``is_secondary``: whether this datacenter replicates its global tokens from another one."""
+        self._is_secondary = is_secondary
         self._backend, self._secrets, self._datacenter = backend, secrets, datacenter
         self._providers: dict[str, Provider] = {}
 
@@ -68,6 +72,7 @@ class Logins:
             check_rule(command.rule, await self._get_method(command.rule.auth_method, http_status=400))
             return
         method = command.method
+        self._check_locality(method)
         existing = await self._backend.query("acl.auth_method", {"name": method.name})
         has_secret = bool(method.sealed_secret) or (
             existing.raw is not None and bool(existing.decode(AuthMethod).sealed_secret)
@@ -137,7 +142,8 @@ class Logins:
         row = result.decode(Token)
         if not row.auth_method:
             raise Refused("Permission denied: token wasn't created via login", http_status=403)
-        (await self._backend.apply(c.DeleteToken(row.accessor_id))).unwrap()
+        with using_token(secret):  # the primary datacenter checks it, if it is global
+            (await self._backend.apply(c.DeleteToken(row.accessor_id))).unwrap()
         return True
 
     # -- helpers ---------------------------------------------------------------------------------------------------
@@ -151,6 +157,13 @@ class Logins:
     def _secret_of(self, method: AuthMethod) -> str:
         name = method_name(method.name)
         return self._secrets.open({name: method.sealed_secret}).get(name, "")
+
+    def _check_locality(self, method: AuthMethod) -> None:
+        if method.token_locality == GLOBAL and self._is_secondary():
+            raise BadRequest(
+                f"Invalid Auth Method: TokenLocality 'global' can only be used in the primary datacenter: use "
+                f"'local' for {method.name}, or create it in the primary"
+            )
 
     def _provider(self, method: AuthMethod) -> Provider:
         existing = self._providers.get(method.name)
@@ -168,6 +181,7 @@ class Logins:
     async def _create_token(
         self, method: AuthMethod, identity: Identity, description: str, meta: Mapping[str, str]
     ) -> NewToken:
+        self._check_locality(method)
         bindings = await self._bindings(method, identity)
         if not bindings:
             log.info("acl: rejected a login with auth method %s: no binding rule matches", method.name)

@@ -45,6 +45,10 @@ from node.operator_rpcs import (
     WriteBatch,
 )
 from node.protocol import CERTIFICATE, LINK_HELLO, LINK_JOIN, OPERATOR, CertificateReply, Heartbeat
+from node.replication.links import Links
+from node.replication.sealing import Sealing
+from node.replication.service import Replication
+from node.replication_rpcs import GetLeaderReplicationStatus, GetReplicationStatus, Promote, StartReplication
 from node.rpc.listener import JoinEndpoint, Listener
 from node.rpc.server import Methods
 from node.server.acl_writes import AclWrites
@@ -212,6 +216,7 @@ class ServerNode:
         self.rpc.clock.node = node.name
         self.node_warnings = NodeWarnings(self.renewal, self.rpc.clock)
         self.federation = self._make_federation(handlers, cluster_key, tokens)
+        self.replication = self._make_replication(handlers, Sealing(secrets, keys), tokens)
         self.listener = self._make_listener()
         self.rpc.is_overloaded = lambda: self.listener.is_overloaded
         try:
@@ -240,6 +245,7 @@ class ServerNode:
             assign_cluster_id(self.replica, self.peers),
             self.level.keep_current(self.transport.drop_rejected),
             orders.run(),
+            self.replication.run(),
             KeyRepair(lambda: self.nodes.store, self.backend.apply, keys).run(self._has_caught_up),
         ):
             self._tasks.spawn(work)
@@ -298,6 +304,9 @@ class ServerNode:
             domains=(self.config.dns_domain, self.config.dns.alt_domain),
         )
 
+    def _is_secondary(self) -> bool:
+        return self.replication.local.state.is_secondary
+
     def _has_caught_up(self) -> bool:
         """Whether this server knows a leader and has applied all that it knows to be committed."""
         if not self.replica.started or self.replica.leader is None:
@@ -342,7 +351,7 @@ class ServerNode:
         handlers.add(WriteBatch, BatchWrites(apply, tokens, self._query_locally).run)
         if tokens is None:
             return None
-        logins = Logins(self.backend, secrets, config.datacenter)
+        logins = Logins(self.backend, secrets, config.datacenter, self._is_secondary)
         writes = AclWrites(apply, tokens, secrets, self.node.data_dir, self._query_locally, logins.check)
         handlers.add(WriteAcl, writes.run)
         handlers.add(OpenSecrets, writes.secrets)
@@ -420,6 +429,19 @@ class ServerNode:
         handlers.add(JoinWan, federation.join)
         handlers.add(RemoveDatacenter, federation.remove)
         return federation
+
+    def _make_replication(
+        self, handlers: OperatorHandlers, sealing: Sealing, tokens: TokenResolver | None
+    ) -> Replication:
+        links = Links(self.federation)
+        replication = Replication(self.config, self.backend, links, sealing, tokens, self.duties.write)
+        self.backend.writes.forwarder = replication.forwarder
+        self.duties.is_secondary = self._is_secondary
+        handlers.add(GetReplicationStatus, replication.get_status)
+        handlers.add(GetLeaderReplicationStatus, replication.get_leader_status, on_leader=True)
+        handlers.add(StartReplication, replication.start, on_leader=True)
+        handlers.add(Promote, replication.promote, on_leader=True)
+        return replication
 
     async def _open_wan_port(self) -> None:
         """Accept other datacenters' joins, and nothing else, on the WAN port."""

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import msgspec
 
 from node import protocol
+from node.acl_tokens import caller_token
 from node.backend import APPLY_TIMEOUT_S, Applied, OnApplied
 from node.errors import BadRequest, NodeError
 from node.protocol import ApplyReply, ApplyRequest, decode, encode
@@ -29,6 +30,7 @@ from raftstate.state.envelope import Envelope, encode_envelope
 from raftstate.state.refusal import Refused
 
 if TYPE_CHECKING:
+    from node.replication.forwarding import WriteForwarder
     from node.rpc.client import ClientConnection
     from node.server.feature_level import FeatureLevel
     from raftstate.model.levels import RequiredLevel
@@ -93,6 +95,8 @@ class ServerWrites:
         self.on_session_renewed: Any = lambda session: None
         self.level: FeatureLevel | None = None
         """The cluster's feature level."""
+        self.forwarder: WriteForwarder | None = None
+        """Sends a secondary datacenter's writes of global objects to the primary."""
         self.newest_index = 0
         """The highest index of this server's own writes."""
         self.newest_grant_index = 0
@@ -119,6 +123,9 @@ class ServerWrites:
         except (TypeError, OverflowError) as error:
             raise BadRequest(f"the command cannot be encoded: {error}") from None
         request = ApplyRequest(request_id, raw)
+        if (reply := await self._apply_in_primary(request, timeout_s)) is not None:
+            self._record_index(command, reply.index)
+            return as_applied(reply)
 
         async def run_locally(remaining_s: float) -> Applied:
             return _copy_outcome(await self._apply_locally(request, remaining_s))
@@ -129,6 +136,20 @@ class ServerWrites:
         applied = await self._route.run(run_locally, forward, timeout_s=timeout_s, write=True, maybe_sent=maybe_sent)
         self._record_index(command, applied.index)
         return applied
+
+    async def _apply_in_primary(self, request: ApplyRequest, timeout_s: float) -> ApplyReply | None:
+        """Apply a command in the primary datacenter, if it belongs there and this is a secondary."""
+        if self.forwarder is None or request.forwarded or not self.forwarder.may_forward(_name(request.command)):
+            return None
+        request_id, token = request.request_id or self._new_request_id(), request.token or caller_token.get()
+        return await self.forwarder.forward(request.command, request_id, token, timeout_s)
+
+    def _needs_task(self, command: Command | msgspec.Raw) -> bool:
+        """Whether a write must wait for something before it can be proposed."""
+        name = _name(command)
+        if self._missing_level(command) or needs_admission(name):
+            return True
+        return self.forwarder is not None and self.forwarder.may_forward(name)
 
     def _record_index(self, command: Command, index: int) -> None:
         if index > self.newest_index:
@@ -145,7 +166,7 @@ class ServerWrites:
 
     def submit(self, command: Command, on_applied: OnApplied) -> bool:
         """See Backend.submit. If the first attempt fails, it is retried as in `apply`, with the same request ID."""
-        if self._missing_level(command) or needs_admission(_name(command)):
+        if self._needs_task(command):
             return False  # `apply` asks the leader to raise the level, or reports why it cannot
         if not self._replica.is_leader:
             return self._submit_to_leader(command, on_applied)
@@ -217,7 +238,7 @@ class ServerWrites:
 
         Returns False if nothing was started.
         """
-        if self._missing_level(request.command) or needs_admission(_name(request.command)):
+        if self._needs_task(request.command):
             return False
         deadline = self._loop.time() + timeout_s
 
@@ -245,6 +266,8 @@ class ServerWrites:
         `maybe_sent`: an earlier attempt may have reached the log.
         """
         await self._require_level(request.command)
+        if (reply := await self._apply_in_primary(request, timeout_s)) is not None:
+            return encode(reply)
 
         async def run_locally(remaining_s: float) -> bytes:
             return encode(await self._apply_locally(request, remaining_s))

@@ -15,6 +15,7 @@ from raftstate.state.commands import (
 )
 from raftstate.state.names import require_description, require_name, require_text
 from raftstate.state.refusal import INVALID, Refused
+from raftstate.state.replication_tables import is_secondary
 from raftstate.state.result import ReadResult
 from raftstate.state.step import Step, cas_matches
 from raftstate.state.store import Store
@@ -68,8 +69,9 @@ def delete_method(step: Step, command: DeleteAuthMethod) -> bool:
         return False
     for id in [row.id for row in store.of(BindingRules).rows.values() if row.auth_method == name]:
         store.of(BindingRules).remove(id)
-    for id in [row.accessor_id for row in store.tokens.rows.values() if row.auth_method == name]:
-        acl.delete(step, DeleteToken(id))
+    for token in [row for row in store.tokens.rows.values() if row.auth_method == name]:
+        if token.local or not is_secondary(store):  # a global token there is from the primary's method of that name
+            acl.delete(step, DeleteToken(token.accessor_id))
     return True
 
 

@@ -22,6 +22,7 @@ from raftstate.model.jwt import JwtRequirement
 from raftstate.model.kv import Session
 from raftstate.model.link import Link
 from raftstate.model.prepared_query import PreparedQuery
+from raftstate.model.replication import ObjectChange, ReplicationState
 
 CasIndex = int | None
 """Write, or delete, only if the stored row has this ModifyIndex; 0 requires that there is no such row."""
@@ -464,6 +465,31 @@ class DeleteLink(Command, frozen=True):
 
     since_level: ClassVar[int] = 2
     name: str
+
+
+class SetReplicationState(Command, frozen=True):
+    """Write the replication state. Result: whether it was written (False if ``cas_index`` did not match)."""
+
+    since_level: ClassVar[int] = 2
+    state: ReplicationState
+    cas_index: CasIndex = None
+
+
+class ReplicateObjects(Command, frozen=True):
+    """Store the primary datacenter's versions of global objects. Result: False if the replication state changed."""
+
+    since_level: ClassVar[int] = 2
+    changes: tuple[ObjectChange, ...]
+    cas_index: int
+    """The ModifyIndex of the replication state that the changes were computed for."""
+    source_index: int = 0
+    """The primary's index that the objects now correspond to; 0 if more commands follow."""
+
+
+class ClearDiscardedChanges(Command, frozen=True):
+    """Delete the record of the changes that replication has discarded. Result: how many there were."""
+
+    since_level: ClassVar[int] = 2
 
 
 class ForgetRequests(Command, frozen=True):

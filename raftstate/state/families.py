@@ -31,6 +31,8 @@ from raftstate.state import (
     links,
     prepared_queries,
     rename,
+    replication,
+    replication_tables,
     requests,
     sessions,
     txn,
@@ -199,6 +201,16 @@ FAMILIES: dict[str, Family] = {
         commands={c.SetLink: links.put, c.DeleteLink: links.delete},
         queries={"federation.link": links.get},
         read="operator",
+    ),
+    "replication": Family(
+        tables=(replication_tables.ReplicationStates, replication_tables.DiscardedChanges),
+        commands={
+            c.SetReplicationState: replication.set_state, c.ReplicateObjects: replication.replicate,
+            c.ClearDiscardedChanges: replication.clear_discarded,
+        },
+        queries={"replication.state": replication.state, "replication.discarded": replication.discarded},
+        write="acl",
+        read="acl",
     ),
     "transactions and batches": Family(
         commands={c.Txn: txn.txn, c.Batch: batch.batch},

@@ -14,6 +14,7 @@ from raftstate.state.envelope import MalformedCommand, command_fingerprint, deco
 from raftstate.state.families import family_tables, handlers
 from raftstate.state.levels import keep_level
 from raftstate.state.refusal import INTERNAL, MALFORMED, REUSED, Refusal, Refused
+from raftstate.state.replication import track_changes
 from raftstate.state.request_table import Request
 from raftstate.state.requests import parse_time_us
 from raftstate.state.snapshot import Restorer, Snapshot
@@ -68,6 +69,8 @@ class StateMachine:
         index += store.offset
         if index <= store.index:
             raise ValueError(f"log index {index} is not above {store.index}, which is already applied")
+        if store.global_changes.known_after is None:
+            store.global_changes.known_after = index - 1
         store.index = index
         store.undo_log.clear()
         try:
@@ -104,7 +107,9 @@ class StateMachine:
 
     def _run(self, step: Step, command: Any) -> tuple[Any, Refusal | None]:
         try:
-            return self._handlers[type(command)](step, command), None
+            value = self._handlers[type(command)](step, command)
+            track_changes(step, command)
+            return value, None
         except Refused as refused:
             refusal = refused.refusal
         except (MemoryError, RecursionError):

@@ -8,6 +8,7 @@ from typing import Any, TypeVar, cast
 from raftstate.state.acl_tables import Bootstraps, Policies, Roles, Tokens
 from raftstate.state.catalog_tables import Checks, Nodes, Services
 from raftstate.state.changes import Changes, Floors, WatchKey
+from raftstate.state.global_changes import GlobalChanges
 from raftstate.state.intention_tables import Intentions
 from raftstate.state.kv_tables import Entries, LockDelays, Sessions, Tombstones
 from raftstate.state.recent import RecentInstances
@@ -32,6 +33,7 @@ class Store:
         """Log time: the latest proposal time seen, microseconds since the epoch. Never goes back."""
         self.undo_log: UndoLog = []
         self.recent = RecentInstances()
+        self.global_changes = GlobalChanges()
         self.nodes = Nodes(self.undo_log, self.recent)
         self.services = Services(self.undo_log, self.recent)
         self.checks = Checks(self.undo_log, self.recent)

@@ -120,6 +120,7 @@ READS = [
     "/v1/session/node/server-1", "/v1/event/list", "/v1/discovery/prometheus", "/v1/internal/ui/services",
     "/v1/internal/ui/locks",
     "/v1/internal/ui/service-topology/web", "/v1/operator/raft/configuration", "/v1/operator/autopilot/health",
+    "/v1/operator/federation", "/v1/operator/federation/discarded",
     "/v1/operator/autopilot/state", "/v1/operator/autopilot/configuration", "/v1/operator/usage",
     "/v1/status/leader", "/v1/status/peers", "/v1/openapi.json", "/v1/mesh/traffic", "/v1/mesh/seen", "/v1/query",
     "/v1/mesh/status", "/v1/mesh/history/web", "/v1/mesh/gateways", "/v1/mesh/gateways/edge",
@@ -129,6 +130,7 @@ READS = [
 ]  # fmt: skip
 UNKNOWN = "/v1/session/info/40e4a748-2192-161a-0510-9bf59fe950b5"
 EMPTY = [
+    "/v1/operator/federation/discarded",
     "/v1/catalog/gateway-services/g",
     "/v1/health/ingress/web",
     "/v1/catalog/node/none",
@@ -256,6 +258,9 @@ WRITES_ELSEWHERE = {
     ("PUT", "/v1/operator/join-token"),  # of servers with a node CA: tests/security/test_joining.py
     ("PUT", "/v1/operator/node-ca/rotate"),
     ("PUT", "/v1/operator/acme/renew/{name}"),  # needs a CA: tests/hosts/test_acme.py
+    ("PUT", "/v1/operator/federation/promote"),  # of several datacenters: tests/e2e/test_replication.py
+    ("PUT", "/v1/operator/federation/replicate"),
+    ("DELETE", "/v1/operator/federation/discarded"),
     ("POST", "/v1/discovery-chain/{service}"),
 }
 

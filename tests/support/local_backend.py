@@ -16,6 +16,7 @@ from node.errors import NoPath, Refused, Unreachable
 from node.external.rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
 from node.mesh.reports import CALLS, HISTORY, REPORT, ROUTES, SEEN, TAP, TRAFFIC
 from node.reads.store_reads import StoreReads, outcome
+from node.replication_rpcs import GetReplicationStatus
 from node.server.acl_writes import decode_write
 from node.server.acl_writes import to_outcome as acl_outcome
 from node.server.batch_writes import decode_batch
@@ -177,7 +178,7 @@ class LocalBackend:
         if (external := self._external.get(rpc_name)) is not None:
             kind_of_ask, run = external
             return from_msgpack(to_msgpack(await run(rpcs.decode_rpc(kind_of_ask, params or {}))), object)
-        if rpc_name == rpcs.RaiseFeatureLevel.rpc_name:
+        if rpc_name in (rpcs.RaiseFeatureLevel.rpc_name, GetReplicationStatus.rpc_name):
             return None
         if rpc_name == "status.peers":
             return [self._address]

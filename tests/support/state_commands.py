@@ -293,6 +293,8 @@ def drawn(form: inspect.Type) -> st.SearchStrategy[Any]:
             return st.one_of(map(drawn, form.types))
         case inspect.VarTupleType():
             return st.lists(drawn(form.item_type), max_size=2).map(tuple)
+        case inspect.TupleType():
+            return st.tuples(*map(drawn, form.item_types))
         case inspect.DictType():
             return st.dictionaries(st.sampled_from(_TEXTS), drawn(form.value_type), max_size=2)
         case inspect.StrType() | inspect.AnyType():

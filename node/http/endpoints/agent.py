@@ -22,6 +22,7 @@ from node.http.responses.agent import AgentHost, AgentSelf, AgentVersion, Coordi
 from node.http.writing import body_as, write
 from node.operator_rpcs import A, GetKnownServers, GetRaftStatus, LeaderAddress, OperatorRpc, call_operator
 from node.reload import Changes
+from node.replication_rpcs import PRIMARY, GetReplicationStatus
 from node.server_names import SERVER_SERVICE, node_names
 from node.version import CONSUL_BUILD_DATE, CONSUL_VERSION, ENVOY_VERSIONS
 from raftstate.model.address import host_port
@@ -133,14 +134,19 @@ async def members(ctx: Context) -> list[MemberRow]:
 async def self_(ctx: Context, request: web.Request) -> web.StreamResponse:
     """This agent's configuration and membership information."""
     options = ctx.agent.options
-    leader, all_members = await asyncio.gather(try_operator(ctx, LeaderAddress()), members(ctx))
+    leader, all_members, replication = await asyncio.gather(
+        try_operator(ctx, LeaderAddress()), members(ctx), try_operator(ctx, GetReplicationStatus())
+    )
+    primary = options.datacenter
+    if replication is not None and replication["State"] != PRIMARY:
+        primary = replication["PrimaryDatacenter"]
     member = next(item for item in all_members if item.name == options.node)
     raft = await try_operator(ctx, GetRaftStatus()) if options.is_server else None
     servers = sum(1 for item in all_members if item.tags["role"] == "consul")
     body: AgentSelf = {
         "Config": {
             "Datacenter": options.datacenter,
-            "PrimaryDatacenter": options.datacenter,
+            "PrimaryDatacenter": primary,
             "NodeName": options.node,
             "NodeID": ctx.agent.node_id,
             "Revision": "lictor",

@@ -7,11 +7,22 @@ from aiohttp import web
 from node.http.context import OPERATOR_READ, Context, Routes
 from node.http.respond import json_response
 from node.operator_rpcs import FederationStatus, GetFederation, call_operator
+from node.replication_rpcs import ReplicationStatus, replication_status
 
 routes = Routes("federation", read=OPERATOR_READ)
 
 
-@routes.add("GET", "/v1/operator/federation", response=FederationStatus)
+class FederationResponse(FederationStatus):
+    """``/v1/operator/federation``."""
+
+    Replication: ReplicationStatus | None
+
+
+@routes.add("GET", "/v1/operator/federation", response=FederationResponse)
 async def status(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """The links to other datacenters, with their state, servers, round-trip time and last error."""
-    return json_response(await call_operator(ctx.backend, GetFederation()))
+    """The links to other datacenters, with their state, servers, round-trip time and last error.
+
+    ``Replication`` has the primary datacenter, and the state and lag of replication from it.
+    """
+    links = await call_operator(ctx.backend, GetFederation())
+    return json_response({**links, "Replication": await replication_status(ctx.backend)})

@@ -18,6 +18,7 @@ from node.http.endpoints.exposition import Sample, as_json, prometheus
 from node.http.respond import json_response
 from node.http.responses.agent import AgentMetrics
 from node.operator_rpcs import AutopilotHealth, GetAutopilotHealth, GetRaftStatus, GetRowCounts
+from node.replication_rpcs import PRIMARY, REPLICATING, GetReplicationStatus, ReplicationStatus
 from raftstate.model.acme import AcmeCertificate
 
 routes = Routes("metrics", read=AGENT_READ)
@@ -51,6 +52,8 @@ HELP_TEXTS = {
     "lictor.autopilot.failure_tolerance": "Servers that may fail before writes stop (leader only).",
     "lictor.acme.failures": "Failed ACME orders for a certificate since it was last issued (leader only).",
     "lictor.acme.expires_seconds": "Time until an ACME certificate expires (leader only).",
+    "lictor.replication.healthy": "Whether this secondary datacenter is replicating: 1 or 0 (leader only).",
+    "lictor.replication.lag_seconds": "Time since this secondary's copy was last known to be current (leader only).",
     "lictor.state.rows": "Rows of the replicated state, by table (servers only).",
     "consul.runtime.alloc_bytes": "Peak resident memory since the process started.",
     "consul.runtime.num_goroutines": "Tasks in the event loop.",
@@ -84,6 +87,7 @@ async def gauges(ctx: Context) -> list[Sample]:
         samples += [*_raft_gauges(status or {}), *_state_gauges(rows or {})]
         if status and status["state"] == "leader":
             samples += _autopilot_gauges(await try_operator(ctx, GetAutopilotHealth()))
+            samples += _replication_gauges(await try_operator(ctx, GetReplicationStatus()))
             certificates = await ctx.unfiltered.query("public_certificates.list", {}, mode="stale")
             samples += _acme_gauges(certificates.decode(list[AcmeCertificate]))
     return samples
@@ -148,6 +152,13 @@ def _autopilot_gauges(health: AutopilotHealth | None) -> Iterator[Sample]:
         for product in ("lictor", "consul"):
             yield Sample(f"{product}.autopilot.healthy", float(health["Healthy"]))
             yield Sample(f"{product}.autopilot.failure_tolerance", health["FailureTolerance"])
+
+
+def _replication_gauges(status: ReplicationStatus | None) -> Iterator[Sample]:
+    if status is not None and status["State"] != PRIMARY:
+        yield Sample("lictor.replication.healthy", float(status["State"] == REPLICATING))
+        if status["LagMs"] is not None:
+            yield Sample("lictor.replication.lag_seconds", status["LagMs"] / 1000)
 
 
 def _acme_gauges(certificates: Iterable[AcmeCertificate]) -> Iterator[Sample]:

@@ -12,8 +12,9 @@ ENDPOINT_MODULES = (
     "status", "agent", "metrics", "monitor", "agent_services", "agent_checks", "agent_connect", "catalog", "health",
     "gateways", "intentions", "certificate_authority", "operator", "kv", "session", "txn", "batch", "config", "event",
     "coordinate", "snapshot", "prepared_queries", "acl.policies", "acl.templated_policies", "acl.auth_methods",
-    "acl.login", "acl.tokens", "node_certificates", "internal", "discovery", "mesh", "mesh_status", "why", "ingress",
-    "dashboard", "external", "acme", "federation", "ports", "sidecar_startup", "openapi", "unsupported",
+    "acl.login", "replication", "acl.tokens", "node_certificates", "internal", "discovery", "mesh", "mesh_status",
+    "why", "ingress", "dashboard", "external", "acme", "federation", "ports", "sidecar_startup", "openapi",
+    "unsupported",
 )  # fmt: skip
 """Modules of this folder, each with its ``routes``."""
 

@@ -92,7 +92,7 @@ class TokenRow(ResponseBody, frozen=True, kw_only=True):
 
 
 class Replication(Wire, frozen=True):
-    """``/v1/acl/replication``: always disabled, because there is only one datacenter."""
+    """``/v1/acl/replication``; the defaults are those of a primary datacenter."""
 
     enabled: bool = False
     running: bool = False

@@ -38,7 +38,7 @@ from node.http.errors import BadRequest, HttpError, NotFound, NotSupported
 from node.http.ids import new_id
 from node.http.reading import query_response, read
 from node.http.respond import in_slices, json_list, json_response
-from node.http.responses.acl import Replication, TokenRow
+from node.http.responses.acl import TokenRow
 from node.http.writing import body_as
 from raftstate.clock import utc_now
 from raftstate.model.acl import ANONYMOUS_ID, MANAGEMENT_ID, Bootstrap, Grants, Policy, Role, Token, expired
@@ -366,12 +366,6 @@ async def delete(ctx: Context, request: web.Request) -> web.StreamResponse:
     if not await write(ctx, request, c.DeleteToken(id)):
         raise NotFound("Cannot find token to delete")
     return json_response(True)
-
-
-@routes.add("GET", "/v1/acl/replication", access=OPEN, response=Replication)
-async def replication(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """The ACL replication status: always disabled, because there is only one datacenter."""
-    return json_response(Replication())
 
 
 @routes.add("GET PUT POST DELETE", "/v1/acl/{path:.*}", access=OPEN, response=Never)

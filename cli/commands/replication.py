@@ -1,0 +1,116 @@
+"""``lictor operator federation``: the status of links and replication, and the choice of the primary datacenter."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from cli.client import API_FLAGS, Api
+from cli.commands.rows import Columns, print_if_json, print_rows
+from cli.errors import CliError
+from cli.flags import Args, Commands, Flag
+from cli.output import echo, one_line, print_table
+
+_PATH = "/v1/operator/federation"
+_FLAGS = (Flag("json", "print the API response as JSON", switch=True), *API_FLAGS)
+PROMOTE_DETAILS = """
+Run this against an agent of the secondary that is to become the primary. If the current primary is reachable, it
+hands over, and no write is lost. Otherwise this datacenter's copy becomes the source. The previous primary follows
+it when it returns, and lists what it had accepted meanwhile in `lictor operator federation discarded`.
+"""
+REPLICATE_DETAILS = """
+A new secondary does not replicate while it has policies, roles, global tokens, configuration entries or intentions
+that the primary lacks. With -replace they are overwritten, and `lictor operator federation discarded` lists them.
+"""
+
+commands = Commands()
+
+
+@commands.add("operator federation status", *_FLAGS, example="-json")
+def status(args: Args) -> None:
+    """Show the primary datacenter, the state and lag of replication, and the links to other datacenters."""
+    response = Api.of(args).get(_PATH).json()
+    if print_if_json(args, response):
+        return
+    if (replication := response.get("Replication")) is not None:
+        _print_replication(response["Datacenter"], replication)
+        echo()
+    columns: Columns = {
+        "Link": "Datacenter",
+        "State": "State",
+        "RTT": lambda link: f"{link['RTTMs']:.1f}ms" if link["State"] == "up" else "-",
+        "Servers": lambda link: f"{sum(item['State'] == 'up' for item in link['Servers'])}/{len(link['Servers'])}",
+        "Error": lambda link: link["LastError"] if link["State"] != "up" else "-",
+    }
+    print_rows(args, response["Links"], columns, empty="This datacenter has no links to others.")
+
+
+def _print_replication(datacenter: str, replication: dict[str, Any]) -> None:
+    lag = "unknown" if replication["LagMs"] is None else f"{replication['LagMs'] / 1000:.1f}s"
+    row = (datacenter, replication["PrimaryDatacenter"], replication["Epoch"], replication["State"], lag)
+    print_table(("Datacenter", "Primary", "Epoch", "Replication", "Lag"), [row])
+    if replication["State"] in ("failing", "blocked"):
+        error = one_line(replication["LastErrorMessage"])
+        echo(f"\nReplication is {replication['State']}: {error}{_conflicts(replication)}")
+    if count := replication["DiscardedChanges"]:
+        echo(f"\nReplication has overwritten {count} change(s). See: lictor operator federation discarded")
+
+
+def _conflicts(replication: dict[str, Any]) -> str:
+    lines = [one_line(name) for name in replication["Conflicts"]]
+    if omitted := replication["ConflictCount"] - len(lines):
+        lines.append(f"and {omitted} more")
+    return "".join(f"\n  {line}" for line in lines)
+
+
+@commands.add("operator federation promote", *_FLAGS, example="-http-addr 10.2.0.11:8500", details=PROMOTE_DETAILS)
+def promote(args: Args) -> None:
+    """Make this datacenter the primary, from which the others replicate."""
+    result = Api.of(args).put(f"{_PATH}/promote").json()
+    if print_if_json(args, result):
+        return
+    name, previous = result["PrimaryDatacenter"], result["PreviousPrimary"]
+    echo(f"{name} is {'now' if previous else 'already'} the primary datacenter (epoch {result['Epoch']}).")
+    if result["HandedOver"]:
+        echo(f"{previous} handed over all of its changes, and is now a secondary.")
+    elif previous:
+        echo(f"{previous} did not hand over. Changes that it accepted after {result['LastSuccess']} may be missing.")
+    if result["Unreachable"]:
+        echo(f"These datacenters will follow once they are reachable: {', '.join(result['Unreachable'])}")
+
+
+@commands.add(
+    "operator federation replicate",
+    Flag("replace", "overwrite this datacenter's own global objects with those of the primary", switch=True),
+    *_FLAGS,
+    example="-replace",
+    details=REPLICATE_DETAILS,
+)
+def replicate(args: Args) -> None:
+    """Retry replication from the primary datacenter now."""
+    params = {"replace": "true"} if args.boolean("replace") else {}
+    result = Api.of(args).put(f"{_PATH}/replicate", params=params).json()
+    primary, as_json = result["PrimaryDatacenter"], print_if_json(args, result)
+    if result["State"] in ("failing", "blocked"):
+        raise CliError(f"cannot replicate from {primary}: {result['LastErrorMessage']}{_conflicts(result)}")
+    if not as_json:
+        echo(f"{'Replicating from' if result['State'] == 'replicating' else 'Still synchronizing with'} {primary}.")
+        if count := result["DiscardedChanges"]:
+            echo(f"Replication has overwritten {count} change(s). See: lictor operator federation discarded")
+
+
+@commands.add(
+    "operator federation discarded",
+    Flag("clear", "delete the list, once you have reviewed it", switch=True),
+    *_FLAGS,
+    example="-json",
+)
+def discarded(args: Args) -> None:
+    """List the changes that this datacenter had accepted and that replication overwrote; -json adds their content."""
+    api = Api.of(args)
+    if args.boolean("clear"):
+        count = api.write("DELETE", f"{_PATH}/discarded").json()
+        if not print_if_json(args, count):
+            echo(f"Cleared {count} discarded change(s).")
+        return
+    columns: Columns = {"Object": "Object", "Change": "Change", "Discarded": "DiscardedAt"}
+    print_rows(args, api.get(f"{_PATH}/discarded").json(), columns, empty="Replication has discarded no changes.")

@@ -1,0 +1,55 @@
+"""Compares a secondary's global objects with the primary's, and splits the difference into commands. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any
+
+from raftstate.model.acl import Bootstrap
+from raftstate.model.replication import ObjectChange, ObjectKey
+from raftstate.model.wire import to_msgpack
+from raftstate.state.global_objects import TABLES, global_row, name_of
+from raftstate.state.store import Store
+
+Objects = Mapping[ObjectKey, Any]
+"""Global objects without their indexes; None for one that does not exist."""
+_TABLE_ORDER = {name: number for number, name in enumerate(TABLES)}
+
+
+def differences(store: Store, primary: Objects, keys: Iterable[ObjectKey]) -> dict[ObjectKey, Any]:
+    """Return the primary's version of each of ``keys`` that differs in the store."""
+    return {key: primary.get(key) for key in keys if global_row(store, key) != primary.get(key)}
+
+
+def conflicts(store: Store, changes: Objects) -> list[str]:
+    """Return the names of the stored objects that the changes would overwrite or delete."""
+    rows = (global_row(store, key) for key in changes)
+    return sorted(name_of(row) for row in rows if row is not None and not isinstance(row, Bootstrap))
+
+
+def batches(changes: Objects, bytes_max: int) -> Iterator[tuple[ObjectChange, ...]]:
+    """Yield the changes in batches of about ``bytes_max`` at most, or of one larger change.
+
+    Deletions come first, so that revocations are not delayed. Policies and roles precede the tokens that use them.
+    """
+    batch: list[ObjectChange] = []
+    size = 0
+    for key in sorted(changes, key=lambda key: (changes[key] is not None, _TABLE_ORDER[key[0]])):
+        change = as_change(key, changes[key])
+        if batch and size + size_of(change) > bytes_max:
+            yield tuple(batch)
+            batch, size = [], 0
+        batch.append(change)
+        size += size_of(change)
+    if batch:
+        yield tuple(batch)
+
+
+def as_change(key: ObjectKey, row: Any) -> ObjectChange:
+    """Encode an object; ``row`` is None if it does not exist."""
+    return ObjectChange(key, b"" if row is None else to_msgpack(row))
+
+
+def size_of(change: ObjectChange) -> int:
+    """Return a change's encoded size in bytes."""
+    return len(to_msgpack(change))

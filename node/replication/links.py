@@ -1,0 +1,27 @@
+"""The federation's links, in the form that replication uses."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+from node.federation.server import Federation
+from node.rpc.client import ClientConnection
+
+
+class Links:
+    """The links to the servers of other datacenters. Names are in lower case."""
+
+    def __init__(self, federation: Federation) -> None:
+        self._federation = federation
+
+    def datacenters(self) -> list[str]:
+        """Return the names of the linked datacenters."""
+        return [name for name, link in self._federation.local.rows().items() if not link.removed]
+
+    def serve(self, method: str, handler: Callable[[str, bytes], Awaitable[bytes]]) -> None:
+        """Handle a method. ``handler`` receives the caller's verified datacenter and the request."""
+        self._federation.add_method(method, lambda call: handler(call.peer.datacenter.lower(), call.body))
+
+    async def connect(self, datacenter: str) -> ClientConnection:
+        """Return a connection to one of a datacenter's servers. Raises NoPath."""
+        return await self._federation.connection(datacenter)

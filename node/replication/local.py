@@ -1,0 +1,80 @@
+"""The local datacenter, as the parts of replication on one server see it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Protocol
+
+from node.backend import Backend
+from node.config import ClusterConfig
+from node.reads.store_reads import StoreReads
+from node.replication import roles
+from raftstate.model.replication import ReplicationState
+from raftstate.replica.replica import Replica
+from raftstate.state.commands import SetReplicationState
+from raftstate.state.replication import STATE
+from raftstate.state.replication_tables import replication_state
+from raftstate.state.store import Store
+
+
+class ServerBackend(Backend, Protocol):
+    """See `node.server.backend`."""
+
+    replica: Replica
+    reads: StoreReads
+
+    async def catch_up(self, index: int) -> None: ...
+
+
+class LocalDatacenter:
+    """Reads and writes this datacenter's replication state."""
+
+    def __init__(self, config: ClusterConfig, backend: ServerBackend) -> None:
+        self.name, self.configured_primary = config.datacenter.lower(), config.primary_datacenter.lower()
+        self.acl_enabled = config.acl_enabled
+        self.backend = backend
+        self.token: Callable[[], str] = lambda: ""
+        """Returns the agent's ``replication`` token."""
+
+    @property
+    def store(self) -> Store:
+        """The current store; a restore replaces it."""
+        store: Store = self.backend.replica.machine.store
+        return store
+
+    @property
+    def cluster_id(self) -> str:
+        """Distinguishes this cluster from another one of the same name."""
+        return self.backend.replica.cluster_id
+
+    @property
+    def state(self) -> ReplicationState:
+        """The replication state, according to this server."""
+        return roles.effective_state(replication_state(self.store), self.name, self.configured_primary)
+
+    @property
+    def takes_part(self) -> bool:
+        """Whether this datacenter is known to share global objects with others."""
+        return bool(self.configured_primary) or replication_state(self.store) is not None
+
+    async def catch_up(self) -> None:
+        """Wait until this server has applied all that the leader has. Raises NodeError."""
+        await self.backend.catch_up((await self.backend.query("replication.state")).applied_index)
+
+    async def update(self, change: Callable[[ReplicationState], ReplicationState | None]) -> None:
+        """Write the state that ``change`` derives from the current one, unless it returns None. Raises NodeError."""
+        while True:
+            await self.catch_up()
+            current = self.state
+            if (state := change(current)) is None:
+                return
+            applied = await self.backend.apply(SetReplicationState(state, current.modify_index))
+            if applied.unwrap():
+                await self.backend.catch_up(applied.index)
+                return
+
+    async def wait_until(self, condition: Callable[[ReplicationState], bool], timeout_s: float) -> bool:
+        """Wait for the state to meet a condition; return whether it does."""
+        watches = self.backend.replica.watches
+        await watches.wait((STATE,), lambda: int(condition(self.state)), 0, timeout_s)
+        return condition(self.state)

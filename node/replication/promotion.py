@@ -1,0 +1,144 @@
+"""Promotes a secondary, and spreads the news: leaders regularly tell all linked datacenters who the primary is."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+
+from msgspec.structs import replace
+
+from node.errors import NodeError, Refused
+from node.protocol import decode, encode
+from node.replication import roles
+from node.replication.links import Links
+from node.replication.local import LocalDatacenter
+from node.replication.messages import ANNOUNCE, Announcement
+from node.replication_rpcs import Promotion, ReplicationStatus
+from raftstate.model.replication import Primary, ReplicationState
+
+log = logging.getLogger("lictor.replication")
+
+ANNOUNCE_INTERVAL_S = 1.0
+ANNOUNCE_TIMEOUT_S = 2.0
+HANDOVER_TIMEOUT_S = 10.0
+
+
+class Promotions:
+    """Handles the ``replication.promote`` RPC and announcements."""
+
+    def __init__(
+        self,
+        local: LocalDatacenter,
+        links: Links,
+        require_trusted: Callable[[str, str], Awaitable[None]],
+        status: Callable[[], ReplicationStatus],
+    ) -> None:
+        self._local, self._links, self._require_trusted, self._status = local, links, require_trusted, status
+        self._promoting = asyncio.Lock()
+
+    async def on_announcement(self, caller: str, body: bytes) -> bytes:
+        """Follow the announced primary if it is newer, and respond with the current one."""
+        request = decode(body, Announcement)
+        if self._is_news(self._local.state, request.primary):
+            await self._require_trusted(caller, request.token)
+            await self._follow(request.primary)
+        return encode(self._local.state.primary)
+
+    async def announce_forever(self) -> None:
+        """Exchange announcements until cancelled. This is how a returning primary learns that it was replaced."""
+        while True:
+            try:
+                await self._announce()
+            except NodeError as error:
+                log.warning("replication: cannot follow the new primary datacenter yet: %s", error)
+            await asyncio.sleep(ANNOUNCE_INTERVAL_S)
+
+    async def promote(self) -> Promotion:
+        """Make this datacenter the primary. If the current one is reachable, it hands over and no write is lost."""
+        local = self._local
+        async with self._promoting:
+            await local.catch_up()
+            before = local.state
+            previous = before.primary.datacenter if before.is_secondary else ""
+            handed_over, last_success = False, self._status()["LastSuccess"]
+            if previous:
+                handed_over = await self._take_over(before)
+                log.warning("replication: this datacenter is now the primary instead of %s", previous)
+            responses = await self._announce()
+            if local.state.is_secondary:
+                raise _overtaken(local.state)
+            return {
+                "PrimaryDatacenter": local.name,
+                "Epoch": local.state.primary.epoch,
+                "PreviousPrimary": previous,
+                "HandedOver": handed_over,
+                "LastSuccess": last_success,
+                "Unreachable": sorted(name for name, primary in responses.items() if primary is None),
+            }
+
+    async def _take_over(self, before: ReplicationState) -> bool:
+        """Become the primary; return whether the previous one handed over."""
+        local, previous = self._local, before.primary.datacenter
+        if not before.has_copy:
+            raise Refused(
+                f"this datacenter has not completed a replication from {previous}, so promoting it would delete "
+                "global objects in all datacenters: promote another one, or see `lictor operator federation status`",
+                http_status=409,
+            )
+        known = [primary for primary in (await self._announce()).values() if primary is not None]
+        if local.state.primary != before.primary:
+            raise _overtaken(local.state)
+        # An earlier, interrupted promotion of this datacenter may have used the next epoch.
+        epoch = 1 + max(item.epoch for item in (before.primary, *known) if item.origin == before.primary.origin)
+        successor = replace(before.primary, datacenter=local.name, epoch=epoch)
+        response = await self._send(previous, successor)
+        has_stepped_down = response is not None and response.rank == successor.rank
+        # The replicator completes a handover, once it has read the last changes.
+        if has_stepped_down and await local.wait_until(lambda state: not state.is_secondary, HANDOVER_TIMEOUT_S):
+            return True
+
+        def take_over(state: ReplicationState) -> ReplicationState | None:
+            if state.primary != before.primary:
+                return None
+            return roles.promoted(state, local.name, epoch, self._status()["ReplicatedIndex"])
+
+        await local.update(take_over)
+        return False
+
+    async def _announce(self) -> dict[str, Primary | None]:
+        """Exchange announcements with all datacenters; return their responses, None where there was none."""
+        names, current = self._links.datacenters(), self._local.state.primary
+        responses = await asyncio.gather(*(self._send(name, current) for name in names))
+        for primary in responses:
+            if primary is not None and self._is_news(self._local.state, primary):
+                await self._follow(primary)
+        return dict(zip(names, responses, strict=True))
+
+    async def _send(self, datacenter: str, primary: Primary) -> Primary | None:
+        body = encode(Announcement(primary, self._local.token() if primary.epoch else ""))
+        try:
+            async with asyncio.timeout(ANNOUNCE_TIMEOUT_S):
+                connection = await self._links.connect(datacenter)
+                return decode(await connection.call(ANNOUNCE, body, ANNOUNCE_TIMEOUT_S), Primary)
+        except (NodeError, TimeoutError) as error:
+            log.debug("replication: %s did not respond to an announcement: %s", datacenter, error)
+            return None
+
+    def _is_news(self, state: ReplicationState, primary: Primary) -> bool:
+        """Whether to follow a primary. A datacenter never becomes the primary by hearsay: it may lack changes."""
+        is_related = primary.origin == state.primary.origin and primary.datacenter != self._local.name
+        return is_related and roles.supersedes(primary, state.primary)
+
+    async def _follow(self, primary: Primary) -> None:
+        log.warning("replication: %s was promoted to primary (epoch %d)", primary.datacenter, primary.epoch)
+        await self._local.update(
+            lambda state: roles.following(state, primary) if self._is_news(state, primary) else None
+        )
+
+
+def _overtaken(state: ReplicationState) -> Refused:
+    return Refused(
+        f"{state.primary.datacenter} has just been promoted: repeat the command if this datacenter should replace it",
+        http_status=409,
+    )

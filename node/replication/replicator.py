@@ -1,0 +1,202 @@
+"""The secondary's side of replication: its leader keeps the global objects equal to the primary's."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from typing import Any
+
+from node.errors import BadRequest, NodeError, Refused
+from node.protocol import ApplyReply, decode, encode
+from node.replication import diff, roles
+from node.replication.fetch import Update, fetch
+from node.replication.links import Links
+from node.replication.local import LocalDatacenter
+from node.replication.messages import CHANGES, ChangesRequest, Page
+from node.replication.sealing import Sealing
+from raftstate.clock import utc_now
+from raftstate.errors import RaftError
+from raftstate.model.replication import ObjectChange, ObjectKey, ReplicationState
+from raftstate.state import global_objects
+from raftstate.state.commands import Command, ReplicateObjects, SetReplicationState
+from raftstate.state.replication_tables import DiscardedChanges
+
+log = logging.getLogger("lictor.replication")
+
+POLL_WAIT_S = 2.0
+"""How long the primary holds a request while nothing changes."""
+CALL_TIMEOUT_S = 5.0
+RETRY_S = 0.25
+REJECTED_RETRY_S = 5.0
+"""The pause after an error that needs an operator, if the attempt has read all objects."""
+BATCH_BYTES_MAX = 128 * 1024
+_KEYS_PER_YIELD = 2000
+
+
+@dataclass
+class Progress:
+    """What the leader knows about replication from the current primary."""
+
+    index: int = 0
+    """The primary's index that the objects correspond to. It is stored only when they change."""
+    last_success: str = ""
+    last_error: str = ""
+    error_message: str = ""
+    is_failing: bool = False
+    conflicts: list[str] = field(default_factory=list)
+    attempted: asyncio.Event = field(default_factory=asyncio.Event)
+    """Set once the first attempt has ended."""
+
+
+class _StateChanged(Exception):
+    """The replication state is no longer the one that this attempt started with."""
+
+
+class Replicator:
+    """Replicates from one primary, for as long as this server is the leader."""
+
+    def __init__(
+        self,
+        local: LocalDatacenter,
+        links: Links,
+        sealing: Sealing,
+        write: Callable[[Command], Awaitable[ApplyReply]],
+        *,
+        command_bytes_max: int,
+        replace: bool = False,
+    ) -> None:
+        """``write`` applies a command only while this server is the leader.
+
+        ``replace``: whether the first attempt may overwrite global objects that were written in this datacenter.
+        """
+        self._local, self._links, self._sealing, self._write = local, links, sealing, write
+        self._batch_bytes_max = min(BATCH_BYTES_MAX, command_bytes_max // 2)
+        self._replace = replace
+        self._indexed: ReplicationState | None = None
+        """The stored state that ``progress.index`` continues. Restoring a backup replaces that state."""
+        self._has_read_all = False
+        self.progress = Progress()
+
+    async def run(self) -> None:
+        """Replicate until cancelled."""
+        while True:
+            pause_s = 0.0
+            try:
+                await self._attempt()
+            except _StateChanged:
+                continue
+            except (NodeError, RaftError) as error:
+                self._record_error(str(error))
+                pause_s = REJECTED_RETRY_S if isinstance(error, Refused) and self._has_read_all else RETRY_S
+            self._replace = False
+            self.progress.attempted.set()
+            await asyncio.sleep(pause_s)
+
+    async def _attempt(self) -> None:
+        local, progress = self._local, self.progress
+        self._has_read_all = False
+        await local.catch_up()
+        state = local.state
+        if not state.is_secondary:
+            return
+        source = state.primary.datacenter
+        update = await self._fetch(state)
+        self._has_read_all = update.is_full
+        is_newer = roles.supersedes(update.primary, state.primary)
+        is_handover = is_newer and update.primary.datacenter == local.name
+        if is_newer and not is_handover:
+            await self._apply(SetReplicationState(roles.following(state, update.primary), state.modify_index))
+            return
+        if update.primary.datacenter != source and not is_handover:
+            raise Refused(f"{source} is not a primary: it replicates from {update.primary.datacenter}")
+        changes = await self._differences(update)
+        if roles.is_new_source(state, update.cluster):
+            state = await self._start(state, update, changes)
+        if update.objects or update.is_full:
+            await self._store(state, changes, update.index)
+        if progress.is_failing or not progress.last_success:
+            log.info("replication: up to date with the primary datacenter %s", source)
+        progress.index, self._indexed = update.index, local.state
+        progress.last_success, progress.is_failing, progress.conflicts = _now(), False, []
+        if is_handover:
+            promoted = roles.promoted(local.state, local.name, update.primary.epoch, update.index)
+            await self._apply(SetReplicationState(promoted, local.state.modify_index))
+
+    async def _fetch(self, state: ReplicationState) -> Update:
+        local = self._local
+        since = 0 if state.is_switching else self.progress.index if state is self._indexed else state.source_index
+        wait_s = POLL_WAIT_S if self.progress.last_success and not self.progress.is_failing else 0.0
+        connection = await self._links.connect(state.primary.datacenter)
+
+        async def get_page(request: ChangesRequest) -> Page:
+            return decode(await connection.call(CHANGES, encode(request), request.wait_s + CALL_TIMEOUT_S), Page)
+
+        request = ChangesRequest(local.acl_enabled, local.token(), state.source_cluster, since, wait_s=wait_s)
+        return await fetch(get_page, request, self._decode_row)
+
+    def _decode_row(self, change: ObjectChange) -> Any:
+        table = global_objects.TABLES.get(change.key[0]) if len(change.key) > 1 else None
+        if table is None:
+            raise BadRequest(f"the primary has the unknown global object {change.key!r}: upgrade this datacenter")
+        return self._sealing.seal(decode(change.row, table.row_type)) if change.row else None
+
+    async def _differences(self, update: Update) -> dict[ObjectKey, Any]:
+        store = self._local.store
+        keys = list(update.objects.keys() | global_objects.global_keys(store) if update.is_full else update.objects)
+        changes: dict[ObjectKey, Any] = {}
+        for start in range(0, len(keys), _KEYS_PER_YIELD):
+            if start:
+                await asyncio.sleep(0)
+            changes |= diff.differences(store, update.objects, keys[start : start + _KEYS_PER_YIELD])
+        return changes
+
+    async def _start(self, state: ReplicationState, update: Update, changes: diff.Objects) -> ReplicationState:
+        """Start replicating from a cluster for the first time. Raises Refused if that would lose objects."""
+        local = self._local
+        self.progress.conflicts = [] if state.is_switching or self._replace else diff.conflicts(local.store, changes)
+        if count := len(self.progress.conflicts):
+            raise Refused(
+                f"this datacenter has {count} global object(s) that are missing or different in the primary "
+                f"datacenter {state.primary.datacenter}. `lictor operator federation status` lists them; to "
+                "overwrite them, run `lictor operator federation replicate -replace`",
+                http_status=409,
+            )
+        started = roles.starting(state, update.primary, update.cluster, local.cluster_id, local.store.index)
+        await self._apply(SetReplicationState(started, state.modify_index))
+        return local.state
+
+    async def _store(self, state: ReplicationState, changes: diff.Objects, source_index: int) -> None:
+        discarded = self._local.store.of(DiscardedChanges).rows
+        discarded_before = len(discarded)
+        batches = diff.batches(changes, self._batch_bytes_max)
+        batch = next(batches, ())
+        for following in batches:
+            await self._apply(ReplicateObjects(batch, state.modify_index))
+            batch = following
+        await self._apply(ReplicateObjects(batch, state.modify_index, source_index))
+        if len(discarded) > discarded_before:
+            log.warning(
+                "replication: %d change(s) that this datacenter had accepted were replaced by the versions of %s; "
+                "run `lictor operator federation discarded` to see them",
+                len(discarded) - discarded_before,
+                state.primary.datacenter,
+            )
+
+    async def _apply(self, command: Command) -> None:
+        reply = await self._write(command)
+        if reply.refusal is not None:
+            raise Refused(reply.refusal[1], http_status=409)
+        if not reply.value:
+            raise _StateChanged
+
+    def _record_error(self, message: str) -> None:
+        progress = self.progress
+        if not progress.is_failing or message != progress.error_message:
+            log.warning("replication: cannot replicate from %s: %s", self._local.state.primary.datacenter, message)
+        progress.last_error, progress.error_message, progress.is_failing = _now(), message, True
+
+
+def _now() -> str:
+    return utc_now().isoformat().replace("+00:00", "Z")

@@ -1,0 +1,173 @@
+"""Assembles replication on a server, and runs the leader's part whenever this server is the leader."""
+
+from __future__ import annotations
+
+import asyncio
+import datetime
+import logging
+from collections.abc import Awaitable, Callable
+
+from node import replication_rpcs as rpcs
+from node.acl_tokens import TokenResolver
+from node.config import ClusterConfig
+from node.errors import NodeError, Refused
+from node.operator_rpcs import call_operator
+from node.protocol import ApplyReply
+from node.replication import messages
+from node.replication.forwarding import WriteForwarder
+from node.replication.links import Links
+from node.replication.local import LocalDatacenter, ServerBackend
+from node.replication.promotion import Promotions
+from node.replication.replicator import POLL_WAIT_S, Progress, Replicator
+from node.replication.sealing import Sealing
+from node.replication.source import Source
+from node.tasks import Tasks, wait_for_event
+from raftstate.clock import utc_now
+from raftstate.model.replication import ReplicationState
+from raftstate.state.commands import Command
+from raftstate.state.replication import STATE
+from raftstate.state.replication_tables import DiscardedChanges, is_secondary
+
+log = logging.getLogger("lictor.replication")
+
+CONFLICTS_LISTED_MAX = 100
+STATUS_TIMEOUT_S = 2.0
+START_TIMEOUT_S = 25.0
+RETRY_S = 1.0
+OVERDUE_S = POLL_WAIT_S + 1.0
+"""The primary reports each change at once, so there is no lag until its response is overdue."""
+
+
+class Replication:
+    """One server's part in replication."""
+
+    def __init__(
+        self,
+        config: ClusterConfig,
+        backend: ServerBackend,
+        links: Links,
+        sealing: Sealing,
+        tokens: TokenResolver | None,
+        write_as_leader: Callable[[Command], Awaitable[ApplyReply]],
+    ) -> None:
+        self.local = local = LocalDatacenter(config, backend)
+        source = Source(local, sealing, tokens)
+        self._promotions = Promotions(local, links, source.require_trusted, self.status)
+        self._new_replicator: Callable[[bool], Replicator] = lambda replace: Replicator(
+            local, links, sealing, write_as_leader, command_bytes_max=config.limits.command_bytes_max, replace=replace
+        )
+        self._progress = Progress()
+        self._leader_tasks: list[asyncio.Task[None]] = []
+        self._running_for: tuple[int, str] | None = None
+        """The rank of the primary that the leader's tasks were started for."""
+        self._tasks = Tasks("replication")
+        self._wake = asyncio.Event()
+        self.forwarder = WriteForwarder(local, links, sealing)
+        backend.replica.on_leader(lambda leader: self._wake.set())
+        backend.replica.watches.listen((STATE,), self._wake.set)
+        links.serve(messages.CHANGES, source.changes)
+        links.serve(messages.WRITE, source.write)
+        links.serve(messages.ANNOUNCE, self._promotions.on_announcement)
+
+    async def run(self) -> None:
+        """Start and stop the leader's tasks as leadership and the primary change. Runs until cancelled."""
+        local = self.local
+        try:
+            while True:
+                self._wake.clear()
+                is_active = local.backend.replica.is_leader and local.takes_part
+                rank = local.state.primary.rank if is_active else None
+                if rank != self._running_for:
+                    self._running_for = rank
+                    self._restart()
+                await self._wake.wait()
+        finally:
+            await self._tasks.close()
+
+    def _restart(self, *, replace: bool = False) -> None:
+        for task in self._leader_tasks:
+            task.cancel()
+        self._leader_tasks, self._progress = [], Progress()
+        if self._running_for is None:
+            return
+        self._leader_tasks.append(self._tasks.spawn(self._promotions.announce_forever()))
+        if self.local.state.is_secondary:
+            replicator = self._new_replicator(replace)
+            self._progress = replicator.progress
+            self._leader_tasks.append(self._tasks.spawn(replicator.run()))
+        elif is_secondary(self.local.store):
+            self._leader_tasks.append(self._tasks.spawn(self._detach()))
+
+    async def _detach(self) -> None:
+        """Store that a former secondary is now configured as its own primary, so that it accepts writes again."""
+        local = self.local
+        while True:
+            try:
+                await local.update(lambda state: None if state.is_secondary else state)
+            except NodeError as error:
+                log.warning("replication: cannot make this datacenter its own primary yet: %s", error)
+                await asyncio.sleep(RETRY_S)
+            else:
+                return
+
+    def status(self) -> rpcs.ReplicationStatus:
+        """Return the status as this server knows it; only the leader knows the progress."""
+        state, progress = self.local.state, self._progress
+        last_success = progress.last_success or state.synced_at
+        phase, age_ms = _phase(state, progress), _age_ms(last_success)
+        is_current = phase == rpcs.REPLICATING and (age_ms or 0) < OVERDUE_S * 1000
+        return {
+            "State": phase,
+            "PrimaryDatacenter": state.primary.datacenter,
+            "Epoch": state.primary.epoch,
+            "ReplicatedIndex": progress.index or state.source_index,
+            "LagMs": 0 if phase == rpcs.PRIMARY or is_current else age_ms,
+            "LastSuccess": last_success,
+            "LastError": progress.last_error,
+            "LastErrorMessage": progress.error_message,
+            "Conflicts": progress.conflicts[:CONFLICTS_LISTED_MAX],
+            "ConflictCount": len(progress.conflicts),
+            "DiscardedChanges": len(self.local.store.of(DiscardedChanges).rows),
+        }
+
+    async def get_status(self, request: rpcs.GetReplicationStatus) -> rpcs.ReplicationStatus:
+        """Handle ``replication.status``."""
+        if not self.local.state.is_secondary:
+            return self.status()
+        try:
+            async with asyncio.timeout(STATUS_TIMEOUT_S):
+                return await call_operator(self.local.backend, rpcs.GetLeaderReplicationStatus())
+        except (NodeError, TimeoutError):
+            status = self.status()
+            status["State"], status["LastErrorMessage"] = rpcs.FAILING, "this datacenter has no leader"
+            return status
+
+    async def get_leader_status(self, request: rpcs.GetLeaderReplicationStatus) -> rpcs.ReplicationStatus:
+        """Handle ``replication.leader_status``."""
+        return self.status()
+
+    async def promote(self, request: rpcs.Promote) -> rpcs.Promotion:
+        """Handle ``replication.promote``."""
+        return await self._promotions.promote()
+
+    async def start(self, request: rpcs.StartReplication) -> rpcs.ReplicationStatus:
+        """Handle ``replication.start``."""
+        if not self.local.state.is_secondary:
+            raise Refused("this datacenter is the primary, so it replicates from no other", http_status=409)
+        self._restart(replace=request.replace)
+        await wait_for_event(self._progress.attempted, START_TIMEOUT_S)
+        return self.status()
+
+
+def _phase(state: ReplicationState, progress: Progress) -> str:
+    if not state.is_secondary:
+        return rpcs.PRIMARY
+    if progress.conflicts:
+        return rpcs.BLOCKED
+    if progress.is_failing:
+        return rpcs.FAILING
+    return rpcs.REPLICATING if progress.last_success else rpcs.SYNCING
+
+
+def _age_ms(time: str) -> int | None:
+    return max(0, round((utc_now() - datetime.datetime.fromisoformat(time)).total_seconds() * 1000)) if time else None
