@@ -15,7 +15,7 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 
 from node.diagnosis.certificates import covers
-from node.mesh.problems import named
+from node.mesh.problems import join_names
 from proxy.matching.hostnames import Hostnames
 from proxy.net.trusted_proxies import TrustedProxies
 from raftstate.model.address import LOOPBACK, host_port, is_ip
@@ -132,7 +132,9 @@ def _check_certificate(der: bytes, host: str, now: float) -> tuple[str, str]:
         names = names_of(leaf)
     except (ValueError, x509.InvalidVersion, x509.DuplicateExtension, x509.UnsupportedGeneralNameType) as error:
         return "certificate", f"it serves a certificate that cannot be parsed: {error}"
-    description = f"it serves a certificate for {named(sorted(names) or ['no host'])} (serial {leaf.serial_number:x})"
+    description = (
+        f"it serves a certificate for {join_names(sorted(names) or ['no host'])} (serial {leaf.serial_number:x})"
+    )
     not_before, not_after = leaf.not_valid_before_utc, leaf.not_valid_after_utc
     if not covers(names, host):
         return "certificate", f"{description}, which is not valid for {host}"

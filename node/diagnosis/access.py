@@ -26,7 +26,7 @@ class Access:
         self._policy = compile_policy(evidence.intentions, evidence.default_allow)
         self._targets: dict[str, list[str]] = {}
 
-    def chain_entries(self, service: str) -> dict[str, list[str]]:
+    def chain_targets_by_kind(self, service: str) -> dict[str, list[str]]:
         """Return the other services that a service's router, splitter and resolver send calls to, by entry kind."""
         entries = self._evidence.entries
         services_by_kind = {
@@ -43,7 +43,7 @@ class Access:
         if service not in self._targets:
             queue, destinations = [service], []
             for name in queue:
-                others = {item for names in self.chain_entries(name).values() for item in names}
+                others = {item for names in self.chain_targets_by_kind(name).values() for item in names}
                 queue += sorted(others.difference(queue))
                 if not others or (name in self._evidence.services and not self._only_redirects(name)):
                     destinations.append(name)

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from node.diagnosis.evidence import Evidence
 from node.diagnosis.objects import SERVICE, object_id
-from node.mesh.parties import hung_app
+from node.mesh.instance_status import hung_app
 from node.mesh.problems import DEGRADED, STOPPED, Problem
 
 

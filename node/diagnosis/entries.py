@@ -7,7 +7,7 @@ from collections.abc import Container, Iterator
 from node.diagnosis.evidence import Evidence
 from node.diagnosis.objects import SERVICE, DeclaredObject, Finding, failing, object_id
 from node.diagnosis.references import needs_of, read_command, suggestion
-from node.mesh.problems import DEGRADED, named
+from node.mesh.problems import DEGRADED, join_names
 from raftstate.chain.kinds.jwt_provider import JWT_PROVIDER
 from raftstate.chain.references import references_of_entry, references_of_intention
 from raftstate.state.intentions import describe
@@ -28,13 +28,13 @@ def jwt_providers(evidence: Evidence) -> Iterator[DeclaredObject]:
         source = "JSONWebKeySet" if evidence.entries[JWT_PROVIDER.name, name].get("JSONWebKeySet") else "Issuer"
         remedy = f"check its {source}: {read_command(JWT_PROVIDER.name, name)}"
         if errors := sorted((node, problem) for node, problem in load_errors.get(name, {}).items() if problem):
-            nodes = named(node for node, _ in errors)
+            nodes = join_names(node for node, _ in errors)
             text = f"jwt-provider {name} has no keys on {nodes}, so its JWTs are rejected: {errors[0][1]}"
             finding = failing("token", text, remedy, node=errors[0][0])
         elif errors := sorted(refresh_errors.get(name, {}).items()):
             text = (
-                f"jwt-provider {name} cannot refresh its keys on {named(node for node, _ in errors)}, so only JWTs "
-                f"signed by a cached key are accepted: {errors[0][1]}"
+                f"jwt-provider {name} cannot refresh its keys on {join_names(node for node, _ in errors)}, so only "
+                f"JWTs signed by a cached key are accepted: {errors[0][1]}"
             )
             finding = Finding(text=text, cause="token", remedy=remedy, level=DEGRADED, node=errors[0][0])
         yield DeclaredObject(JWT_PROVIDER.name, name, finding)
@@ -60,7 +60,7 @@ def missing_entries(evidence: Evidence) -> Iterator[DeclaredObject]:
     for kind, name in sorted(references.keys() - evidence.entries.keys()):
         referrers = list(references[kind, name])
         text = (
-            f"{named(referrers)} {'refers' if len(referrers) == 1 else 'refer'} to {kind} {name!r}, "
+            f"{join_names(referrers)} {'refers' if len(referrers) == 1 else 'refer'} to {kind} {name!r}, "
             "which does not exist"
         )
         hint = suggestion(name, evidence.names_of([kind]))

@@ -14,9 +14,9 @@ from node.diagnosis.certificates import covered_hosts, covers
 from node.diagnosis.evidence import Evidence, ProxyState
 from node.diagnosis.objects import LISTENER, SERVICE, WORKING, DeclaredObject, Finding, failing, object_id, unknown
 from node.diagnosis.references import needs_of, read_command, services_of, suggestion
+from node.mesh.instance_status import InstanceStatus, blockers, health_problem, instance_status, proxied_id
 from node.mesh.older import Entries
-from node.mesh.parties import Party, blockers, health_problem, party_of, proxied_id
-from node.mesh.problems import DEGRADED, INFO, STOPPED, named
+from node.mesh.problems import DEGRADED, INFO, STOPPED, join_names
 from raftstate.chain.flat_plan import UPGRADE
 from raftstate.chain.gateway_routes import ROUTES, AttachedRoutes, common_hosts, listing_of
 from raftstate.chain.gateway_status import KINDS_WITH_STATUS, status
@@ -81,15 +81,17 @@ class Gateways:
     def _gateway(self, kind: str, name: str) -> DeclaredObject:
         evidence = self._evidence
         endpoints = evidence.mesh_endpoints.get(name, ())
-        parties = []
+        statuses = []
         for row in evidence.instances.get(name, ()):
-            party = party_of(row, endpoints)
+            instance = instance_status(row, endpoints)
             has_proxy = any(
-                (endpoint.node.node, proxied_id(endpoint)) == (party.node, party.id) for endpoint in endpoints
+                (endpoint.node.node, proxied_id(endpoint)) == (instance.node, instance.id) for endpoint in endpoints
             )
-            parties.append(party if has_proxy else msgspec.structs.replace(party, sidecar=""))  # it is its own proxy
-        instances = [{"ID": item.id, "Node": item.node, "Healthy": not _is_down(item)} for item in parties]
-        return DeclaredObject(kind, name, _instances_finding(name, parties), details={"Instances": instances})
+            statuses.append(
+                instance if has_proxy else msgspec.structs.replace(instance, sidecar="")
+            )  # it is its own proxy
+        instances = [{"ID": item.id, "Node": item.node, "Healthy": not _is_down(item)} for item in statuses]
+        return DeclaredObject(kind, name, _instances_finding(name, statuses), details={"Instances": instances})
 
     # Listeners
 
@@ -205,9 +207,10 @@ class Gateways:
             route.gateways[gateway] = None
             if names is not None and (missing := [host for host in hosts if not covers(names, host)]):
                 text = (
-                    f"{key[0]} {key[1]} serves {named(missing)}, but no certificate of listener {listener.name} of "
-                    f"the gateway {gateway} is valid for that: the certificate "
-                    f"{named(self._certificates[id].name for id in ids)} is for {named(sorted(names) or ['no host'])}"
+                    f"{key[0]} {key[1]} serves {join_names(missing)}, but no certificate of listener {listener.name} "
+                    f"of the gateway {gateway} is valid for that: the certificate "
+                    f"{join_names(self._certificates[id].name for id in ids)} is for "
+                    f"{join_names(sorted(names) or ['no host'])}"
                 )
                 remedy = f"add a certificate for {missing[0]} to the listener, or correct the route's Hostnames"
                 level = STOPPED if len(missing) == len(hosts) else DEGRADED
@@ -250,28 +253,28 @@ def listener_label(listener: Listener) -> str:
     return listener.name or f"port {listener.port}"
 
 
-def _is_down(party: Party) -> bool:
-    return bool(party.agent or party.sidecar or party.failing)
+def _is_down(instance: InstanceStatus) -> bool:
+    return bool(instance.agent or instance.sidecar or instance.failing)
 
 
-def _instances_finding(name: str, parties: Sequence[Party]) -> Finding:
+def _instances_finding(name: str, statuses: Sequence[InstanceStatus]) -> Finding:
     """Return a finding that reports how many of a gateway's instances are running."""
-    if not parties:
+    if not statuses:
         text = f"the gateway {name} is not running: no instance of it is registered"
         return failing("not-registered", text, f"on its host: lictor gateway {shlex.quote(name)}", service=name)
-    down = sorted(filter(_is_down, parties), key=lambda item: (bool(item.agent), item.node, item.id))
+    down = sorted(filter(_is_down, statuses), key=lambda item: (bool(item.agent), item.node, item.id))
     if not down:
-        return Finding(text=f"{len(parties)} of {len(parties)} instances are running")
+        return Finding(text=f"{len(statuses)} of {len(statuses)} instances are running")
     first = down[0]
     reason = next(blockers(first, name), None) or health_problem(first, name)
     assert reason is not None  # it is down
-    is_total = len(down) == len(parties)
+    is_total = len(down) == len(statuses)
     if first.agent or first.acl_token:  # `find_problems` already reports these
         return unknown(reason.text, reason.remedy, None) if is_total else Finding(text=reason.text)
-    cause = f"{first.named}: {first.sidecar}" if first.sidecar else reason.text
+    cause = f"{first.display_name}: {first.sidecar}" if first.sidecar else reason.text
     if is_total:
         return failing(
             reason.cause, f"the gateway {name} is down: {cause}", reason.remedy, service=name, node=first.node
         )
-    text = f"{len(down)} of {len(parties)} instances of the gateway {name} are down: {cause}"
+    text = f"{len(down)} of {len(statuses)} instances of the gateway {name} are down: {cause}"
     return Finding(WORKING, text, reason.cause, reason.remedy, DEGRADED, name, node=first.node)

@@ -11,7 +11,7 @@ from datetime import datetime
 
 from node.diagnosis.evidence import Evidence, ProxyState
 from node.diagnosis.objects import SERVICE, object_id
-from node.mesh.problems import DEGRADED, INFO, STOPPED, Problem, named
+from node.mesh.problems import DEGRADED, INFO, STOPPED, Problem, join_names
 from raftstate.model.sidecar import PROBE_TARGETS_MAX
 
 IDLE_S_MIN, IDLE_S_MAX = 4.0, 60.0
@@ -62,8 +62,8 @@ def unreachable(evidence: Evidence, known: Sequence[Problem]) -> Iterator[Proble
         first, callers = probes[0], sorted({probe.caller.service for probe in probes})
         callees = sorted({probe.callee.display_name for probe in probes})
         text = (
-            f"calls from {named(callers)} cannot reach the sidecar of {named(callees)}: {first.result.text} from "
-            f"{first.result.address}"
+            f"calls from {join_names(callers)} cannot reach the sidecar of {join_names(callees)}: "
+            f"{first.result.text} from {first.result.address}"
         )
         remedy = f"allow traffic from {first.caller.node} to {first.result.address}, and check that its host is up"
         level = STOPPED if len(callees) == len(evidence.proxies_of(service)) else DEGRADED

@@ -29,7 +29,7 @@ from node.diagnosis.objects import (
 from node.diagnosis.reachability import unreachable
 from node.diagnosis.routing import Routing
 from node.diagnosis.services import services, upstreams
-from node.mesh.problems import INFO, STOPPED, Problem, find_problems, named, worst_first
+from node.mesh.problems import INFO, STOPPED, Problem, find_problems, join_names, worst_first
 from raftstate.model.observations import ABANDONED
 
 NOTES_MAX = 20
@@ -172,7 +172,7 @@ def _with_callers(cause: Problem, symptom: Problem) -> Problem:
     return msgspec.structs.replace(
         cause,
         level=min(cause.level, symptom.level),
-        text=cause.text if cause.callers else f"{cause.text}. Calls from {named(symptom.callers)} are failing",
+        text=cause.text if cause.callers else f"{cause.text}. Calls from {join_names(symptom.callers)} are failing",
         callers=tuple(sorted({*cause.callers, *symptom.callers})),
         failing_per_second=cause.failing_per_second + symptom.failing_per_second,
     )
@@ -216,10 +216,15 @@ def _unobserved(evidence: Evidence) -> Iterator[str]:
     """Yield notes on the proxies that report less detail than this release's proxies do."""
     ready_proxies = [proxy for proxy in evidence.proxies if proxy.ready and proxy.connected is not False]
     if names := sorted({item.service for item in evidence.proxies if item.ready and item.connected is False}):
-        yield f"the proxies of {named(names)} are not verified: {NOT_CONNECTED}"
+        yield f"the proxies of {join_names(names)} are not verified: {NOT_CONNECTED}"
     if nodes := sorted({item.node for item in ready_proxies if item.dependencies is None}):
-        yield f"the upstreams and listeners on {named(nodes)} are not verified: an older release does not report them"
+        yield (
+            f"the upstreams and listeners on {join_names(nodes)} are not verified: an older release does not report "
+            "them"
+        )
     if names := sorted(
         {item.service for item in ready_proxies if item.dependencies is not None and item.observations is None}
     ):
-        yield f"the proxies of {named(names)} do not report their own failures: they are Envoy or an older release"
+        yield (
+            f"the proxies of {join_names(names)} do not report their own failures: they are Envoy or an older release"
+        )

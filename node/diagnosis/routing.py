@@ -7,7 +7,7 @@ from typing import Any
 
 from node.diagnosis.references import read_command, services_of
 from node.mesh.older import Entries
-from node.mesh.problems import LISTED_NAMES_MAX, named
+from node.mesh.problems import LISTED_NAMES_MAX, join_names
 from raftstate.chain.kinds.service_resolver import SERVICE_RESOLVER
 from raftstate.chain.kinds.service_router import SERVICE_ROUTER
 from raftstate.chain.kinds.service_splitter import SERVICE_SPLITTER
@@ -92,8 +92,8 @@ class Routing:
                 "redirects" if entry.get("Redirect") else "fails over" if kind == SERVICE_RESOLVER.name else "routes"
             )
             others = [item for item in self._services(key) if item != name]
-            effects.insert(0, f"{verb} to {service if service in others else named(others or [service])}")
-        return named(effects) if effects else ""
+            effects.insert(0, f"{verb} to {service if service in others else join_names(others or [service])}")
+        return join_names(effects) if effects else ""
 
     def _chain(self, service: str) -> list[Key]:
         return [(kind, service) for kind in CHAIN_KINDS if (kind, service) in self._entries]
@@ -119,4 +119,4 @@ def _rewrites(entry: Mapping[str, Any]) -> Iterator[str]:
         if prefix := item.get("PrefixRewrite"):
             yield f"rewrites the path to {prefix}"
         if headers := sorted({name for names in (item.get("RequestHeaders") or {}).values() for name in names or ()}):
-            yield f"changes the header {named(headers)}"
+            yield f"changes the header {join_names(headers)}"

@@ -10,9 +10,9 @@ from node.diagnosis.access import Access
 from node.diagnosis.evidence import Evidence, ListenerKey, ProxyState
 from node.diagnosis.objects import SERVICE, UPSTREAM, WORKING, DeclaredObject, Finding, failing, object_id
 from node.diagnosis.references import services_of, suggestion
+from node.mesh.instance_status import Reason, gateways_among
 from node.mesh.older import Entries
-from node.mesh.parties import Reason, gateways_among
-from node.mesh.problems import DEGRADED, STOPPED, Problem, named, service_problems
+from node.mesh.problems import DEGRADED, STOPPED, Problem, join_names, service_problems
 from raftstate.chain.destination import stored_destination
 from raftstate.chain.kinds.terminating_gateway import TERMINATING_GATEWAY
 from raftstate.chain.listener_name import is_listener
@@ -116,9 +116,9 @@ def _service(
         return DeclaredObject(SERVICE, name, needs=ids, details={"External": True})
     if exists and endpoints:
         return DeclaredObject(SERVICE, name)
-    if chain_kinds := access.chain_entries(name):
+    if chain_kinds := access.chain_targets_by_kind(name):
         return DeclaredObject(SERVICE, name, needs=tuple(object_id(kind, name) for kind in chain_kinds))
-    needed_by = f"it is needed by {named(users)}"
+    needed_by = f"it is needed by {join_names(users)}"
     # Calls are known to fail only if a route or upstream has no other destination. A failover target may be unused.
     level = STOPPED if name in access.sole_targets else DEGRADED
     if exists:

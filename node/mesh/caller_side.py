@@ -16,7 +16,7 @@ from raftstate.model.observations import INBOUND
 
 def reports_calls(proxy: SidecarState) -> bool:
     """Whether a proxy reports the calls that it allows. One that is not ready receives none."""
-    return proxy.counts or not proxy.ready
+    return proxy.counts_admitted or not proxy.ready
 
 
 def pairs_by_key(reports: Sequence[AgentTraffic]) -> dict[tuple[str, str], list[PairTraffic]]:

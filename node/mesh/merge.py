@@ -36,9 +36,9 @@ def traffic_of(reports: Sequence[tuple[str, AgentTraffic]], silent: Iterable[str
                 "Intentions": sidecar.mode,
                 "Connected": sidecar.connected,
                 "Configuration": sidecar.configuration,
-                "Tested": sidecar.tested,
-                "TestedBy": sidecar.tested_by,
-                "Copied": msgspec.to_builtins(sidecar.copied),
+                "Tested": sidecar.active_tests,
+                "TestedBy": sidecar.tests_entry,
+                "Copied": msgspec.to_builtins(sidecar.mirrored),
                 "Outside": [_external_service_row(entry) for entry in sidecar.external],
                 "Observations": msgspec.to_builtins(sidecar.observations),
                 "Dependencies": msgspec.to_builtins(sidecar.dependencies),
@@ -73,7 +73,7 @@ def seen_of(reports: Iterable[tuple[str, AgentTraffic]], silent: Iterable[str]) 
     uncounted: set[str] = set()
     for node, report in reports:
         since[node] = time_text(report.since)
-        uncounted.update(sidecar.service for sidecar in report.sidecars if not sidecar.counts)
+        uncounted.update(sidecar.service for sidecar in report.sidecars if not sidecar.counts_admitted)
         for pair in report.pairs:
             pairs.setdefault((pair.source, pair.destination), []).append(pair)
     return {

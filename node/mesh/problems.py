@@ -14,18 +14,18 @@ from typing import Any
 import msgspec
 
 from node.mesh import credentials, older
-from node.mesh.older import Entries, unapplied_settings
-from node.mesh.pairs import errors_per_s, failing_per_s, failure_reason, is_noise, refusal_of, refusals_per_s
-from node.mesh.parties import (
-    Party,
+from node.mesh.instance_status import (
+    InstanceStatus,
     blockers,
     exited_app,
     health_problem,
-    party_of,
+    instance_status,
     proxied_id,
     token_error,
     token_reason,
 )
+from node.mesh.older import Entries, unapplied_settings
+from node.mesh.pairs import errors_per_s, failing_per_s, failure_reason, is_noise, refusal_of, refusals_per_s
 from node.mesh.why import CLOCK_REMEDY, EGRESS_REMEDY, limit_remedy, tests_remedy
 from raftstate.chain.certificate_status import CertificateStatus
 from raftstate.model.catalog import (
@@ -64,7 +64,7 @@ class Problem(Wire, frozen=True):
 
     cause: str
     """From `node.mesh.why.CAUSES`, or ``quorum``, ``server``, ``left-out``, ``silent``, ``warning``, ``audited``,
-    ``tested``, ``older``, ``exposed-key``, ``missing-entry``, ``failures``, ``protocol``,
+    ``active_tests``, ``older``, ``exposed-key``, ``missing-entry``, ``failures``, ``protocol``,
     ``timeout``, ``unknown``."""
     level: int
     text: str
@@ -192,11 +192,11 @@ def _failing_services(mesh: Mesh) -> dict[Key, Problem]:
     problems: dict[Key, Problem] = {}
     for service, rows in apps.items():
         sidecars = proxies.get(service, ())
-        parties = [_party(row, sidecars) for row in rows]
-        failing = [party for party in parties if party.agent or party.sidecar or party.failing]
+        statuses = [_instance_status(row, sidecars) for row in rows]
+        failing = [instance for instance in statuses if instance.agent or instance.sidecar or instance.failing]
         if failing:
             problems["service", service] = _service_problem(
-                service, failing, len(parties), any(row.service.port for row in rows)
+                service, failing, len(statuses), any(row.service.port for row in rows)
             )
     return problems
 
@@ -218,13 +218,13 @@ def _gateway_token_problems(mesh: Mesh) -> dict[Key, Problem]:
     return problems
 
 
-def _party(app: InstanceHealth, proxies: Sequence[InstanceHealth]) -> Party:
-    party = party_of(app, proxies)
+def _instance_status(app: InstanceHealth, proxies: Sequence[InstanceHealth]) -> InstanceStatus:
+    instance = instance_status(app, proxies)
     has_sidecar = any(row.node.node == app.node.node and proxied_id(row) == app.service.id for row in proxies)
-    return party if has_sidecar else msgspec.structs.replace(party, sidecar="")  # it is not part of the mesh
+    return instance if has_sidecar else msgspec.structs.replace(instance, sidecar="")  # it is not part of the mesh
 
 
-def _service_problem(service: str, failing: Sequence[Party], count: int, has_port: bool) -> Problem:
+def _service_problem(service: str, failing: Sequence[InstanceStatus], count: int, has_port: bool) -> Problem:
     first = min(failing, key=lambda item: (bool(item.agent), not item.failing, item.node, item.id))
     reason = next(blockers(first, service), None)
     if first.agent:
@@ -234,7 +234,7 @@ def _service_problem(service: str, failing: Sequence[Party], count: int, has_por
     elif (unhealthy := exited_app(first) or health_problem(first, service)) is not None:
         cause, why, remedy = unhealthy.cause, unhealthy.text, unhealthy.remedy
     else:
-        cause, why = "sidecar", f"the sidecar of {first.named} is down: {first.sidecar}"
+        cause, why = "sidecar", f"the sidecar of {first.display_name} is down: {first.sidecar}"
         remedy = reason.remedy if reason else ""
     if len(failing) < count:
         level, text = DEGRADED, f"{len(failing)} of {count} instances of {service} are unavailable: {why}"
@@ -415,12 +415,13 @@ class _Attribution:
         callers = tuple(sorted(self.callers.get(key, ())))
         text = problem.text
         if problem.cause == "denied":
-            text = f"calls from {named(callers)} to {problem.service} are denied: {text}"
+            text = f"calls from {join_names(callers)} to {problem.service} are denied: {text}"
         elif lost:
-            text += f". Unreachable as a result: {named(lost)}"
+            text += f". Unreachable as a result: {join_names(lost)}"
         if callers and problem.cause not in ("denied", "limited"):
             text += (
-                f". {'Calls' if problem.level == STOPPED or lost else 'Some calls'} from {named(callers)} are failing"
+                f". {'Calls' if problem.level == STOPPED or lost else 'Some calls'} from {join_names(callers)} are "
+                "failing"
             )
         return msgspec.structs.replace(
             problem,
@@ -443,8 +444,8 @@ def _ejected(mesh: Mesh, found: Mapping[Key, Problem]) -> Iterator[Problem]:
                 callers.setdefault((service, item["Instance"], item["Reason"]), set()).add(sidecar["Service"])
     for (service, instance, reason), sources in callers.items():
         text = (
-            f"{instance} {reason}: it is temporarily ejected by {named(sorted(sources))}, and calls go to the other "
-            "instances"
+            f"{instance} {reason}: it is temporarily ejected by {join_names(sorted(sources))}, and calls go to the "
+            "other instances"
         )
         remedy = (
             "check the application's log, and watch the failing requests: "
@@ -473,7 +474,7 @@ def _notes(mesh: Mesh, found: Mapping[Key, Problem]) -> Iterator[Problem]:
         nodes = sorted(node for node, reason in mesh.unchecked.items() if reason == cause)
         remedy = 'set external_checks = "on" for an agent in cluster.toml, then on its host: lictor reload'
         yield Problem(
-            "warning", INFO, f"no agent runs the health checks of {named(nodes)}: {cause}", remedy, node=nodes[0]
+            "warning", INFO, f"no agent runs the health checks of {join_names(nodes)}: {cause}", remedy, node=nodes[0]
         )
     for sidecar in mesh.traffic["Sidecars"]:
         service, node, problem = sidecar["Service"], sidecar["Node"], _one_line(sidecar["Trouble"])
@@ -512,7 +513,7 @@ def _external(mesh: Mesh) -> Iterator[Problem]:
         yield Problem(
             "outside",
             level,
-            f"external service {service} (reported by {named(sorted(names))}): {text}",
+            f"external service {service} (reported by {join_names(sorted(names))}): {text}",
             EGRESS_REMEDY,
             service,
         )
@@ -522,13 +523,15 @@ def _active_tests(sidecars: Iterable[Mapping[str, Any]]) -> Iterator[Problem]:
     """Yield active fault injection and mirroring, with the results of the mirrored requests."""
     by_service: dict[str, tuple[str, str, list[MirrorCounts]]] = {}
     for sidecar in sidecars:
-        if tested := sidecar.get("Tested", ""):
-            entry = sidecar.get("TestedBy") or older.tests_entry(tested)  # a gateway applies its services' entries
-            mirrored = by_service.setdefault(sidecar["Service"], (tested, entry, []))[2]
+        if active_tests := sidecar.get("Tested", ""):
+            entry = sidecar.get("TestedBy") or older.tests_entry(
+                active_tests
+            )  # a gateway applies its services' entries
+            mirrored = by_service.setdefault(sidecar["Service"], (active_tests, entry, []))[2]
             mirrored += msgspec.convert(sidecar.get("Copied", ()), list[MirrorCounts])
-    for service, (tested, entry, mirrored) in sorted(by_service.items()):
+    for service, (active_tests, entry, mirrored) in sorted(by_service.items()):
         totals = merged_mirror_counts(mirrored)
-        text = "; ".join((f"{service}: {tested}", *(item.description for item in totals)))
+        text = "; ".join((f"{service}: {active_tests}", *(item.description for item in totals)))
         unreachable = [
             item.service for item in totals if item.no_response and not (item.same_status or item.other_status)
         ]
@@ -546,7 +549,7 @@ def _is_audited(pair: Mapping[str, Any], mesh: Mesh) -> bool:
     return mesh.now - audited < RECENT_S and last - audited < REPORTED_S
 
 
-def named(names: Iterable[str]) -> str:
+def join_names(names: Iterable[str]) -> str:
     """Join names for use in a sentence: the first few, followed by the number of others."""
     rows = list(names)
     if len(rows) > LISTED_NAMES_MAX:

@@ -109,20 +109,20 @@ class SidecarState(_Row, frozen=True):
     error: str = msgspec.field(default="", name="trouble")
     mode: str = ENFORCE
     """How it applies intentions: one of ``raftstate.model.intention.MODES``."""
-    counts: bool = True
+    counts_admitted: bool = msgspec.field(default=True, name="counts")
     """Whether it has reported admitted calls to the agent."""
     configuration: str = ""
     """``present`` if its configuration is current, ``old`` if it is out of date, and empty if not reported."""
     ejected: tuple[EjectedInstance, ...] = msgspec.field(default=(), name="left_out")
     """Instances that it has ejected because calls to them failed."""
-    tested: str = ""
+    active_tests: str = msgspec.field(default="", name="tested")
     """A description of its active fault injection and mirroring."""
-    copied: tuple[MirrorCounts, ...] = ()
+    mirrored: tuple[MirrorCounts, ...] = msgspec.field(default=(), name="copied")
     """The results of its mirrored requests."""
     external: tuple[ExternalState, ...] = msgspec.field(default=(), name="outside")
     """Terminating gateways only: the external services that it serves."""
-    tested_by: str = ""
-    """The name of the last ``request-tests`` entry described in ``tested``."""
+    tests_entry: str = msgspec.field(default="", name="tested_by")
+    """The name of the last ``request-tests`` entry described in ``active_tests``."""
     observations: ProxyObservations | None = None
     """None unless it is a connected Lictor proxy of release 0.4.0 or later."""
     dependencies: Dependencies | None = None
@@ -157,7 +157,7 @@ class AgentProbeRequest(_Row, frozen=True):
     """The service, node and instance ID of each callee."""
     id: str = ""
     """Assigned by the server that forwards the request."""
-    own: bool = False
+    local_only: bool = msgspec.field(default=False, name="own")
     """Whether the request is only for the agents connected to this server."""
     listeners: tuple[str, ...] = ()
     """If set, the instance is a gateway, and its agent connects to these listeners instead."""
@@ -193,7 +193,7 @@ class TapRequest(_Row, frozen=True):
     tap: Tap
     after: dict[str, int] = {}
     """By server: the number of the last call that was received from it."""
-    own: bool = False
+    local_only: bool = msgspec.field(default=False, name="own")
     """Whether to return only the calls forwarded by this server's agents."""
 
 

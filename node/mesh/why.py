@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
 
-from node.mesh.parties import Party, Reason, blockers, exited_app, health_problem, hung_app
+from node.mesh.instance_status import InstanceStatus, Reason, blockers, exited_app, health_problem, hung_app
 from raftstate.model.sidecar import ProbeResult
 from raftstate.model.suggestions import most_similar
 from raftstate.model.traffic import INJECTED_FAULT
@@ -97,7 +97,7 @@ class Facts(Wire, frozen=True):
     destination: str
     services: tuple[str, ...] = ()
     """Names in the catalog."""
-    callers: tuple[Party, ...] = ()
+    callers: tuple[InstanceStatus, ...] = ()
     is_gateway: bool = False
     """Whether the caller is an API gateway, which calls on behalf of clients outside the mesh."""
     has_upstream: bool = True
@@ -110,7 +110,7 @@ class Facts(Wire, frozen=True):
     """The entry that routes them there."""
     subset: str = ""
     """The subset that calls go to, if there is exactly one."""
-    callees: tuple[Party, ...] = ()
+    callees: tuple[InstanceStatus, ...] = ()
     """Instances that calls may go to."""
     is_external: bool = False
     """Whether the callees are terminating gateways for an external service."""
@@ -118,7 +118,7 @@ class Facts(Wire, frozen=True):
     """How the calls are split; empty if the query names a single instance."""
     verdict: Verdict = Verdict()
     recent: tuple[RecentCalls, ...] = ()
-    tested: str = ""
+    active_tests: str = ""
     """A description of the fault injection and mirroring that a ``request-tests`` entry enables for the callee."""
     request: str = ""
     """The request, such as ``GET /x``; empty for a TCP connection."""
@@ -153,8 +153,8 @@ def _success_text(facts: Facts) -> str:
         else "no instance could be probed from here"
     )
     text = f"nothing is blocking calls from {facts.source} to {facts.destination}: {probe_summary}"
-    if facts.tested:
-        text += f". But {facts.tested}"
+    if facts.active_tests:
+        text += f". But {facts.active_tests}"
     if not facts.verdict.audited:
         return text
     return f"{text}. Audit mode is on" + ("" if facts.verdict.allowed else f"; without it: {_denied(facts).text}")
@@ -281,13 +281,13 @@ def limit_remedy(entry: Sequence[str]) -> str:
     return f"if the limit is too low, raise it{command}"
 
 
-def _callee_problems(facts: Facts, callees: Sequence[Party]) -> Iterator[Reason]:
+def _callee_problems(facts: Facts, callees: Sequence[InstanceStatus]) -> Iterator[Reason]:
     """Yield the first callee's problem, if every callee has one that prevents calls."""
     reasons = []
     for callee in callees:
         reason = exited_app(callee) or next(blockers(callee, (facts.routed_to or (facts.destination,))[0]), None)
         if reason is None and callee.hung:
-            reason = hung_app(callee.named, callee.hung)
+            reason = hung_app(callee.display_name, callee.hung)
         if reason is None and (reason := health_problem(callee, facts.destination)) is not None:
             text = f"{facts.destination} has no healthy instance, so calls go to the unhealthy ones: {reason.text}"
             reason = msgspec.structs.replace(reason, text=text)
@@ -335,13 +335,15 @@ def _cannot_verify_jwts(facts: Facts) -> Iterator[Reason]:
         remedy = "upgrade Lictor on {}, and restart the sidecar"
         yield from _first_with_count(
             [
-                Reason("denied", f"{callee.named} {description}: {callee.jwt_error}", remedy.format(callee.node))
+                Reason(
+                    "denied", f"{callee.display_name} {description}: {callee.jwt_error}", remedy.format(callee.node)
+                )
                 for callee in facts.callees
             ]
         )
 
 
-def _failed_probes(facts: Facts, callees: Sequence[Party]) -> Iterator[Reason]:
+def _failed_probes(facts: Facts, callees: Sequence[InstanceStatus]) -> Iterator[Reason]:
     """Yield the first failed probe, if no probe of a usable instance succeeded."""
     probed = [callee for callee in callees if callee.probe is not None and not (callee.failing or callee.revoked)]
     if not probed or any(item.probe is not None and not item.probe.cause for item in probed):
@@ -370,36 +372,39 @@ _PORT_CAUSES = frozenset(
 )
 
 
-def _probe_reason(facts: Facts, callee: Party, probe: ProbeResult) -> Reason:
+def _probe_reason(facts: Facts, callee: InstanceStatus, probe: ProbeResult) -> Reason:
     clock_skew = next((side.clock for side in (*facts.callers, callee) if side.clock), "")
     if probe.cause in _CERTIFICATE_CAUSES and clock_skew:
         return Reason("clock", f"{clock_skew} ({probe.text})", CLOCK_REMEDY)
     if probe.cause in _CERTIFICATE_CAUSES:
         return Reason(
             "certificate",
-            f"certificate verification failed between {facts.source} and {callee.named}: {probe.text}",
+            f"certificate verification failed between {facts.source} and {callee.display_name}: {probe.text}",
             "check that both agents can reach a server to renew certificates, and that their clocks agree: "
             "lictor check",
         )
     if probe.cause == "revoked":
-        return Reason("revoked", f"{callee.named} does not accept the call: {probe.text}", "lictor identity list")
+        return Reason(
+            "revoked", f"{callee.display_name} does not accept the call: {probe.text}", "lictor identity list"
+        )
     if probe.cause in _PORT_CAUSES:
         return Reason(
             "port",
-            f"the sidecar of {callee.named} cannot be reached at {probe.address}: {probe.text}",
+            f"the sidecar of {callee.display_name} cannot be reached at {probe.address}: {probe.text}",
             f"allow traffic to {probe.address} from the hosts of {facts.source}, and check that no other "
             "process listens there",
         )
     if probe.cause == "app-down" and facts.is_external:
         return Reason(
             "outside",
-            f"the gateway {callee.named} cannot reach {(facts.routed_to or (facts.destination,))[0]}: {probe.text}",
+            f"the gateway {callee.display_name} cannot reach {(facts.routed_to or (facts.destination,))[0]}: "
+            f"{probe.text}",
             EGRESS_REMEDY,
         )
     if probe.cause == "app-down":
         return Reason(
             "app",
-            f"the application {callee.named} is not accepting connections: {probe.text}",
+            f"the application {callee.display_name} is not accepting connections: {probe.text}",
             "start the application, and check that it listens on the registered port: lictor catalog instances "
             f"{shlex.quote((facts.routed_to or (facts.destination,))[0])}",
         )
@@ -409,38 +414,40 @@ def _probe_reason(facts: Facts, callee: Party, probe: ProbeResult) -> Reason:
         service = (facts.routed_to or (facts.destination,))[0]
         return Reason(
             "app",
-            f"the application {callee.named} sent {facts.source} no valid response: {probe.text}",
+            f"the application {callee.display_name} sent {facts.source} no valid response: {probe.text}",
             "check the application's log, and that it uses the declared protocol: lictor config read -kind "
             f"service-defaults -name {shlex.quote(service)}",
         )
     if probe.cause == "denied":
         return Reason(
             "denied",
-            f"denied by {callee.named}: {probe.text}",
+            f"denied by {callee.display_name}: {probe.text}",
             f"lictor intentions match {shlex.quote(facts.destination)}",
         )
-    return Reason("unclear", f"{callee.named} does not accept the call: {probe.text}", "check the log of its sidecar")
+    return Reason(
+        "unclear", f"{callee.display_name} does not accept the call: {probe.text}", "check the log of its sidecar"
+    )
 
 
-def instance_problems(parties: Iterable[Party], cause: str) -> list[str]:
+def instance_problems(statuses: Iterable[InstanceStatus], cause: str) -> list[str]:
     """Return the problems of individual instances, even if other instances are usable.
 
     ``cause`` has already been reported, so probes that failed for that cause are omitted.
     """
     problems = []
-    for party in parties:
-        detail = party.probe.text if party.probe is not None and party.probe.cause not in ("", cause) else ""
+    for instance in statuses:
+        detail = instance.probe.text if instance.probe is not None and instance.probe.cause not in ("", cause) else ""
         descriptions = (
-            party.agent,
-            party.sidecar,
-            party.revoked,
-            party.hung,
-            party.failing,
-            party.jwt_error,
+            instance.agent,
+            instance.sidecar,
+            instance.revoked,
+            instance.hung,
+            instance.failing,
+            instance.jwt_error,
             detail,
-            party.ejected,
-            party.clock,
+            instance.ejected,
+            instance.clock,
         )
         if text := next(filter(None, descriptions), ""):
-            problems.append(f"{party.named}: {text}")
+            problems.append(f"{instance.display_name}: {text}")
     return problems

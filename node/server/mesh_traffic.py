@@ -221,8 +221,8 @@ class MeshTraffic:
         request = read(params.get("request"), TapRequest)
         calls, last = self.taps.read(request.tap, request.after.get(self._node, 0))
         after = {self._node: last}
-        if not request.own:
-            body = to_msgpack(msgspec.structs.replace(request, own=True))
+        if not request.local_only:
+            body = to_msgpack(msgspec.structs.replace(request, local_only=True))
             requests = [
                 self._query_server(*server, TAP, {"request": body}, TapReply) for server in self._other_servers()
             ]
@@ -231,7 +231,7 @@ class MeshTraffic:
                 after |= reply.after if reply is not None else {}
         # If a server is briefly unreachable, its position in the tap is kept.
         return TapReply(
-            tuple(sorted(calls, key=lambda call: call.time)), after if request.own else request.after | after
+            tuple(sorted(calls, key=lambda call: call.time)), after if request.local_only else request.after | after
         )
 
     async def probe(self, params: dict[str, Any]) -> AgentProbeReply:
@@ -241,9 +241,9 @@ class MeshTraffic:
         requests: list[asyncio.Task[AgentProbeReply | None]] = []
         if existing is not None and self._now() - existing.at < STALE_AFTER_S:
             requests.append(self._tasks.spawn(self.probes.run(request)))
-        if not request.own:
+        if not request.local_only:
             # An agent that has moved to another server is remembered here for a while.
-            body = to_msgpack(msgspec.structs.replace(request, own=True))
+            body = to_msgpack(msgspec.structs.replace(request, local_only=True))
             requests += [
                 self._tasks.spawn(
                     self._query_server(

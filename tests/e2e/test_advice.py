@@ -147,10 +147,20 @@ REPAIRS = [
     Repair("intentions create", STATUS, (AUDIT, DENY, send()), "problems._allow_remedy", ALLOWED),
     Repair("intentions create", WHY, (NO_INTENTION,), "why._denied", ALLOWED),
     Repair("intentions create", WHY, (DENY,), "why._denied", ALLOWED),
-    Repair("identity restore", WHY, ("identity revoke -service shop",), "parties.blockers", {"revocation shop"}),
-    Repair("identity restore", WHY, ("identity revoke -service-id web-1",), "parties.blockers", {"revocation web-1"}),
-    Repair("maint", STATUS, ("maint -enable -service shop-1",), "parties.health_problem", {"maintenance shop-1"}),
-    Repair("maint", STATUS, ("maint -enable",), "parties.health_problem", {"maintenance "}),
+    Repair(
+        "identity restore", WHY, ("identity revoke -service shop",), "instance_status.blockers", {"revocation shop"}
+    ),
+    Repair(
+        "identity restore",
+        WHY,
+        ("identity revoke -service-id web-1",),
+        "instance_status.blockers",
+        {"revocation web-1"},
+    ),
+    Repair(
+        "maint", STATUS, ("maint -enable -service shop-1",), "instance_status.health_problem", {"maintenance shop-1"}
+    ),
+    Repair("maint", STATUS, ("maint -enable",), "instance_status.health_problem", {"maintenance "}),
     Repair("config delete", STATUS, (FAULT,), "why.tests_remedy", {"entry request-tests shop"}),
     Repair(
         "config write",
@@ -184,13 +194,13 @@ REPAIRS = [
         "gateway",
         WHY,
         (remove("shop"), make_shop_external, EGRESS),
-        "parties.blockers",
+        "instance_status.blockers",
         {"instance egress", "instance egress-sidecar-proxy"},
     ),
     Repair("connect", STATUS, (stop("shop"),), "restart.restart_command", set()),
     Repair("connect", STATUS, (stop("web"),), "restart.restart_command", set()),
     Repair("connect", STATUS, (remove("shop"), register_shop()), "services._service", SIDECAR),
-    Repair("connect", WHY, (remove("shop"), register_shop()), "parties.blockers", SIDECAR),
+    Repair("connect", WHY, (remove("shop"), register_shop()), "instance_status.blockers", SIDECAR),
 ]
 INSPECTIONS = [
     Inspection("config read", STATUS, (LIMIT, send()), "RequestsPerSecond"),

@@ -13,7 +13,7 @@ from node.agent.definitions import CheckDefinition
 from node.agent.local import LocalState
 from node.agent.options import AgentOptions
 from node.agent.streams.connected import ConnectedSidecar, ConnectedSidecars
-from node.mesh.parties import HUNG
+from node.mesh.instance_status import HUNG
 from raftstate.model.catalog import CRITICAL, PASSING, TOKEN_CHECK_SUFFIX, WARNING
 from raftstate.model.intention import AUDIT
 from raftstate.model.sidecar import SidecarAck

@@ -92,7 +92,7 @@ class TrafficReports:
     def with_reported_state(self, sidecar_id: str, state: SidecarState) -> SidecarState:
         """Return a sidecar's state, completed with what its process has reported."""
         state = msgspec.structs.replace(
-            state, counts=sidecar_id in self._complete, connected=sidecar_id in self._connected
+            state, counts_admitted=sidecar_id in self._complete, connected=sidecar_id in self._connected
         )
         if (sidecar := self._connected.get(sidecar_id)) is None:
             return state
@@ -102,9 +102,11 @@ class TrafficReports:
             mode=sidecar.mode,
             configuration="" if not sidecar.applied else "present" if is_current else "old",
             ejected=sidecar.ejected[:EJECTED_MAX],
-            tested=sidecar.feed.describe_tests(time.time())[:MESSAGE_CHARS_MAX],
-            tested_by=next((test.name for test in reversed(sidecar.feed.tests) if test.description(time.time())), ""),
-            copied=sidecar.mirrored,
+            active_tests=sidecar.feed.describe_tests(time.time())[:MESSAGE_CHARS_MAX],
+            tests_entry=next(
+                (test.name for test in reversed(sidecar.feed.tests) if test.description(time.time())), ""
+            ),
+            mirrored=sidecar.mirrored,
             external=sidecar.external[:STATES_MAX],
             observations=sidecar.observations,
             dependencies=sidecar.feed.dependencies(),

@@ -17,7 +17,7 @@ from node.http.endpoints.why import diagnose_calls
 from node.http.permit import require_permissions
 from node.http.respond import json_response
 from node.http.responses.mesh import IngressRouteStatus
-from node.mesh.parties import Reason
+from node.mesh.instance_status import Reason
 from node.mesh.why import CAUSES, NOTHING
 from node.queries.gateways import certificate_statuses_of, entries_of
 from raftstate.acl import READ

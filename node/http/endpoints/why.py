@@ -30,10 +30,10 @@ from node.http.evidence import may_diagnose, probe_apps, probe_upstreams
 from node.http.permit import require_permissions
 from node.http.respond import json_response
 from node.http.responses.mesh import InstanceProbe, Why
+from node.mesh.instance_status import InstanceStatus, Reason, gateways_among, instance_status, proxied_id
 from node.mesh.merge import time_text
 from node.mesh.older import older_sidecars
 from node.mesh.pairs import errors_per_s, failure_reason, is_noise, refusal_of, refusals_per_s
-from node.mesh.parties import Party, Reason, gateways_among, party_of, proxied_id
 from node.mesh.problems import INFO, RECENT_S
 from node.mesh.reports import PROBE, AgentProbeReply, AgentProbeRequest
 from node.mesh.why import (
@@ -231,7 +231,7 @@ class _FactCollector:
         self._clocks = {
             check.node: check.output for check in warning_checks if check.check_id == f"{NODE_WARNING}clock"
         }
-        callers, sidecars, _ = await self._parties(*self._source)
+        callers, sidecars, _ = await self._statuses(*self._source)
         splits, routed_by = self._splits(plan)
         # Failover targets come last.
         targets = list(
@@ -239,12 +239,12 @@ class _FactCollector:
                 [split.targets[0] for split in splits] + [item for split in splits for item in split.targets]
             )
         )
-        callees: list[Party] = []
+        callees: list[InstanceStatus] = []
         callees_by_target: dict[Target, frozenset[tuple[str, str]]] = {}
         endpoints: dict[tuple[str, str], Endpoint] = {}
         ports: set[int] = set()
         for target in targets:
-            parties, proxies, apps = await self._parties(target.service, self._destination[1])
+            statuses, proxies, apps = await self._statuses(target.service, self._destination[1])
             ports |= {app.service.port for app in apps}
             try:
                 matching = {
@@ -254,7 +254,9 @@ class _FactCollector:
                 plan = msgspec.structs.replace(plan, error=f"subset {target.subset}: {error}")
                 break
             endpoints |= matching
-            target_callees = [party for party in parties if not target.filter or (party.node, party.id) in matching]
+            target_callees = [
+                instance for instance in statuses if not target.filter or (instance.node, instance.id) in matching
+            ]
             callees += target_callees
             callees_by_target[target] = frozenset((item.node, item.id) for item in target_callees)
         services = tuple(dict.fromkeys(target.service for target in targets))
@@ -319,21 +321,23 @@ class _FactCollector:
         ]
         # Servers of an older release omit this field.
         reported = (item.get("Tested") for item in traffic["Sidecars"] if item["Service"] in services)
-        tested = next(filter(None, reported), "")
+        active_tests = next(filter(None, reported), "")
         recent_calls = [_recent_calls(row) for row in rows]
         if not include_jwt:
             recent_calls = [msgspec.structs.replace(item, token="") for item in recent_calls]
-        return msgspec.structs.replace(facts, recent=tuple(recent_calls), callees=tuple(callees), tested=tested)
+        return msgspec.structs.replace(
+            facts, recent=tuple(recent_calls), callees=tuple(callees), active_tests=active_tests
+        )
 
     async def _rows(self, query: str, kind: Any, **params: Any) -> Any:
         return (await self._ctx.backend.query(query, params)).decode(kind)
 
     # Instances
 
-    async def _parties(
+    async def _statuses(
         self, service: str, instance: str
-    ) -> tuple[list[Party], list[InstanceHealth], list[InstanceHealth]]:
-        """Return a service's instances (as `Party`), their sidecars, and their catalog rows.
+    ) -> tuple[list[InstanceStatus], list[InstanceHealth], list[InstanceHealth]]:
+        """Return a service's instances (as `InstanceStatus`), their sidecars, and their catalog rows.
 
         ``instance`` selects a single instance. For an external service, its terminating gateways are returned in
         place of the instances and sidecars.
@@ -350,8 +354,8 @@ class _FactCollector:
         instance_keys = {(row.node.node, row.service.id) for row in rows}
         proxies = [row for row in proxies if (row.node.node, proxied_id(row)) in instance_keys]
         revoked = Revoked(self._revocations)
-        parties = [
-            party_of(
+        statuses = [
+            instance_status(
                 row,
                 proxies,
                 self._clocks.get(row.node.node, ""),
@@ -360,10 +364,10 @@ class _FactCollector:
             for row in rows
         ]
         if rows and revoked.reason(Identity(service=rows[0].service.service)):
-            parties = [msgspec.structs.replace(party, service_revoked=True) for party in parties]
+            statuses = [msgspec.structs.replace(item, service_revoked=True) for item in statuses]
         if not rows and not instance and await self._has_destination(service):
-            parties = [Party(service, "", lacks_gateway=True, external=True)]
-        return parties, proxies, apps
+            statuses = [InstanceStatus(service, "", lacks_gateway=True, external=True)]
+        return statuses, proxies, apps
 
     async def _has_destination(self, service: str) -> bool:
         """Whether the service's defaults declare an external destination."""
@@ -421,7 +425,9 @@ class _FactCollector:
         ]
         return splits, f"service-{routed_by} {destination}"
 
-    async def _verdict(self, service: str, callers: Sequence[Party], callees: Sequence[Party]) -> tuple[str, Verdict]:
+    async def _verdict(
+        self, service: str, callers: Sequence[InstanceStatus], callees: Sequence[InstanceStatus]
+    ) -> tuple[str, Verdict]:
         """Return a caller's ID and its verdict: the first that allows a call, or else the first denial.
 
         Intentions may name individual instances, so the decision for an instance can differ from its service's.
@@ -490,7 +496,7 @@ class _FactCollector:
         ]
         return msgspec.structs.replace(facts, callees=tuple(callees))
 
-    async def _probe(self, caller: Party, callees: Sequence[tuple[str, str, str]]) -> Sequence[ProbeResult]:
+    async def _probe(self, caller: InstanceStatus, callees: Sequence[tuple[str, str, str]]) -> Sequence[ProbeResult]:
         """Ask the caller's agent to probe the instances. Return no results if it cannot be asked."""
         agent, backend = self._ctx.agent, self._ctx.backend
         request = AgentProbeRequest(caller.node, self._source[0], caller.id, tuple(callees))

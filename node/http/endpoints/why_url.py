@@ -20,7 +20,7 @@ from node.diagnosis.request import (
 from node.http.context import Context
 from node.http.endpoints.mesh_status import report_of
 from node.http.evidence import run_probes
-from node.mesh.parties import Reason
+from node.mesh.instance_status import Reason
 from node.mesh.reports import AgentProbeRequest
 from node.mesh.why import CAUSES, NOTHING, Facts
 from raftstate.chain.listener_name import listener_service
@@ -99,7 +99,9 @@ async def _trace_request(
             steps.append(Step("intention", facts.verdict.intention or "allowed by default"))
         if reason.cause != NOTHING:
             return reason
-        steps.append(Step("instances", f"{backend.service}: {', '.join(callee.named for callee in facts.callees)}"))
+        steps.append(
+            Step("instances", f"{backend.service}: {', '.join(callee.display_name for callee in facts.callees)}")
+        )
     return Reason(NOTHING, f"nothing is blocking {method} {url.host}{url.target}")
 
 

@@ -6,7 +6,7 @@ from typing import TypedDict
 
 from node.diagnosis.objects import ObjectState
 from node.diagnosis.request import Step
-from node.mesh.parties import Reason
+from node.mesh.instance_status import Reason
 from node.mesh.problems import Problem
 from raftstate.chain.ingress_paths import IngressPath
 from raftstate.model.observations import Dependencies, ProxyObservations

@@ -6,20 +6,20 @@ from typing import Any
 
 import pytest
 
-from node.mesh.parties import Party
+from node.mesh.instance_status import InstanceStatus
 from node.mesh.why import CAUSES, Facts, RecentCalls, Share, Verdict, explain, instance_problems
 from raftstate.model.sidecar import ProbeResult
 
-WEB, API = Party("web-1", "n1"), Party("api-1", "n2", probe=ProbeResult(address="10.0.0.2:20000"))
+WEB, API = InstanceStatus("web-1", "n1"), InstanceStatus("api-1", "n2", probe=ProbeResult(address="10.0.0.2:20000"))
 CLOCK = "the clock of n2 is 900 s behind the servers'"
 
 
-def _api(**changes: Any) -> tuple[Party, ...]:
-    fields = {name: getattr(API, name) for name in Party.__struct_fields__}
-    return (Party(**fields | changes),)
+def _api(**changes: Any) -> tuple[InstanceStatus, ...]:
+    fields = {name: getattr(API, name) for name in InstanceStatus.__struct_fields__}
+    return (InstanceStatus(**fields | changes),)
 
 
-def _tried(cause: str, text: str = "why", **changes: Any) -> tuple[Party, ...]:
+def _tried(cause: str, text: str = "why", **changes: Any) -> tuple[InstanceStatus, ...]:
     return _api(probe=ProbeResult(cause, text, "10.0.0.2:20000"), **changes)
 
 
@@ -27,11 +27,16 @@ BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
     # (cause, facts, words of the first line, words of the remedy)
     ("not-registered", {"callers": ()}, "web is not registered", "services register -name web"),
     ("not-registered", {"callees": (), "services": ("apis",)}, "api is not registered", "did you mean apis"),
-    ("agent", {"callers": (Party("web-1", "n1", agent="no heartbeat"),)}, "n1, whose agent", "start the agent on n1"),
+    (
+        "agent",
+        {"callers": (InstanceStatus("web-1", "n1", agent="no heartbeat"),)},
+        "n1, whose agent",
+        "start the agent on n1",
+    ),
     ("agent", {"callees": _api(agent="no heartbeat")}, "n2, whose agent", "start the agent on n2"),
     (
         "sidecar",
-        {"callers": (Party("web-1", "n1", sidecar="it has ended"),)},
+        {"callers": (InstanceStatus("web-1", "n1", sidecar="it has ended"),)},
         "web-1 on n1 has no running",
         "connect",
     ),
@@ -56,7 +61,7 @@ BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
     ),
     (
         "revoked",
-        {"callers": (Party("web-1", "n1", revoked="service web is revoked", service_revoked=True),)},
+        {"callers": (InstanceStatus("web-1", "n1", revoked="service web is revoked", service_revoked=True),)},
         "identity of web-1 is revoked",
         "restore -service web",
     ),
@@ -163,16 +168,18 @@ def test_a_partial_failure_is_reported_even_though_other_calls_succeed() -> None
     most = Share(95, "subset v1 of api", frozenset({("n2", "api-1")}))
     there = Share(5, "subset v2 of api", frozenset({("n3", "api-2")}))
 
-    def found(*canary: Party, share: Share = there) -> str:
+    def found(*canary: InstanceStatus, share: Share = there) -> str:
         reason = explain(Facts("web", "api", callers=(WEB,), callees=(API, *canary), shares=(most, share)))
         return f"{reason.cause}: {reason.text}"
 
     led = "5 % of the calls to api are routed to subset v2 of api"
     assert found(share=Share(5, "subset v2 of api")) == f"route: {led}, which has no instances"
-    assert found(Party("api-2", "n3", failing="'http': 503")).startswith(f"unhealthy: {led}: api has no healthy")
+    assert found(InstanceStatus("api-2", "n3", failing="'http': 503")).startswith(
+        f"unhealthy: {led}: api has no healthy"
+    )
     (refused,) = _tried("app-down", "Connection refused", id="api-2", node="n3")
     assert found(refused).startswith(f"app: {led}: the application api-2 on n3 is not accepting connections")
-    assert found(Party("api-2", "n3", probe=ProbeResult())).startswith("nothing: ")
+    assert found(InstanceStatus("api-2", "n3", probe=ProbeResult())).startswith("nothing: ")
 
 
 def test_calls_go_to_no_instance_whose_check_fails() -> None:
@@ -182,7 +189,7 @@ def test_calls_go_to_no_instance_whose_check_fails() -> None:
 
 
 def test_a_caller_with_a_problem_hides_no_cause_of_the_others() -> None:
-    callers = (Party("web-0", "n1", sidecar="it has ended"), WEB)
+    callers = (InstanceStatus("web-0", "n1", sidecar="it has ended"), WEB)
     assert explain(Facts("web", "api", callers=callers, callees=(API,), verdict=Verdict(False))).cause == "denied"
     assert explain(Facts("web", "api", callers=callers[:1], callees=(API,))).cause == "sidecar"
 
@@ -199,6 +206,6 @@ def test_no_intention_blocks_a_call_in_audit_mode() -> None:
 
 
 def test_problems_of_individual_instances_are_reported_once() -> None:
-    parties = (*_tried("denied", "no intention"), *_api(failing="'http': 503"), WEB)
-    assert instance_problems(parties, "unhealthy") == ["api-1 on n2: no intention", "api-1 on n2: 'http': 503"]
-    assert instance_problems(parties, "denied") == ["api-1 on n2: 'http': 503"]
+    statuses = (*_tried("denied", "no intention"), *_api(failing="'http': 503"), WEB)
+    assert instance_problems(statuses, "unhealthy") == ["api-1 on n2: no intention", "api-1 on n2: 'http': 503"]
+    assert instance_problems(statuses, "denied") == ["api-1 on n2: 'http': 503"]

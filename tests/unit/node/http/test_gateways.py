@@ -11,7 +11,7 @@ import pytest
 
 from cli.main import main
 from node.http.endpoints import ingress
-from node.mesh.parties import Reason
+from node.mesh.instance_status import Reason
 from node.mesh.why import CAUSES, NOTHING
 from tests.support.acl import ROOT, ask, guarded, token_with
 from tests.support.http_api import serving

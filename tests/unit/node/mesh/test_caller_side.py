@@ -11,7 +11,9 @@ from node.mesh.reports import AgentTraffic, PairTraffic, RouteTraffic, SidecarSt
 def pairs(*instances_count: bool) -> list[dict[str, Any]]:
     """Return the pairs if ``web`` has sent 10 requests to ``api``, whose sidecars report 4 calls and 2 rejections."""
     web = SidecarState("web", "web-1", True, outbound=(RouteTraffic("", "api", calls=10, errors=3),))
-    api = tuple(SidecarState("api", f"api-{n}", True, counts=counts) for n, counts in enumerate(instances_count))
+    api = tuple(
+        SidecarState("api", f"api-{n}", True, counts_admitted=counts) for n, counts in enumerate(instances_count)
+    )
     inbound = PairTraffic("web", "api", calls=4, errors=1, refusals=2)
     reports = [("a", AgentTraffic(sidecars=(web,))), ("b", AgentTraffic((inbound,), api))]
     return list(traffic_of(reports, ())["Pairs"])

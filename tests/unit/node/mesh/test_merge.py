@@ -45,7 +45,7 @@ def test_past_failures_have_no_rate() -> None:
 
 def test_services_with_a_sidecar_that_counts_no_calls_are_named() -> None:
     def state(service: str, *, counts: bool) -> SidecarState:
-        return SidecarState(service, f"{service}-1", True, counts=counts)
+        return SidecarState(service, f"{service}-1", True, counts_admitted=counts)
 
     one, other = (state("api", counts=True), state("db", counts=True)), (state("api", counts=False),)
     found = seen_of([("a", AgentTraffic(sidecars=one)), ("b", AgentTraffic(sidecars=other))], ())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from node.mesh.parties import HUNG, Party, blockers
+from node.mesh.instance_status import HUNG, InstanceStatus, blockers
 from node.mesh.restart import restart_command
 from raftstate.model.catalog import ENVOY_NOTE, Check, InstanceHealth, Node, ServiceInstance, ServiceProxy
 from tests.ui import meshes
@@ -37,7 +37,7 @@ def test_the_restart_command_matches_the_original_start(
 
 
 def test_a_hung_sidecar_is_to_be_killed_before_another_one_starts() -> None:
-    (reason,) = blockers(Party("web-1", "n1", sidecar=f"no response; {HUNG}", restart="start"), "web")
+    (reason,) = blockers(InstanceStatus("web-1", "n1", sidecar=f"no response; {HUNG}", restart="start"), "web")
     assert reason.remedy == "resume its process, or kill it and then run on n1: start"
 
 

@@ -27,7 +27,7 @@ class Reason(Wire, frozen=True):
     """What to do, often a command."""
 
 
-class Party(Wire, frozen=True):
+class InstanceStatus(Wire, frozen=True):
     """An instance of the caller or the callee.
 
     Most text fields describe a problem, and are empty if there is none.
@@ -68,56 +68,63 @@ class Party(Wire, frozen=True):
     """Whether its node has no agent, so that other agents run its health checks."""
 
     @property
-    def named(self) -> str:
+    def display_name(self) -> str:
         """The display name in messages: ``INSTANCE on NODE``."""
         return f"{self.id} on {self.node}"
 
 
-def blockers(party: Party, service: str) -> Iterator[Reason]:
+def blockers(instance: InstanceStatus, service: str) -> Iterator[Reason]:
     """Yield the problems that prevent an instance from making or receiving calls, regardless of the peer."""
-    if party.agent:
+    if instance.agent:
         yield Reason(
             "agent",
-            f"{party.id} runs on {party.node}, whose agent is not responding: {party.agent}",
-            f"start the agent on {party.node}; if it is running, check its log and that it can reach the servers "
+            f"{instance.id} runs on {instance.node}, whose agent is not responding: {instance.agent}",
+            f"start the agent on {instance.node}; if it is running, check its log and that it can reach the servers "
             "on port 8300",
         )
-    if party.lacks_gateway:
+    if instance.lacks_gateway:
         yield Reason(
             "outside",
             f"{service} is an external service, and no running terminating gateway serves it",
             f"add {service} to a terminating-gateway entry and start the gateway with lictor gateway NAME; see "
             "docs/tasks/egress.md",
         )
-    if party.acl_token:
-        yield token_reason(f"the sidecar of {party.named}", party.node, party.acl_token)
-    if party.sidecar:
+    if instance.acl_token:
+        yield token_reason(f"the sidecar of {instance.display_name}", instance.node, instance.acl_token)
+    if instance.sidecar:
         start_command = (
-            f"lictor connect -name {shlex.quote(service)} -service-id {shlex.quote(party.id)}, with -upstreams for "
-            "the services that it calls"
+            f"lictor connect -name {shlex.quote(service)} -service-id {shlex.quote(instance.id)}, with -upstreams "
+            "for the services that it calls"
         )
-        remedy = f"on {party.node}: {party.restart or start_command}"
-        if party.sidecar.endswith(HUNG):  # a second process would be rejected while this one is connected
+        remedy = f"on {instance.node}: {instance.restart or start_command}"
+        if instance.sidecar.endswith(HUNG):  # a second process would be rejected while this one is connected
             remedy = f"resume its process, or kill it and then run {remedy}"
-        yield Reason("sidecar", f"{party.named} has no running sidecar: {party.sidecar}", remedy)
-    if party.revoked:
-        flags = shlex.join(("-service", service) if party.service_revoked else ("-service-id", party.id))
+        yield Reason("sidecar", f"{instance.display_name} has no running sidecar: {instance.sidecar}", remedy)
+    if instance.revoked:
+        flags = shlex.join(("-service", service) if instance.service_revoked else ("-service-id", instance.id))
         yield Reason(
-            "revoked", f"the identity of {party.id} is revoked: {party.revoked}", f"lictor identity restore {flags}"
+            "revoked",
+            f"the identity of {instance.id} is revoked: {instance.revoked}",
+            f"lictor identity restore {flags}",
         )
 
 
-def exited_app(party: Party) -> Reason | None:
+def exited_app(instance: InstanceStatus) -> Reason | None:
     """Return the diagnosis for an instance whose application and sidecar are both down, or else None."""
-    is_running = party.acl_token or party.sidecar.endswith(HUNG)
-    if not (party.sidecar and party.failing) or party.agent or party.maintenance is not None or is_running:
+    is_running = instance.acl_token or instance.sidecar.endswith(HUNG)
+    if (
+        not (instance.sidecar and instance.failing)
+        or instance.agent
+        or instance.maintenance is not None
+        or is_running
+    ):
         return None
     return Reason(
         "app",
-        f"the application {party.named} is down: it is failing health check {party.failing}. Its sidecar is not "
-        "running either, and exits with the application if it started it",
-        f"check the application's log on {party.node}, then start it again with its sidecar; in a local cluster: "
-        f"lictor cluster start {shlex.quote(party.id)}",
+        f"the application {instance.display_name} is down: it is failing health check {instance.failing}. Its "
+        "sidecar is not running either, and exits with the application if it started it",
+        f"check the application's log on {instance.node}, then start it again with its sidecar; in a local cluster: "
+        f"lictor cluster start {shlex.quote(instance.id)}",
     )
 
 
@@ -141,22 +148,22 @@ def token_error(checks: Iterable[Check]) -> str:
     return next(map(_output, rejected), "")
 
 
-def health_problem(party: Party, service: str) -> Reason | None:
+def health_problem(instance: InstanceStatus, service: str) -> Reason | None:
     """Return why an instance is unhealthy, according to its checks, or None."""
-    if party.maintenance is not None:
-        flags = "" if party.maintenance.check_id == NODE_MAINTENANCE else f" -service {shlex.quote(party.id)}"
-        reason = " ".join(party.maintenance.notes.split()) or "no reason given"
-        text = f"{party.named} is in maintenance mode: {reason}"
+    if instance.maintenance is not None:
+        flags = "" if instance.maintenance.check_id == NODE_MAINTENANCE else f" -service {shlex.quote(instance.id)}"
+        reason = " ".join(instance.maintenance.notes.split()) or "no reason given"
+        text = f"{instance.display_name} is in maintenance mode: {reason}"
         return Reason(
-            "unhealthy", text, f"when maintenance is finished, on {party.node}: lictor maint -disable{flags}"
+            "unhealthy", text, f"when maintenance is finished, on {instance.node}: lictor maint -disable{flags}"
         )
-    if party.failing:
-        text = f"{party.named} is failing health check {party.failing}"
-        if party.external:
+    if instance.failing:
+        text = f"{instance.display_name} is failing health check {instance.failing}"
+        if instance.external:
             return Reason(
                 "unhealthy",
                 text,
-                f"check {party.id} on its host; to see which agent runs the health check: lictor catalog external",
+                f"check {instance.id} on its host; to see which agent runs the health check: lictor catalog external",
             )
         return Reason(
             "unhealthy", text, f"fix the application or its health check: lictor health {shlex.quote(service)}"
@@ -164,7 +171,9 @@ def health_problem(party: Party, service: str) -> Reason | None:
     return None
 
 
-def party_of(app: InstanceHealth, proxies: Iterable[InstanceHealth], clock: str = "", revoked: str = "") -> Party:
+def instance_status(
+    app: InstanceHealth, proxies: Iterable[InstanceHealth], clock: str = "", revoked: str = ""
+) -> InstanceStatus:
     """Return an instance with its problems. ``proxies`` may include the sidecars of other instances."""
     node, service = app.node.node, app.service
     sidecars = [row for row in proxies if row.node.node == node and proxied_id(row) == service.id]
@@ -174,7 +183,7 @@ def party_of(app: InstanceHealth, proxies: Iterable[InstanceHealth], clock: str 
     maintenance_checks = [
         check for check in critical if check.check_id.startswith((NODE_MAINTENANCE, SERVICE_MAINTENANCE))
     ]
-    return Party(
+    return InstanceStatus(
         service.id,
         node,
         agent=next((_output(check) for check in critical if check.check_id == SERF_HEALTH), ""),
