@@ -34,7 +34,7 @@ async def follow(
         targets.append(target)
         return Fake(verdict=Fake(allowed=False), callees=()), Reason(NOTHING, "")
 
-    ctx: Any = Fake(agent=Fake(options=Fake(datacenter="dc1")), unfiltered=Fake(query=query))
+    ctx: Any = Fake(datacenter="dc1", unfiltered=Fake(query=query))
     listener: Any = Fake(name="web", state=WORKING, parents=["edge"], details={"Certificates": []})
     states: Any = {"edge": Fake(name="edge", state=WORKING, details={"Instances": []})}
     reason = await why_url._trace_request(
