@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+UNKNOWN_PATH = "Invalid URL path: not a recognized HTTP API endpoint"
+
 
 class HttpError(Exception):
     """An error response with this status and text. ``headers`` are added to it."""

@@ -21,7 +21,7 @@ from node.errors import Busy, NodeError, NoLeader, TimedOut, UnknownOutcome
 from node.host.logs import escape_unprintable
 from node.http.body import Parked
 from node.http.context import CONTEXT, LOCAL_NAMES, REQUEST_BODY, Context
-from node.http.errors import HttpError, OtherDatacenter
+from node.http.errors import UNKNOWN_PATH, HttpError, OtherDatacenter
 from node.http.options import check_scope
 from node.http.redaction import without_private_keys
 from node.http.request_log import Exchange, logs_every_request
@@ -42,7 +42,6 @@ METHODS = ("GET", "PUT", "POST", "DELETE")
 """In the order of Consul's ``Allow`` header."""
 WARNINGS_MAX, WARNING_CHARS_MAX = 8, 400
 """Per response. Proxies commonly limit response headers to 4 KiB."""
-UNKNOWN_PATH = "Invalid URL path: not a recognized HTTP API endpoint"
 _LOOPBACK_NAMES = frozenset({"localhost", "localhost.localdomain", "ip6-localhost"})
 
 

@@ -104,10 +104,11 @@ class ReadOptions:
 
 
 _NEUTRAL = ("", "default")
+_NO_PARTITIONS = "Partitions are a Consul Enterprise feature; only the 'default' partition exists"
 _SCOPES = {
     "ns": "Namespaces are a Consul Enterprise feature; only the 'default' namespace exists",
-    "partition": "only the 'default' partition exists",
-    "ap": "only the 'default' partition exists",
+    "partition": _NO_PARTITIONS,
+    "ap": _NO_PARTITIONS,
     "sg": "sameness groups are not supported",
     "segment": "network segments are not supported",
 }

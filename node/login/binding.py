@@ -5,6 +5,7 @@ Source: Consul's ``agent/consul/auth/binder.go``.
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
@@ -100,7 +101,9 @@ def check_rule(rule: BindingRule, method: AuthMethod) -> None:
     """Raise BadRequest for a rule that can never bind anything with this method."""
     if rule.bind_type not in BIND_TYPES:
         known = ", ".join(BIND_TYPES)
-        raise BadRequest(f"Invalid Binding Rule: unknown BindType {rule.bind_type[:40]!r}: use one of {known}")
+        raise BadRequest(
+            f"Invalid Binding Rule: unknown BindType {json.dumps(rule.bind_type[:40])}: use one of {known}"
+        )
     if not rule.bind_name:
         raise BadRequest("Invalid Binding Rule: no BindName is set")
     if rule.bind_vars is not None and rule.bind_type != TEMPLATED_POLICY:

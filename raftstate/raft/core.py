@@ -284,7 +284,8 @@ class RaftCore(SnapshotTransfer):
             ]
             target = max(live_peers, key=lambda peer: self._progress[peer].match, default=None)
         if target is None or target not in others:
-            raise TransferFailed(f"no other voter {target or 'is reachable'}: see `lictor operator raft list-peers`")
+            reason = f"no other voter {target or 'is reachable'}"
+            raise TransferFailed(f"cannot find peer: {reason}: see `lictor operator raft list-peers`")
         self._transfer = (target, now + self.config.election_timeout_min_s * 2, done)
         self._timeout_now_sent = False
         self._send_timeout_now_if_caught_up()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import re
 from typing import Any
 
 import msgspec
@@ -29,10 +30,13 @@ from raftstate.chain import INTENTIONS, KINDS
 from raftstate.chain.kinds import UNSUPPORTED_KINDS, unknown_kind
 from raftstate.model.certificates import CARoots
 from raftstate.model.durations import format_duration
+from raftstate.model.input_warnings import warn
 from raftstate.model.plan import HTTP_PROTOCOLS, Plan
+from raftstate.model.sidecar import GATEWAY_MODES
 from raftstate.model.wire import Wire
 from raftstate.state import commands
 
+_DATACENTER = re.compile("[a-z0-9_-]{1,64}")
 routes = Routes("config", read=FILTER, write=COMMAND)
 
 
@@ -115,17 +119,20 @@ class Overrides(Wire, frozen=True):
 
 @routes.add("GET POST", "/v1/discovery-chain/{service}", access=requires_read("service"), response=ChainResponse)
 async def discovery_chain(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """A service's discovery chain, compiled from its configuration entries."""
+    """A service's discovery chain, compiled for this datacenter or the one in ``?compile-dc=``."""
     overrides = await body_as(ctx, request, Overrides, optional=True) if request.method == "POST" else Overrides()
-    if request.query.get("compile-dc", "").lower() not in ("", ctx.datacenter.lower()):
-        raise BadRequest('Invalid query parameter: "compile-dc" - Lictor supports only one datacenter')
+    datacenter = request.query.get("compile-dc", "").lower() or ctx.datacenter
+    if not _DATACENTER.fullmatch(datacenter) and datacenter != ctx.datacenter:
+        raise BadRequest('Invalid query parameter: "compile-dc" - it must be the name of a datacenter')
     if not is_neutral(overrides.override_mesh_gateway):
-        raise BadRequest("OverrideMeshGateway is not supported: there are no mesh gateways")
-    params = {"service": request.match_info["service"], "datacenter": ctx.datacenter}
+        if any(mode not in ("", *GATEWAY_MODES) for mode in overrides.override_mesh_gateway.values()):
+            raise BadRequest("OverrideMeshGateway: Mode must be none, local or remote")
+        warn("OverrideMeshGateway has no effect: there are no mesh gateways")
+    params = {"service": request.match_info["service"], "datacenter": datacenter}
     result = await read(ctx, request, "discovery.chain", params, rows=False)
     plan = msgspec.convert(result.value, Plan)
     roots = (await ctx.backend.query("connect.roots", {}, mode="stale")).decode(CARoots)
-    chain = chain_response(plan, ctx.datacenter, roots.trust_domain)
+    chain = chain_response(plan, datacenter, roots.trust_domain)
     if overrides != Overrides():
         chain["CustomizationHash"] = hashlib.sha256(msgspec.json.encode(overrides)).hexdigest()[:8]
     if overrides.override_protocol:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import resource
+import socket
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
@@ -176,5 +177,15 @@ async def metrics(ctx: Context, request: web.Request) -> web.StreamResponse:
     samples = await gauges(ctx)
     if request.query.get("format") == "prometheus":
         return web.Response(text=prometheus(HELP_TEXTS, samples), content_type="text/plain", charset="utf-8")
+    # In JSON, Consul by default puts the host's name into the names of these gauges.
+    host = socket.gethostname()
+    samples = [
+        *samples,
+        *(
+            Sample(f"consul.{host}.{item.name.removeprefix('consul.')}", item.value)
+            for item in samples
+            if item.name.startswith("consul.runtime.")
+        ),
+    ]
     now = time.strftime("%Y-%m-%d %H:%M:%S +0000 UTC", time.gmtime())
     return json_response({"Timestamp": now, **as_json(samples)})

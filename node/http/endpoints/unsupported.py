@@ -1,4 +1,4 @@
-"""Consul endpoints that Lictor does not support, which return 501 with an alternative. Last in the route table."""
+"""Consul endpoints that Lictor does not support, each with an alternative. Last in the route table."""
 
 from __future__ import annotations
 
@@ -7,7 +7,8 @@ from typing import Never
 from aiohttp import web
 
 from node.http.context import OPEN, Context, Routes
-from node.http.errors import NotSupported
+from node.http.errors import UNKNOWN_PATH, NotFound, NotSupported
+from raftstate.model.input_warnings import warn
 
 routes = Routes("unsupported", read=OPEN, write=OPEN)
 
@@ -32,6 +33,8 @@ _OPERATOR = {
     "segment": "there are no network segments",
 }
 """Keyed by the path segment after ``/v1/operator/``."""
+_ENTERPRISE = frozenset({"namespace", "namespaces", "partition", "partitions", "area", "license", "segment"})
+"""Clients recognize Consul's community edition by the 404 that these return."""
 
 
 @routes.add("GET PUT POST DELETE", f"/v1/{{family:{'|'.join(_REASONS)}}}{{rest:(?:/.*)?}}", response=Never)
@@ -40,5 +43,9 @@ async def left_out(ctx: Context, request: web.Request) -> web.StreamResponse:
     family, rest = request.match_info["family"], request.match_info["rest"]
     what, alternative = _REASONS[family]
     if family == "operator":
-        alternative = _OPERATOR.get(rest.split("/")[1] if rest else "", alternative)
+        family = rest.split("/")[1] if rest else ""
+        alternative = _OPERATOR.get(family, alternative)
+    if family in _ENTERPRISE:
+        warn(f"this endpoint is a Consul Enterprise feature, which Lictor does not support; {alternative}")
+        raise NotFound(UNKNOWN_PATH)
     raise NotSupported(what, alternative)

@@ -310,7 +310,7 @@ async def clone(ctx: Context, request: web.Request) -> web.StreamResponse:
         accessor_id=new_id(request, "acl token"),
         secret_hash=hash_secret(secret),
         sealed_secret=b"",
-        description=old.description if body.description is None else body.description,
+        description=body.description or old.description,
         create_time="",
         create_index=0,
         modify_index=0,

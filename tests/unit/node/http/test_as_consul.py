@@ -263,7 +263,7 @@ async def test_legacy_consul_intention_fields_are_kept_or_rejected(tmp_path: Pat
 async def test_parameters_that_select_unsupported_features(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         assert await node.get("/v1/health/service/web?peer=other") == []
-        for path in ("/v1/catalog/services?peer=other", "/v1/discovery-chain/web?compile-dc=dc2"):
+        for path in ("/v1/catalog/services?peer=other", "/v1/discovery-chain/web?compile-dc=dc.2"):
             assert (await text(node, "GET", path))[0] == 400, path
         assert [one["Name"] for one in await node.get('/v1/agent/members?filter=Name=="n1"')] == ["n1"]
         assert await node.get('/v1/agent/members?filter=Name=="other"') == []
@@ -275,10 +275,8 @@ async def test_unsupported_endpoints_explain_why(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         for path, why in (
             ("operator/keyring", "there is no gossip"),
-            ("operator/license", "no license is needed"),
-            ("operator/area/1", "one datacenter"),
             ("operator/other", "see /v1/openapi.json"),
-            ("namespaces", "only the 'default' namespace"),
+            ("peerings", "Cluster peering"),
         ):
             status, said = await text(node, "GET", f"/v1/{path}")
             assert (status, why in said) == (501, True), said

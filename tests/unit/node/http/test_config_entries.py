@@ -221,6 +221,6 @@ async def test_a_discovery_chain_accepts_overrides(tmp_path: Path) -> None:
         (target,), (resolver,) = chain["Targets"].values(), chain["Nodes"].values()
         assert (chain["Protocol"], target["ConnectTimeout"]) == ("grpc", "7s")
         assert resolver["Resolver"]["ConnectTimeout"] == "7s"
-        gateway = {"OverrideMeshGateway": {"Mode": "local"}}
+        gateway = {"OverrideMeshGateway": {"Mode": "near"}}
         async with node.http.post(node.url + "/v1/discovery-chain/web", json=gateway) as answer:
             assert answer.status == 400

@@ -87,7 +87,7 @@ def test_a_name_built_from_claims_must_be_valid(team: str) -> None:
 @pytest.mark.parametrize(
     ("wrong", "reason"),
     [
-        (rule("team", "x"), "unknown BindType 'team'"),
+        (rule("team", "x"), 'unknown BindType "team"'),
         (rule("role", ""), "no BindName"),
         (rule("role", "${value.nobody}"), "value.nobody"),
         (rule("service", "Web"), "invalid bind name"),
