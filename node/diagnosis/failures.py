@@ -19,7 +19,7 @@ from node.diagnosis.references import read_command, services_of
 from node.diagnosis.routing import rewrites_requests
 from node.mesh.older import Entries
 from node.mesh.pairs import is_noise, refusals_per_s
-from node.mesh.problems import DEGRADED, ERRORS_MIN, FAILING_ERROR_RATE, STOPPED, Problem
+from node.mesh.problems import DEGRADED, ERRORS_MIN, FAILING_ERROR_RATE, STOPPED, Problem, protocol_entry
 from proxy.message import local_reply
 from raftstate.model.catalog import KIND_INGRESS_GATEWAY
 from raftstate.model.observations import (
@@ -193,7 +193,7 @@ def _explanation(streak: FailureStreak, entries: Entries) -> tuple[str, str, str
         before = ", although such requests succeeded before" if streak.reason == APP_REGRESSION else ""
         return "errors", f"are rejected by the application{before}", f"check the log of {streak.destination}{hint}"
     if streak.origin == local_reply.MALFORMED and streak.direction != INGRESS:
-        kind, name = _protocol_entry(streak.destination, entries)
+        kind, name = protocol_entry(streak.destination, entries)
         suffix = f"; the protocol is set in {kind} {name}" if kind else ""
         remedy = (
             f'if {streak.destination} does not speak HTTP, set Protocol = "tcp" in a service-defaults entry for it'
@@ -217,12 +217,6 @@ def _regression(streak: FailureStreak, entries: Entries) -> tuple[str, str, str]
         return cause, f"fail since {kind} {name} was deleted", f"write the {kind} again; {IF_INTENDED}"
     changed = "or its keys changed" if cause == "token" else "changed"
     return cause, f"fail since {kind} {name} {changed}", f"{IF_INTENDED}. To review it: {read_command(kind, name)}"
-
-
-def _protocol_entry(service: str, entries: Entries) -> tuple[str, str]:
-    if entries.get(("service-defaults", service), {}).get("Protocol"):
-        return "service-defaults", service
-    return ("proxy-defaults", "global") if ("proxy-defaults", "global") in entries else ("", "")
 
 
 def _timeouts(streak: FailureStreak, entries: Entries) -> Iterator[tuple[str, str, str]]:

@@ -41,7 +41,7 @@ from raftstate.model.catalog import (
 from raftstate.model.exposed_key import ExposedKey
 from raftstate.model.observations import ABANDONED
 from raftstate.model.request_tests import MirrorCounts, merged_mirror_counts
-from raftstate.model.traffic import CONNECT_FAILED, INJECTED_FAULT, NO_RESPONSE, SERVER_ERROR
+from raftstate.model.traffic import CONNECT_FAILED, INJECTED_FAULT, INVALID_RESPONSE, NO_RESPONSE, SERVER_ERROR
 from raftstate.model.wire import Wire
 
 STOPPED, REFUSED, DEGRADED, INFO = range(4)
@@ -382,6 +382,11 @@ class _Attribution:
                 "start the application, and check that it listens on the registered port: lictor catalog instances "
                 f"{shlex.quote(service)}"
             )
+        elif reason == INVALID_RESPONSE and (entry := protocol_entry(service, self.mesh.entries))[0]:
+            remedy = (
+                f"check the application's log, and that it speaks the protocol that {' '.join(entry)} declares: "
+                f"lictor config read -kind {shlex.quote(entry[0])} -name {shlex.quote(entry[1])}"
+            )
         elif reason == SERVER_ERROR:
             remedy = (
                 "check the application's log, and watch the failing requests: "
@@ -547,6 +552,13 @@ def _is_audited(pair: Mapping[str, Any], mesh: Mesh) -> bool:
         return False
     last, audited = (datetime.fromisoformat(pair[name]).timestamp() for name in ("LastCall", "LastAudited"))
     return mesh.now - audited < RECENT_S and last - audited < REPORTED_S
+
+
+def protocol_entry(service: str, entries: Entries) -> tuple[str, str]:
+    """Return the kind and name of the entry that may set a service's protocol; empty if there is none."""
+    if entries.get(("service-defaults", service), {}).get("Protocol"):
+        return "service-defaults", service
+    return ("proxy-defaults", "global") if ("proxy-defaults", "global") in entries else ("", "")
 
 
 def join_names(names: Iterable[str]) -> str:

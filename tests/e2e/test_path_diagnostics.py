@@ -87,6 +87,12 @@ async def test_why_covers_the_routes_of_a_router_without_being_given_a_path(mesh
     assert (await why(mesh, "service-router shop routes to billing"))[0] == CAUSES["denied"]
 
 
+async def test_a_protocol_that_the_app_does_not_speak_is_named(mesh: SmallMesh) -> None:
+    await mesh.write({"Kind": "service-defaults", "Name": "shop", "Protocol": "http2"})
+    mesh.keep_sending()
+    await poll(mesh.status, lambda status: "protocol that service-defaults shop declares" in str(status["Troubles"]))
+
+
 async def test_an_app_that_has_exited_with_its_sidecar_is_blamed_first(mesh: SmallMesh) -> None:
     await mesh.stop("shop")
     assert (await why(mesh, "no running sidecar"))[0] == CAUSES["sidecar"]
