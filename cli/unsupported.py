@@ -49,7 +49,7 @@ FLAGS = {
     "connect proxy-id": "use -sidecar-for with the service instance's id",
     "connect pprof-addr": "-admin-port serves metrics and statistics",
     "connect register-id": "the sidecar is part of the service's registration (Connect.SidecarService)",
-    "connect wan-address": "there is only one datacenter: use -address",
+    "connect wan-address": "mesh gateways are not supported: use -address",
     "debug archive": "the result is always an archive",
     "namespace": "there are no namespaces",
     "operator disable-upgrade-migration": "servers are replaced one by one: docs/tasks/rolling-upgrade.md",
@@ -70,7 +70,7 @@ FLAGS = {
     "tls domain": "certificates are issued for node names",
     "tls key": "use -dir to name the CA's directory",
     "tls name-constraint": "the CA can sign any name, so keep its key safe",
-    "wan": "there is only one datacenter",
+    "wan": "it applies only to members, join, force-leave and rtt",
 }
 """Reasons by flag name, optionally prefixed with the command's first word."""
 

@@ -13,22 +13,26 @@ commands = Commands()
 @commands.add(
     "join-token create",
     Flag("ttl", "how long it is valid, up to 168h (default 1h)", "TIME"),
-    Flag("role", "role of the new hosts: client or server (default client)", "ROLE"),
+    Flag("role", "who may join: client, server or datacenter (default client)", "ROLE"),
     Flag("json", "print JSON", switch=True),
     *API_FLAGS,
     example="-ttl 10m > join.token",
 )
 def create(args: Args) -> None:
-    """Create a token that lets hosts join until it expires."""
+    """Create a token that lets hosts or other datacenters join until it expires."""
     body = {"Role": args.text("role", "client"), "TTL": args.text("ttl", "1h")}
     api = Api.of(args)
     join_token = api.put("/v1/operator/join-token", body).json()
     if print_if_json(args, join_token):
         return
     echo(join_token["Token"])
+    is_wan = join_token["Role"] == "datacenter"
     note(
         f"Valid for new {join_token['Role']}s until {join_token['ExpirationTime']}. "
-        "Save it to a file on the new host, then run:"
+        f"Save it to a file on {'a server of the other datacenter' if is_wan else 'the new host'}, then run:"
     )
     servers = api.get("/v1/status/peers").json() or ["SERVER:8300"]
-    note(f"  lictor agent -join {servers[0]} -token-file FILE")
+    if is_wan:
+        note(f"  lictor join -wan -join-token-file FILE {servers[0]}")
+    else:
+        note(f"  lictor agent -join {servers[0]} -token-file FILE")

@@ -7,7 +7,7 @@ from typing import Any
 
 from cli.client import QUERY_FLAGS, Api
 from cli.errors import CliError
-from cli.flags import Args, Commands
+from cli.flags import Args, Commands, Flag
 from cli.output import echo
 
 UNMEASURED = 1.5
@@ -23,13 +23,39 @@ def distance_s(first: dict[str, Any], second: dict[str, Any]) -> float:
     return adjusted if adjusted > 0 else distance
 
 
-@commands.add("rtt", *QUERY_FLAGS, arguments="NODE [NODE]", example="web-1 db-1")
+def _wan_rtt(api: Api, names: list[str]) -> None:
+    """Print the measured round-trip time between this datacenter and a server of another."""
+    federation = api.get("/v1/coordinate/datacenters").json()
+    own = api.get("/v1/agent/self").json()["Config"]
+    names = [*names, f"{own['NodeName']}.{own['Datacenter']}"][:2]
+    remote = [name for name in names if not name.lower().endswith(f".{own['Datacenter']}".lower())]
+    if len(remote) != 1:
+        raise CliError("with -wan, name exactly one server of another datacenter, as NODE.DATACENTER")
+    for row in federation:
+        for item in row["Coordinates"]:
+            if f"{item['Node']}.{row['Datacenter']}".lower() == remote[0].lower():
+                rtt_ms = item["Coord"]["Height"] * 1000
+                echo(f"Estimated {names[0]} <-> {names[1]} rtt: {rtt_ms:.3f} ms (using WAN coordinates)")
+                return
+    raise CliError(f"{remote[0]} is not a reachable server. See: lictor members -wan")
+
+
+@commands.add(
+    "rtt",
+    Flag("wan", "measure to a server of another datacenter, NODE.DATACENTER", switch=True),
+    *QUERY_FLAGS,
+    arguments="NODE [NODE]",
+    example="web-1 db-1",
+)
 def rtt(args: Args) -> None:
     """Estimate the round-trip time between two nodes from their stored network coordinates.
 
     The second node defaults to the agent's own.
     """
     api = Api.of(args)
+    if args.boolean("wan"):
+        _wan_rtt(api, list(args.positional))
+        return
     local_node = [] if len(args.positional) > 1 else [str(api.get("/v1/agent/self").json()["Config"]["NodeName"])]
     names = [*args.positional, *local_node]
     coordinates = {str(row["Node"]).lower(): row["Coord"] for row in api.rows("/v1/coordinate/nodes")}

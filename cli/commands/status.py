@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import re
 import socket
+from collections.abc import Mapping
 from typing import Any
 
 from cli.client import API_FLAGS, READ_FLAGS, Api, quote
+from cli.commands.files import read_text
 from cli.commands.overview import is_healthy, mesh_status, status_lines
 from cli.commands.rows import Columns, print_if_json, print_rows
-from cli.errors import EXIT_FAILED, EXIT_NO_LEADER, EXIT_USAGE, CliError, UsageError
+from cli.errors import EXIT_FAILED, EXIT_NO_LEADER, EXIT_USAGE, CliError, Rejected, UsageError
 from cli.flags import Args, Commands, Flag
 from cli.member_versions import mixed_versions, version_of
 from cli.output import Styled, as_text, called_as_consul, echo, note, one_line, print_json, print_table
@@ -27,7 +29,7 @@ commands = Commands()
     "members",
     Flag("detailed", "show all tags of each member", switch=True),
     Flag("status", "only members whose status matches: alive, left, failed (exit code 2 if none does)", "REGEXP"),
-    Flag("wan", "only servers, with their datacenter", switch=True),
+    Flag("wan", "list the servers of all datacenters", switch=True),
     *READ_FLAGS,
     example="-status 'failed|left'",
 )
@@ -182,6 +184,7 @@ def leave(args: Args) -> None:
 @commands.add(
     "force-leave",
     Flag("prune", "accepted for Consul compatibility; removed nodes are always pruned", switch=True),
+    Flag("wan", "remove a datacenter from the federation; NODE is its name, or SERVER.DATACENTER", switch=True),
     *API_FLAGS,
     arguments="NODE",
     example="web-17",
@@ -193,20 +196,63 @@ def force_leave(args: Args) -> None:
     lictor operator raft remove-peer -id NODE
     """
     name = args.positional[0]
+    if args.boolean("wan"):
+        response = Api.of(args).put(f"/v1/agent/force-leave/{quote(name)}", params={"wan": "1"})
+        echo(f"Removed from the federation: datacenter {_datacenter_of(response.headers)}")
+        return
     params = {"prune": ""} if args.boolean("prune") else {}
     if Api.of(args).put(f"/v1/agent/force-leave/{quote(name)}", params=params).headers.get("X-Lictor-Still-Member"):
         raise CliError(f"node {name!r} is alive: stop its agent first")
     echo(f"Removed from the cluster: {name}")
 
 
-@commands.add("join", *API_FLAGS, arguments="ADDRESS…", example="10.0.0.11")
+def _datacenter_of(headers: Mapping[str, str]) -> str:
+    """Return the datacenter that a WAN request affected. Older agents accept such requests without acting."""
+    if "X-Lictor-Datacenter" not in headers:
+        raise CliError("this agent runs a release without WAN federation: upgrade it")
+    return headers["X-Lictor-Datacenter"]
+
+
+def _join_wan(args: Args) -> None:
+    """Join each address. As in Consul, it is an error only if none succeeds."""
+    path = args.text("join-token-file")
+    api, body, failures = Api.of(args), {"JoinToken": read_text(path).strip()} if path else None, []
+    for address in args.positional:
+        try:
+            response = api.put(f"/v1/agent/join/{quote(address)}", body, params={"wan": "1"})
+        except Rejected as error:
+            failures.append(f"cannot join {address}: {error}")
+        else:
+            note(f"{address} is in datacenter {_datacenter_of(response.headers)}.")
+    if len(failures) == len(args.positional):
+        raise CliError("\n".join(failures))
+    for failure in failures:
+        note(f"Warning: {failure}")
+    echo(f"Successfully joined cluster by contacting {len(args.positional) - len(failures)} nodes.")
+
+
+@commands.add(
+    "join",
+    Flag("wan", "federate this server's datacenter with that of the server at ADDRESS", switch=True),
+    Flag("join-token-file", "with -wan: the other datacenter's join token, if the two share no key", "FILE"),
+    *API_FLAGS,
+    arguments="ADDRESS…",
+    example="10.0.0.11",
+)
 def join(args: Args) -> None:
-    """Join a waiting agent to a cluster, or confirm that the agents are already in the same one.
+    """Join a waiting agent to a cluster, or with -wan federate two datacenters.
 
     Agents normally join at startup, through the servers in their configuration. An agent that has the shared
     secret but no server address waits for this command. For scripts that run consul join, the command also
     succeeds if the addresses already belong to members.
     """
+    if args.boolean("wan"):
+        _join_wan(args)
+        return
+    if args.given("join-token-file"):
+        raise UsageError(
+            "-join-token-file needs -wan. A host joins with: lictor agent -join HOST:PORT -token-file FILE"
+        )
     api = Api.of(args)
     # An agent that is still waiting to join a cluster lists only itself, with this tag.
     members = [row for row in api.rows("/v1/agent/members") if "waiting" not in row.get("Tags", ())]

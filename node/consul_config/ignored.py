@@ -20,8 +20,12 @@ IGNORED: dict[str, dict[str, tuple[Any, ...]]] = {
     },
     "joins are not restricted by address, only by `encrypt` or a join token. Use a firewall": {
         "serf_lan_allowed_cidrs": _UNSET,
+        "serf_wan_allowed_cidrs": _UNSET,
     },
-    "the join port listens on bind_addr": {"serf_lan": _UNSET},
+    "the join port listens on bind_addr": {"serf_lan": _UNSET, "serf_wan": _UNSET},
+    "a failed datacenter stays in the federation until `lictor force-leave -wan` removes it": {
+        "reconnect_timeout_wan": _UNSET,
+    },
     "while the servers are unreachable, cached tokens stay valid and unknown tokens are denied": {
         "acl.down_policy": ("", "extend-cache", "async-cache"),
     },

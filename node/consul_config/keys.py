@@ -54,6 +54,8 @@ READ = """
     tls.defaults.verify_incoming:bool tls.https.ca_file:str tls.https.cert_file:str tls.https.key_file:str
     tls.https.verify_incoming:bool ports.grpc_tls:int tls.grpc.cert_file:str tls.grpc.key_file:str
     connect.ca_config.cluster_id:str
+    retry_join_wan:list start_join_wan:list retry_interval_wan:duration retry_max_wan:int ports.serf_wan:int
+    advertise_addr_wan:str advertise_addr_wan_ipv4:str advertise_addr_wan_ipv6:str
 """
 
 NOT_NEEDED = {
@@ -62,7 +64,7 @@ NOT_NEEDED = {
         gossip_lan.probe_timeout:duration gossip_lan.suspicion_mult:int gossip_lan.retransmit_mult:int
         gossip_wan.gossip_nodes:int gossip_wan.gossip_interval:duration gossip_wan.probe_interval:duration
         gossip_wan.probe_timeout:duration gossip_wan.suspicion_mult:int gossip_wan.retransmit_mult:int
-        serf_lan:str serf_wan:str ports.serf_wan:int reconnect_timeout_wan:duration disable_keyring_file:bool
+        serf_lan:str serf_wan:str reconnect_timeout_wan:duration disable_keyring_file:bool
         encrypt_verify_incoming:bool encrypt_verify_outgoing:bool
     """,
     "only hosts with the `encrypt` key or a join token can join": """
@@ -85,6 +87,7 @@ NOT_NEEDED = {
         tls.grpc.use_auto_cert:bool
         xds.update_max_per_second:number
     """,
+    "the servers of federated datacenters connect to each other directly": "primary_gateways_interval:duration",
     "the service mesh is always on": "connect.enabled:bool",
     "the CA chooses its own key types and lifetimes": """
         connect.ca_config.rotation_period:duration connect.ca_config.root_cert_ttl:duration
@@ -94,8 +97,7 @@ NOT_NEEDED = {
         connect.test_ca_leaf_root_change_spread:duration
     """,
     "there is one datacenter": """
-        advertise_addr_wan:str advertise_addr_wan_ipv4:str advertise_addr_wan_ipv6:str translate_wan_addrs:bool
-        retry_interval_wan:duration retry_max_wan:int primary_gateways_interval:duration
+        translate_wan_addrs:bool
     """,
     "the web UI is always served at /ui and has built-in metrics": """
         ui_config.enabled:bool ui_config.dir:str ui_config.metrics_provider:str
@@ -165,9 +167,8 @@ NOT_NEEDED = {
 
 UNSUPPORTED = {
     "the web UI is always at /ui: remove the key": "ui_config.content_path:str",
-    "there is one datacenter: run a cluster in each, and let services call each other by address": """
-        retry_join_wan:list start_join_wan:list primary_gateways:list
-        connect.enable_mesh_gateway_wan_federation:bool
+    "federation through mesh gateways is not supported: use retry_join_wan, with the servers' addresses": """
+        primary_gateways:list connect.enable_mesh_gateway_wan_federation:bool
     """,
     "only the built-in CA is supported: remove the key": """
         connect.ca_provider:str connect.ca_config.private_key:str connect.ca_config.root_cert:str

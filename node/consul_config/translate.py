@@ -15,6 +15,7 @@ from node.config import SERVER, is_loopback, name_problem
 from node.consul_config.addresses import BadAddress, default_advertise_address, resolve
 from node.consul_config.agent import ConsulAgent
 from node.consul_config.definitions import read_checks, read_services, replacement_warnings
+from node.consul_config.federation import ADVERTISE_KEYS, read_federation
 from node.consul_config.host import Interfaces
 from node.consul_config.joining import read_addresses, read_joining
 from node.consul_config.keys import KEYS
@@ -102,6 +103,7 @@ class _Translation:
         self._grpc_tls()
         self._acls()
         self._size_limits()
+        self._federation()
         if not parsed.is_set("data_dir") and not self._dev:
             parsed.add_error("data_dir", "is missing: set it to the directory for this agent's data")
         joining = read_joining(
@@ -143,7 +145,7 @@ class _Translation:
 
     def _set(self, target: str, origin: str, value: Any) -> None:
         table, _, key = target.partition(".")
-        self._tables[table][key] = value
+        self._tables.setdefault(table, {})[key] = value
         self._origins[target] = origin
 
     def _copy(self) -> None:
@@ -215,6 +217,13 @@ class _Translation:
             elif key.endswith("_addresses"):
                 addresses += value
         return all(map(is_loopback, addresses))
+
+    def _federation(self) -> None:
+        if key := next(filter(self._parsed.is_set, ADVERTISE_KEYS), ""):
+            self._set("node.advertise_address_wan", key, self._address(key, ""))
+        is_local_dev = self._dev and self._is_local()
+        for target, origin, value in read_federation(self._parsed, self._host.interfaces, is_local_dev=is_local_dev):
+            self._set(target, origin, value)
 
     def _http(self) -> None:
         sockets: list[str] = []

@@ -81,9 +81,19 @@ class RemoteAccess:
             reader = await self._reader(token)
             if name == "kv.list" and params.get("prefix") in (EVENTS, COORDINATES):
                 return _readable_entries(reader, await self._backend.query(name, params, mode=mode))
+            if name in ("acl.policies", "acl.roles") and not reader.can_read("acl", ""):
+                return await self._own_grants(reader.principal, await self._backend.query(name, params, mode=mode))
             if not _may_read_unfiltered(reader, name, params):
                 return await FilteredBackend(self._backend, reader).query(name, params, mode=mode)
         return await self._backend.query(name, params, mode=mode)
+
+    async def _own_grants(self, principal: Principal, result: QueryResult) -> QueryResult:
+        """Keep only the caller's own policies or roles, which ``/v1/acl/token/self`` shows to any token."""
+        token = (await self._backend.query("acl.token", {"accessor_id": principal.accessor_id}, mode="stale")).value
+        ids = {*token["Policies"], *token["Roles"]} if token else set()
+        roles = (await self._backend.query("acl.roles", mode="stale")).value
+        ids.update(*[role["Policies"] for role in roles if role["ID"] in ids])
+        return result.with_value([row for row in result.value if row["ID"] in ids], filtered=False)
 
 
 def _may_read_unfiltered(reader: Reader, name: str, params: Mapping[str, Any]) -> bool:

@@ -214,7 +214,13 @@ class Links:
             None,
         )
         if row is None:
-            raise Refused(f"agent: No node found with name '{name[:300]}'", http_status=500)
+            own = self._local.config.datacenter
+            advice = (
+                f"to remove {own} itself, run this in another datacenter; to remove one of its servers, omit -wan"
+                if own.lower() in (wanted, wanted.rpartition(".")[2])
+                else "`lictor members -wan` lists the servers of all datacenters"
+            )
+            raise Refused(f"agent: No node found with name {name[:300]!r}: {advice}", http_status=500)
         if row.key != wanted and (link := self._outgoing.get(row.key)) is not None and link.is_up:
             raise Refused(
                 f"datacenter {row.name} is reachable, and maintains its own list of servers: remove the server "

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from node import protocol
 from node.backend import Backend
-from node.errors import NoPath, PkiError, Refused
+from node.errors import NoPath, PkiError
 from node.federation.local_cluster import LocalCluster
 from node.operator_rpcs import FederationStatus, GetFederation, JoinWan, RemoveDatacenter
 from node.rpc.client import ClientConnection
@@ -169,10 +169,7 @@ class Federation:
 
     async def join(self, request: JoinWan) -> str:
         """Federate with another datacenter; return its name."""
-        try:
-            name = await self._joins.join(request.address, request.token, explicit=True)
-        except PkiError as error:
-            raise Refused(str(error), http_status=403) from None
+        name = await self._joins.join_now(request.address, request.token)
         await self.local.current_rows()
         self._sync()  # so that the caller's next request finds the link
         return name

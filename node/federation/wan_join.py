@@ -19,7 +19,7 @@ from node.federation.local_cluster import LocalCluster
 from node.federation.membership import after_join
 from node.federation.messages import SAME_CLUSTER, JoinOffer, LinkJoin, Membership
 from node.join_port.port import split_address
-from node.join_port.secret import SharedSecret
+from node.join_port.secret import PUBLIC_JOIN_KEY, SharedSecret
 from node.protocol import LINK_HELLO, LINK_JOIN, JoinHello, decode, encode
 from node.rpc.join import TIMEOUT_S, authenticated_connection
 from node.rpc.server import Call
@@ -49,7 +49,9 @@ def shared_key(local: LocalCluster) -> bytes:
     """Return the key that this datacenter shares with others; empty if there is none. Raises PkiError."""
     settings = local.config.federation
     if not settings.key_file:
-        return local.shared_key or (LOOPBACK_KEY if settings.open_on_loopback else b"")
+        if local.shared_key not in (b"", PUBLIC_JOIN_KEY):
+            return local.shared_key
+        return LOOPBACK_KEY if settings.open_on_loopback else b""
     path = Path(settings.key_file)
     require_private_file(path)
     try:
@@ -116,6 +118,17 @@ class WanJoin:
         raise Refused(f"the link to {other.own.name} was changed concurrently: try again", http_status=409)
 
     # -- the joining side ------------------------------------------------------------------------------------------
+
+    async def join_now(self, address: str, token_text: str) -> str:
+        """Join because an operator asks for it. As in Consul, the address may be that of a local server."""
+        try:
+            return await self.join(address, token_text, explicit=True)
+        except PkiError as error:
+            raise Refused(str(error), http_status=403) from None
+        except Refused as error:
+            if error.reason != SAME_CLUSTER:
+                raise
+            return self._local.config.datacenter
 
     async def join(self, address: str, token_text: str = "", *, explicit: bool) -> str:
         """Federate with the datacenter of the server at ``HOST[:PORT]``; return its name. Raises NodeError."""

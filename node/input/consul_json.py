@@ -45,11 +45,11 @@ DURATION = "duration in seconds"
 Duration = Annotated[float, DURATION]
 """A duration in seconds, which JSON may give as a Go duration string or as a number: see `input_duration_s`."""
 
-_ONE_DATACENTER = "a Lictor mesh has a single datacenter"
+_ONE_DATACENTER = "the service mesh does not span datacenters or peers"
 UNSUPPORTED_FIELDS: dict[str, str] = {
     "Namespace": "only the namespace 'default' exists",
     "Partition": "there is one partition, 'default'",
-    "Datacenter": f"{_ONE_DATACENTER}: remove the field",
+    "Datacenter": "select the datacenter with ?dc= or -datacenter, and remove the field",
     "Peer": _ONE_DATACENTER,
     "PeerName": _ONE_DATACENTER,
     "PeerMeta": _ONE_DATACENTER,

@@ -21,7 +21,8 @@ from tests.support.promises import PATIENCE_S
 def test_dev_agent_serves_the_api_and_its_services_and_cleans_up(tmp_path: Path) -> None:
     http, dns, server, grpc = free_ports(4)
     config = {
-        "ports": {"http": http, "dns": dns, "server": server, "grpc": grpc, "serf_lan": 1, "serf_wan": 2},
+        "ports": {"http": http, "dns": dns, "server": server, "grpc": grpc, "serf_lan": 1},
+        "gossip_wan": {"gossip_nodes": 3},
         "services": [{"name": "web", "port": 80}],
     }
     (tmp_path / "config.json").write_text(json.dumps(config))
@@ -53,7 +54,7 @@ def test_dev_agent_serves_the_api_and_its_services_and_cleans_up(tmp_path: Path)
             agent.send_signal(signal.SIGTERM)
             printed, _ = agent.communicate(timeout=PATIENCE_S)
     assert agent.returncode == 0, printed
-    assert "ports.serf_wan" in printed
+    assert "gossip_wan.gossip_nodes" in printed
     assert not directory.exists()
 
 
@@ -75,7 +76,7 @@ def test_harnesses_that_start_consul_work_with_it(tmp_path: Path) -> None:
         "log_level": "debug",
         "bind_addr": "127.0.0.1",
         "addresses": {},
-        "ports": {"http": http, "dns": dns, "server": server, "grpc": grpc, "serf_lan": 1, "serf_wan": 2},
+        "ports": {"http": http, "dns": dns, "server": server, "grpc": grpc, "serf_lan": 1, "serf_wan": -1},
         "acl": {"tokens": {}},
         "connect": {"enabled": True, "ca_config": {"cluster_id": "11111111-2222-3333-4444-555555555555"}},
         "skip_leave_on_interrupt": True,

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import aclosing
 from typing import Any, cast
 
+import msgspec
 import pytest
 import pytest_asyncio
 
@@ -162,7 +163,7 @@ async def test_a_link_carries_only_what_a_datacenter_may_do(fed: Federation) -> 
 
 async def test_a_call_is_never_relayed_again_and_chains_end(fed: Federation) -> None:
     link = await fed["dc1"].servers["server-1"].federation.connection("dc2")
-    write = encode(ApplyRequest("misdirected", encode(commands.KVSet("misdirected", b""))))  # type: ignore[arg-type]
+    write = encode(ApplyRequest("misdirected", msgspec.Raw(encode(commands.KVSet("misdirected", b"")))))
     with pytest.raises(BadRequest, match="was sent to dc2"):
         await link.call(protocol.REMOTE, encode(RemoteRequest("dc1", protocol.APPLY, write)), 5.0)
     reset = hops.set(HOPS_MAX)

@@ -11,20 +11,35 @@ from contextlib import suppress
 from aiohttp import web
 from msgspec.structs import replace
 
+from node.access.permissions import Permission
 from node.errors import NodeError
+from node.federation import api as federation
 from node.http.context import AGENT_READ, AGENT_WRITE, FILTER, OPERATOR_READ, OPERATOR_WRITE, Context, Routes
 from node.http.endpoints.agent_stats import stats_of
 from node.http.errors import HttpError, NotFound, NotSupported
 from node.http.options import path_part, read_options
+from node.http.permit import require_permissions
 from node.http.reading import filtered
 from node.http.respond import empty, filtered_by_acls, json_response
-from node.http.responses.agent import AgentHost, AgentSelf, AgentVersion, Coordinate, MemberRow
+from node.http.responses.agent import ALIVE, FAILED, AgentHost, AgentSelf, AgentVersion, Coordinate, MemberRow
+from node.http.wan_members import wan_members
 from node.http.writing import body_as, write
-from node.operator_rpcs import A, GetKnownServers, GetRaftStatus, LeaderAddress, OperatorRpc, call_operator
+from node.operator_rpcs import (
+    A,
+    GetFederation,
+    GetKnownServers,
+    GetRaftStatus,
+    JoinWan,
+    LeaderAddress,
+    OperatorRpc,
+    RemoveDatacenter,
+    call_operator,
+)
 from node.reload import Changes
 from node.replication_rpcs import PRIMARY, GetReplicationStatus
 from node.server_names import SERVER_SERVICE, node_names
 from node.version import CONSUL_BUILD_DATE, CONSUL_VERSION, ENVOY_VERSIONS
+from raftstate.acl import WRITE
 from raftstate.model.address import host_port
 from raftstate.model.catalog import (
     CRITICAL,
@@ -46,7 +61,6 @@ LOOKUP_TIMEOUT_S = 1.0
 """Timeout for cluster lookups whose results are optional in the response."""
 FORCE_LEAVE_WAIT_S_MAX = 8.0
 STILL_MEMBER_HEADER = "X-Lictor-Still-Member"
-ALIVE, FAILED = 1, 4
 SERF_PORT = 8301
 NO_LEADER = "this agent knows of no leader, so the status of the other nodes may be stale"
 
@@ -142,6 +156,8 @@ async def self_(ctx: Context, request: web.Request) -> web.StreamResponse:
         primary = replication["PrimaryDatacenter"]
     member = next(item for item in all_members if item.name == options.node)
     raft = await try_operator(ctx, GetRaftStatus()) if options.is_server else None
+    federated = await try_operator(ctx, GetFederation()) if options.is_server else None
+    datacenters = 1 + (len(federated["Links"]) if federated else 0)
     servers = sum(1 for item in all_members if item.tags["role"] == "consul")
     body: AgentSelf = {
         "Config": {
@@ -178,7 +194,7 @@ async def self_(ctx: Context, request: web.Request) -> web.StreamResponse:
         },
         "Coord": Coordinate(),
         "Member": member,
-        "Stats": stats_of(ctx, leader or "", raft, servers),
+        "Stats": stats_of(ctx, leader or "", raft, servers, datacenters),
         "Meta": dict(ctx.agent.node_row().meta),
         "xDS": {
             "SupportedProxies": {"envoy": list(ENVOY_VERSIONS) if options.grpc_port or options.grpc_tls_port else []},
@@ -228,7 +244,7 @@ async def version(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 @routes.add("GET", "/v1/agent/members", access=FILTER, response=list[MemberRow])
 async def members_(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Every node with an agent; with ``?wan=1`` the servers, as ``NODE.DATACENTER``."""
+    """Every node with an agent; with ``?wan=1`` the servers of all datacenters, as ``NODE.DATACENTER``."""
     options = read_options(request.query, request.headers)
     visible_members = [member for member in await members(ctx) if ctx.may_read("node", member.name)]
     hidden = False
@@ -240,6 +256,9 @@ async def members_(ctx: Context, request: web.Request) -> web.StreamResponse:
         visible_members = [
             replace(server, name=f"{server.name}.{ctx.agent.options.datacenter}") for server in servers
         ]
+        others = [item for link in await federation.links(ctx.unfiltered) for item in wan_members(link)]
+        visible_members += [member for node, member in others if ctx.may_read("node", node)]
+        hidden = hidden or not all(ctx.may_read("node", node) for node, _ in others)
     return json_response(filtered(visible_members, options, MemberRow), headers=filtered_by_acls(hidden))
 
 
@@ -269,20 +288,43 @@ async def leave(ctx: Context, request: web.Request) -> web.StreamResponse:
     return empty({STILL_MEMBER_HEADER: ascii(reason)[1:-1]} if reason else None)
 
 
-@routes.add("PUT", "/v1/agent/join/{address:.*}")
+class JoinBody(Wire, frozen=True):
+    """``PUT /v1/agent/join/:address?wan=1``. Without a token, both datacenters must share a key."""
+
+    join_token: str = ""
+
+
+def _is_wan(request: web.Request) -> bool:
+    return request.query.get("wan", "0").lower() not in ("0", "false")
+
+
+@routes.add("PUT", "/v1/agent/join/{address:.*}", body=JoinBody)
 async def join(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Accepted for compatibility. Nodes find each other through the cluster configuration."""
-    path_part(request, "address", "address")
-    return empty()
+    """With ``?wan=1``, federate with the datacenter of a server.
+
+    Otherwise it is accepted for compatibility: nodes find each other through the cluster configuration.
+    """
+    address = path_part(request, "address", "address")
+    if not _is_wan(request):
+        return empty()
+    if not ctx.agent.options.is_server:
+        raise HttpError(500, "Must be a server to join WAN cluster: point -http-addr at a server")
+    body = await body_as(ctx, request, JoinBody, optional=True)
+    if body.join_token:  # the token may come from any cluster, which is then trusted like one that has the key
+        require_permissions(request, Permission("operator", WRITE))
+    return empty({"X-Lictor-Datacenter": await call_operator(ctx.unfiltered, JoinWan(address, body.join_token))})
 
 
 @routes.add("PUT", "/v1/agent/force-leave/{node:.*}", access=OPERATOR_WRITE)
 async def force_leave(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Remove a failed node from the catalog.
+    """Remove a failed node from the catalog; with ``?wan=1``, remove a datacenter from the federation.
 
     As in Consul, a node whose agent is running stays a member. The response then has a warning.
     """
     name = request.match_info["node"]
+    if _is_wan(request):
+        removed = await call_operator(ctx.backend, RemoveDatacenter(path_part(request, "node", "datacenter")))
+        return empty({"X-Lictor-Datacenter": removed})
     catalog = await ctx.backend.query("catalog.node", {"node": name})
     if catalog.raw is None:
         raise HttpError(500, f"agent: No node found with name '{name}'")

@@ -18,7 +18,9 @@ _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 """Go's names for CPU architectures."""
 
 
-def stats_of(ctx: Context, leader: str, raft: RaftStatus | None, servers: int) -> dict[str, dict[str, str]]:
+def stats_of(
+    ctx: Context, leader: str, raft: RaftStatus | None, servers: int, datacenters: int
+) -> dict[str, dict[str, str]]:
     """Return statistics by section. ``raft`` is the server's Raft status; None on a client or if unavailable."""
     agent = ctx.agent
     stats = {
@@ -44,7 +46,7 @@ def stats_of(ctx: Context, leader: str, raft: RaftStatus | None, servers: int) -
     if not agent.options.is_server:
         stats["consul"]["known_servers"] = str(servers)
         return stats
-    stats["consul"]["known_datacenters"] = "1"
+    stats["consul"]["known_datacenters"] = str(datacenters)
     if raft is not None:
         stats["raft"] = raft_stats(raft)
         stats["consul"]["leader"] = "true" if stats["raft"]["state"] == "Leader" else "false"

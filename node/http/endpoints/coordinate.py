@@ -14,6 +14,7 @@ from aiohttp import web
 
 from node.access.permissions import node_write
 from node.backend import ReadMode
+from node.federation import api as federation
 from node.http.context import BODY, FILTER, OPEN_UNFILTERED, Context, Routes, requires_read
 from node.http.endpoints.registrations import check_datacenter
 from node.http.errors import BadRequest, HttpError
@@ -22,6 +23,7 @@ from node.http.permit import COMMAND_AUTHORIZED, require_permissions
 from node.http.reading import headers_of
 from node.http.respond import empty, json_response
 from node.http.responses.agent import DIMENSIONS, Coordinate, DatacenterCoords, NodeCoord
+from node.http.wan_members import wan_coordinates
 from node.http.writing import body_as, write
 from raftstate.model.catalog import SERF_HEALTH, Check
 from raftstate.model.kv import KVEntry
@@ -83,12 +85,13 @@ async def _entries(ctx: Context) -> list[NodeCoord]:
 
 @routes.add("GET", "/v1/coordinate/datacenters", access=OPEN_UNFILTERED, response=list[DatacenterCoords])
 async def datacenters(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """The servers' coordinates by datacenter."""
+    """The servers' coordinates by datacenter. Those of other datacenters reflect the measured round-trip times."""
     servers = await ctx.backend.query("catalog.service", {"service": "consul"}, mode="stale")
     names = {row["Node"] for row in servers.value}
     entries = [entry for entry in await _entries(ctx) if entry["Node"] in names]
-    datacenter = ctx.datacenter
-    return json_response([{"Datacenter": datacenter, "AreaID": "wan", "Coordinates": entries}])
+    own: DatacenterCoords = {"Datacenter": ctx.datacenter, "AreaID": "wan", "Coordinates": entries}
+    others = map(wan_coordinates, await federation.links(ctx.unfiltered))
+    return json_response(sorted((own, *others), key=lambda item: item["Datacenter"]))
 
 
 @routes.add("GET", "/v1/coordinate/nodes", response=list[NodeCoord])

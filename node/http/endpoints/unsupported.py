@@ -13,21 +13,21 @@ from raftstate.model.input_warnings import warn
 routes = Routes("unsupported", read=OPEN, write=OPEN)
 
 _ONE_NAMESPACE, _ONE_PARTITION = "only the 'default' namespace exists", "only the 'default' partition exists"
-_ONE_DATACENTER = "a Lictor mesh has only one datacenter"
+_FEDERATE = "connect datacenters with WAN federation: see docs/tasks/multi-datacenter.md"
 _REASONS = {
-    "peering": ("Cluster peering", _ONE_DATACENTER),
-    "peerings": ("Cluster peering", _ONE_DATACENTER),
+    "peering": ("Cluster peering", _FEDERATE),
+    "peerings": ("Cluster peering", _FEDERATE),
     "namespace": ("This endpoint", _ONE_NAMESPACE),
     "namespaces": ("This endpoint", _ONE_NAMESPACE),
     "partition": ("This endpoint", _ONE_PARTITION),
     "partitions": ("This endpoint", _ONE_PARTITION),
-    "exported-services": ("Exporting services", _ONE_DATACENTER),
-    "imported-services": ("Importing services", _ONE_DATACENTER),
+    "exported-services": ("Exporting services", _FEDERATE),
+    "imported-services": ("Importing services", _FEDERATE),
     "operator": ("This operator endpoint", "see /v1/openapi.json for the supported endpoints"),
     "internal": ("This internal endpoint", "see /v1/openapi.json for the supported endpoints"),
 }
 _OPERATOR = {
-    "area": _ONE_DATACENTER,
+    "area": _FEDERATE,
     "keyring": "there is no gossip; to control which nodes may join, change `encrypt` in the agents' configuration",
     "license": "no license is needed",
     "segment": "there are no network segments",

@@ -10,6 +10,10 @@ from raftstate.model.wire import Wire
 DIMENSIONS = 8
 
 
+ALIVE, FAILED = 1, 4
+"""The values of a member's status."""
+
+
 class MemberRow(Wire, frozen=True, kw_only=True):
     """A node with an agent."""
 

@@ -54,7 +54,7 @@ def test_rejected_and_unnecessary_settings_are_reported(tmp_path: Path, capsys: 
     printed = capsys.readouterr()
     assert "performance.raft_multiplier" in printed.out
     assert [line.partition(":")[0] for line in printed.err.splitlines()] == ["dns_confg", "primary_gateways"]
-    assert "there is one datacenter" in printed.err
+    assert "federation through mesh gateways is not supported" in printed.err
     assert "Warning: read_replica has no effect: every server becomes a voter" in printed.out
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import tomllib
 from pathlib import Path
 from typing import Any
@@ -64,7 +65,7 @@ def test_the_configuration_of_a_test_harness_becomes_a_cluster_file() -> None:
     assert agent.initial_token == "s" * 32
     assert [one.definition.name for one in agent.services] == ["web"]
     assert agent.joining.port == 9301
-    assert [key for keys in agent.notes.values() for key in keys] == ["ports.serf_wan"]
+    assert (node.wan_port, agent.notes) == (9302, {})
 
 
 def test_grpc_uses_tls_when_a_certificate_is_configured() -> None:
@@ -311,3 +312,20 @@ def test_a_block_may_be_a_list_of_one_and_the_last_spelling_of_a_key_wins() -> N
     )
     assert (agent.node, agent.tables["node"]["http_port"], agent.tables["cluster"]["datacenter"]) == ("n1", 9500, "b")
     assert agent_of({"ports": {"http": 1, "HTTP": 2}}, dev=True).tables["node"]["http_port"] == 2
+
+
+def test_federation_settings() -> None:
+    key = base64.b64encode(bytes(32)).decode()
+    server = {"server": True, "bootstrap": True, "bind_addr": "10.0.0.5", "data_dir": "/d", "node_name": "n1"}
+    wan = {"retry_join_wan": ["a", "b:9302"], "start_join_wan": ["a"], "advertise_addr_wan": "192.0.2.5"}
+    cluster = loaded(agent_of(server | wan | {"encrypt": key, "retry_interval_wan": "5s"}))
+    assert (cluster.federation.retry_join, cluster.federation.retry_interval_s) == (("a", "b:9302"), 5.0)
+    assert (cluster.node("n1").wan_port, cluster.node("n1").advertise_address_wan) == (8302, "192.0.2.5")
+
+    alone = loaded(agent_of(server | {"encrypt": key}))
+    assert (alone.node("n1").wan_port, alone.federation.open_on_loopback) == (0, False)
+    assert not loaded(agent_of(server | {"ports": {"serf_wan": -1}})).federation.enabled
+    assert loaded(agent_of(server | wan | {"bind_addr": "127.0.0.1"}, dev=True)).federation.open_on_loopback
+    for dev in (False, True):
+        with pytest.raises(ConfigErrors, match="retry_join_wan: needs `encrypt`"):
+            agent_of(server | wan, dev=dev)

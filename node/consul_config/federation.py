@@ -1,0 +1,47 @@
+"""Reads the WAN federation settings from a Consul configuration. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from node.consul_config.host import Interfaces
+from node.consul_config.joining import read_join_entries
+from node.consul_config.parsed_config import ParsedConfig
+
+WAN_PORT = 8302
+ADVERTISE_KEYS = ("advertise_addr_wan", "advertise_addr_wan_ipv4", "advertise_addr_wan_ipv6")
+_JOIN_KEYS = ("retry_join_wan", "start_join_wan")
+_SERVER_KEYS = (*_JOIN_KEYS, "retry_interval_wan", "retry_max_wan", "ports.serf_wan")
+_INTERVAL_S_MIN, _INTERVAL_S_MAX = 0.1, 86400.0
+
+
+def read_federation(parsed: ParsedConfig, host: Interfaces, *, is_local_dev: bool) -> Iterator[tuple[str, str, Any]]:
+    """Yield the ``cluster.toml`` key, the Consul key and the value of each setting.
+
+    ``is_local_dev``: whether this is a ``-dev`` agent on loopback, which needs no ``encrypt`` key.
+    """
+    if not parsed.boolean("server"):
+        if unused := [key for key in _SERVER_KEYS if key in parsed.values]:
+            parsed.notes.setdefault("only servers connect to other datacenters", []).extend(unused)
+        return
+    addresses = list(read_join_entries(parsed, _JOIN_KEYS, host))
+    port = parsed.integer("ports.serf_wan", WAN_PORT)
+    if port < 0:
+        yield "federation.enabled", "ports.serf_wan", False
+    elif addresses or any(map(parsed.is_set, ("ports.serf_wan", *ADVERTISE_KEYS))):
+        yield "node.wan_port", "ports.serf_wan", port
+    if not parsed.text("encrypt"):
+        if is_local_dev:
+            yield "federation.open_on_loopback", "bind_addr", True
+        elif addresses:
+            parsed.add_error(
+                "retry_join_wan",
+                "needs `encrypt`, with the same key in all datacenters: create one with `lictor keygen`. To use a "
+                "token instead, remove the key and run: lictor join -wan -join-token-file FILE ADDRESS",
+            )
+    if addresses:
+        interval_s = min(max(parsed.seconds("retry_interval_wan", "30s"), _INTERVAL_S_MIN), _INTERVAL_S_MAX)
+        yield "federation.retry_join", "retry_join_wan", addresses
+        yield "federation.retry_interval", "retry_interval_wan", f"{interval_s:g}s"
+        yield "federation.retry_max", "retry_max_wan", max(parsed.integer("retry_max_wan"), 0)
