@@ -8,6 +8,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import asdict, replace
 from pathlib import Path
 
+from cli.cluster import datacenter_commands
+from cli.cluster.datacenters import Datacenters, Target, full_name, remove_all
 from cli.cluster.layout import DEFAULT_DIR, Layout, Plan, write_plan
 from cli.cluster.mesh import Mesh, WorkloadStatus
 from cli.cluster.ports import PortsInUse, free_offset, port_offset, require_free_ports
@@ -35,6 +37,20 @@ def _supervisor(args: Args) -> Supervisor:
     return Supervisor(_layout(args), token=resolve_token(args))
 
 
+def _federation(args: Args) -> Datacenters | None:
+    """Return the datacenters in the directory, if it has several."""
+    layout = _layout(args)
+    return Datacenters(layout, resolve_token(args)) if layout.datacenters else None
+
+
+def _targets(args: Args) -> list[tuple[Target, str]]:
+    """Return the processes that the arguments name, each with the name to print."""
+    if federation := _federation(args):
+        return [(target, full_name(target)) for target in federation.find_all(args.positional)]
+    supervisor = _supervisor(args)
+    return [((supervisor, name), name) for name in supervisor.find_all(args.positional)]
+
+
 def _dir_argument(layout: Layout) -> str:
     """Return the ``-dir`` flag for follow-up commands; empty for the default directory."""
     return "" if str(layout.directory) == str(Path(DEFAULT_DIR)) else f" -dir {layout.directory}"
@@ -45,6 +61,9 @@ def _dir_argument(layout: Layout) -> str:
     Flag("config", "start the nodes, services and gateways of this cluster.toml, and apply its mesh files", "FILE"),
     Flag("servers", f"number of servers (default {DEFAULT_SERVERS})", "N", parse=whole_number),
     Flag("clients", f"number of client agents (default {DEFAULT_CLIENTS})", "N", parse=whole_number),
+    Flag(
+        "datacenters", "number of federated datacenters, each with these nodes (default 1)", "N", parse=whole_number
+    ),
     Flag(
         "port-offset",
         "add this to every port; auto finds free ports other than the standard ones",
@@ -59,6 +78,9 @@ def _dir_argument(layout: Layout) -> str:
 )
 def up(args: Args) -> None:
     """Start servers and client agents as separate processes, or the whole mesh of a cluster.toml."""
+    if federation := _federation_to_start(args):
+        datacenter_commands.up(federation, _dir_argument(federation.layout))
+        return
     supervisor = _from_file(args) if args.given("config") else _from_flags(args)
     layout, mesh = supervisor.layout, _mesh(supervisor)
     try:
@@ -86,6 +108,28 @@ def up(args: Args) -> None:
         echo(f"  export LICTOR_HTTP_TOKEN_FILE={shlex.quote(token_file)}")
     dir_argument = _dir_argument(layout)
     echo(f"Next: lictor members; lictor cluster status{dir_argument}; lictor cluster down{dir_argument}")
+
+
+def _federation_to_start(args: Args) -> Datacenters | None:
+    """Return the datacenters that the directory has or the flags ask for; None for a single cluster."""
+    layout, count = _layout(args), args.number("datacenters", 1)
+    existing = len(layout.datacenters) or int(layout.exists)
+    advice = "Use another -dir, or lictor cluster down -remove first"
+    if args.given("config") and (count != 1 or existing > 1):
+        raise UsageError("-config describes one datacenter: start each file with a -dir of its own")
+    if existing and args.given("datacenters") and count != existing:
+        raise UsageError(f"-datacenters is {count}, but {layout.directory} has {existing}. {advice}")
+    if count != 1 and not existing:
+        offset = args.value("port-offset") if args.given("port-offset") else 0
+        plan = Plan(*_node_counts(args), offset or 0, args.boolean("ipv6"))
+        datacenter_commands.create(layout, plan, count, auto_ports=offset is None)
+    if federation := _federation(args):
+        _reject_conflicting_flags(args, next(iter(federation.supervisors.values())))
+    return federation
+
+
+def _node_counts(args: Args) -> tuple[int, int]:
+    return args.number("servers", DEFAULT_SERVERS), args.number("clients", DEFAULT_CLIENTS)
 
 
 def _from_file(args: Args) -> Supervisor:
@@ -146,12 +190,7 @@ def _print_workloads(workloads: Sequence[WorkloadStatus]) -> None:
 def _plan(args: Args) -> Plan:
     """Return the nodes and ports that the flags specify. Raises :class:`UsageError` if they are invalid."""
     offset = args.value("port-offset") if args.given("port-offset") else 0
-    plan = Plan(
-        args.number("servers", DEFAULT_SERVERS),
-        args.number("clients", DEFAULT_CLIENTS),
-        offset or 0,
-        args.boolean("ipv6"),
-    )
+    plan = Plan(*_node_counts(args), offset or 0, args.boolean("ipv6"))
     if offset is None:
         return replace(plan, port_offset=free_offset(plan.servers, plan.clients, standard=False))
     return plan
@@ -221,6 +260,8 @@ def _show_progress(supervisor: Supervisor, names: list[str], *, leader: bool) ->
 )
 def status(args: Args) -> int:
     """Show the status of every node, service and gateway (exit code 1 if one is not running)."""
+    if federation := _federation(args):
+        return datacenter_commands.status(federation, _dir_argument(federation.layout), as_json=args.boolean("json"))
     supervisor = _supervisor(args)
     nodes, workloads = supervisor.status(), _mesh(supervisor).status()
     states = {node.name: node.state for node in nodes} | {workload.name: workload.state for workload in workloads}
@@ -251,7 +292,15 @@ _ON_NODES = (cluster_dir_flag, *TOKEN_FLAGS)
 )
 def start(args: Args) -> None:
     """Start stopped nodes, services or gateways."""
-    supervisor, wait = _supervisor(args), not args.boolean("no-wait")
+    wait = not args.boolean("no-wait")
+    if federation := _federation(args):
+        targets = federation.find_all(args.positional)
+        started = datacenter_commands.start(federation, targets, wait=wait)
+        for target in targets:
+            if target not in started:
+                echo(f"{full_name(target)} is already running.")
+        return
+    supervisor = _supervisor(args)
     names = supervisor.find_all(args.positional)
     try:
         started_names = supervisor.start(name for name in names if name in supervisor.names)
@@ -268,10 +317,11 @@ def start(args: Args) -> None:
 
 def _for_each_process(args: Args, action: Callable[[Supervisor, str], None], past_tense: str) -> None:
     """Call ``action`` for each process named in the arguments, and print ``past_tense`` followed by its name."""
-    supervisor = _supervisor(args)
-    for name in supervisor.find_all(args.positional):
+    for (supervisor, name), label in _targets(args):
+        if label != name and supervisor.config.datacenter in args.positional and supervisor.state(name) == DEAD:
+            continue  # the whole datacenter was named
         action(supervisor, name)
-        echo(f"{past_tense} {name}")
+        echo(f"{past_tense} {label}")
 
 
 @commands.add("cluster kill", *_ON_NODES, arguments="NAME…", example="leader")
@@ -294,7 +344,11 @@ def resume(args: Args) -> None:
 
 @commands.add("cluster partition", *_ON_NODES, arguments="NODE…", example="leader")
 def partition(args: Args) -> None:
-    """Partition these nodes from all others."""
+    """Partition these nodes, or these datacenters, from all others."""
+    if federation := _federation(args):
+        federation.partition(federation.find_all(args.positional))
+        echo(f"Partitioned: {', '.join(federation.partitioned_nodes())}")
+        return
     supervisor = _supervisor(args)
     names = [supervisor.find(word) for word in args.positional]
     if workloads := [name for name in names if name not in supervisor.names]:
@@ -306,7 +360,9 @@ def partition(args: Args) -> None:
 @commands.add("cluster heal", cluster_dir_flag, *TOKEN_FLAGS, example="-dir lictor-data")
 def heal(args: Args) -> None:
     """Undo every partition."""
-    _supervisor(args).heal()
+    federation = _federation(args)
+    for supervisor in federation.supervisors.values() if federation else [_supervisor(args)]:
+        supervisor.heal()
     echo("Healed: all nodes can reach each other")
 
 
@@ -321,8 +377,13 @@ def heal(args: Args) -> None:
 )
 def logs(args: Args) -> None:
     """Print the end of the log of a node, a service instance or a gateway."""
-    supervisor = _supervisor(args)
-    name = supervisor.find(args.positional[0])
+    if federation := _federation(args):
+        (supervisor, name), *others = federation.find_all(args.positional)
+        if others:
+            raise UsageError(f"name one node, such as {full_name((supervisor, name))}")
+    else:
+        supervisor = _supervisor(args)
+        name = supervisor.find(args.positional[0])
     path = supervisor.layout.log(name)
     position = path.stat().st_size if path.exists() else 0
     echo(supervisor.log_tail(name, args.number("n", 40)))
@@ -342,12 +403,14 @@ def logs(args: Args) -> None:
 def down(args: Args) -> None:
     """Stop every node, service and gateway."""
     layout, killed_names = _layout(args), []
-    for names in _stop_order(layout):
-        killed_names += stop_all({name: layout.pid(name) for name in names}, STOP_TIMEOUT_S)
+    datacenters = layout.datacenters
+    for cluster in datacenters.values() or [layout]:
+        for names in _stop_order(cluster):
+            killed_names += stop_all({name: cluster.pid(name) for name in names}, STOP_TIMEOUT_S)
     if killed_names:
         echo(f"Killed after a timeout: {', '.join(killed_names)}")
     if args.boolean("remove"):
-        remove(layout)
+        (remove_all if datacenters else remove)(layout)
     echo(f"The cluster in {layout.directory} is down" + (", its data removed." if args.boolean("remove") else "."))
 
 

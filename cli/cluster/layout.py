@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 from dataclasses import dataclass
 from pathlib import Path
@@ -18,6 +19,8 @@ DEFAULT_DIR = "lictor-data"
 HOST = "127.0.0.1"
 HTTP_PORT, DNS_PORT, RPC_PORT = 8500, 8600, 8300
 MORE_CLIENTS_PORT = 8700
+FEDERATION_KEY = "federation.key"
+"""The key that the datacenters of a local federation share, in their parent directory."""
 MAX_SERVERS, MAX_CLIENTS = 7, 50
 
 
@@ -48,6 +51,13 @@ class Layout:
     def exists(self) -> bool:
         return self.record_file.exists() or self.config.exists()
 
+    @property
+    def datacenters(self) -> dict[str, Layout]:
+        """The clusters below this directory if it holds several datacenters; otherwise empty."""
+        if not (self.directory / FEDERATION_KEY).exists() or self.exists:
+            return {}
+        return {path.parent.name: Layout(path.parent) for path in sorted(self.directory.glob("dc?/cluster.toml"))}
+
     def log(self, node: str) -> Path:
         return self.directory / "logs" / f"{node}.log"
 
@@ -68,6 +78,8 @@ class Layout:
 
     def load(self) -> ClusterConfig:
         """Read the cluster's file. Raises :class:`CliError`."""
+        if names := list(self.datacenters):
+            raise CliError(f"{self.directory} has several datacenters. Choose one: -dir {self.directory / names[0]}")
         if not self.exists:
             raise CliError(
                 f"there is no cluster in {self.directory}. Start one: lictor cluster up -dir {self.directory}"
@@ -95,6 +107,9 @@ class Plan:
     port_offset: int = 0
     ipv6: bool = False
     """Whether the nodes listen on ::1 instead of 127.0.0.1."""
+    datacenter: str = "dc1"
+    join: tuple[str, ...] | None = None
+    """In a local federation: the RPC addresses of the datacenter to join, if any. None for a single cluster."""
 
     def __post_init__(self) -> None:
         if not 1 <= self.servers <= MAX_SERVERS:
@@ -128,12 +143,19 @@ class Plan:
             "# Written by `lictor cluster up`. The sample at the repository's root explains every key.",
             "",
             "[cluster]",
-            'datacenter = "dc1"',
+            f'datacenter = "{self.datacenter}"',
             'data_dir = "data"',
             'tls_dir = "tls"',
             "# Lets `lictor cluster partition` isolate nodes. For clusters on one machine only.",
             "fault_injection = true",
         ]
+        if self.join is not None:
+            lines += [
+                "",
+                "[federation]",
+                f'key_file = "../{FEDERATION_KEY}"',
+                f"retry_join = {json.dumps(self.join)}",
+            ]
         for name, ports in self.ports().items():
             lines += ["", f"[nodes.{name}]", f'role = "{name.partition("-")[0]}"']
             lines += [f"{key} = {port}" for key, port in ports.items()]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import atexit
 import itertools
 import socket
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from cli.cluster.layout import HOST, Plan
@@ -28,7 +28,7 @@ def node_ports(node: NodeConfig) -> list[tuple[str, int, bool]]:
     """Return (address, port, whether it also uses UDP) for each port that a node listens on."""
     ports = [(node.http_address, node.http_port, False), (node.dns_address, node.dns_port, True)]
     ports += [(node.bind_address, node.rpc_port, False), (node.https_address, node.https_port, False)]
-    ports.append((node.grpc_address, node.grpc_port, False))
+    ports += [(node.grpc_address, node.grpc_port, False), (node.bind_address, node.wan_port, False)]
     return [entry for entry in ports if entry[1]]
 
 
@@ -73,19 +73,25 @@ def port_offset(text: str) -> int | None:
     return int(text)
 
 
-def free_offset(servers: int, clients: int, *, standard: bool = True) -> int:
+def free_offset(servers: int, clients: int, *, standard: bool = True, steps: Sequence[int] = (0,)) -> int:
     """Return the first port offset at which every port of such a cluster is free, and reserve it.
 
-    Without `standard`, the default ports are not considered.
+    Without `standard`, the default ports are not considered. ``steps``: the distances of several such clusters from
+    the offset.
     """
     for offset in _OFFSETS if standard else _OFFSETS[1:]:
-        plan = Plan(servers, clients, offset)
-        ports = [(key, port) for node in plan.ports().values() for key, port in node.items()]
-        # Unless cluster.toml sets it, a client agent's gRPC port is two above its HTTP port.
-        ports += [("grpc_port", node["http_port"] + 2) for name, node in plan.ports().items() if "client" in name]
-        if all(is_free(HOST, port, udp=key == "dns_port") for key, port in ports) and _reserve(f"ports-{offset}"):
+        if all(
+            _is_free(Plan(servers, clients, offset + step)) and _reserve(f"ports-{offset + step}") for step in steps
+        ):
             return offset
     raise CliError("no range of ports is free for a cluster; stop other clusters with lictor cluster down")
+
+
+def _is_free(plan: Plan) -> bool:
+    ports = [(key, port) for node in plan.ports().values() for key, port in node.items()]
+    # Unless cluster.toml sets it, a client agent's gRPC port is two above its HTTP port.
+    ports += [("grpc_port", node["http_port"] + 2) for name, node in plan.ports().items() if "client" in name]
+    return all(is_free(HOST, port, udp=key == "dns_port") for key, port in ports)
 
 
 def _reserve(what: str) -> bool:

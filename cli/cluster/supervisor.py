@@ -81,7 +81,8 @@ class Supervisor:
         """Return ``host:port`` of a node's HTTP API."""
         return self.config.nodes[name].http_endpoint
 
-    def _api(self, name: str, wait_s: float) -> Api:
+    def api(self, name: str, wait_s: float) -> Api:
+        """Return a client for a node's HTTP API."""
         return Api(self.http_addr(name), wait_s=wait_s, token=self.token)
 
     def process(self, name: str) -> Process | None:
@@ -156,7 +157,7 @@ class Supervisor:
             for name in list(pending):
                 if self.state(name) == DEAD:
                     raise CliError(f"{name} exited during startup. The end of its log:\n{self.log_tail(name)}")
-                if self._has_leader(name) if leader else self._api(name, 0.0).is_reachable():
+                if self._has_leader(name) if leader else self.api(name, 0.0).is_reachable():
                     pending.remove(name)
                     report(f"{name} is ready ({time.monotonic() - started_at:.1f} s)")
             if not pending:
@@ -212,7 +213,7 @@ class Supervisor:
             raise UsageError("lictor cluster partition: at least one node must stay on the other side")
         for name in self.names:
             if self.state(name) == RUNNING and (name in isolated or not one_way):
-                self._block(name, others if name in isolated else sorted(isolated), one_way=one_way)
+                self.block(name, others if name in isolated else sorted(isolated), one_way=one_way)
         self.layout.partition.write_text("\n".join(sorted(isolated)))
 
     def partitioned_nodes(self) -> list[str]:
@@ -226,16 +227,16 @@ class Supervisor:
         """Undo every partition."""
         for name in self.names:
             if self.state(name) == RUNNING:
-                self._block(name, [])
+                self.block(name, [])
         self.layout.partition.unlink(missing_ok=True)
 
-    def _block(self, name: str, peers: Sequence[str], *, one_way: bool = False) -> None:
+    def block(self, name: str, peers: Sequence[str], *, one_way: bool = False) -> None:
         """Set the peers that a node must ignore. This retries, because a new process may not be listening yet."""
         deadline = time.monotonic() + LISTEN_TIMEOUT_S
         while True:
             try:
                 body = {"Peers": list(peers), "OneWay": one_way}
-                self._api(name, 3.0).put("/v1/operator/debug/partition", body)
+                self.api(name, 3.0).put("/v1/operator/debug/partition", body)
                 return
             except NoAgent:
                 if self.state(name) != RUNNING or time.monotonic() > deadline:
@@ -263,7 +264,7 @@ class Supervisor:
         raft: dict[str, Any] = {}
         leader, error, denied = "", "", False
         if state == RUNNING:
-            api = self._api(name, PROBE_WAIT_S)
+            api = self.api(name, PROBE_WAIT_S)
             try:
                 leader = api.get("/v1/status/leader").json()  # needs no token
                 raft = (api.get("/v1/agent/self").json().get("Stats") or {}).get("raft") or {}
@@ -287,7 +288,7 @@ class Supervisor:
         )
 
     def _has_leader(self, name: str) -> bool:
-        api = self._api(name, 0.0)
+        api = self.api(name, 0.0)
         try:
             return bool(api.get("/v1/status/leader").json()) and bool(api.get("/v1/agent/self").json())
         except Rejected:

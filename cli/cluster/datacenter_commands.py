@@ -1,0 +1,106 @@
+"""What ``lictor cluster up``, ``start`` and ``status`` do in a directory that has several datacenters."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import asdict, replace
+
+from cli.cluster.datacenters import PORT_STEP, Datacenters, Target, full_name, plans_of, remove_all, write_plans
+from cli.cluster.layout import Layout, Plan
+from cli.cluster.ports import PortsInUse, free_offset, require_free_ports
+from cli.cluster.processes import DEAD, PAUSED, forget_children
+from cli.errors import CliError
+from cli.output import echo, note, print_json, print_table
+
+
+def create(layout: Layout, plan: Plan, count: int, *, auto_ports: bool) -> None:
+    """Write the files of ``count`` datacenters that each follow ``plan``. Raises :class:`CliError`."""
+    steps = [PORT_STEP * number for number in range(len(plans_of(plan, count)))]
+    if taken := sorted(layout.directory.glob("dc?/cluster.*")):
+        raise CliError(f"{taken[0].parent} already holds a cluster. Choose another -dir")
+    if auto_ports:
+        plan = replace(plan, port_offset=free_offset(plan.servers, plan.clients, standard=False, steps=steps))
+    try:
+        write_plans(layout, plans_of(plan, count))
+        for supervisor in Datacenters(layout).supervisors.values():
+            require_free_ports(supervisor.config.nodes.values())
+    except CliError as error:
+        remove_all(layout)  # the next attempt may choose other ports
+        if isinstance(error, PortsInUse):
+            raise PortsInUse(f"{error}. For free ports, use -port-offset auto") from None
+        raise
+
+
+def start(federation: Datacenters, targets: Sequence[Target], *, wait: bool = True) -> list[Target]:
+    """Start the nodes that are not running, and return them."""
+    supervisors = federation.supervisors.values()
+    try:
+        started = {item: item.start(name for owner, name in targets if owner is item) for item in supervisors}
+        is_whole = not federation.partitioned_nodes() and not any(item.missing_servers() for item in supervisors)
+        for supervisor, names in started.items():
+            if names and wait:
+                echo(f"Starting {', '.join(names)} in {supervisor.config.datacenter} …")
+                supervisor.wait_ready(names, lambda text: echo(f"  {text}"), leader=is_whole)
+        if wait and is_whole:
+            federation.wait_for_links()
+    finally:
+        forget_children()
+    return [(supervisor, name) for supervisor, names in started.items() for name in names]
+
+
+def up(federation: Datacenters, dir_argument: str) -> None:
+    """Start all datacenters, and print how to use them."""
+    if not start(federation, federation.find_all(federation.supervisors)):
+        echo(f"The datacenters in {federation.layout.directory} are already running.")
+    agents = {}
+    for name, supervisor in federation.supervisors.items():
+        clients = [node for node in supervisor.names if node not in supervisor.servers]
+        agents[name] = supervisor.http_addr((clients or supervisor.names)[0])
+        echo(f"{name}: Leader: {supervisor.leader() or '(none yet)'}.  Agent: {agents[name]}")
+    if (first := next(iter(agents.values()))) != "127.0.0.1:8500":
+        echo(f"  export LICTOR_HTTP_ADDR={first}")
+    _note_faults(federation, dir_argument)
+    echo(f"Next: lictor members -wan; lictor cluster status{dir_argument}; lictor cluster down{dir_argument}")
+
+
+def status(federation: Datacenters, dir_argument: str, *, as_json: bool) -> int:
+    """Print the nodes and links of all datacenters; return 1 if a node is not running."""
+    nodes = [(name, node) for name, supervisor in federation.supervisors.items() for node in supervisor.status()]
+    links = [(name, link) for name, rows in federation.links().items() for link in rows]
+    if as_json:
+        node_rows = [asdict(node) | {"datacenter": name} for name, node in nodes]
+        link_rows = [
+            {"name": link["Datacenter"], "role": "link", "state": link["State"], "datacenter": name}
+            for name, link in links
+        ]
+        print_json([*node_rows, *link_rows])
+    else:
+        rows = [
+            (f"{o.name}.{name}", o.role, o.pid or "-", o.state, o.raft, o.term or "-", o.applied or "-", o.http)
+            for name, o in nodes
+        ]
+        print_table(("Node", "Role", "Pid", "State", "Raft", "Term", "Applied", "HTTP"), rows)
+        if links:
+            echo()
+            print_table(
+                ("From", "To", "Link", "RTT"),
+                [
+                    (name, link["Datacenter"], link["State"], f"{link['RTTMs']:.1f} ms" if link["RTTMs"] else "-")
+                    for name, link in links
+                ],
+            )
+        _note_faults(federation, dir_argument)
+    return int(any(node.state == DEAD for _, node in nodes))
+
+
+def _note_faults(federation: Datacenters, dir_argument: str) -> None:
+    """Print how to undo the faults that are in effect."""
+    states = {full_name(item): item[0].state(item[1]) for item in federation.find_all(federation.supervisors)}
+    if DEAD in states.values():
+        note(f"To start the dead nodes: lictor cluster up{dir_argument}")
+    if paused := [name for name, state in states.items() if state == PAUSED]:
+        note(f"To resume the paused nodes: lictor cluster resume {' '.join(paused)}{dir_argument}")
+    if partitioned := federation.partitioned_nodes():
+        note(
+            f"Partitioned from the other nodes: {', '.join(partitioned)}. To undo it: lictor cluster heal{dir_argument}"
+        )
