@@ -375,8 +375,15 @@ class JoinWan(OperatorRpc[str], frozen=True):
     """A join token of that datacenter; if empty, the shared key is used."""
 
 
-class RemoveDatacenter(OperatorRpc[str], frozen=True):
-    """Remove a datacenter from the federation, by its name or that of a server, and return its name."""
+class Removal(TypedDict):
+    """The datacenter that a removal affected. ``Removed`` is false if it only lost one of its servers."""
+
+    Datacenter: str
+    Removed: bool
+
+
+class RemoveDatacenter(OperatorRpc[Removal], frozen=True):
+    """Remove a datacenter from the federation, or ``SERVER.DATACENTER`` of one that is down."""
 
     rpc_name = "federation.remove"
     name: Text

@@ -101,6 +101,5 @@ def _note_faults(federation: Datacenters, dir_argument: str) -> None:
     if paused := [name for name, state in states.items() if state == PAUSED]:
         note(f"To resume the paused nodes: lictor cluster resume {' '.join(paused)}{dir_argument}")
     if partitioned := federation.partitioned_nodes():
-        note(
-            f"Partitioned from the other nodes: {', '.join(partitioned)}. To undo it: lictor cluster heal{dir_argument}"
-        )
+        undo = f"lictor cluster heal{dir_argument}"
+        note(f"Partitioned from the other nodes: {', '.join(partitioned)}. To undo it: {undo}")

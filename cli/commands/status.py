@@ -198,7 +198,9 @@ def force_leave(args: Args) -> None:
     name = args.positional[0]
     if args.boolean("wan"):
         response = Api.of(args).put(f"/v1/agent/force-leave/{quote(name)}", params={"wan": "1"})
-        echo(f"Removed from the federation: datacenter {_datacenter_of(response.headers)}")
+        datacenter = _datacenter_of(response.headers)
+        is_one_server = "X-Lictor-Still-Member" in response.headers
+        echo(f"Removed from the federation: {name if is_one_server else f'datacenter {datacenter}'}")
         return
     params = {"prune": ""} if args.boolean("prune") else {}
     if Api.of(args).put(f"/v1/agent/force-leave/{quote(name)}", params=params).headers.get("X-Lictor-Still-Member"):

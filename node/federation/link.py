@@ -12,7 +12,7 @@ from collections.abc import Callable
 from node.config import SERVER
 from node.errors import NodeError, NoPath, OtherCluster, Refused, TimedOut, Unreachable
 from node.federation.api import DOWN, UP
-from node.federation.messages import PING, REMOVED, Pong
+from node.federation.messages import PING, REMOVED, Pong, peer_name
 from node.operator_rpcs import LinkServerStatus, LinkStatus
 from node.protocol import decode
 from node.rpc.client import ClientConnection, dial
@@ -31,11 +31,6 @@ DIAL_TIMEOUT_S = 3.0
 RETRY_S_MIN, RETRY_S_MAX = 0.05, 2.0
 RTT_WEIGHT = 0.25
 """The weight of a new sample in the moving average of the round-trip time."""
-
-
-def peer_name(server: str, datacenter: str) -> str:
-    """Return the name of another datacenter's server, as in ``members -wan``."""
-    return f"{server}.{datacenter}"
 
 
 class _RemoteServer:

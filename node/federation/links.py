@@ -18,12 +18,12 @@ from node import protocol
 from node.config import SERVER
 from node.errors import BadRequest, NodeError, NoPath, PkiError, Refused
 from node.federation.api import UP
-from node.federation.link import OutgoingLink, peer_name
+from node.federation.link import OutgoingLink
 from node.federation.local_cluster import LocalCluster
-from node.federation.membership import after_update, removed_error, tombstone, without_indexes
-from node.federation.messages import PING, UPDATE, Membership, Pong
+from node.federation.membership import after_removal, after_update, removed_error, without_indexes
+from node.federation.messages import PING, UPDATE, Membership, Pong, peer_name
 from node.federation.serving import RemoteCalls
-from node.operator_rpcs import LinkStatus
+from node.operator_rpcs import LinkStatus, Removal
 from node.protocol import decode, encode
 from node.rpc.client import ClientConnection
 from node.rpc.listener import LinkEndpoint
@@ -201,37 +201,16 @@ class Links:
                 raise Refused(f"the link to {link.name} was changed concurrently: try again", http_status=409)
         return b""
 
-    async def remove(self, name: str) -> str:
-        """Remove a datacenter, given its name or ``SERVER.DATACENTER``; return its name. Raises Refused."""
-        rows, wanted = await self._local.current_rows(), name.lower()
-        row = rows.get(wanted) or next(
-            (
-                row
-                for row in rows.values()
-                for item in row.servers
-                if peer_name(item.name, row.name).lower() == wanted
-            ),
-            None,
-        )
-        if row is None:
-            own = self._local.config.datacenter
-            advice = (
-                f"to remove {own} itself, run this in another datacenter; to remove one of its servers, omit -wan"
-                if own.lower() in (wanted, wanted.rpartition(".")[2])
-                else "`lictor members -wan` lists the servers of all datacenters"
-            )
-            raise Refused(f"agent: No node found with name {name[:300]!r}: {advice}", http_status=500)
-        if row.key != wanted and (link := self._outgoing.get(row.key)) is not None and link.is_up:
-            raise Refused(
-                f"datacenter {row.name} is reachable, and maintains its own list of servers: remove the server "
-                f"there, or remove the whole datacenter with lictor force-leave -wan {row.name}",
-                http_status=409,
-            )
-        if not row.removed:
-            if not await self._local.write(tombstone(row), row):
-                raise Refused(f"the link to {row.name} was changed concurrently: try again", http_status=409)
-            log.warning("federation: datacenter %s was removed from the federation", row.name)
-        return row.name
+    async def remove(self, name: str) -> Removal:
+        """Remove a datacenter, or ``SERVER.DATACENTER`` of one that is down. Raises Refused."""
+        rows = await self._local.current_rows()
+        reachable = {key for key, link in self._outgoing.items() if link.is_up}
+        link = after_removal(self._local.config.datacenter, rows, name, reachable)
+        if not await self._local.write(link, rows.get(link.key)):
+            raise Refused(f"the link to {link.name} was changed concurrently: try again", http_status=409)
+        if link.removed:
+            log.warning("federation: datacenter %s was removed from the federation", link.name)
+        return {"Datacenter": link.name, "Removed": link.removed}
 
     def without_node_ca(self) -> list[str]:
         """On the leader: return the datacenters that have not acknowledged the current node CAs."""

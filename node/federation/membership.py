@@ -6,12 +6,12 @@ has rejoined; `Link.generation` orders those events.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from msgspec.structs import replace
 
 from node.errors import Refused
-from node.federation.messages import REMOVED, SAME_CLUSTER, Membership
+from node.federation.messages import REMOVED, SAME_CLUSTER, Membership, peer_name
 from raftstate.model.link import Link, link_problem
 
 Rows = Mapping[str, Link]
@@ -63,9 +63,36 @@ def after_update(own: Link, rows: Rows, update: Membership) -> list[Link]:
     return [link for link in changes if not link_problem(link)]
 
 
-def tombstone(link: Link) -> Link:
-    """Return the row of a datacenter after its removal."""
-    return replace(link, generation=link.generation + 1, removed=True)
+def after_removal(own: str, rows: Rows, name: str, reachable: Collection[str]) -> Link:
+    """Return the row that ``force-leave -wan NAME`` changes. Raises Refused.
+
+    A datacenter's name removes it. ``SERVER.DATACENTER`` removes one server of a datacenter that is not
+    ``reachable``, and the datacenter with its last server, as in Consul.
+    """
+    wanted = name.lower()
+    if (row := rows.get(wanted)) is not None:
+        return _tombstone(row)
+    for row in rows.values():
+        others = tuple(item for item in row.servers if peer_name(item.name, row.name).lower() != wanted)
+        if others == row.servers:
+            continue
+        if row.key in reachable:
+            raise Refused(
+                f"datacenter {row.name} is reachable, and maintains its own list of servers: remove the server "
+                f"there, or remove the whole datacenter with lictor force-leave -wan {row.name}",
+                http_status=409,
+            )
+        return replace(row, servers=others) if others else _tombstone(row)
+    advice = (
+        f"to remove {own} itself, run this in another datacenter; to remove one of its servers, omit -wan"
+        if own.lower() in (wanted, wanted.rpartition(".")[2])
+        else "`lictor members -wan` lists the servers of all datacenters"
+    )
+    raise Refused(f"agent: No node found with name {name[:300]!r}: {advice}", http_status=500)
+
+
+def _tombstone(link: Link) -> Link:
+    return link if link.removed else replace(link, generation=link.generation + 1, removed=True)
 
 
 def removed_error(name: str) -> Refused:

@@ -23,6 +23,11 @@ hops: ContextVar[int] = ContextVar("hops", default=0)
 """How many links the request that the current task serves has crossed."""
 
 
+def peer_name(server: str, datacenter: str) -> str:
+    """Return the name of another datacenter's server, as in ``members -wan``."""
+    return f"{server}.{datacenter}"
+
+
 class _Body(msgspec.Struct, frozen=True, array_like=True):
     pass
 

@@ -12,7 +12,7 @@ from node import protocol
 from node.backend import Backend
 from node.errors import NoPath, PkiError
 from node.federation.local_cluster import LocalCluster
-from node.operator_rpcs import FederationStatus, GetFederation, JoinWan, RemoveDatacenter
+from node.operator_rpcs import FederationStatus, GetFederation, JoinWan, Removal, RemoveDatacenter
 from node.rpc.client import ClientConnection
 from node.rpc.listener import LinkEndpoint
 from node.rpc.server import Call, Methods, Streaming, Unary
@@ -174,6 +174,6 @@ class Federation:
         self._sync()  # so that the caller's next request finds the link
         return name
 
-    async def remove(self, request: RemoveDatacenter) -> str:
-        """Remove a datacenter from the federation; return its name."""
+    async def remove(self, request: RemoveDatacenter) -> Removal:
+        """See `Links.remove`."""
         return await self._links.remove(request.name)

@@ -323,8 +323,9 @@ async def force_leave(ctx: Context, request: web.Request) -> web.StreamResponse:
     """
     name = request.match_info["node"]
     if _is_wan(request):
-        removed = await call_operator(ctx.backend, RemoveDatacenter(path_part(request, "node", "datacenter")))
-        return empty({"X-Lictor-Datacenter": removed})
+        removal = await call_operator(ctx.backend, RemoveDatacenter(path_part(request, "node", "datacenter")))
+        remains = {} if removal["Removed"] else {STILL_MEMBER_HEADER: "the datacenter has other servers"}
+        return empty({"X-Lictor-Datacenter": removal["Datacenter"], **remains})
     catalog = await ctx.backend.query("catalog.node", {"node": name})
     if catalog.raw is None:
         raise HttpError(500, f"agent: No node found with name '{name}'")
