@@ -26,7 +26,12 @@ def test_cluster_up_runs_two_datacenters(tmp_path: Path, capsys: pytest.CaptureF
     directory = tmp_path / "data"
 
     def cluster(*arguments: str, exit_code: int = 0) -> str:
-        assert main(["cluster", arguments[0], "-dir", str(directory), *arguments[1:]]) == exit_code
+        command = ["cluster", arguments[0], "-dir", str(directory), *arguments[1:]]
+        if arguments[0] in ("up", "start"):  # the nodes must not be children of this process
+            done = subprocess.run([sys.executable, "-P", "-m", "cli", *command], capture_output=True, text=True)
+            assert done.returncode == exit_code, done.stderr
+            return done.stdout + done.stderr
+        assert main(command) == exit_code
         return "".join(capsys.readouterr())
 
     def links() -> list[str]:
