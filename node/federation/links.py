@@ -145,8 +145,8 @@ class Links:
 
     @property
     def all_up(self) -> bool:
-        """Whether every link is up."""
-        return all(link.is_up for link in self._outgoing.values())
+        """Whether there are links, and all are up."""
+        return bool(self._outgoing) and all(link.is_up for link in self._outgoing.values())
 
     # -- incoming --------------------------------------------------------------------------------------------------
 

@@ -40,8 +40,9 @@ def after_join(own: Link, rows: Rows, other: Membership, *, explicit: bool) -> L
                 http_status=409,
             )
     old = rows.get(link.key)
-    if old is not None and old.removed and old.cluster_id == link.cluster_id and not explicit:
-        raise removed_error(link.name)
+    for row in () if explicit else (*rows.values(), *other.links):
+        if row.removed and (row.key, row.cluster_id) in ((link.key, link.cluster_id), (own.key, own.cluster_id)):
+            raise removed_error(row.name)
     generation = 0 if old is None else old.generation + old.removed
     return replace(without_indexes(link), generation=generation, removed=False)
 

@@ -171,7 +171,7 @@ class WanJoin:
         return other.own.name
 
     async def retry_join(self, all_links_up: Callable[[], bool]) -> None:
-        """Join the configured addresses, and again whenever a link is down: its servers or CA may have changed."""
+        """Join the configured addresses, and again while a link is down or lost, as after restoring a snapshot."""
         settings = self._local.config.federation
         loop = asyncio.get_running_loop()
         started_at, delay_s, has_joined, reported = loop.time(), RETRY_S_MIN, False, ""

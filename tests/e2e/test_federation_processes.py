@@ -28,7 +28,9 @@ def test_cluster_up_runs_two_datacenters(tmp_path: Path, capsys: pytest.CaptureF
     def cluster(*arguments: str, exit_code: int = 0) -> str:
         command = ["cluster", arguments[0], "-dir", str(directory), *arguments[1:]]
         if arguments[0] in ("up", "start"):  # the nodes must not be children of this process
-            done = subprocess.run([sys.executable, "-P", "-m", "cli", *command], capture_output=True, text=True)
+            done = subprocess.run(
+                [sys.executable, "-P", "-m", "cli", *command], capture_output=True, text=True, check=False
+            )
             assert done.returncode == exit_code, done.stderr
             return done.stdout + done.stderr
         assert main(command) == exit_code

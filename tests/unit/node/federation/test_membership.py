@@ -28,6 +28,8 @@ def test_the_later_of_a_removal_and_a_join_wins() -> None:
     assert after_update(DC1, rows, Membership(DC2, (DC3,))) == []
     with pytest.raises(Refused, match="was removed"):
         after_join(DC1, rows, Membership(DC3), explicit=False)
+    with pytest.raises(Refused, match="dc3 was removed"):
+        after_join(DC3, {}, Membership(DC1, (removed,)), explicit=False)
     rejoined = after_join(DC1, rows, Membership(DC3), explicit=True)
     assert after_update(DC1, rows, Membership(DC2, (rejoined,))) == [rejoined]
 

@@ -27,7 +27,7 @@ async def test_only_writes_that_may_change_permissions_delay_a_token_check() -> 
     replica = SimpleNamespace(
         machine=StateMachine(), watches=Watches(), applied_index=5, reads=SimpleNamespace(barrier=barrier)
     )
-    backend = ServerBackend(cast(Any, replica), cast(Any, FarAhead()), node="s1")
+    backend = ServerBackend(cast(Any, replica), cast(Any, FarAhead()), node="s1", datacenter="dc1")
     await backend.apply(c.KVSet("a", b""))
     assert backend.query_now("kv.get", {"key": "a"}) is None, "older than the key that was written here"
     assert backend.query_now("acl.resolve", {}) is not None
