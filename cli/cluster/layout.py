@@ -151,6 +151,7 @@ class Plan:
         ]
         if self.join is not None:
             lines += [
+                'primary_datacenter = "dc1"',
                 "",
                 "[federation]",
                 f'key_file = "../{FEDERATION_KEY}"',
