@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import socket
-from collections.abc import Mapping
+from email.message import Message
 from typing import Any
 
 from cli.client import API_FLAGS, READ_FLAGS, Api, quote
@@ -208,11 +208,11 @@ def force_leave(args: Args) -> None:
     echo(f"Removed from the cluster: {name}")
 
 
-def _datacenter_of(headers: Mapping[str, str]) -> str:
+def _datacenter_of(headers: Message) -> str:
     """Return the datacenter that a WAN request affected. Older agents accept such requests without acting."""
     if "X-Lictor-Datacenter" not in headers:
         raise CliError("this agent runs a release without WAN federation: upgrade it")
-    return headers["X-Lictor-Datacenter"]
+    return str(headers["X-Lictor-Datacenter"])
 
 
 def _join_wan(args: Args) -> None:

@@ -305,11 +305,13 @@ async def join(ctx: Context, request: web.Request) -> web.StreamResponse:
     Otherwise it is accepted for compatibility: nodes find each other through the cluster configuration.
     """
     address = path_part(request, "address", "address")
+    body = await body_as(ctx, request, JoinBody, optional=True)
     if not _is_wan(request):
+        if body.join_token:
+            raise HttpError(400, "JoinToken needs ?wan=1: a host joins with its token when its agent starts")
         return empty()
     if not ctx.agent.options.is_server:
         raise HttpError(500, "Must be a server to join WAN cluster: point -http-addr at a server")
-    body = await body_as(ctx, request, JoinBody, optional=True)
     if body.join_token:  # the token may come from any cluster, which is then trusted like one that has the key
         require_permissions(request, Permission("operator", WRITE))
     return empty({"X-Lictor-Datacenter": await call_operator(ctx.unfiltered, JoinWan(address, body.join_token))})

@@ -256,7 +256,7 @@ def test_a_partition_is_shown_until_healed_and_does_not_block_commands(
     layout.partition.parent.mkdir(exist_ok=True)
     waits: list[bool] = []
     monkeypatch.setattr(Supervisor, "state", lambda self, name: RUNNING)
-    monkeypatch.setattr(Supervisor, "_block", lambda *_arguments, **_options: None)
+    monkeypatch.setattr(Supervisor, "block", lambda *_arguments, **_options: None)
     monkeypatch.setattr(Supervisor, "start", lambda self, names: names)
     monkeypatch.setattr(Supervisor, "wait_ready", lambda *_arguments, leader: waits.append(leader))
     where = ["-dir", str(tmp_path)]
