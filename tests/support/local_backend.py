@@ -137,6 +137,8 @@ class LocalBackend:
         """Run the operator commands that make sense for a single process."""
         if rpc_name == "status.leader":
             return self._address
+        if rpc_name == rpcs.GetFederation.rpc_name:
+            return {"Datacenter": "dc1", "Server": self._node, "Links": []}
         if rpc_name == "acl.write":
             asked = rpcs.decode_rpc(rpcs.WriteAcl, params or {})
             command = decode_write(asked, self.secrets)

@@ -13,7 +13,6 @@ from msgspec.structs import replace
 
 from node.access.permissions import Permission
 from node.errors import NodeError
-from node.federation import api as federation
 from node.http.context import AGENT_READ, AGENT_WRITE, FILTER, OPERATOR_READ, OPERATOR_WRITE, Context, Routes
 from node.http.endpoints.agent_stats import stats_of
 from node.http.errors import HttpError, NotFound, NotSupported
@@ -256,7 +255,9 @@ async def members_(ctx: Context, request: web.Request) -> web.StreamResponse:
         visible_members = [
             replace(server, name=f"{server.name}.{ctx.agent.options.datacenter}") for server in servers
         ]
-        others = [item for link in await federation.links(ctx.unfiltered) for item in wan_members(link)]
+        if (federated := await try_operator(ctx, GetFederation())) is None:
+            warn("no server has reported its links, so other datacenters are not listed")
+        others = [item for link in (federated["Links"] if federated else ()) for item in wan_members(link)]
         visible_members += [member for node, member in others if ctx.may_read("node", node)]
         hidden = hidden or not all(ctx.may_read("node", node) for node, _ in others)
     return json_response(filtered(visible_members, options, MemberRow), headers=filtered_by_acls(hidden))

@@ -15,7 +15,7 @@ GZIP = {"Content-Encoding": "gzip"}
 SAYS_NOTHING = {
     "/v1/session/create", "/v1/acl/bootstrap", "/v1/acl/token/{id}/clone", "/v1/operator/join-token",
     "/v1/acl/templated-policy/preview/{name:.+}", "/v1/agent/connect/answer/{id:.*}", "/v1/operator/debug/partition",
-    "/v1/acl/token", "/v1/mesh/simulate",
+    "/v1/acl/token", "/v1/mesh/simulate", "/v1/agent/join/{address:.*}",
 }  # fmt: skip
 """Where an empty body asks for what is usual."""
 
