@@ -55,7 +55,7 @@ class _StateChanged(Exception):
 
 
 class Replicator:
-    """Replicates from one primary, for as long as this server is the leader."""
+    """Replicates from one primary, while this server is the leader and its store is not replaced."""
 
     def __init__(
         self,
@@ -74,8 +74,6 @@ class Replicator:
         self._local, self._links, self._sealing, self._write = local, links, sealing, write
         self._batch_bytes_max = min(BATCH_BYTES_MAX, command_bytes_max // 2)
         self._replace = replace
-        self._indexed: ReplicationState | None = None
-        """The stored state that ``progress.index`` continues. Restoring a backup replaces that state."""
         self._has_read_all = False
         self.progress = Progress()
 
@@ -118,7 +116,7 @@ class Replicator:
             await self._store(state, changes, update.index)
         if progress.is_failing or not progress.last_success:
             log.info("replication: up to date with the primary datacenter %s", source)
-        progress.index, self._indexed = update.index, local.state
+        progress.index = update.index
         progress.last_success, progress.is_failing, progress.conflicts = _now(), False, []
         if is_handover:
             promoted = roles.promoted(local.state, local.name, update.primary.epoch, update.index)
@@ -126,7 +124,7 @@ class Replicator:
 
     async def _fetch(self, state: ReplicationState) -> Update:
         local = self._local
-        since = 0 if state.is_switching else self.progress.index if state is self._indexed else state.source_index
+        since = 0 if state.is_switching else self.progress.index or state.source_index
         wait_s = POLL_WAIT_S if self.progress.last_success and not self.progress.is_failing else 0.0
         connection = await self._links.connect(state.primary.datacenter)
 
@@ -163,6 +161,7 @@ class Replicator:
                 "overwrite them, run `lictor operator federation replicate -replace`",
                 http_status=409,
             )
+        self.progress.index = 0
         started = roles.starting(state, update.primary, update.cluster, local.cluster_id, local.store.index)
         await self._apply(SetReplicationState(started, state.modify_index))
         return local.state

@@ -27,6 +27,7 @@ from raftstate.model.replication import ReplicationState
 from raftstate.state.commands import Command
 from raftstate.state.replication import STATE
 from raftstate.state.replication_tables import DiscardedChanges, is_secondary
+from raftstate.state.store import Store
 
 log = logging.getLogger("lictor.replication")
 
@@ -58,8 +59,8 @@ class Replication:
         )
         self._progress = Progress()
         self._leader_tasks: list[asyncio.Task[None]] = []
-        self._running_for: tuple[int, str] | None = None
-        """The rank of the primary that the leader's tasks were started for."""
+        self._running_for: tuple[tuple[int, str], Store] | None = None
+        """The primary's rank and the store that the leader's tasks were started for. A restore replaces the store."""
         self._tasks = Tasks("replication")
         self._wake = asyncio.Event()
         self.forwarder = WriteForwarder(local, links, sealing)
@@ -76,9 +77,9 @@ class Replication:
             while True:
                 self._wake.clear()
                 is_active = local.backend.replica.is_leader and local.takes_part
-                rank = local.state.primary.rank if is_active else None
-                if rank != self._running_for:
-                    self._running_for = rank
+                current = (local.state.primary.rank, local.store) if is_active else None
+                if current != self._running_for:
+                    self._running_for = current
                     self._restart()
                 await self._wake.wait()
         finally:

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from cli.main import main
 from node.acl_tokens import hash_secret
+from node.operator_rpcs import JoinWan, RemoveDatacenter
 from node.replication import source
 from raftstate.model.acl import Token
 from raftstate.state import commands as c
@@ -220,6 +221,15 @@ async def test_a_new_leader_continues_and_a_change_reads_only_that_object(
     assert set(sent) == {("config-entries", "service-defaults", "after-transfer")}
 
 
+@pytest.mark.parametrize("restored", ["dc1", "dc2"])
+async def test_the_copy_is_correct_after_either_side_restores_a_backup(fed: Federation, restored: str) -> None:
+    backup = (await fed[restored].request("GET", "/v1/snapshot")).body
+    await fed["dc2"].put("/v1/config", defaults(f"after-{restored}"))
+    await fed[restored].put("/v1/snapshot", backup)
+    await responds(fed["dc2"], f"/v1/config/service-defaults/after-{restored}", 404 if restored == "dc1" else 200)
+    await fed["dc2"].put("/v1/config", defaults(f"restored-{restored}"))
+
+
 async def test_a_secondary_restarts_and_serves_without_the_primary(fed: Federation) -> None:
     primary, secondary = fed["dc1"], fed["dc2"]
     await primary.stop()
@@ -278,6 +288,20 @@ async def test_a_new_secondary_with_its_own_objects_asks_before_it_replaces_them
 
         await until(accepts_writes)
         assert (await primary.request("GET", "/v1/config/service-defaults/independent")).status == 404
+
+
+async def test_a_primary_that_lost_its_data_does_not_empty_the_secondary(tmp_path: Path) -> None:
+    async with federation(tmp_path, settings={"dc2": PRIMARY_IS_DC1}) as fed:
+        await reaches(fed["dc2"], "replicating")
+        await fed["dc2"].put("/v1/config", defaults("web"))
+        await fed["dc1"].stop()
+        await fed["dc2"].backend().operator(RemoveDatacenter.rpc_name, {"name": "dc1"})
+        rebuilt = fed.add("rebuilt", name="dc1")
+        await rebuilt.start()
+        await rebuilt.backend().operator(JoinWan.rpc_name, {"address": fed["dc2"].config.servers()[0].rpc_endpoint})
+        assert (await reaches(fed["dc2"], "blocked"))["Conflicts"] == ["service-defaults web"]
+        await lictor(fed["dc2"], "operator federation promote")
+        await responds(rebuilt, "/v1/config/service-defaults/web", 200)
 
 
 async def test_a_primary_shares_its_acls_only_by_agreement(tmp_path: Path) -> None:
