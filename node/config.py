@@ -11,7 +11,7 @@ from typing import Annotated, Final, Literal
 
 import msgspec
 
-from node.config_reader import Address, Addresses, Domain, Domains, File, Setting, domain, proxy_url
+from node.config_reader import Address, Addresses, Domain, Domains, File, Setting, api_url, domain, proxy_url
 from node.config_workloads import Workloads
 from node.errors import ConfigErrors
 from raftstate.model.address import host_port
@@ -117,7 +117,7 @@ class FederationSettings(msgspec.Struct, frozen=True):
     enabled: bool = True
     """If false, the servers neither join nor accept other datacenters. Existing links keep working."""
     retry_join: tuple[str, ...] = ()
-    """``HOST`` or ``HOST:PORT`` of servers in other datacenters. One that responds is enough."""
+    """``HOST`` or ``HOST:PORT`` of servers in other datacenters, or auto-join entries. One address is enough."""
     retry_interval_s: Annotated[float, Setting(0.1, 86400)] = 30.0
     retry_max: Annotated[int, Setting(0, 1_000_000_000)] = 0
     """The number of intervals after which a server stops trying to join; 0 for no limit."""
@@ -125,6 +125,18 @@ class FederationSettings(msgspec.Struct, frozen=True):
     """File with the key that all datacenters share, from ``lictor keygen``; if empty, ``encrypt`` is used."""
     open_on_loopback: bool = False
     """Whether local clusters on this host may join without a key, as ``-dev`` servers do."""
+
+
+class ConsulFallbackSettings(msgspec.Struct, frozen=True):
+    """``[consul_fallback]``: the Consul agent that serves the datacenters that are not federated with this one."""
+
+    address: Annotated[str, Setting(read=api_url)] = ""
+    """The URL of its HTTP API; empty for none."""
+    ca_file: File = ""
+    """The CAs that verify its certificate; if empty, the system's."""
+    cert_file: File = ""
+    """The client certificate to present to it."""
+    key_file: File = ""
 
 
 class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
@@ -138,6 +150,8 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The address at which other nodes reach this one; also its address in the catalog."""
     advertise_address_wan: Address = ""
     """The address at which other datacenters reach this node; empty if it is `advertise_address`."""
+    tagged_addresses: Annotated[dict[str, str], Setting(consul="tagged_addresses")] = {}
+    """More addresses for the node's row in the catalog. The advertise addresses set ``lan`` and ``wan``."""
     wan_port: int = 0
     """The port on which a server accepts joins from other datacenters, in addition to `rpc_port`."""
     rpc_port: int
@@ -228,6 +242,8 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Whether listing keys requires the ``list`` permission on their prefix."""
     acme_proxy: Annotated[str, Setting(read=proxy_url)] = ""
     """The HTTP proxy through which servers reach ACME CAs; empty for none."""
+    translate_wan_addrs: Annotated[bool, Setting(consul="translate_wan_addrs")] = False
+    """Whether DNS and the API return the WAN addresses of other datacenters' nodes and services."""
     fault_injection: bool = False
     log_level: Literal["debug", "info", "warning", "error"] = "info"
     leaf_ttl_s: Annotated[float, Setting(LEAF_TTL_S_MIN, YEAR_S, "connect.ca_config.leaf_cert_ttl")] = 72 * 3600.0
@@ -240,6 +256,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Maps a section name to the name that this host's node was started with, if they differ."""
     workloads: Workloads = Workloads()
     federation: FederationSettings = FederationSettings()
+    consul_fallback: ConsulFallbackSettings = ConsulFallbackSettings()
 
     def servers(self) -> tuple[NodeConfig, ...]:
         """The servers, in the file's order."""

@@ -13,11 +13,14 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from node.auto_join.errors import AutoJoinError
+from node.auto_join.sources import is_source, parse_source
 from node.config import (
     ANY_ADDRESS,
     CLIENT,
     SERVER,
     ClusterConfig,
+    ConsulFallbackSettings,
     DnsSettings,
     FederationSettings,
     Limits,
@@ -69,6 +72,7 @@ def read_tables(document: Mapping[str, Any], path: Path, renamed: Mapping[str, s
     nodes: dict[str, NodeConfig] = {}
     preset = {"path": path.absolute(), **parts, "dns": _dns(top), "nodes": nodes, "renamed": dict(renamed)}
     preset |= {"workloads": Workloads(), "federation": top.table("federation").read(FederationSettings)}
+    preset["consul_fallback"] = _consul_fallback(top)
     config = top.table("cluster").read(
         ClusterConfig, preset, {"tls_dir": lambda cluster: cluster["data_dir"] / "tls"}
     )
@@ -158,6 +162,16 @@ def _node(name: str, table: TableReader, cluster: ClusterConfig) -> NodeConfig:
     return node
 
 
+def _consul_fallback(top: TableReader) -> ConsulFallbackSettings:
+    table = top.table("consul_fallback")
+    settings = table.read(ConsulFallbackSettings)
+    if (settings.ca_file or settings.cert_file) and not settings.address.startswith("https:"):
+        table.add_error("address", "must begin with https:// if ca_file or cert_file is set")
+    if bool(settings.cert_file) != bool(settings.key_file):
+        table.add_error("cert_file", "must be set together with key_file")
+    return settings
+
+
 def _check_node(node: NodeConfig, table: TableReader, *, has_acls: bool) -> None:
     if node.role == CLIENT and "rpc_port" in table.values:
         table.add_error("rpc_port", "a client does not listen for RPC: remove the key")
@@ -233,6 +247,11 @@ def _check_cluster(config: ClusterConfig, problems: list[str]) -> None:
         problems.append('nodes: none has role = "server"; a cluster needs 1, 3 or 5')
     elif all(node.join for node in config.servers()):
         problems.append("nodes: every server has join = true; remove it from the servers that bootstrap the cluster")
+    for entry in filter(is_source, config.federation.retry_join):
+        try:
+            parse_source(entry)
+        except AutoJoinError as error:
+            problems.append(f"federation.retry_join: {error}")
     if config.federation.retry_join and not config.federation.enabled:
         problems.append("federation.retry_join: cannot be used while federation is disabled: remove one of the keys")
     if config.federation.open_on_loopback and not all(is_loopback(node.bind_address) for node in config.servers()):

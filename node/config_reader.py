@@ -22,6 +22,7 @@ from raftstate.model.suggestions import most_similar
 
 S = TypeVar("S", bound=msgspec.Struct)
 _HOST = re.compile(r"[A-Za-z0-9]([A-Za-z0-9.-]{0,251}[A-Za-z0-9])?")
+_API_URL = re.compile(rf"https?://(?:{_HOST.pattern}|\[[0-9A-Fa-f:.]+\])(?::(?P<port>[0-9]{{1,5}}))?")
 
 
 class TableReader:
@@ -172,6 +173,17 @@ def proxy_url(table: TableReader, key: str, default: str) -> str:
         table.add_error(key, f"must be an address like http://proxy.example:3128, not {without_password(value)!r}")
         return default
     return value
+
+
+def api_url(table: TableReader, key: str, default: str) -> str:
+    """The optional URL of an HTTP API, without a path. ``HOST:PORT`` means plain HTTP."""
+    value = text(table, key, default).rstrip("/")
+    url = value if "://" in value or not value else f"http://{value}"
+    match = _API_URL.fullmatch(url)
+    if value and not (match and 0 < int(match["port"] or 1) < 65536):
+        table.add_error(key, f"must be a URL like https://consul.example:8501, not {without_password(url)!r}")
+        return default
+    return url
 
 
 def domains(table: TableReader, key: str, default: object) -> tuple[str, ...]:

@@ -14,7 +14,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from node.auto_join.resolver import join_addresses
+from node.auto_join.resolver import JoinAddresses
 from node.auto_join.sources import describe
 from node.config import CLIENT, SERVER, ClusterConfig
 from node.config_file import read_tables
@@ -158,7 +158,7 @@ class ConsulStart:
             if joining.addresses or joining.bootstrap_expect:
                 entries = ", ".join(map(describe, joining.addresses))
                 log.info("join: %s is looking for its cluster at %s", self._agent.node, entries or "…")
-                async with join_addresses(joining.addresses, joining.interval_s) as addresses:
+                async with JoinAddresses(joining.addresses, joining.interval_s).followed() as addresses:
                     cluster = await port.discover(addresses, joining.attempts_max, joining.interval_s)
             else:
                 cluster = await self._wait_for_join(config, port)

@@ -23,6 +23,7 @@ from node.agent.options import AgentOptions
 from node.agent.renaming import Certificate
 from node.backend import Backend
 from node.config import ClusterConfig, DnsSettings, NodeConfig
+from node.consul_fallback.client import ConsulFallback
 from node.dns.server import DnsServer
 from node.errors import NodeError
 from node.http.app import create_app, create_runner
@@ -86,6 +87,8 @@ class HostServices:
                 data_dir=node.data_dir,
                 datacenter=config.datacenter,
                 wan_address=node.advertise_address_wan,
+                tagged_addresses=node.tagged_addresses,
+                translate_wan_addrs=config.translate_wan_addrs,
                 zone=node.zone,
                 meta=node.meta,
                 is_server=node.is_server,
@@ -106,6 +109,7 @@ class HostServices:
         self._grpc_tls: ssl.SSLContext | None = None
         self._cleanups: list[Callable[[], Any]] = []
         self._dns: list[DnsServer] = []
+        self._fallback: ConsulFallback | None = None
         self.access: AccessControl | None = None
         """Set if ACLs are enabled."""
 
@@ -126,6 +130,9 @@ class HostServices:
         if self._node_warnings is not None:
             agent.certificate_expires_at = self._node_warnings.certificate_expires_at
             self._tasks.spawn(self._report_warnings(agent, self._node_warnings))
+        if config.consul_fallback.address:
+            self._fallback = ConsulFallback(config.consul_fallback, config.datacenter, acl_enabled=config.acl_enabled)
+            self._cleanups.append(self._fallback.close)
         await self._serve_http(backend, agent, self.access)
         await self._serve_dns(backend, agent, self.access)
         await self._serve_xds(agent, self.access)
@@ -160,6 +167,7 @@ class HostServices:
             key_list_policy=config.acl_key_list_policy,
             on_leave=lambda: self._on_stop("an operator asked this node to leave"),
             on_reload=self._on_reload,
+            consul_fallback=self._fallback,
             allowed_hosts=frozenset(
                 (
                     *config.http_allowed_hosts,
@@ -190,7 +198,14 @@ class HostServices:
         if not node.dns_port:
             return
         for address in (node.dns_address, *node.dns_more_addresses):
-            dns = DnsServer(backend, agent, domain=self.config.dns_domain, settings=self.config.dns, access=access)
+            dns = DnsServer(
+                backend,
+                agent,
+                domain=self.config.dns_domain,
+                settings=self.config.dns,
+                access=access,
+                fallback=self._fallback,
+            )
             self._cleanups.append(dns.stop)
             self._dns.append(dns)
             await dns.start(address, node.dns_port)

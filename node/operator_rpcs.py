@@ -366,6 +366,17 @@ class GetFederation(OperatorRpc[FederationStatus], frozen=True):
     rpc_name = "federation.status"
 
 
+class ExecuteQuery(OperatorRpc[Any], frozen=True):
+    """Run a prepared query with failover, and return a `node.queries.failover.Execution`."""
+
+    rpc_name = "query.execute"
+    name: str
+    token: str
+    """The caller's token. The query's own token takes precedence."""
+    mode: str = "default"
+    connect: bool = False
+
+
 class JoinWan(OperatorRpc[str], frozen=True):
     """Federate with the datacenter of the server at ``HOST[:PORT]``, and return its name."""
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import datetime
 import time
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 from cli.client import API_FLAGS, DEFAULT_WAIT_S, Api
@@ -18,6 +18,7 @@ from cli.flags import Args, Commands, Flag, duration
 from cli.from_consul.archive import is_snapshot, read_snapshot
 from cli.from_consul.read import Source, read_content, read_unsupported
 from cli.from_consul.rows import NODE, QUERY, TOKEN, Content, Skipped, with_check_results
+from cli.from_consul.services_back import copy_services_back
 from cli.from_consul.write import write_changes
 from cli.output import Styled, echo, note, print_json, print_table
 from raftstate.chain import stored_kinds
@@ -49,6 +50,12 @@ commands = Commands()
         "delete keys, intentions, configuration entries and prepared queries that the old cluster does not have",
         switch=True,
     ),
+    Flag(
+        "services-back",
+        "instead of importing, register this cluster's services in the Consul cluster, for its other datacenters",
+        switch=True,
+    ),
+    Flag("remove-services-back", "instead of importing, remove what -services-back registered", switch=True),
     Flag("json", "print the report as JSON", switch=True),
     *API_FLAGS,
     example="-from http://consul.example:8500 -from-token-file old.token --dry-run",
@@ -63,6 +70,8 @@ def run(args: Args) -> int:
     """
     old: Source
     new = Api.of(args)
+    if args.boolean("services-back") or args.boolean("remove-services-back"):
+        return _services_back(args, new)
     if is_snapshot(args.text("from")):
         if args.boolean("watch"):
             raise UsageError("lictor import: -watch needs a running cluster, but -from is a file")
@@ -91,6 +100,31 @@ def run(args: Args) -> int:
     else:
         _report(source, written, skipped, dry_run=args.boolean("dry-run"))
     return 1 if any(item.failed for item in skipped) else 0
+
+
+def _services_back(args: Args, new: Api) -> int:
+    """Copy services to the old cluster, or remove the copies. Importing too would overwrite newer data."""
+    removes = args.boolean("remove-services-back")
+    flag = "remove-services-back" if removes else "services-back"
+    for other in ("dry-run", "prune", "json", *(("watch", "services-back") if removes else ())):
+        if args.boolean(other):
+            raise UsageError(f"lictor import: -{flag} cannot be used with -{other}")
+    if is_snapshot(args.text("from")):
+        raise UsageError(f"lictor import: -{flag} needs a running cluster, but -from is a file")
+    old = _source_api(args)
+    if not removes:
+        _require_distinct(old, new)
+    if args.boolean("watch"):
+        interval_s = args.seconds("every", DEFAULT_INTERVAL_S)
+        note(f"Registering services in {old.address} every {interval_s:g} s; stop with Ctrl-C")
+        code = _repeat(lambda: copy_services_back(old, new), interval_s)
+        note("The copies are no longer updated: remove them with -remove-services-back")
+        return code
+    changes, skipped = copy_services_back(old, None if removes else new)
+    _print_pass(changes, skipped)
+    if not changes and not skipped:
+        echo("Nothing to do.")
+    return 1 if skipped else 0
 
 
 def _source_api(args: Args) -> Api:
@@ -192,10 +226,15 @@ def _watch(args: Args, old: Api, new: Api) -> int:
     )
     _print_pass((), read_unsupported(old))
     note(f"Importing every {interval_s:g} s; stop with Ctrl-C once your clients have migrated")
+    return _repeat(importer.step, interval_s)
+
+
+def _repeat(step: Callable[[], tuple[list[Change], list[Skipped]]], interval_s: float) -> int:
+    """Run passes until the command is interrupted."""
     try:
         while True:
             try:
-                _print_pass(*importer.step())
+                _print_pass(*step())
             except CliError as error:
                 note(f"{_now()} {error}. Trying again in {interval_s:g} s")
             time.sleep(interval_s)

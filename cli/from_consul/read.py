@@ -19,6 +19,7 @@ from cli.commands.apply_rows import (
 )
 from cli.errors import Rejected
 from cli.from_consul.rows import (
+    COPY_META,
     METHOD,
     NODE,
     QUERY,
@@ -149,7 +150,9 @@ def _read_nodes(reader: _Reader, content: Content) -> None:
     if nodes is None or checks is None:
         return
     content.agents = agent_nodes(checks)
-    external = [node for node in nodes if node["Node"] not in content.agents]
+    external = [
+        node for node in nodes if node["Node"] not in content.agents and COPY_META not in (node.get("Meta") or {})
+    ]
 
     def fetch_details(node: Mapping[str, Any]) -> Any:
         services = reader.rows(NODE, f"/v1/catalog/node-services/{quote(node['Node'])}") or {}

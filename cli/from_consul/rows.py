@@ -17,6 +17,8 @@ from raftstate.model.auth_method import TYPES as AUTH_METHOD_TYPES
 
 TOKEN, QUERY, NODE = "token", "prepared query", "external node"
 METHOD, RULE = "auth method", "binding rule"
+COPY_META = "lictor-node"
+"""The node metadata key that marks a copy made by ``-services-back``. Its value is the original's name."""
 """Row kinds in addition to those of mesh files."""
 HIDDEN = "<hidden>"
 """The placeholder for a secret that the token may not read."""

@@ -40,7 +40,7 @@ _UNRESTRICTED_RPCS = frozenset({
     rpcs.WriteBatch.rpc_name, rpcs.SealKey.rpc_name, rpcs.OpenKeys.rpc_name, rpcs.ShareLimits.rpc_name,
     rpcs.Login.rpc_name, rpcs.Logout.rpc_name, rpcs.LoginUrl.rpc_name, rpcs.LoginCallback.rpc_name, mesh.REPORT,
     mesh.TRAFFIC, mesh.ROUTES, mesh.HISTORY, mesh.CALLS, mesh.PROBE, mesh.PROBE_RESULTS, ListExternal.rpc_name,
-    rpcs.GetFederation.rpc_name, GetReplicationStatus.rpc_name, *AGENT_RPCS,
+    rpcs.GetFederation.rpc_name, GetReplicationStatus.rpc_name, rpcs.ExecuteQuery.rpc_name, *AGENT_RPCS,
 })  # fmt: skip
 """Operator RPCs that need no permission, or check a token themselves."""
 _READ_RPCS = frozenset(

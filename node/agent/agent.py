@@ -162,12 +162,13 @@ class LocalAgent:
         if options.zone:
             meta.setdefault("zone", options.zone)
         address, wan = options.address, options.wan_address or options.address
+        advertised = {"lan": address, "lan_ipv4": address, "wan": wan, "wan_ipv4": wan}
         return Node(
             node=options.node,
             address=address,
             id=self.node_id,
             datacenter=options.datacenter,
-            tagged_addresses={"lan": address, "lan_ipv4": address, "wan": wan, "wan_ipv4": wan},
+            tagged_addresses=options.tagged_addresses | advertised,
             meta=meta,
         )
 

@@ -18,6 +18,9 @@ class AgentOptions:
     datacenter: str = "dc1"
     wan_address: str = ""
     """The address at which other datacenters reach this node; empty if it is ``address``."""
+    tagged_addresses: dict[str, str] = field(default_factory=dict)
+    """The node's tagged addresses besides ``lan`` and ``wan``."""
+    translate_wan_addrs: bool = False
     zone: str = ""
     meta: dict[str, str] = field(default_factory=dict)
     is_server: bool = False
@@ -58,6 +61,10 @@ class AgentOptions:
     sidecar_port_min: int = 21000
     """Start of the port range that is assigned to ``Connect.SidecarService``. The default range is Consul's."""
     sidecar_port_max: int = 21255
+
+    def translates(self, datacenter: str) -> bool:
+        """Whether the addresses of a datacenter's nodes and services are replaced with their WAN addresses."""
+        return self.translate_wan_addrs and datacenter.lower() != self.datacenter.lower()
 
     def may_run(self, command: tuple[str, ...]) -> bool:
         """Whether a check may run a command."""

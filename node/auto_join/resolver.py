@@ -7,10 +7,11 @@ import contextlib
 import logging
 import os
 import random
+import time
 from collections.abc import AsyncIterator, Iterable, Mapping
 
 from node.auto_join.errors import AutoJoinError
-from node.auto_join.sources import Source, is_source, parse_source
+from node.auto_join.sources import is_source, parse_source
 from node.tasks import Tasks
 
 log = logging.getLogger("lictor.join")
@@ -19,53 +20,71 @@ FIRST_INTERVAL_S = 1.0
 """The wait after the first lookup. It doubles up to the retry interval: hosts of a new cluster start together."""
 
 
-@contextlib.asynccontextmanager
-async def join_addresses(
-    entries: Iterable[str], interval_s: float, environment: Mapping[str, str] = os.environ
-) -> AsyncIterator[list[str]]:
-    """Yield a list of the addresses to join, which is updated in place until the block ends. Raises AutoJoinError
-    for an invalid entry.
+class JoinAddresses:
+    """The addresses that a list of entries stands for. Raises AutoJoinError for an invalid entry.
 
-    ``entries`` must come from the node's own configuration. Each auto-join entry is looked up independently and
-    repeatedly. A failed lookup is logged, and keeps the entry's previous addresses.
+    ``entries`` must come from the node's own configuration.
     """
-    entries = list(entries)
-    results = {entry: [] if is_source(entry) else [entry] for entry in entries}
-    sources = {entry: parse_source(entry) for entry in entries if is_source(entry)}
-    addresses = [address for found in results.values() for address in found]
 
-    async def follow(entry: str, source: Source) -> None:
-        async for found in _lookups(source, interval_s, environment):
-            results[entry] = found
-            addresses[:] = dict.fromkeys(address for result in results.values() for address in result)
+    def __init__(
+        self, entries: Iterable[str], interval_s: float, environment: Mapping[str, str] = os.environ
+    ) -> None:
+        entries = list(entries)
+        self._fixed = [entry for entry in entries if not is_source(entry)]
+        self._lookups = [_Lookup(entry, interval_s, environment) for entry in entries if is_source(entry)]
+        self._current = list(self._fixed)
 
-    tasks = Tasks("auto-join")
-    for entry, source in sources.items():
-        tasks.spawn(follow(entry, source))
-    try:
-        yield addresses
-    finally:
-        await tasks.close()
+    async def resolve(self) -> list[str]:
+        """Repeat the lookups that are due, and return all addresses."""
+        await asyncio.gather(*(lookup.run() for lookup in self._lookups if lookup.due_at <= time.monotonic()))
+        return self._update()
 
+    @contextlib.asynccontextmanager
+    async def followed(self) -> AsyncIterator[list[str]]:
+        """Yield a list that is updated in place until the block ends. A slow lookup does not delay the others."""
 
-async def _lookups(source: Source, interval_s: float, environment: Mapping[str, str]) -> AsyncIterator[list[str]]:
-    """Yield an entry's addresses whenever they change."""
-    from node.auto_join.lookup import look_up  # only nodes that use auto-join load the providers
+        async def follow(lookup: _Lookup) -> None:
+            while True:
+                await lookup.run()
+                self._update()
+                await asyncio.sleep(lookup.due_at - time.monotonic())
 
-    previous: list[str] | None = None
-    wait_s = FIRST_INTERVAL_S
-    while True:
+        tasks = Tasks("auto-join")
+        for lookup in self._lookups:
+            tasks.spawn(follow(lookup))
         try:
-            found = sorted(await look_up(source, environment))
+            yield self._current
+        finally:
+            await tasks.close()
+
+    def _update(self) -> list[str]:
+        found = (address for lookup in self._lookups for address in lookup.addresses)
+        self._current[:] = dict.fromkeys((*self._fixed, *found))
+        return self._current
+
+
+class _Lookup:
+    """One auto-join entry, and the addresses of its last successful lookup."""
+
+    def __init__(self, entry: str, interval_s: float, environment: Mapping[str, str]) -> None:
+        self._source, self._interval_s, self._environment = parse_source(entry), interval_s, environment
+        self._wait_s = FIRST_INTERVAL_S
+        self.addresses: list[str] = []
+        self.due_at = 0.0
+
+    async def run(self) -> None:
+        """Look the entry up, and log the outcome."""
+        from node.auto_join.lookup import look_up  # only nodes that use auto-join load the providers
+
+        try:
+            found = sorted(await look_up(self._source, self._environment))
         except AutoJoinError as error:
-            log.warning("join: auto-join with %s failed: %s", source, error)
+            log.warning("join: auto-join with %s failed: %s", self._source, error)
         else:
             if not found:
-                log.warning("join: auto-join with %s found no addresses", source)
-            elif found != previous:
-                log.info("join: auto-join with %s found %s", source, ", ".join(found))
-            if found != previous:
-                previous = found
-                yield found
-        await asyncio.sleep(wait_s * random.uniform(0.8, 1))
-        wait_s = max(min(wait_s * 2, interval_s), FIRST_INTERVAL_S)
+                log.warning("join: auto-join with %s found no addresses", self._source)
+            elif found != self.addresses:
+                log.info("join: auto-join with %s found %s", self._source, ", ".join(found))
+            self.addresses = found
+        self.due_at = time.monotonic() + self._wait_s * random.uniform(0.8, 1)
+        self._wait_s = max(min(self._wait_s * 2, self._interval_s), FIRST_INTERVAL_S)

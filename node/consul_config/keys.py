@@ -49,6 +49,7 @@ READ = """
     autopilot.cleanup_dead_servers:bool autopilot.max_trailing_logs:int autopilot.min_quorum:int
     autopilot.last_contact_threshold:duration autopilot.server_stabilization_time:duration
     auto_reload_config:bool watches:tables
+    consul_fallback.address:str consul_fallback.ca_file:str consul_fallback.cert_file:str consul_fallback.key_file:str
     limits.kv_max_value_size:int limits.txn_max_req_len:int
     tls.defaults.ca_file:str tls.defaults.cert_file:str tls.defaults.key_file:str
     tls.defaults.verify_incoming:bool tls.https.ca_file:str tls.https.cert_file:str tls.https.key_file:str
@@ -95,9 +96,6 @@ NOT_NEEDED = {
         connect.ca_config.private_key_bits:int connect.ca_config.csr_max_per_second:number
         connect.ca_config.csr_max_concurrent:int connect.ca_config.skip_validation:bool
         connect.test_ca_leaf_root_change_spread:duration
-    """,
-    "there is one datacenter": """
-        translate_wan_addrs:bool
     """,
     "the web UI is always served at /ui and has built-in metrics": """
         ui_config.enabled:bool ui_config.dir:str ui_config.metrics_provider:str
@@ -211,7 +209,6 @@ UNSUPPORTED = {
     "check output is stored in the catalog: make the checks print nothing": "discard_check_output:bool",
     "set tls_server_name or tls_skip_verify on the checks": "enable_agent_tls_for_checks:bool",
     "node metadata is available in the catalog, not in DNS": "dns_config.enable_additional_node_meta_txt:bool",
-    "a node has one address in the catalog: advertise_addr": "tagged_addresses:map",
     "an agent does not run remote commands: use ssh": "disable_remote_exec:bool",
     "Connect.SidecarService uses ports 21000 to 21255: set its port explicitly": """
         ports.sidecar_min_port:int ports.sidecar_max_port:int

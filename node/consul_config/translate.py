@@ -100,6 +100,7 @@ class _Translation:
             self._set("dns.recursors", "recursors", read_addresses(parsed, "recursors", self._host.interfaces))
         self._addresses()
         issued_by_node_ca = self._https()
+        self._consul_fallback()
         self._grpc_tls()
         self._acls()
         self._size_limits()
@@ -181,6 +182,12 @@ class _Translation:
     def _path(self, key: str) -> str:
         text = self._parsed.text(key)
         return os.path.join(self._host.directory, text) if text else ""
+
+    def _consul_fallback(self) -> None:
+        for name in ("address", "ca_file", "cert_file", "key_file"):
+            if self._parsed.is_set(key := f"consul_fallback.{name}"):
+                self._tables.setdefault("consul_fallback", {})
+                self._set(key, key, self._parsed.text(key) if name == "address" else self._path(key))
 
     # Addresses and ports
 

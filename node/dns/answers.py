@@ -15,7 +15,8 @@ from collections.abc import Iterable
 from dnslib import CLASS, QTYPE, RCODE, DNSLabel, DNSQuestion, DNSRecord
 
 from node.config import DnsSettings
-from node.dns.directory import ViewDirectory
+from node.dns.datacenters import OtherDatacenters
+from node.dns.directory import Directory, ViewDirectory
 from node.dns.edns import UDP_PLAIN_MAX
 from node.dns.instances import Instances, address_of
 from node.dns.message import (
@@ -29,6 +30,7 @@ from node.dns.message import (
 )
 from node.dns.recursion import Recursors
 from node.dns.response_cache import rebuild_with
+from node.errors import NoPath
 from raftstate.model.durations import parse_duration_s
 
 REFRESH_S, RETRY_S, EXPIRE_S, NEGATIVE_TTL_S = 3600, 600, 86400, 0
@@ -44,7 +46,7 @@ _LOOKUP_TYPES = ("service", "connect", "ingress", "node", "addr", "query")
 
 
 class Zone:
-    """Answers queries for one datacenter's names under several domains."""
+    """Answers queries for the names of all datacenters, under several domains."""
 
     def __init__(
         self,
@@ -55,7 +57,9 @@ class Zone:
         node: str = "",
         settings: DnsSettings | None = None,
         resolver: Recursors | None = None,
+        others: OtherDatacenters | None = None,
     ) -> None:
+        self._others = others
         self._directory, self._datacenter, self._node_name = directory, datacenter.lower(), node
         self._settings, self._resolver = settings or DnsSettings(), resolver
         custom_domains = [domain.strip(".").lower() for domain in domains if domain.strip(".")]
@@ -141,15 +145,16 @@ class Zone:
         if position is None and question.kind == QTYPE.SRV and len(labels) >= 2 and labels[1].startswith("_"):
             labels = [*labels[:2], "service", *labels[2:]]  # RFC 2782 names omit the type: _web._tcp.consul
             position = 2
-        if not position or not self._is_local_datacenter(labels[position + 1 :]):
+        if not position or (datacenter := self._datacenter_in(labels[position + 1 :])) is None:
             return False
         name_labels, lookup_type = labels[:position], labels[position]
         if lookup_type == "addr":
             return self._hex_address(question, name_labels)
+        directory = self._directory if datacenter == self._datacenter else await self._other_directory(datacenter)
         if lookup_type == "node":
-            return await self._node(question, ".".join(name_labels))
+            return await self._node(question, directory, ".".join(name_labels))
         if lookup_type == "query":
-            return await self._query(question, name_labels)
+            return await self._query(question, directory, name_labels)
         tag = ""
         if len(name_labels) == 2 and name_labels[0].startswith("_") and name_labels[1].startswith("_"):
             service, tag = name_labels[0][1:], name_labels[1][1:]
@@ -157,11 +162,11 @@ class Zone:
         else:
             # A tag may contain dots; a service name in DNS may not.
             service, tag = name_labels[-1], ".".join(name_labels[:-1])
-        registered_name = await self._directory.service_name(service)
+        registered_name = await directory.service_name(service)
         if registered_name is None:
             return False
         instances = await self._find_instances(
-            lookup_type, registered_name, tag, may_be_protocol=name_labels[-1] == "_udp"
+            directory, lookup_type, registered_name, tag, may_be_protocol=name_labels[-1] == "_udp"
         )
         if not instances:
             return False
@@ -172,36 +177,43 @@ class Zone:
             await self._addresses(question, instances, ttl_s)
         return True
 
-    async def _find_instances(self, lookup_type: str, service: str, tag: str, *, may_be_protocol: bool) -> Instances:
+    async def _other_directory(self, datacenter: str) -> Directory:
+        if self._others is None:
+            raise NoPath.unknown(datacenter)
+        return await self._others.directory(datacenter)
+
+    async def _find_instances(
+        self, directory: Directory, lookup_type: str, service: str, tag: str, *, may_be_protocol: bool
+    ) -> Instances:
         if lookup_type == "ingress":
-            return await self._directory.gateways(service)
-        instances = await self._directory.instances(service, tag, connect=lookup_type == "connect")
+            return await directory.gateways(service)
+        instances = await directory.instances(service, tag, connect=lookup_type == "connect")
         if not instances and may_be_protocol:  # no instance is tagged "udp", so treat _udp as the protocol
-            instances = await self._directory.instances(service, "", connect=lookup_type == "connect")
+            instances = await directory.instances(service, "", connect=lookup_type == "connect")
         return instances
 
-    async def _query(self, question: _Question, name_labels: list[str]) -> bool:
+    async def _query(self, question: _Question, directory: Directory, name_labels: list[str]) -> bool:
         """Answer from a prepared query. Its name may contain dots; the RFC 2782 form is ``_name._tcp``."""
         if len(name_labels) > 1 and name_labels[0].startswith("_") and name_labels[-1].startswith("_"):
             name_labels = [name_labels[0][1:], *name_labels[1:-1]]
         question.reply.edns.depends_on_client = True
-        instances, service, ttl = await self._directory.run_prepared_query(".".join(name_labels), question.client)
+        instances, service, ttl = await directory.run_prepared_query(".".join(name_labels), question.client)
         if not instances:
             return False
         ttl_s = int(parse_duration_s(ttl)) if ttl else self._settings.service_ttl_s(service)
         await (self._services if question.kind == QTYPE.SRV else self._addresses)(question, instances, ttl_s)
         return True
 
-    def _is_local_datacenter(self, suffix: list[str]) -> bool:
-        """Whether the labels after the lookup type refer to this datacenter.
+    def _datacenter_in(self, suffix: list[str]) -> str | None:
+        """Return the datacenter that the labels after the lookup type name; None if they are invalid.
 
-        They have the form ``dc1`` or ``default.ns.default.ap.dc1.dc``.
+        They have the form ``dc1`` or ``default.ns.default.ap.dc1.dc``, or are absent.
         """
         if len(suffix) == 1:
-            return suffix[0] == self._datacenter
-        expected = {"ns": "default", "ap": "default", "dc": self._datacenter}
-        pairs = list(zip(suffix[::2], suffix[1::2], strict=False))
-        return len(suffix) % 2 == 0 and all(expected.get(label) == name for name, label in pairs)
+            return suffix[0]
+        pairs = list(zip(suffix[1::2], suffix[::2], strict=False))
+        is_valid = all(label == "dc" or (label in ("ns", "ap") and name == "default") for label, name in pairs)
+        return dict(pairs).get("dc", self._datacenter) if is_valid and len(suffix) % 2 == 0 else None
 
     async def _addresses(self, question: _Question, instances: Instances, ttl_s: int) -> None:
         reply, limit = question.reply, self._settings.udp_answers_max if question.limit_answers else -1
@@ -265,8 +277,8 @@ class Zone:
             if not question.reply.answer_service(target.weight, target.port, name, addresses, ttl_s):
                 return
 
-    async def _node(self, question: _Question, name: str) -> bool:
-        node = await self._directory.node(name)
+    async def _node(self, question: _Question, directory: Directory, name: str) -> bool:
+        node = await directory.node(name)
         if node is None:
             return False
         ttl_s = int(self._settings.node_ttl_s)

@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Protocol
 
 import msgspec
 
 from node.acl_tokens import AccessControl
 from node.agent.views import View, Views
 from node.backend import Backend, Reads
-from node.dns.instances import Instances, Target, target_of
+from node.dns.instances import Instances, Target, remote_instances, target_of
 from node.dns.response_cache import always_stale, depend_on
 from node.errors import NodeError, Refused
+from node.queries.failover import execute_on_server
 from node.queries.gateways import entries_of, gateways_to
 from node.queries.locality import location_of_node
 from node.queries.prepared_queries import (
@@ -25,13 +26,28 @@ from node.queries.prepared_queries import (
 )
 from raftstate.acl import ALLOW_ALL, READ, Authorizer
 from raftstate.model.catalog import InstanceHealth, Node, ServiceInstance
+from raftstate.model.prepared_query import ServiceQuery
 
 VIEW_LOAD_TIMEOUT_S = 2.0
 """How long a query may wait for a view that has not been loaded yet."""
 
 
+class Directory(Protocol):
+    """One datacenter's data for DNS; `ViewDirectory` documents the methods. They may raise NodeError."""
+
+    async def service_name(self, name: str) -> str | None: ...
+
+    async def instances(self, service: str, tag: str, *, connect: bool) -> Instances: ...
+
+    async def gateways(self, service: str) -> Instances: ...
+
+    async def run_prepared_query(self, name: str, client: str) -> tuple[Instances, str, str]: ...
+
+    async def node(self, name: str) -> Node | None: ...
+
+
 class ViewDirectory:
-    """The zone's directory. Views are created only for services that exist.
+    """The directory of this node's datacenter. Views are created only for services that exist.
 
     Methods raise NodeError until the data has been loaded.
     """
@@ -48,6 +64,9 @@ class ViewDirectory:
         self._datacenter, self._local_node = datacenter.lower(), local_node
         self.only_passing = False
         """Whether instances in warning state are excluded."""
+        self.translate_wan_addrs = False
+        """Whether a prepared query that fails over returns WAN addresses."""
+        self.max_stale_s = float("inf")
         self._location = location_of_node(local_node)
 
     async def _authorizer(self) -> Authorizer:
@@ -135,9 +154,24 @@ class ViewDirectory:
         if self._access is not None:
             backend, _ = await backend_for(backend, self._access, query, await self._access.principal("", "dns"))
         rows, _ = await instances(backend, service_query, "stale")
+        if not rows and service_query.failover.is_set:
+            return await self._fail_over(name, service_query), service_query.service, query.dns_ttl
         location = await location_near(backend, service_query.near, self._local_node, client) or NOWHERE
         targets = (target_of(without_ignored_checks(row, service_query), self._datacenter, location) for row in rows)
         return Instances(target for target in targets if target is not None), service_query.service, query.dns_ttl
+
+    async def _fail_over(self, name: str, query: ServiceQuery) -> Instances:
+        token = "" if self._access is None else self._access.agent_tokens.secret_for("dns")
+        try:
+            found = await execute_on_server(self._backend, name, token, "stale")
+        except Refused as error:
+            if error.http_status != 404:
+                raise
+            return Instances(())
+        if found.outage_ms > self.max_stale_s * 1000:
+            raise NodeError(f"the data of datacenter {found.datacenter} is older than max_stale")
+        rows = (without_ignored_checks(row, query) for row in found.instances)
+        return remote_instances(rows, found.datacenter, translate=self.translate_wan_addrs and found.failovers > 0)
 
     async def node(self, name: str) -> Node | None:
         """Return a node by name, matched case-insensitively."""

@@ -9,9 +9,12 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from dnslib import QTYPE
+from msgspec.structs import replace
 
 from node.dns.message import Address, wire_name
 from node.queries.locality import Location, distance, location_of_instance
+from node.queries.prepared_queries import NOWHERE
+from node.queries.wan_addresses import translate_instance
 from raftstate.model.catalog import PASSING, WARNING, InstanceHealth
 from raftstate.model.clean import bare_host
 
@@ -70,6 +73,23 @@ def target_of(row: InstanceHealth, datacenter: str, origin: Location, *, only_pa
         frozenset(tag.lower() for tag in row.service.tags),
         distance(origin, location_of_instance(row)),
     )
+
+
+def remote_instances(
+    rows: Iterable[InstanceHealth], datacenter: str, *, translate: bool, only_passing: bool = False
+) -> Instances:
+    """Return the usable instances of another datacenter. ``translate``: use their WAN addresses."""
+    selected = map(_at_wan_address, rows) if translate else rows
+    targets = (target_of(row, datacenter.lower(), NOWHERE, only_passing=only_passing) for row in selected)
+    return Instances(target for target in targets if target is not None)
+
+
+def _at_wan_address(row: InstanceHealth) -> InstanceHealth:
+    """The node keeps its LAN address, so that an SRV target spells out the WAN address, as in Consul."""
+    translated, node = translate_instance(row), row.node
+    if node.address == node.tagged_addresses.get("wan"):  # a Consul agent may have translated it already
+        node = replace(node, address=node.tagged_addresses.get("lan", ""))
+    return replace(row, node=node, service=replace(translated.service, address=translated.dial_address()))
 
 
 def _labels(name: str) -> bytes:

@@ -14,7 +14,9 @@ from node.acl_tokens import AccessControl
 from node.agent.agent import LocalAgent
 from node.backend import Backend
 from node.config import DnsSettings
+from node.consul_fallback.client import ConsulFallback
 from node.dns.answers import Zone
+from node.dns.datacenters import OtherDatacenters
 from node.dns.directory import ViewDirectory
 from node.dns.message import Reply
 from node.dns.recursion import Recursors
@@ -53,6 +55,7 @@ class DnsServer:
         domain: str = "consul",
         settings: DnsSettings | None = None,
         access: AccessControl | None = None,
+        fallback: ConsulFallback | None = None,
     ) -> None:
         self._backend, self._agent, self._domain = backend, agent, domain
         self._directory = ViewDirectory(
@@ -62,6 +65,8 @@ class DnsServer:
             agent.node_row(),
             access,
         )
+        self._directory.translate_wan_addrs = agent.options.translate_wan_addrs
+        self._others = OtherDatacenters(backend, agent.options, access, fallback)
         self.configure(settings or DnsSettings())
         self._tasks = Tasks("dns")
         self._udp: asyncio.DatagramTransport | None = None
@@ -73,7 +78,8 @@ class DnsServer:
         """Apply these settings to new queries."""
         self._settings, options = settings, self._agent.options
         self._response_cache = ResponseCache()
-        self._directory.only_passing = settings.only_passing
+        self._directory.only_passing = self._others.only_passing = settings.only_passing
+        self._directory.max_stale_s = self._others.max_stale_s = settings.max_stale_s
         self._zone = Zone(
             self._directory,
             options.datacenter,
@@ -81,6 +87,7 @@ class DnsServer:
             node=options.node,
             settings=settings,
             resolver=Recursors(settings.recursors, settings.recursor_timeout_s) if settings.recursors else None,
+            others=self._others,
         )
 
     @property

@@ -31,7 +31,7 @@ NODE_RPCS = frozenset({
 SELF_CHECKING_RPCS = frozenset(kind.rpc_name for kind in (
     rpcs.LeaderAddress, rpcs.PeerAddresses, rpcs.GetKnownServers, rpcs.RaiseFeatureLevel, rpcs.WriteAcl,
     rpcs.OpenSecrets, rpcs.WriteBatch, rpcs.SealKey, rpcs.Login, rpcs.Logout, rpcs.LoginUrl, rpcs.LoginCallback,
-    GetReplicationStatus,
+    GetReplicationStatus, rpcs.ExecuteQuery,
 )) | {mesh.TAP}  # fmt: skip
 """Operator RPCs that are public, or check the token themselves."""
 CATALOG_RPCS = frozenset({mesh.TRAFFIC, mesh.ROUTES, mesh.HISTORY, mesh.PROBE, ListExternal.rpc_name})

@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from node.auto_join.resolver import JoinAddresses
 from node.config import is_loopback
 from node.errors import NodeError, PkiError, Refused, Unreachable
 from node.federation.local_cluster import LocalCluster
@@ -38,11 +39,6 @@ NEEDS_KEY = (
     "joining a federation needs a secret: give both datacenters the same `encrypt` key or federation.key_file, or "
     "use a token from `lictor join-token create -role datacenter`"
 )
-
-
-async def resolve(addresses: Sequence[str]) -> list[str]:
-    """Return the ``HOST`` or ``HOST:PORT`` that the configured join addresses stand for."""
-    return list(addresses)
 
 
 def shared_key(local: LocalCluster) -> bytes:
@@ -174,10 +170,11 @@ class WanJoin:
         """Join the configured addresses, and again while a link is down or lost, as after restoring a snapshot."""
         settings = self._local.config.federation
         loop = asyncio.get_running_loop()
+        addresses = JoinAddresses(settings.retry_join, settings.retry_interval_s)
         started_at, delay_s, has_joined, reported = loop.time(), RETRY_S_MIN, False, ""
         while True:
             if not has_joined or not all_links_up():
-                succeeded, problems = await self._join_all(await resolve(settings.retry_join))
+                succeeded, problems = await self._join_all(await addresses.resolve())
                 has_joined = has_joined or succeeded
                 if problems and not succeeded and problems != reported:
                     log.warning("federation: cannot join yet, and will keep trying: %s", problems)

@@ -14,6 +14,7 @@ from node.acl_tokens import AccessControl
 from node.agent.agent import LocalAgent
 from node.agent.local import LocalCheck, LocalService
 from node.backend import Backend, Reads
+from node.consul_fallback.client import FORWARDED_HEADER, ConsulFallback
 from node.http.request_log import RequestLog
 from node.mesh.view import MeshView
 from node.reload import Changes
@@ -34,6 +35,7 @@ class HttpOptions:
     """Hostnames (without port) accepted in the Host header, in addition to loopback names and IP addresses."""
     body_bytes_max: int = 1024 * 1024
     kv_value_bytes_max: int = 512 * 1024
+    consul_fallback: ConsulFallback | None = None
     body_timeout_s: float = 30.0
     """Timeout for receiving a body, or the next chunk of a snapshot."""
     session_ttl_min_s: float = 10.0
@@ -140,6 +142,10 @@ class Context:
         return (
             self.agent.options.default_allow if self.link is None else self.link.default_intention_policy == "allow"
         )
+
+    def fallback_for(self, request: web.Request) -> ConsulFallback | None:
+        """Return the Consul fallback, unless there is none or the request came from one."""
+        return None if FORWARDED_HEADER in request.headers else self.options.consul_fallback
 
     def may_read(self, resource: str, name: str) -> bool:
         """Whether the request's token may read a resource."""

@@ -14,6 +14,7 @@ from aiohttp import web
 from node.acl_tokens import AccessControl, AgentTokens, TokenResolver
 from node.errors import BadRequest, NodeError, NoPath, Refused
 from node.http.acl.middleware import create_acl_middleware
+from node.http.consul_fallback import forward
 from node.http.context import REQUEST_CONTEXT, Context, Route
 from node.http.errors import HttpError
 from node.http.middleware import cross_site_error
@@ -45,7 +46,12 @@ class OtherDatacenters:
             return None
         if request.path.startswith(NODE_PATHS):
             raise HttpError(400, f"{route.path} applies only to the agent that receives it: remove ?dc=")
-        ctx = await self.context(datacenter)
+        try:
+            ctx = await self.context(datacenter)
+        except NoPath:
+            if (fallback := self._home.fallback_for(request)) is None:
+                raise
+            return await forward(self._home, fallback, request, datacenter)
         for key in (REQUEST_CONTEXT, PRINCIPAL, PERMISSIONS, COMMAND_AUTHORIZED):
             request.pop(key, None)  # set if the datacenter was only found in the body
         if ctx.enforcer is None:

@@ -20,6 +20,7 @@ from node.http.selectors import row_filter
 from node.protocol import TOKEN_QUERIES
 from node.queries.locality import Location, distance
 from node.queries.prepared_queries import location_near
+from node.queries.wan_addresses import TRANSLATED_HEADER, translate_result
 from raftstate.model.filter import BadFilter
 
 T = TypeVar("T")
@@ -116,6 +117,8 @@ async def _read_remote(
     headers = headers_of(result)
     if options.cached:
         headers |= {"X-Cache": "HIT" if was_cached else "MISS", "Age": str(result.last_contact_ms // 1000)}
+    if ctx.agent.options.translate_wan_addrs:
+        return ReadResult(translate_result(name, result.raw), result.index, headers | TRANSLATED_HEADER, options)
     return ReadResult(result.raw, result.index, headers, options)
 
 

@@ -54,7 +54,6 @@ UNSUPPORTED_FIELDS: dict[str, str] = {
     "PeerName": _ONE_DATACENTER,
     "PeerMeta": _ONE_DATACENTER,
     "SamenessGroup": _ONE_DATACENTER,
-    "Failover": _ONE_DATACENTER,
     "DestinationNamespace": "only the namespace 'default' exists",
     "DestinationPartition": "there is one partition, 'default'",
     "DestinationPeer": _ONE_DATACENTER,

@@ -12,6 +12,7 @@ import hmac
 import logging
 import os
 import ssl
+import tomllib
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -21,7 +22,7 @@ import msgspec
 
 from node.config import SERVER
 from node.config_file import parse_config
-from node.errors import PkiError, Refused, Unreachable
+from node.errors import NodeError, PkiError, Refused, Unreachable
 from node.host.files import write_private, write_public
 from node.protocol import JOIN, JOIN_HELLO, JoinHello, JoinReply, JoinRequest, decode, encode
 from node.rpc.client import ClientConnection, EarlyData
@@ -104,7 +105,18 @@ async def join(address: tuple[str, int], token: JoinToken, node: str) -> Joined:
         key, csr = create_csr(node)
         request = JoinRequest(token.public_part, node, csr, token.host_proof(server.certificate_hash, node, csr))
         reply = decode(await server.connection.call(JOIN, encode(request), TIMEOUT_S), JoinReply)
+        _reject_auto_join(reply.settings)
         return Joined(reply, key, server.local_address)
+
+
+def _reject_auto_join(settings: str) -> None:
+    """The cluster's settings become this host's file, but only the host's operator may make it run a command."""
+    try:
+        federation = tomllib.loads(settings).get("federation")
+    except tomllib.TOMLDecodeError as error:
+        raise NodeError(f"the server sent invalid settings: {error}") from None
+    if isinstance(federation, dict) and "retry_join" in federation:
+        raise NodeError("the server sent federation.retry_join, which only this host's own configuration may set")
 
 
 async def _join_with_retry(

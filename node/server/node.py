@@ -25,6 +25,7 @@ from node.host.data_dir import node_id
 from node.mesh.reports import CALLS, HISTORY, PROBE, PROBE_RESULTS, REPORT, ROUTES, SEEN, TAP, TRAFFIC
 from node.operator_rpcs import (
     CreateJoinToken,
+    ExecuteQuery,
     GetFeatureLevel,
     GetFederation,
     GetRotationStatus,
@@ -73,6 +74,7 @@ from node.server.mesh_traffic import MeshTraffic
 from node.server.node_certificates import NodeCertificates
 from node.server.operator_handlers import OperatorHandlers
 from node.server.peers import PeerConnections
+from node.server.query_failover import QueryExecutor
 from node.server.raft_names import local_raft_id, stored_members, with_raft_ids
 from node.server.rejoin import RejoinMarker
 from node.server.rpc_methods import ServerRpc
@@ -349,6 +351,8 @@ class ServerNode:
         """Add the RPCs for ACL-protected writes. Return the authorizer for agents' calls, if ACLs are enabled."""
         config, apply = self.config, self.backend.apply
         handlers.add(WriteBatch, BatchWrites(apply, tokens, self._query_locally).run)
+        self._queries = QueryExecutor(config, self.backend, tokens, secrets)
+        handlers.add(ExecuteQuery, self._queries.execute)
         if tokens is None:
             return None
         logins = Logins(self.backend, secrets, config.datacenter, self._is_secondary)
@@ -483,6 +487,7 @@ class ServerNode:
         self._listening = self._running = False
         await self._tasks.close()
         await self.federation.stop()
+        await self._queries.close()
         if self._wan_listener is not None:
             await self._wan_listener.close()
         await self.duties.stop()

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import ClassVar
+
 import msgspec
 
 from raftstate.model.clean import Name
@@ -20,8 +23,31 @@ class QueryTemplate(Wire, frozen=True):
     remove_empty_tags: bool = False
 
 
+class QueryFailoverTarget(Wire, frozen=True):
+    """A datacenter to try."""
+
+    datacenter: str = ""
+
+
+class QueryFailover(Wire, frozen=True):
+    """The datacenters to try, in order, if the query's own has no matching instance."""
+
+    nearest_n: int = 0
+    """How many datacenters are chosen by round-trip time. They come before `datacenters`."""
+    datacenters: tuple[str, ...] = ()
+    targets: tuple[QueryFailoverTarget, ...] = ()
+    """An alternative to the other two fields."""
+
+    @property
+    def is_set(self) -> bool:
+        """Whether there is anything to try."""
+        return bool(self.nearest_n or self.datacenters or self.targets)
+
+
 class ServiceQuery(Wire, frozen=True):
     """Which instances of a service a query returns."""
+
+    field_levels: ClassVar[Mapping[str, int]] = {"failover": 2}
 
     service: Name = ""
     only_passing: bool = False
@@ -35,6 +61,7 @@ class ServiceQuery(Wire, frozen=True):
     service_meta: dict[str, str] = {}
     connect: bool = False
     """Return the service's mesh endpoints."""
+    failover: QueryFailover = QueryFailover()
 
 
 class PreparedQuery(Row, frozen=True):

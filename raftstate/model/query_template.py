@@ -13,7 +13,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from raftstate.model.placeholders import BadPlaceholder, fill
-from raftstate.model.prepared_query import NAME_PREFIX_MATCH, PreparedQuery
+from raftstate.model.prepared_query import NAME_PREFIX_MATCH, PreparedQuery, QueryFailoverTarget
 from raftstate.model.regex import compile_regex
 
 REGEXP_CHARS_MAX = 1024
@@ -58,11 +58,17 @@ def render(query: PreparedQuery, name: str) -> PreparedQuery:
 
     service = query.service
     tags = tuple(map(interpolate, service.tags))
+    failover = replace(
+        service.failover,
+        datacenters=tuple(map(interpolate, service.failover.datacenters)),
+        targets=tuple(QueryFailoverTarget(interpolate(target.datacenter)) for target in service.failover.targets),
+    )
     return replace(
         query,
         service=replace(
             service,
             service=interpolate(service.service),
+            failover=failover,
             near=interpolate(service.near),
             ignore_check_ids=tuple(map(interpolate, service.ignore_check_ids)),
             tags=tuple(filter(None, tags)) if template.remove_empty_tags else tags,

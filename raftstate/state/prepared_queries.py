@@ -70,7 +70,18 @@ def _check(store: Store, query: PreparedQuery) -> None:
     require_text(service.near, "Service.Near", length_max=TEXT_MAX)
     require_meta(service.node_meta, "Service.NodeMeta")
     require_meta(service.service_meta, "Service.ServiceMeta")
-    for what, texts in (("Tags", service.tags), ("IgnoreCheckIDs", service.ignore_check_ids)):
+    failover = service.failover
+    if not 0 <= failover.nearest_n < 2**31:
+        raise Refused(INVALID, f"Bad NearestN '{failover.nearest_n}', must be >= 0 and fit in 32 bits")
+    if failover.targets and (failover.nearest_n or failover.datacenters):
+        raise Refused(INVALID, "Service.Failover: Targets cannot be populated with NearestN or Datacenters")
+    lists = {
+        "Tags": service.tags,
+        "IgnoreCheckIDs": service.ignore_check_ids,
+        "Failover.Datacenters": failover.datacenters,
+        "Failover.Targets": tuple(target.datacenter for target in failover.targets),
+    }
+    for what, texts in lists.items():
         if len(texts) > LIST_MAX or any(len(text) > TEXT_MAX for text in texts):
             raise Refused(INVALID, f"Service.{what} is limited to {LIST_MAX} items of up to {TEXT_MAX} characters")
     if query.rule_name is None and not query.session:

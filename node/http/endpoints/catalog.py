@@ -37,9 +37,13 @@ routes = Routes("catalog", read=FILTER, write=COMMAND)
 
 @routes.add("GET", "/v1/catalog/datacenters", access=OPEN, response=list[str])
 async def datacenters(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """The datacenters of the federation: this one first, then the others by round-trip time."""
+    """The datacenters of the federation: this one first, then the others by round-trip time, then Consul's."""
     headers = {"X-Cache": "MISS", "Age": "0"} if "cached" in request.query else None
-    return json_response(await federation.datacenters(ctx.unfiltered, ctx.datacenter), headers=headers)
+    names = await federation.datacenters(ctx.unfiltered, ctx.datacenter)
+    if (fallback := ctx.fallback_for(request)) is not None:
+        federated = set(map(str.lower, names))
+        names += [name for name in await fallback.datacenters() if name.lower() not in federated]
+    return json_response(names, headers=headers)
 
 
 @routes.add("GET", "/v1/catalog/nodes", response=list[NodeRow])

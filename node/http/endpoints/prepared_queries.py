@@ -8,7 +8,7 @@ from aiohttp import web
 from msgspec import field
 
 from node.acl_tokens import Principal
-from node.backend import ReadMode, Reads
+from node.backend import Contact, ReadMode, Reads
 from node.http.acl.middleware import request_token
 from node.http.body import IndexedBody
 from node.http.context import BODY, COMMAND, Context, Routes
@@ -18,12 +18,13 @@ from node.http.ids import new_id
 from node.http.options import query_bool, read_options
 from node.http.permit import PRINCIPAL, require_any_read
 from node.http.reading import consistency_name, headers_of, query_response, read
-from node.http.respond import empty, freshness, json_response
+from node.http.respond import empty, freshness, json_response, query_headers
 from node.http.responses.catalog import HealthRow
 from node.http.responses.common import Created, FreshnessRow, ResponseBody
 from node.http.shapes import health_shape
 from node.http.write_permissions import authorize_command
 from node.http.writing import body_as, request_id, write
+from node.queries.failover import Execution, execute_on_server
 from node.queries.prepared_queries import (
     NOT_FOUND,
     backend_for,
@@ -32,6 +33,7 @@ from node.queries.prepared_queries import (
     resolve_query,
     shuffled_by_distance,
 )
+from node.queries.wan_addresses import TRANSLATED_HEADER, translate_instance
 from node.server.acl_writes import open_secrets, write_acl
 from node.server.token_secrets import query_name
 from raftstate.acl import WRITE
@@ -44,7 +46,7 @@ from raftstate.state import commands as c
 
 
 class FailoverRow(TypedDict):
-    """Failover datacenters: always empty."""
+    """The datacenters that a query fails over to."""
 
     NearestN: int
     Datacenters: list[str] | None
@@ -180,10 +182,15 @@ async def delete(ctx: Context, request: web.Request) -> web.StreamResponse:
 def query_row(row: PreparedQuery, token: str) -> PreparedQueryRow:
     """Return a prepared query as Consul shows it."""
     service_query = row.service
+    failover = service_query.failover
     service = from_fields_of(
         ServiceQueryRow,
         service_query,
-        failover={"NearestN": 0, "Datacenters": None, "Targets": None},
+        failover={
+            "NearestN": failover.nearest_n,
+            "Datacenters": list(failover.datacenters) or None,
+            "Targets": [{"Peer": "", "Datacenter": target.datacenter} for target in failover.targets] or None,
+        },
         ignore_check_ids=service_query.ignore_check_ids or None,
         tags=service_query.tags or None,
         node_meta=service_query.node_meta or None,
@@ -252,29 +259,45 @@ async def execute(ctx: Context, request: web.Request) -> web.StreamResponse:
     limit = _limit(request)
     connect = request.query.get("connect") != "" and query_bool(request, "connect")
     mode = _mode(request)
-    row = await resolve_query(ctx.unfiltered, request.match_info["id"], mode)
+    name = request.match_info["id"]
+    row = await resolve_query(ctx.unfiltered, name, mode)
+    found, contact = Execution([], ctx.datacenter), ctx.backend.contact()
+    headers: dict[str, str] = {}
+    # Only a datacenter's own nodes can use the token that is stored in its query.
+    needs_server = ctx.is_remote and bool(row.token_hash)
     backend: Reads = ctx.unfiltered
-    is_restricted = False
-    if ctx.access is not None:
-        backend, reader = await backend_for(ctx.unfiltered, ctx.access, row, request[PRINCIPAL])
-        if not reader.can_read("service", row.service.service) and not await _may_read(ctx, row):
-            raise NotFound(NOT_FOUND)  # an empty result would reveal the service's name
-        is_restricted = not reader.can_read_all("service", "node")
-    matches, result = await instances(backend, row.service, mode, connect=connect)
-    near = request.query.get("near", "") or row.service.near
+    if not needs_server:
+        is_restricted = False
+        if ctx.access is not None:
+            backend, reader = await backend_for(ctx.unfiltered, ctx.access, row, request[PRINCIPAL])
+            if not reader.can_read("service", row.service.service) and not await _may_read(ctx, row):
+                raise NotFound(NOT_FOUND)  # an empty result would reveal the service's name
+            is_restricted = not reader.can_read_all("service", "node")
+        matches, result = await instances(backend, row.service, mode, connect=connect)
+        found, headers = Execution(matches, ctx.datacenter, filtered=is_restricted), headers_of(result)
+    if needs_server or (not found.instances and row.service.failover.is_set):
+        token = request_token(request) if ctx.access is None else ctx.access.secret_for(request_token(request))
+        found = await execute_on_server(ctx.unfiltered, name, token, mode, connect=connect)
+        if found.outage_ms:
+            contact, mode = Contact(False, found.outage_ms), "stale"
+        index = int(headers.get("X-Consul-Index", row.modify_index))
+        headers |= query_headers(index, contact.known_leader, contact.last_contact_ms, consistency_name(mode))
+    near = "" if found.failovers else request.query.get("near", "") or row.service.near
     origin = await location_near(backend, near, ctx.agent.node_row(), request.remote or "")
-    matches = shuffled_by_distance(matches, origin)
+    matches = shuffled_by_distance(found.instances, origin)[: limit or None]
+    if ctx.agent.options.translates(found.datacenter):
+        matches, headers = list(map(translate_instance, matches)), headers | TRANSLATED_HEADER
     value: ExecutedRow = {
         "Service": row.service.service,
-        "Nodes": [health_shape(item) for item in (matches[:limit] if limit else matches)],
+        "Nodes": [health_shape(item) for item in matches],
         "DNS": DnsRow(row.dns_ttl),
-        "Datacenter": ctx.datacenter,
+        "Datacenter": found.datacenter,
         "PeerName": "",
-        "Failovers": 0,
+        "Failovers": found.failovers,
         # The body must not reveal whether hidden data exists; only the header does.
-        **freshness(ctx.backend.contact(), consistency_name(mode), filtered=is_restricted),
+        **freshness(contact, consistency_name(mode), filtered=found.filtered),
     }
-    return json_response(value, headers=headers_of(result))
+    return json_response(value, headers=headers)
 
 
 def _limit(request: web.Request) -> int:

@@ -7,7 +7,16 @@ from pathlib import Path
 
 import pytest
 
-from node.config import ClusterConfig, DnsSettings, FederationSettings, Limits, Liveness, NodeConfig, RaftTimings
+from node.config import (
+    ClusterConfig,
+    ConsulFallbackSettings,
+    DnsSettings,
+    FederationSettings,
+    Limits,
+    Liveness,
+    NodeConfig,
+    RaftTimings,
+)
 from node.config_file import load_config, parse_config
 from node.config_reader import settings_of
 from node.errors import ConfigErrors
@@ -50,9 +59,10 @@ def test_the_sample_shows_the_defaults_it_claims_to_show() -> None:
 def test_the_sample_has_every_key() -> None:
     sample = tomllib.loads((ROOT / "cluster.toml").read_text())
     no_keys = {"path", "raft", "limits", "liveness", "dns", "nodes", "renamed", "name", "workloads", "federation"}
+    no_keys.add("consul_fallback")
     tables = {
         "cluster": ClusterConfig, "raft": RaftTimings, "limits": Limits, "liveness": Liveness, "dns": DnsSettings,
-        "federation": FederationSettings, "nodes": NodeConfig,
+        "federation": FederationSettings, "consul_fallback": ConsulFallbackSettings, "nodes": NodeConfig,
     }  # fmt: skip
     for name, struct in tables.items():
         held = sample[name] if name != "nodes" else sample["nodes"]["server-1"]

@@ -329,3 +329,24 @@ def test_federation_settings() -> None:
     for dev in (False, True):
         with pytest.raises(ConfigErrors, match="retry_join_wan: needs `encrypt`"):
             agent_of(server | wan, dev=dev)
+
+
+def test_wan_addresses_and_the_consul_fallback() -> None:
+    fallback = {"address": "https://old.example:8501/", "ca_file": "/etc/ca.pem"}
+    config = {
+        "translate_wan_addrs": True,
+        "tagged_addresses": {"wan_ipv6": "2001:db8::1"},
+        "consul_fallback": fallback,
+    }
+    agent = agent_of(config, dev=True)
+    cluster = loaded(agent)
+    assert cluster.translate_wan_addrs
+    assert cluster.node(agent.node).tagged_addresses == {"wan_ipv6": "2001:db8::1"}
+    assert (cluster.consul_fallback.address, cluster.consul_fallback.ca_file) == (
+        "https://old.example:8501",
+        "/etc/ca.pem",
+    )
+    for address, message in (("old:8500", "must begin with https"), ("https://u:hunter2@old", "must be a URL")):
+        with pytest.raises(ConfigErrors, match=message) as raised:
+            loaded(agent_of({"consul_fallback": fallback | {"address": address}}, dev=True))
+        assert "hunter2" not in str(raised.value)

@@ -106,7 +106,7 @@ async def test_services_nodes_and_negatives(tmp_path: Path) -> None:
         assert (empty.header.rcode, empty.rr, empty.auth[0].rtype) == (RCODE.NOERROR, [], QTYPE.SOA)
         for absent in (
             "no.service.consul",
-            "web.service.dc9.consul",
+            "web.service.other.ns.consul",
             "no.node.consul",
             "web.query.consul",
             "x.consul",
@@ -185,8 +185,9 @@ async def test_prepared_queries(tmp_path: Path) -> None:
         srv = ["1 1 80 a.node.dc1.consul.", "1 1 80 b.node.dc1.consul."]
         assert values(await ask(dns, "_my.web._tcp.query.consul", "SRV")) == srv
         assert values(await ask(dns, "web-v2.query.dc1.consul")) == ["10.0.0.2"]
-        for absent in ("web-v3.query.consul", "other.query.consul", "my.web.query.dc9.consul", "query.consul"):
+        for absent in ("web-v3.query.consul", "other.query.consul", "query.consul"):
             assert (await ask(dns, absent)).header.rcode == RCODE.NXDOMAIN, absent
+        assert (await ask(dns, "my.web.query.dc9.consul")).header.rcode == RCODE.SERVFAIL
         question = DNSRecord.question("my.web.query.consul")
         question.add_ar(EDNS0(udp_len=512, opts=[EDNSOption(8, bytes([0, 1, 32, 0, 10, 0, 0, 2]))]))
         near = await dns.respond(bytes(question.pack()), udp=False, client="127.0.0.1")

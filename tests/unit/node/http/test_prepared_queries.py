@@ -64,7 +64,15 @@ async def test_queries_are_created_read_updated_and_deleted(tmp_path: Path) -> N
     [
         ({"Name": "q"}, "Must provide a Service name"),
         ({"Service": {"Service": "web"}}, "Must be bound to a session"),
-        ({"Name": "q", "Service": {"Service": "web", "Failover": {"NearestN": 1}}}, "Failover"),
+        ({"Name": "q", "Service": {"Service": "web", "Failover": {"NearestN": -1}}}, "Bad NearestN"),
+        ({"Name": "q", "Service": {"Service": "web", "Failover": {"Targets": [{"Peer": "p"}]}}}, "Peer"),
+        (
+            {
+                "Name": "q",
+                "Service": {"Service": "web", "Failover": {"NearestN": 1, "Targets": [{"Datacenter": "a"}]}},
+            },
+            "Targets cannot be populated",
+        ),
         ({"Name": "q", "Service": {"Service": "web", "Peer": "p"}}, "Peer"),
         ({"Name": "q", "Service": {"Service": "web", "Tag": "v1"}}, "Tag"),
         ({"Name": "q", "Service": {"Service": "web"}, "DNS": {"TTL": "soon"}}, "Bad DNS TTL 'soon'"),

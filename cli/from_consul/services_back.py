@@ -1,0 +1,102 @@
+"""``lictor import -services-back``: publishes this cluster's services in the old Consul datacenter.
+
+Datacenters that still run Consul find them there. Each node is registered as an external node under another name,
+because Consul's leader removes or fails a node that has the name of an agent that left.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from cli.client import FILTERED_HEADER, RESTRICTED_HEADER, Api, quote
+from cli.commands.apply_plan import Change
+from cli.commands.apply_rows import Row
+from cli.errors import CliError, Rejected
+from cli.from_consul.rows import COPY_META, NODE, Skipped, agent_nodes, node_writes
+from raftstate.model.catalog import NODE_WARNING
+
+NODE_SUFFIX = "-lictor"
+CHECK_PREFIX = "lictor:"
+"""Keeps Consul from taking the copy of a node's ``serfHealth`` check for its own."""
+_SERVICE_FIELDS = ("ID", "Service", "Tags", "Address", "Port", "Meta", "TaggedAddresses", "Weights")
+_CHECK_FIELDS = ("CheckID", "Name", "Status", "ServiceID")
+_RESERVED_META = ("consul-", "external-")
+
+
+def copy_services_back(old: Api, new: Api | None) -> tuple[list[Change], list[Skipped]]:
+    """Make the copies in ``old`` match the services of ``new``; with None, remove them all. Raises CliError."""
+    desired = {row.name: row for row in _desired(new)} if new is not None else {}
+    nodes = _read(old, "/v1/catalog/nodes")
+    copies = [node for node in nodes if COPY_META in (node.get("Meta") or {})]
+    existing = {row.name: row for row in _existing(old, copies)}
+    taken = {node["Node"].lower() for node in nodes if node["Node"] not in existing}
+    changes, skipped = [], []
+    for name in sorted(desired.keys() | existing.keys()):
+        before, after = existing.get(name), desired.get(name)
+        if name.lower() in taken:
+            skipped.append(Skipped(NODE, name, "Consul has another node with this name: rename it", failed=True))
+        elif before is None or after is None or before.fields != after.fields:
+            try:
+                for path, body in (
+                    node_writes(before, after) if after else [("/v1/catalog/deregister", {"Node": name})]
+                ):
+                    old.put(path, body)
+                changes.append(Change(before, after))
+            except Rejected as error:
+                skipped.append(Skipped(NODE, name, str(error), failed=True))
+    return changes, skipped
+
+
+def _desired(new: Api) -> Iterable[Row]:
+    """Yield the copy of each node that has an agent and a service that can be called without the mesh."""
+    nodes: dict[str, Any] = {}
+    services: dict[str, list[Any]] = defaultdict(list)
+    checks: dict[str, list[Any]] = defaultdict(list)
+    for name in _read(new, "/v1/catalog/services", complete=True).keys() - {"consul"}:
+        for entry in _read(new, f"/v1/health/service/{quote(name)}", complete=True):
+            node = entry["Node"]["Node"]
+            if not entry["Service"].get("Kind") and agent_nodes(entry["Checks"]):
+                nodes[node] = entry["Node"]
+                services[node].append(entry["Service"])
+                checks[node] += [
+                    check | {"CheckID": CHECK_PREFIX + check["CheckID"]}
+                    for check in entry["Checks"]
+                    if not check["CheckID"].startswith(NODE_WARNING)
+                ]
+    for name, node in nodes.items():
+        meta = {key: value for key, value in (node.get("Meta") or {}).items() if not key.startswith(_RESERVED_META)}
+        meta |= {"external-node": "true", COPY_META: name}
+        yield _row(node | {"Node": name + NODE_SUFFIX, "Meta": meta}, services[name], checks[name])
+
+
+def _existing(old: Api, nodes: list[Any]) -> Iterable[Row]:
+    checks: dict[str, list[Any]] = defaultdict(list)
+    for check in _read(old, "/v1/health/state/any") if nodes else ():
+        checks[check["Node"]].append(check)
+    for node in nodes:
+        services = (_read(old, f"/v1/catalog/node/{quote(node['Node'])}") or {}).get("Services") or {}
+        yield _row(node, services.values(), checks[node["Node"]])
+
+
+def _row(node: Mapping[str, Any], services: Iterable[Any], checks: Iterable[Any]) -> Row:
+    """Return a node with only the fields that are copied. Check output is omitted: each change would be a write."""
+    fields = _pick(node, ("Address", "TaggedAddresses", "Meta")) | {
+        "Services": {service["ID"]: _pick(service, _SERVICE_FIELDS) for service in services},
+        "Checks": {check["CheckID"]: _pick(check, _CHECK_FIELDS) for check in checks},
+    }
+    return Row(NODE, node["Node"], fields)
+
+
+def _pick(row: Mapping[str, Any], names: Iterable[str]) -> dict[str, Any]:
+    return {name: row[name] for name in names if row.get(name)}
+
+
+def _read(api: Api, path: str, *, complete: bool = False) -> Any:
+    """Return an endpoint's JSON. ``complete``: fail if ACLs hide rows, whose copies would then be removed."""
+    response = api.get(path)
+    hidden = response.headers.get(FILTERED_HEADER, "").lower() == "true" or RESTRICTED_HEADER in response.headers
+    if complete and hidden:
+        raise CliError(f"ACLs hide some services or nodes of {api.address}: use a -token that can read all of them")
+    return response.json()

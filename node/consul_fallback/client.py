@@ -1,0 +1,233 @@
+"""The client for the Consul agent that ``consul_fallback`` names."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import ssl
+import time
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, TypeVar
+from urllib.parse import quote, urlencode
+
+import aiohttp
+import msgspec
+from multidict import CIMultiDictProxy
+from yarl import URL
+
+from node.acl_tokens import ANONYMOUS_NAME
+from node.backend import ReadMode
+from node.config import ConsulFallbackSettings
+from node.errors import NodeError, NoPath, PkiError, Refused, UnknownOutcome, reason_of
+from node.tasks import Tasks
+from raftstate.model.catalog import InstanceHealth, Node
+from raftstate.model.wire import Wire
+
+log = logging.getLogger("lictor.federation")
+T = TypeVar("T")
+
+FORWARDED_HEADER = "X-Lictor-Consul-Fallback"
+"""Marks a forwarded request. A Lictor agent does not forward it again, so a wrong address cannot cause a loop."""
+CONNECT_TIMEOUT_S = 2.0
+LOOKUP_TIMEOUT_S = 3.0
+DATACENTERS_TTL_S = 5.0
+RESPONSE_BYTES_MAX = 64 * 1024 * 1024
+
+
+@dataclass(frozen=True)
+class ConsulResponse:
+    """A complete response."""
+
+    status: int
+    headers: CIMultiDictProxy[str]
+    body: bytes
+
+
+class _QueryDns(Wire, frozen=True):
+    ttl: str = ""
+
+
+class ExecutedQuery(Wire, frozen=True):
+    """The result of a prepared query."""
+
+    service: str
+    datacenter: str
+    nodes: tuple[InstanceHealth, ...] = ()
+    dns: _QueryDns = _QueryDns()
+
+
+class _NodeServices(Wire, frozen=True):
+    node: Node
+
+
+class _Disconnected(Exception):
+    """The connection broke after the request may have been sent."""
+
+
+class ConsulFallback:
+    """One node's connections to the Consul agent. Raises PkiError if the TLS files are unusable."""
+
+    def __init__(self, settings: ConsulFallbackSettings, datacenter: str, *, acl_enabled: bool) -> None:
+        self._address, self._own, self._tls = settings.address, datacenter.lower(), _tls_context(settings)
+        # With ACLs, a request without a token must not gain the permissions of the Consul agent's default token.
+        self._default_token = ANONYMOUS_NAME if acl_enabled else ""
+        self._session: aiohttp.ClientSession | None = None
+        self._datacenters: list[str] | None = None
+        self._listed_at, self._list_error = -math.inf, ""
+        self._listing: asyncio.Task[Any] | None = None
+        self._tasks = Tasks("consul fallback")
+
+    async def close(self) -> None:
+        """Close all connections."""
+        await self._tasks.close()
+        if self._session is not None:
+            await self._session.close()
+
+    async def datacenters(self) -> list[str]:
+        """Return Consul's other datacenters, nearest first. While it is unreachable, return the last known ones."""
+        if time.monotonic() > self._listed_at + DATACENTERS_TTL_S and (self._listing is None or self._listing.done()):
+            self._listing = self._tasks.spawn(self._list_datacenters())
+        if self._listing is not None and not self._listing.done():
+            # After a failure, callers do not wait for another timeout.
+            await asyncio.wait({self._listing}, timeout=0 if self._list_error else None)
+        return self._datacenters or []
+
+    async def _list_datacenters(self) -> None:
+        try:
+            names = await self._get("", "/v1/catalog/datacenters", "", list[str])
+            self._datacenters = [name for name in names or () if name.lower() != self._own]
+            self._list_error = ""
+        except NodeError as error:
+            if not self._list_error:
+                log.warning("consul_fallback: cannot list the datacenters: %s", error)
+            self._list_error = str(error)
+        self._listed_at = time.monotonic()
+
+    async def find(self, datacenter: str) -> str:
+        """Return Consul's spelling of a datacenter's name. Raises NoPath if it has no such datacenter."""
+        for name in await self.datacenters():
+            if name.lower() == datacenter.lower():
+                return name
+        if self._list_error:
+            raise NoPath.unreachable(datacenter[:80], self._list_error)
+        raise NoPath.unknown(datacenter, f"neither this federation nor Consul at {self._address} has it")
+
+    async def request(
+        self, datacenter: str, method: str, target: str, headers: Mapping[str, str], body: bytes, timeout_s: float
+    ) -> ConsulResponse:
+        """Send a request once. ``target``: its encoded path and query. Raises NoPath, UnknownOutcome for a write."""
+        if self._session is None:
+            self._session = aiohttp.ClientSession(
+                connector=aiohttp.TCPConnector(limit=0, ssl=self._tls),
+                timeout=aiohttp.ClientTimeout(sock_connect=CONNECT_TIMEOUT_S),
+                headers={FORWARDED_HEADER: "1", "Accept-Encoding": "identity"},
+                cookie_jar=aiohttp.DummyCookieJar(),
+                auto_decompress=False,
+            )
+        try:
+            async with (
+                asyncio.timeout(timeout_s),
+                self._session.request(
+                    method,
+                    URL(self._address + target, encoded=True),
+                    headers=headers,
+                    data=body or None,
+                    allow_redirects=False,
+                    middlewares=() if method == "GET" else (_without_retry,),
+                ) as response,
+            ):
+                data = bytearray()
+                async for chunk in response.content.iter_any():
+                    data += chunk
+                    if len(data) > RESPONSE_BYTES_MAX:
+                        raise Refused(f"Consul's response exceeds {RESPONSE_BYTES_MAX} bytes", http_status=502)
+                return ConsulResponse(response.status, response.headers, bytes(data))
+        except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
+            problem, maybe_sent = f"cannot be reached: {reason_of(error.__cause__ or error)}", False
+        except TimeoutError:
+            problem, maybe_sent = f"did not respond within {timeout_s:g} s", True
+        except (aiohttp.ClientError, OSError, _Disconnected):
+            problem, maybe_sent = "closed the connection or sent an invalid response", True
+        cause = f"the Consul agent at {self._address} {problem}; check consul_fallback"
+        if maybe_sent and method != "GET":
+            raise UnknownOutcome(f"datacenter {datacenter}: the outcome of this write is unknown: {cause}")
+        raise NoPath.unreachable(datacenter, cause) if datacenter else NodeError(cause)
+
+    def token_header(self, token: str) -> dict[str, str]:
+        """Return the header with which a caller's token is sent."""
+        return {"X-Consul-Token": secret} if (secret := token or self._default_token) else {}
+
+    async def instances(
+        self, datacenter: str, service: str, token: str, *, kind: str = "service", mode: ReadMode = "stale"
+    ) -> list[InstanceHealth]:
+        """Return a service's instances. ``kind``: ``service``, ``connect`` or ``ingress``. Raises NodeError."""
+        path = f"/v1/health/{kind}/{quote(service, safe='')}"
+        return await self._get(datacenter, path, token, list[InstanceHealth], mode) or []
+
+    async def node(self, datacenter: str, name: str, token: str) -> Node | None:
+        """Return a node. Raises NodeError."""
+        found = await self._get(datacenter, f"/v1/catalog/node/{quote(name, safe='')}", token, _NodeServices, "stale")
+        return None if found is None else found.node
+
+    async def execute(self, datacenter: str, name: str, token: str) -> ExecutedQuery | None:
+        """Run one of the datacenter's prepared queries; return None if there is no such query. Raises NodeError."""
+        return await self._get(datacenter, f"/v1/query/{quote(name, safe='')}/execute", token, ExecutedQuery, "stale")
+
+    async def _get(
+        self, datacenter: str, path: str, token: str, kind: type[T], mode: ReadMode = "default"
+    ) -> T | None:
+        query = ({"dc": datacenter} if datacenter else {}) | ({} if mode == "default" else {mode: ""})
+        target, headers = f"{path}?{urlencode(query)}", self.token_header(token)
+        response = await self.request(datacenter, "GET", target, headers, b"", LOOKUP_TIMEOUT_S)
+        # Consul 1.7 responds with 500 if the query is missing in another datacenter than the agent's.
+        if (response.status == 404 and datacenter) or (
+            response.status == 500 and b"Query not found" in response.body
+        ):
+            return None
+        if response.status != 200:
+            text = response.body[:200].decode(errors="replace").strip()
+            raise NodeError(f"the Consul agent at {self._address} responded with status {response.status}: {text!r}")
+        try:
+            value = _normalized(msgspec.json.decode(response.body))
+            return None if value is None else msgspec.convert(value, kind)
+        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+            raise NodeError(f"{self._address}{path} did not respond as a Consul agent does: {error}") from None
+
+
+async def _without_retry(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
+    """Keep aiohttp from repeating a PUT or DELETE on a new connection: in Consul's API, many are not idempotent."""
+    try:
+        return await send(request)
+    except aiohttp.ClientConnectorError:
+        raise
+    except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError):
+        raise _Disconnected from None
+
+
+def _normalized(value: Any) -> Any:
+    """Return Consul's JSON in the form of the catalog's rows: without nulls, and with each instance's node name."""
+    if isinstance(value, list):
+        return [_normalized(item) for item in value]
+    if not isinstance(value, dict):
+        return value
+    row = {key: _normalized(item) for key, item in value.items() if item is not None}
+    if isinstance(node := row.get("Node"), dict) and isinstance(service := row.get("Service"), dict):
+        service["Node"] = node.get("Node")
+        service["ConnectNative"] = service.get("Connect") == {"Native": True}
+        if not service.get("Kind"):
+            service.pop("Proxy", None)
+    return row
+
+
+def _tls_context(settings: ConsulFallbackSettings) -> ssl.SSLContext | bool:
+    if not settings.address.startswith("https:"):
+        return True
+    try:
+        context = ssl.create_default_context(cafile=settings.ca_file or None)
+        if settings.cert_file:
+            context.load_cert_chain(settings.cert_file, settings.key_file or None, password="")
+    except OSError as error:
+        raise PkiError(f"consul_fallback: cannot load ca_file, cert_file or key_file: {reason_of(error)}") from None
+    return context

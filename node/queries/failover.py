@@ -1,0 +1,44 @@
+"""Prepared queries across datacenters: the order of the failover targets, and the RPC that tries them.
+
+Failover runs on a server of the query's own datacenter (`node.server.query_failover`), because only those servers can
+decrypt the query's token.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+from node.backend import ReadMode, Reads
+from node.operator_rpcs import ExecuteQuery, call_operator
+from raftstate.model.catalog import InstanceHealth
+from raftstate.model.prepared_query import QueryFailover
+
+
+class Execution(msgspec.Struct, frozen=True):
+    """What a prepared query found, and where."""
+
+    instances: list[InstanceHealth]
+    datacenter: str
+    failovers: int = 0
+    """The number of other datacenters that were tried."""
+    filtered: bool = False
+    """Whether ACLs may hide instances."""
+    outage_ms: int = 0
+    """The age of the instances if their datacenter is unreachable or has no leader; otherwise 0."""
+
+
+def failover_order(failover: QueryFailover, nearest: Sequence[str]) -> list[str]:
+    """Return the datacenters to try. ``nearest``: all other datacenters, by distance. Unknown names are skipped."""
+    known = {name.lower(): name for name in nearest}
+    named = (*failover.datacenters, *(target.datacenter for target in failover.targets))
+    listed = [known[name.lower()] for name in named if name.lower() in known]
+    return list(dict.fromkeys((*nearest[: failover.nearest_n], *listed)))
+
+
+async def execute_on_server(
+    backend: Reads, name: str, token: str, mode: ReadMode, *, connect: bool = False
+) -> Execution:
+    """Run a query, with failover, on a server of the backend's datacenter. Raises NodeError."""
+    return msgspec.convert(await call_operator(backend, ExecuteQuery(name, token, mode, connect)), Execution)

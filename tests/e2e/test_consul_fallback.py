@@ -1,0 +1,157 @@
+"""One datacenter moves to Lictor while another still runs real Consul, which ``CONSUL_PROGRAM`` names."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import contextlib
+import json
+import os
+from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
+
+import pytest
+
+from cli.demo.stage import wait_until
+from tests.e2e.support_dev import LICTOR, answers, running, typed
+from tests.support.discovery_across_datacenters import (
+    Agent,
+    assert_dns_and_failover,
+    assert_translated_http,
+    populate,
+)
+from tests.support.federation import Datacenter, federation
+from tests.support.ports import free_ports
+from tests.support.promises import PATIENCE_S
+
+CONSUL = os.environ.get("CONSUL_PROGRAM", "")
+needs_consul = pytest.mark.skipif(not CONSUL, reason="CONSUL_PROGRAM names no program")
+
+
+@pytest.fixture(scope="module")
+def consul(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Agent, Agent]]:
+    """Two federated Consul servers, dc1 and dc2, with the data of `populate`."""
+    directory, agents, first_wan = tmp_path_factory.mktemp("consul"), [], 0
+    with contextlib.ExitStack() as stack:
+        for name in ("dc1", "dc2"):
+            ports = dict(zip(("http", "dns", "server", "serf_lan", "serf_wan"), free_ports(5), strict=True))
+            config = {"datacenter": name, "translate_wan_addrs": True, "ports": ports | {"grpc": -1},
+                      "retry_join_wan": [f"127.0.0.1:{first_wan}"] if first_wan else [], "node_name": f"old-{name}",
+                      "disable_update_check": True, "connect": {"enabled": False}}  # fmt: skip
+            path, log = directory / f"{name}.json", directory / f"{name}.log"
+            path.write_text(json.dumps(config))
+            stack.enter_context(running(CONSUL, "agent", "-dev", "-bind=127.0.0.1", f"-config-file={path}", log=log))
+            address = f"127.0.0.1:{ports['http']}"
+            assert wait_until(lambda at=address: answers(at, [CONSUL]), PATIENCE_S), log.read_text()
+            agents.append(Agent(ports["http"], ports["dns"]))
+            first_wan = ports["serf_wan"]
+        dc1, dc2 = agents
+        listed = lambda: typed(f"127.0.0.1:{dc1.http}", [CONSUL], "catalog", "datacenters")  # noqa: E731
+        assert wait_until(lambda: "dc2" in listed(), PATIENCE_S)
+        asyncio.run(populate(dc1, dc2))
+        yield dc1, dc2
+
+
+@contextlib.asynccontextmanager
+async def lictor_dc1(
+    directory: Path, consul_port: int, *, acl: bool = False
+) -> AsyncIterator[tuple[Datacenter, Agent]]:
+    settings = f'translate_wan_addrs = true\n[consul_fallback]\naddress = "127.0.0.1:{consul_port}"'
+    async with federation(directory, datacenters=1, acl=acl, settings={"dc1": settings}) as fed:
+        node = fed["dc1"].config.node("server-1")
+        yield fed["dc1"], Agent(node.http_port, node.dns_port)
+
+
+async def run_import(lictor: Agent, consul: Agent, *flags: str) -> str:
+    words = ("import", "-from", f"127.0.0.1:{consul.http}", *flags)
+    return await asyncio.to_thread(typed, f"127.0.0.1:{lictor.http}", LICTOR, *words)
+
+
+@needs_consul
+async def test_the_expected_results_are_those_of_consul(consul: tuple[Agent, Agent]) -> None:
+    await assert_dns_and_failover(consul[0])
+    await assert_translated_http(*consul)
+
+
+@needs_consul
+async def test_a_moved_datacenter_still_reaches_the_others(consul: tuple[Agent, Agent], tmp_path: Path) -> None:
+    old, dc2 = consul
+    async with lictor_dc1(tmp_path, old.http) as (datacenter, new):
+        await run_import(new, old)
+        assert "Nothing to do" in await run_import(new, old)
+        await assert_dns_and_failover(new)
+        await assert_translated_http(new, dc2)
+        assert await new.dig("none.query.dc2.consul") == "NXDOMAIN"
+
+        path = "/v1/kv/a%20b/%25c"
+        assert await datacenter.put(f"{path}?dc=DC2&flags=7", b"\xff") is True
+        first = await datacenter.request("GET", f"{path}?dc=dc2")
+        assert [(row["Key"], row["Flags"]) for row in first.json()] == [("a b/%c", 7)]
+        blocked = asyncio.create_task(datacenter.get(f"{path}?dc=dc2&index={first.headers['X-Consul-Index']}"))
+        await dc2.call("PUT", path, 1)
+        assert base64.b64decode((await blocked)[0]["Value"]) == b"1"
+        assert await new.call("GET", path) == await old.call("GET", path) == 404
+
+        await datacenter.put("/v1/catalog/register", {"Datacenter": "dc2", "Node": "z", "Address": "10.2.0.9"})
+        assert await dc2.dig("z.node.consul") == ["10.2.0.9"]
+        assert await new.dig("z.node.consul") == "NXDOMAIN"
+        unknown = await datacenter.request("PUT", "/v1/kv/key?dc=dc9", b"")
+        assert (unknown.status, unknown.text.startswith("No path to datacenter 'dc9'")) == (500, True)
+
+
+@needs_consul
+async def test_the_others_still_find_moved_services(consul: tuple[Agent, Agent], tmp_path: Path) -> None:
+    old, dc2 = consul
+    async with lictor_dc1(tmp_path, old.http) as (datacenter, new):
+        service = {"Name": "shop", "Port": 80, "Tags": ["v2"], "Check": {"TTL": "1h", "Status": "passing"},
+                   "Address": "10.1.0.1", "Connect": {"SidecarService": {}}}  # fmt: skip
+        await datacenter.put("/v1/agent/service/register", service)
+        await datacenter.put("/v1/agent/service/register", {"Name": "cart"})
+        assert "+ external node server-1-lictor" in await run_import(new, old, "-services-back")
+        assert await dc2.dig("v2.shop.service.dc1.consul") == ["10.1.0.1"]
+        assert sorted(await old.call("GET", "/v1/catalog/services")) == ["cart", "consul", "shop"]
+        assert "Nothing to do" in await run_import(new, old, "-services-back")
+        assert "server-1-lictor" not in await run_import(new, old, "-dry-run")
+
+        await datacenter.put("/v1/agent/check/fail/service:shop")
+        await datacenter.put("/v1/agent/service/deregister/cart")
+        async with asyncio.timeout(PATIENCE_S):
+            while await datacenter.get("/v1/health/service/shop?passing"):  # noqa: ASYNC110 - polls the API
+                await asyncio.sleep(0.02)
+        await run_import(new, old, "-services-back")
+        assert await dc2.dig("shop.service.dc1.consul") == await dc2.dig("cart.service.dc1.consul") == "NXDOMAIN"
+
+        await run_import(new, old, "-remove-services-back")
+        assert [node["Node"] for node in await old.call("GET", "/v1/catalog/nodes")] == ["old-dc1"]
+
+
+async def test_tokens_lost_connections_and_an_outage(tmp_path: Path) -> None:
+    """The Consul agent is a mock that lists dc2, and closes the connection on any other request."""
+    heads: list[str] = []
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.closing(writer):
+            head = (await reader.readuntil(b"\r\n\r\n")).decode()
+            if "/v1/catalog/datacenters" in head:
+                writer.write(b'HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 7\r\n\r\n["dc2"]')
+            else:
+                heads.append(head)
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as mock:
+        async with lictor_dc1(tmp_path, mock.sockets[0].getsockname()[1], acl=True) as (datacenter, new):
+            lost = await datacenter.request("PUT", "/v1/kv/key?dc=dc2&token=hunter2", token="")
+            assert "outcome of this write is unknown" in lost.text
+            assert "hunter2" not in lost.text
+            await datacenter.request("DELETE", "/v1/kv/key?dc=dc2", token="")
+            assert [head.partition(" HTTP")[0] for head in heads] == [
+                "PUT /v1/kv/key?dc=dc2",
+                "DELETE /v1/kv/key?dc=dc2",
+            ]
+            assert "X-Consul-Token: hunter2\r\n" in heads[0]
+            assert "X-Consul-Token: anonymous\r\n" in heads[1]
+
+            mock.close()
+            down = await datacenter.request("PUT", "/v1/kv/key?dc=dc2")
+            assert "No path to datacenter 'dc2'" in down.text
+            assert await new.dig("web.service.dc2.consul") == "SERVFAIL"
+            assert await datacenter.get("/v1/catalog/datacenters") == ["dc1", "dc2"]
