@@ -151,6 +151,11 @@ class Federation:
             raise PkiError("it is a server of another datacenter, and this one is not federated")
         return self._started_links.endpoint(origin)
 
+    def use_cluster_id(self) -> None:
+        """Present the cluster ID on new connections. A server that starts from a snapshot knows its links first."""
+        if self._started_links is not None:
+            self._sync()
+
     def use_renewed_certificate(self) -> None:
         """Present this server's new certificate on new connections."""
         if self._started_links is not None:

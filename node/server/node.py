@@ -503,6 +503,7 @@ class ServerNode:
         """Start using the cluster ID, so that this server and those of other clusters reject each other."""
         self.peers.set_cluster_id(cluster_id)
         offer_protocols(self.transport.context, RAFT_PROTOCOLS, cluster_id)
+        self.federation.use_cluster_id()
 
     # -- transport callbacks ---------------------------------------------------------------------------------------
 
