@@ -331,7 +331,7 @@ class _Compiler:
 
     def _require_local(self, datacenter: str, service: str, field: str) -> None:
         if datacenter not in ("", self._datacenter):
-            text = f"there is no datacenter {datacenter!r}; the only one is {self._datacenter!r}"
+            text = f"mesh traffic cannot go to datacenter {datacenter!r}; it stays within {self._datacenter!r}"
             raise BadEntry(RESOLVER, service, field, text)
 
 

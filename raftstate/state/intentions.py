@@ -158,7 +158,8 @@ def resolve_intention(store: Store, intention: Intention, *, resolve: bool) -> I
     )
     for namespace in (intention.source_ns, intention.destination_ns):
         if namespace not in ("", "default"):
-            raise Refused(INVALID, f"namespace {namespace!r} is not supported: only 'default' exists")
+            reason = "Namespaces is a Consul Enterprise feature"  # Consul's words, which clients compare
+            raise Refused(INVALID, f"namespace {namespace!r} is not supported: only 'default' exists ({reason})")
     if intention.source_type not in ("", "consul"):
         raise Refused(INVALID, f"SourceType must be 'consul', not {intention.source_type!r}")
     require_description(intention.description, "intention description", DESCRIPTION_MAX)

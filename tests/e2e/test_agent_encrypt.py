@@ -9,7 +9,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
@@ -116,8 +116,9 @@ def test_an_agent_without_a_secret_joins_only_a_development_server(tmp_path: Pat
     with (
         agent(tmp_path / "dev", *dev),
         agent(tmp_path / "other", *other),
-        agent(tmp_path / "client", "-node=client", f"-http-port={client_http}"),
+        ExitStack() as client_process,
     ):
+        client_process.enter_context(agent(tmp_path / "client", "-node=client", f"-http-port={client_http}"))
         for one, name in ((api, "dev"), (other_api, "other"), (client, "client")):
             assert wait_until(partial(has_members, one, name), 2 * PATIENCE_S), name
         assert client.get("/v1/agent/self").json()["Config"]["NodeName"] == "client"
@@ -127,6 +128,9 @@ def test_an_agent_without_a_secret_joins_only_a_development_server(tmp_path: Pat
         assert wait_until(lambda: has_members(client, "dev", "client"), 2 * PATIENCE_S)
         api.put("/v1/kv/greeting", b"hello")
         assert client.get("/v1/kv/greeting").json()[0]["Key"] == "greeting"
+        client_process.close()  # it counts as alive for a few more seconds, which force-leave waits for
+        assert main(["force-leave", "-http-addr", f"127.0.0.1:{http}", "client"]) == 0
+        assert has_members(api, "dev")
 
 
 def test_the_public_join_key_admits_no_server() -> None:

@@ -46,12 +46,12 @@ KINDS: dict[str, Kind] = {
 }
 """By name, in the order of exported files."""
 
-_ONE_DATACENTER = "Lictor has one datacenter and no partitions or peers: remove the entry"
+_NO_PEERS = "Lictor has no partitions or peers: remove the entry"
 UNSUPPORTED_KINDS: dict[str, str] = {
     "bound-api-gateway": "",
     "control-plane-request-limit": "servers limit concurrent requests, not the request rate: remove the entry",
-    "exported-services": _ONE_DATACENTER,
-    "sameness-group": _ONE_DATACENTER,
+    "exported-services": _NO_PEERS,
+    "sameness-group": _NO_PEERS,
 }
 """Consul's other kinds, each with advice for the user.
 

@@ -350,3 +350,22 @@ def test_wan_addresses_and_the_consul_fallback() -> None:
         with pytest.raises(ConfigErrors, match=message) as raised:
             loaded(agent_of({"consul_fallback": fallback | {"address": address}}, dev=True))
         assert "hunter2" not in str(raised.value)
+
+
+def test_only_agents_with_all_addresses_on_loopback_join_without_a_key() -> None:
+    client = {"data_dir": "d", "bind_addr": "127.0.0.2", "retry_join": ["127.0.0.1:8301"]}
+    assert agent_of(client).joining.keyless
+    assert agent_of({}, dev=True).joining.keyless
+    for exposed in (
+        {"bind_addr": "0.0.0.0"},
+        {"advertise_addr": "10.0.0.5"},
+        {"client_addr": "127.0.0.1 10.0.0.5"},
+        {"addresses": {"dns": "0.0.0.0"}},
+    ):
+        assert "encrypt: is missing" in problems_of(client | exposed, dev=False), exposed
+        assert not agent_of(exposed, dev=True).joining.keyless, exposed
+    for address in ("10.0.0.6", "servers.example", "exec=list-servers"):
+        assert "encrypt: is missing" in problems_of(client | {"retry_join": [address]}, dev=False)
+    assert not agent_of(
+        {"data_dir": "d", "bind_addr": "127.0.0.1", "server": True, "bootstrap": True}
+    ).joining.keyless

@@ -166,7 +166,7 @@ def test_failover_to_the_service_itself_keeps_the_subset(failover: dict[str, Any
         (
             "a",
             {(RESOLVER, "a"): {"Failover": {"*": {"Datacenters": ["dc2"]}}}},
-            "Failover['*'].Datacenters: there is no datacenter 'dc2'",
+            "Failover['*'].Datacenters: mesh traffic cannot go to datacenter 'dc2'",
         ),
     ],
 )  # fmt: skip
