@@ -167,6 +167,8 @@ class Plan:
 
 def write_plan(layout: Layout, plan: Plan) -> None:
     """Write the cluster's file atomically."""
+    if layout.datacenters:
+        raise CliError(f"{layout.directory} holds several datacenters. Choose another -dir")
     try:
         for part in ("", "logs", "run"):
             (layout.directory / part).mkdir(parents=True, exist_ok=True)

@@ -13,6 +13,8 @@ import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from node.auto_join.resolver import JoinAddresses
 from node.config import is_loopback
 from node.errors import NodeError, PkiError, Refused, Unreachable
@@ -21,11 +23,15 @@ from node.federation.membership import after_join
 from node.federation.messages import SAME_CLUSTER, JoinOffer, LinkJoin, Membership
 from node.join_port.port import split_address
 from node.join_port.secret import PUBLIC_JOIN_KEY, SharedSecret
+from node.levels import check_leader
+from node.operator_rpcs import RaiseFeatureLevel, call_operator
 from node.protocol import LINK_HELLO, LINK_JOIN, JoinHello, decode, encode
 from node.rpc.join import TIMEOUT_S, authenticated_connection
 from node.rpc.server import Call
 from node.tls.contexts import require_private_file
 from node.tls.join_tokens import DATACENTER, JoinToken, create_token, derive_token, parse_token
+from raftstate.model.levels import RequiredLevel
+from raftstate.state.commands import SetLink
 
 log = logging.getLogger("lictor.federation")
 
@@ -76,6 +82,13 @@ class WanJoin:
                 http_status=403,
             )
 
+    async def _require_level(self) -> None:
+        """Raise NodeError unless this cluster has a leader, and all its servers can store a link."""
+        needed = RequiredLevel(SetLink.since_level, f"WAN federation in datacenter {self._local.config.datacenter}")
+        check_leader(
+            needed, await call_operator(self._local.backend, RaiseFeatureLevel(needed.level, needed.feature))
+        )
+
     # -- the accepting side ----------------------------------------------------------------------------------------
 
     def _token(self, public_part: bytes) -> JoinToken:
@@ -100,6 +113,7 @@ class WanJoin:
         if not token.proves_host(self._local.certificate_hash(), LINK_JOIN, digest, request.proof):
             raise Refused("the join token is invalid", http_status=403)
         offer = decode(request.offer, JoinOffer)
+        await self._require_level()
         await self._add(offer.membership, explicit=offer.explicit)
         return encode(self._membership())
 
@@ -134,7 +148,7 @@ class WanJoin:
         if not (host and 0 < port < 65536):
             raise Refused(f"{address[:300]!r} is not an address: use HOST or HOST:PORT")
         token = self._own_token(host, token_text)
-        await self._local.current_rows()  # without a leader, only the other side would store the link
+        await self._require_level()  # otherwise only the other side would store the link
         # A server without federation settings does not open the WAN port, but accepts joins on its RPC port.
         ports = (port, node.rpc_port, RPC_PORT) if port in (WAN_PORT, node.wan_port) else (port,)
         failures: list[NodeError] = []
@@ -158,7 +172,9 @@ class WanJoin:
         return create_token(self._key, DATACENTER, int(time.time()) + TOKEN_TTL_S, shared=True)
 
     async def _join_at(self, address: tuple[str, int], token: JoinToken, *, explicit: bool) -> str:
-        offer = encode(JoinOffer(self._membership(), explicit))
+        own = self._membership()
+        names_only = tuple(replace(link, servers=(), node_ca="") for link in own.links)  # a join request is small
+        offer = encode(JoinOffer(Membership(own.own, names_only), explicit))
         async with authenticated_connection(address, token, LINK_HELLO) as server:
             proof = token.host_proof(server.certificate_hash, LINK_JOIN, hashlib.sha256(offer).hexdigest())
             request = LinkJoin(token.public_part, offer, proof)

@@ -67,9 +67,9 @@ class Watch:
         changed.set()
 
     def latest(self, outage: str = "") -> RemoteResult:
-        """Return the result; during an outage, with its age."""
+        """Return the result; during an outage or while the datacenter has no leader, with its growing age."""
         assert self.reply is not None
-        if not (outage := outage or self.outage):
+        if not (outage := outage or self.outage) and self.reply.known_leader:
             return RemoteResult(self.reply)
         age_ms = max(1, int((asyncio.get_running_loop().time() - self.current_at) * 1000))
         return RemoteResult(replace(self.reply, known_leader=False, last_contact_ms=age_ms), outage)
@@ -173,7 +173,7 @@ class Watches:
                 if isinstance(error, NoPath) and (watch.reply is None or error.reason == NoPath.UNKNOWN):
                     return error
                 if received and connection is not None:
-                    if not watch.outage:
+                    if watch.latest().reply.known_leader:
                         watch.current_at = connection.last_read_at
                 elif watch.reply is None:
                     if failures:

@@ -15,6 +15,7 @@ from node import protocol
 from node.errors import BadRequest, NoPath, Refused
 from node.federation.messages import HOPS_MAX, PING, RemoteRequest, hops
 from node.protocol import ApplyRequest, encode
+from node.rpc.server import Call
 from raftstate.model.link import Link
 from raftstate.state import commands
 from tests.support.federation import Federation, federation
@@ -170,6 +171,33 @@ async def test_a_call_is_never_relayed_again_and_chains_end(fed: Federation) -> 
     with pytest.raises(Refused, match="forwarded between datacenters"):
         await fed["dc1"].backend().at("dc2").apply(commands.KVSet("looped", b""))
     hops.reset(reset)
+
+
+async def test_a_server_without_federation_rejects_a_remote_write(
+    fed: Federation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delitem(fed["dc1"].servers["server-1"].rpc.methods.unary, protocol.REMOTE)
+    response = await fed["dc1"].request("PUT", "/v1/kv/older?dc=dc2", b"x", node="client-1")
+    assert (response.status, "release without federation" in response.text) == (500, True)
+    assert [(await fed[name].request("GET", "/v1/kv/older")).status for name in ("dc1", "dc2")] == [404, 404]
+
+
+@through
+async def test_a_write_whose_response_is_lost_is_applied_once(
+    fed: Federation, node: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    link = await fed["dc1"].servers["server-1"].federation.connection("dc2")
+    methods, attempts = fed["dc2"].servers["server-1"].rpc.methods.unary, []
+    apply = methods[protocol.APPLY]
+
+    async def apply_and_disconnect(call: Call) -> bytes:
+        attempts.append(await apply(call))
+        link.abort()
+        return attempts[-1]
+
+    monkeypatch.setitem(methods, protocol.APPLY, apply_and_disconnect)
+    assert await fed["dc1"].put(f"/v1/kv/lost/{node}?dc=dc2&cas=0", b"x", node=node) is True
+    assert len(attempts) == 2
 
 
 async def test_during_an_outage_only_watched_results_are_served(fed: Federation) -> None:
