@@ -213,6 +213,7 @@ async def test_during_an_outage_only_watched_results_are_served(fed: Federation)
     await dc2.put("/v1/kv/outage", b"new")
     assert (await consistent).status == 500
     for node in nodes:
+        await eventually(lambda: all(watch.outage for watch in cast(Any, dc1.backend(node).at("dc2")).watches))  # noqa: B023
         for options in ("", "&stale", "&cached", f"&index={index}&wait=1ms"):
             stale = await dc1.request("GET", f"/v1/kv/outage?dc=dc2&raw{options}", node=node)
             assert (stale.body, stale.headers["X-Consul-KnownLeader"]) == (b"old", "false"), (node, options)
