@@ -73,7 +73,8 @@ def promote(args: Args) -> None:
     if result["HandedOver"]:
         echo(f"{previous} handed over all of its changes, and is now a secondary.")
     elif previous:
-        echo(f"{previous} did not hand over. Changes that it accepted after {result['LastSuccess']} may be missing.")
+        since = f" after {result['LastSuccess']}" if result["LastSuccess"] else ""
+        echo(f"{previous} did not hand over. Changes that it accepted{since} may be missing.")
     if result["Unreachable"]:
         echo(f"These datacenters will follow once they are reachable: {', '.join(result['Unreachable'])}")
 

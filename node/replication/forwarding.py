@@ -16,7 +16,7 @@ from raftstate.state import commands as c
 
 PRIMARY_UNAVAILABLE = "primary-unavailable"
 """The reason code of a write that was not applied, because the primary cannot be used."""
-START_TIMEOUT_S = 1.0
+START_TIMEOUT_S = 3.0
 """How long a write waits for replication from a new primary to start."""
 REPLICATION_TIMEOUT_S = 5.0
 

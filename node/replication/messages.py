@@ -26,6 +26,8 @@ class ChangesRequest(msgspec.Struct, frozen=True):
     """The last key of the previous page."""
     wait_s: float = 0.0
     """How long to wait for a change."""
+    epoch: int = 0
+    """The epoch of the primary, according to the caller."""
 
 
 class Page(msgspec.Struct, frozen=True):

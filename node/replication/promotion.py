@@ -86,13 +86,14 @@ class Promotions:
                 "global objects in all datacenters: promote another one, or see `lictor operator federation status`",
                 http_status=409,
             )
-        known = [primary for primary in (await self._announce()).values() if primary is not None]
+        known = {name: primary for name, primary in (await self._announce()).items() if primary is not None}
         if local.state.primary != before.primary:
             raise _overtaken(local.state)
         # An earlier, interrupted promotion of this datacenter may have used the next epoch.
-        epoch = 1 + max(item.epoch for item in (before.primary, *known) if item.origin == before.primary.origin)
+        origin = before.primary.origin
+        epoch = 1 + max(item.epoch for item in (before.primary, *known.values()) if item.origin == origin)
         successor = replace(before.primary, datacenter=local.name, epoch=epoch)
-        response = await self._send(previous, successor)
+        response = await self._send(previous, successor) if previous in known else None
         has_stepped_down = response is not None and response.rank == successor.rank
         # The replicator completes a handover, once it has read the last changes.
         if has_stepped_down and await local.wait_until(lambda state: not state.is_secondary, HANDOVER_TIMEOUT_S):

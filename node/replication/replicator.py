@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Any
 
-from node.errors import BadRequest, NodeError, Refused
+from node.errors import BadRequest, Busy, NodeError, Refused
 from node.protocol import ApplyReply, decode, encode
 from node.replication import diff, roles
 from node.replication.fetch import Update, fetch
@@ -107,6 +107,8 @@ class Replicator:
         if is_newer and not is_handover:
             await self._apply(SetReplicationState(roles.following(state, update.primary), state.modify_index))
             return
+        if roles.supersedes(state.primary, update.primary):
+            raise Busy(f"{source} has not completed its promotion; if this persists, run the promotion there again")
         if update.primary.datacenter != source and not is_handover:
             raise Refused(f"{source} is not a primary: it replicates from {update.primary.datacenter}")
         changes = await self._differences(update)
@@ -131,7 +133,9 @@ class Replicator:
         async def get_page(request: ChangesRequest) -> Page:
             return decode(await connection.call(CHANGES, encode(request), request.wait_s + CALL_TIMEOUT_S), Page)
 
-        request = ChangesRequest(local.acl_enabled, local.token(), state.source_cluster, since, wait_s=wait_s)
+        request = ChangesRequest(
+            local.acl_enabled, local.token(), state.source_cluster, since, wait_s=wait_s, epoch=state.primary.epoch
+        )
         return await fetch(get_page, request, self._decode_row)
 
     def _decode_row(self, change: ObjectChange) -> Any:

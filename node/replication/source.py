@@ -64,7 +64,8 @@ class Source:
             await local.backend.replica.watches.changed(watch_keys, min(request.wait_s, WAIT_S_MAX))
             await asyncio.sleep(0)  # include the other commands that were committed together with this one
         state = local.state
-        if state.is_secondary and state.primary.datacenter != caller:  # a successor may still read the last changes
+        is_handover = state.primary.datacenter == caller and state.primary.epoch > request.epoch
+        if state.is_secondary and not is_handover:
             return encode(Page(state.primary, local.cluster_id, 0, False, (), False))
         return encode(self._page(request))
 

@@ -357,7 +357,8 @@ async def test_promotion(tmp_path: Path) -> None:
         writers = [asyncio.create_task(write_forever(datacenter)) for datacenter in (dc1, dc2, dc3)]
         try:
             assert "dc2 handed over" in await lictor(dc3, "operator federation promote")
-            for secondary in (dc1, dc2):
+            for secondary in (dc2, dc1):
+                await secondary.put("/v1/config", defaults(f"from-{secondary.name}"))
                 assert (await reaches(secondary, "replicating", "dc3"))["Epoch"] == 2
         finally:
             for writer in writers:
