@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from node.auto_join.sources import is_source
 from node.backend import Backend
 from node.config import ClusterConfig, NodeConfig
 from node.config_file import load_config
@@ -141,6 +142,11 @@ class NodeProcess:
         if self._consul is not None and (port := self._consul.join_port) is not None:
             port.fetch_servers = partial(servers_of, backend)
             await self._open_join_port(port)
+            joining = self._consul.agent.joining
+            if not node.is_server and any(map(is_source, joining.addresses)):
+                from node.client.rediscovery import rediscover_servers
+
+                self._tasks.spawn(rediscover_servers(client.link, port, joining.addresses, joining.interval_s))
 
         # Imported late: the other servers are waiting for this server's Raft, while only local programs wait for
         # these services.

@@ -22,6 +22,8 @@ class KnownServers:
     def __init__(self, configured: Mapping[str, str], path: Path | None = None) -> None:
         self.configured = dict(configured)
         self.learned: dict[str, str] = {}
+        self.discovered: list[tuple[str, str]] = []
+        """The names and addresses that auto-join found while no known server responded."""
         self._path = path
         if path is not None:
             self.learned = _load(path)
@@ -31,11 +33,12 @@ class KnownServers:
         return self.learned or self.configured
 
     def candidates(self) -> list[tuple[str, str]]:
-        """Return each (name, address) to try, with the configured ones last."""
-        return list(dict.fromkeys([*self.learned.items(), *self.configured.items()]))
+        """Return each (name, address) to try, with the learned ones first."""
+        return list(dict.fromkeys([*self.learned.items(), *self.configured.items(), *self.discovered]))
 
     def learn(self, servers: Mapping[str, str]) -> bool:
         """Record the server list from a server; return whether it changed and must be saved."""
+        self.discovered = []
         if not servers or self.learned == servers:
             return False
         self.learned = dict(servers)

@@ -84,6 +84,11 @@ class JoinPort:
                 log.warning("join: %s is waiting: %s", self.local.node, waiting_reason(self.local, self.known))
             await asyncio.sleep(POLL_S)
 
+    async def reported_servers(self, addresses: Sequence[str]) -> list[AgentInfo]:
+        """Return every server that one of the agents at these addresses reports."""
+        responses = await self._greet_all(addresses)
+        return list(dict.fromkeys(server for response in responses for server in response.servers))
+
     async def is_reachable(self, address: str) -> bool:
         """Whether an agent that shares the secret responds at ``HOST`` or ``HOST:PORT``."""
         return await self._greet(*split_address(address, self.local.join_port)) is not None

@@ -52,6 +52,13 @@ def has_members(api: Api, *names: str) -> bool:
         return False
 
 
+def accepts_writes(api: Api) -> bool:
+    try:
+        return bool(api.put("/v1/kv/key", b"value").json())
+    except CliError:
+        return False
+
+
 def join_by_command(http: str, name: str, server: str) -> None:
     """Tell the agent that serves its API at `http` of another one."""
     api = Api(http, wait_s=PATIENCE_S)
@@ -98,6 +105,10 @@ def test_a_host_joins_the_addresses_that_a_command_prints(tmp_path: Path) -> Non
         with suppress(CliError):
             api.put(f"/v1/agent/join/exec=touch {marker}")
         assert not marker.exists()
+    (moved,) = free_ports(1)
+    server = tuple(flag.replace(f"-server-port={rpc}", f"-server-port={moved}") for flag in server)
+    with agent(tmp_path / "first", *server), agent(tmp_path / "second", *client):
+        assert wait_until(lambda: accepts_writes(api), 2 * PATIENCE_S), log.read_text()
 
 
 def test_an_agent_without_a_secret_joins_only_a_development_server(tmp_path: Path) -> None:
