@@ -335,6 +335,8 @@ class LinkServerStatus(TypedDict):
     Address: str
     State: str
     Leader: bool
+    Version: str
+    """Empty until the server has responded."""
     RTTMs: float
 
 

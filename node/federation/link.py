@@ -135,6 +135,7 @@ class OutgoingLink:
                 "Address": remote.server.address,
                 "State": UP if remote.is_up else DOWN,
                 "Leader": remote.is_up and remote.pong.is_leader,
+                "Version": remote.pong.version,
                 "RTTMs": round(remote.rtt_s * 1000, 3) if remote.is_up else 0.0,
             }
             for remote in sorted(self._servers.values(), key=lambda remote: remote.server.name)

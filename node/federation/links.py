@@ -30,6 +30,7 @@ from node.rpc.listener import LinkEndpoint
 from node.rpc.server import Call, Methods, ServerConnection
 from node.tasks import Tasks, wait_for_event
 from node.tls.contexts import ALPN_LINK, ALPN_LINK_FROM, ALPN_PEER, Peer, TlsFiles, link_context, peer_of
+from node.version import LICTOR_VERSION
 from raftstate.errors import RaftError
 from raftstate.model.link import DATACENTER, Link
 from raftstate.state.commands import DeleteLink
@@ -182,7 +183,7 @@ class Links:
 
     def _ping(self, call: Call) -> bytes:
         replica = self._local.replica
-        return encode(Pong(replica.cluster_id, replica.is_leader, replica.leader is not None))
+        return encode(Pong(replica.cluster_id, replica.is_leader, replica.leader is not None, LICTOR_VERSION))
 
     # -- membership ------------------------------------------------------------------------------------------------
 

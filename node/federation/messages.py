@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextvars import ContextVar
+from typing import Annotated
 
 import msgspec
 
@@ -58,6 +59,8 @@ class Pong(_Body, frozen=True):
     cluster_id: str
     is_leader: bool
     known_leader: bool
+    version: Annotated[str, msgspec.Meta(pattern=r"^[\w.+-]{0,64}\Z")] = ""
+    """The server's Lictor version."""
 
 
 class Membership(_Body, frozen=True):

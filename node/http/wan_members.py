@@ -16,6 +16,7 @@ def wan_members(link: LinkStatus) -> Iterator[tuple[str, MemberRow]]:
     for server in link["Servers"]:
         host, _, port = server["Address"].rpartition(":")
         tags = {"role": "consul", "dc": datacenter, "segment": "", "build": f"{CONSUL_VERSION}:lictor", "vsn": "2"}
+        tags |= {"lictor": server["Version"]} if server["Version"] else {}
         status = ALIVE if server["State"] == UP else FAILED
         name = f"{server['Name']}.{datacenter}"
         row = MemberRow(name=name, addr=host.strip("[]"), port=int(port), tags=tags | {"port": port}, status=status)

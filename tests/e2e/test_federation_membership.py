@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from node.config_file import parse_config
+from node.version import LICTOR_VERSION
 from tests.support.federation import Datacenter, federation
 from tests.support.ports import free_ports
 from tests.support.rpc import eventually
@@ -34,6 +35,7 @@ async def test_one_address_gives_a_full_mesh_and_a_removal_reaches_everyone(tmp_
         assert await dc2.put("/v1/kv/direct?dc=dc3", b"x") is True
         members = await dc2.get("/v1/agent/members?wan=1")
         assert sorted((row["Name"], row["Status"]) for row in members) == [(f"server-1.dc{n}", 1) for n in (1, 2, 3)]
+        assert {row["Tags"]["lictor"] for row in members} == {LICTOR_VERSION}
         coordinates = await dc2.get("/v1/coordinate/datacenters")
         assert [row["Datacenter"] for row in coordinates] == ["dc1", "dc2", "dc3"]
 
