@@ -20,7 +20,9 @@ from node.external.rpcs import AGENT_RPCS, ListExternal
 from node.mesh import reports as mesh
 from node.protocol import OPERATOR_RPCS_SERVERS_ONLY, QUERIES_SERVERS_ONLY, QueryRequest
 from node.replication_rpcs import GetReplicationStatus
-from raftstate.acl import READ
+from raftstate.acl import ALLOW_ALL, READ
+from raftstate.acl.templates import MANAGEMENT_RULES
+from raftstate.model.acl import Grants
 from raftstate.model.kv import KVEntry
 
 NODE_RPCS = frozenset({
@@ -76,8 +78,14 @@ class RemoteAccess:
         name, params, token = request.name, request.params, request.token or ""
         if name in QUERIES_SERVERS_ONLY:
             raise Refused(f"{name} cannot be read from another datacenter", http_status=403)
-        resolves_itself = name == "acl.resolve" and params.get("secret_hash") == lookup_key(token)
-        if self._tokens is not None and not resolves_itself:
+        if name == "acl.resolve" and params.get("secret_hash") == lookup_key(token):
+            result = await self._backend.query(name, params, mode=mode)
+            principal = self.principal_now(token)
+            if result.raw is None and principal is not None and principal.authorizer is ALLOW_ALL:
+                # This server's acl_token_file is valid without a stored token, as on a secondary that is new.
+                return result.with_value(Grants("", rules=(MANAGEMENT_RULES,)), filtered=False)
+            return result
+        if self._tokens is not None:
             reader = await self._reader(token)
             if name == "kv.list" and params.get("prefix") in (EVENTS, COORDINATES):
                 return _readable_entries(reader, await self._backend.query(name, params, mode=mode))

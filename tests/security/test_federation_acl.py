@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
+from pathlib import Path
 from typing import Any, cast
 
 import msgspec
@@ -164,3 +165,12 @@ async def test_a_client_agent_cannot_join_or_issue_tokens_for_datacenters_withou
     assert (response.status, "Must be a server" in response.text) == (500, True)
     response = await fed["dc1"].request("PUT", "/v1/operator/join-token?dc=dc3", {"Role": "datacenter"})
     assert (response.status, "must be created on a server" in response.text) == (403, True)
+
+
+async def test_the_targets_token_file_is_valid_without_a_stored_token(tmp_path: Path) -> None:
+    """A new secondary has no stored tokens until its first replication, but accepts its configured one."""
+    async with federation(tmp_path, acl=True) as fed:
+        dc2 = fed["dc2"]
+        accessor_id = (await dc2.get("/v1/acl/token/self"))["AccessorID"]
+        await dc2.backend().apply(commands.DeleteToken(accessor_id))
+        assert await fed["dc1"].put("/v1/kv/key?dc=dc2", b"x", token=dc2.token) is True
