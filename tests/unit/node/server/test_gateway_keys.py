@@ -92,7 +92,10 @@ async def test_gateways_serve_the_certificates_that_the_leader_ordered(tmp_path:
     ref = {"Kind": "acme-certificate", "Name": "site"}
     nobody = f"https://127.0.0.1:{free_ports(1)[0]}/dir"
     entry = {"Hosts": ["site.example"], "TermsAgreed": True, "Directory": nobody}
-    held_long = {"ordered": order_parameters(msgspec.convert(entry, AcmeEntry)), "renew_at": "2999-01-01T00:00:00Z"}
+    held_long = {
+        "order_parameters": order_parameters(msgspec.convert(entry, AcmeEntry)),
+        "renew_at": "2999-01-01T00:00:00Z",
+    }
     listener = Listener("web", 8443, tls=ListenerTls((CertificateRef(kind=ref["Kind"], name=ref["Name"]),)))
     async with cluster(tmp_path, servers=1, clients=1) as running:
         leader, one = await running.leader(), running.clients["client-1"].backend
