@@ -15,8 +15,8 @@ from cli.output import echo
 
 if TYPE_CHECKING:
     from cli.chaos.runner import Options
+    from cli.chaos.topology import Topology
     from cli.cluster.layout import Layout
-    from cli.cluster.supervisor import Supervisor
 
 DEFAULT_FAULTS = "kill,pause,partition,one-way,kill-all,disk-full"
 RECOVERY_S = 20.0
@@ -37,8 +37,15 @@ def _minutes(text: str) -> float:
     Flag("seed", "random seed for faults and clients (default 1)", "N", parse=whole_number),
     Flag("minutes", "duration of the run (default 1)", "M", parse=_minutes),
     Flag("clients", "number of concurrent clients (default 6)", "N", parse=whole_number),
-    Flag("faults", f"kinds of faults to inject (default {DEFAULT_FAULTS}; also skew)", "LIST"),
+    Flag(
+        "faults",
+        f"kinds of faults to inject (default {DEFAULT_FAULTS}, and link with several datacenters; also skew)",
+        "LIST",
+    ),
     Flag("servers", "number of servers in the temporary cluster (default 3)", "N", parse=whole_number),
+    Flag(
+        "datacenters", "number of federated datacenters, each with these servers (default 1)", "N", parse=whole_number
+    ),
     Flag("dir", "use the running cluster in this directory instead of a temporary one", "DIR"),
     Flag("config", "start the temporary cluster from this cluster.toml, with its services and gateways", "FILE"),
     Flag("out", "directory for the report, history and timeline (default ./chaos-SEED)", "DIR"),
@@ -53,30 +60,38 @@ def _minutes(text: str) -> float:
 )
 def run(args: Args) -> int:
     """Run clients and faults, then check the history for linearizability."""
+    from cli.chaos.topology import Topology
     from cli.cluster.layout import Layout
-    from cli.cluster.supervisor import Supervisor
 
-    if args.given("config") and (flags := [flag for flag in ("dir", "servers", "port-offset") if args.given(flag)]):
+    flags = [flag for flag in ("dir", "servers", "datacenters", "port-offset") if args.given(flag)]
+    if args.given("dir") and args.given("datacenters"):
+        raise UsageError("-datacenters cannot be used with -dir: the run uses the datacenters in that directory")
+    if args.given("config") and flags:
         raise UsageError(f"-{flags[0]} cannot be used with -config: the file specifies the cluster")
-    options = _options(args)
+    existing = len(Layout(Path(args.text("dir"))).datacenters) if args.given("dir") else 0
+    options = _options(args, is_federated=(existing or args.number("datacenters", 1)) > 1)
     out = Path(args.text("out", f"chaos-{options.seed}"))
     try:
         out.mkdir(parents=True, exist_ok=True)  # fail before the run, so that its results are not lost
     except OSError as error:
         raise CliError(f"cannot write to {out}: {error.strerror}. Choose another -out") from None
     if args.given("dir"):
-        return _run_and_check(Supervisor(Layout(Path(args.text("dir")))), options, out)
+        return _run_and_check(Topology(Layout(Path(args.text("dir")))), options, out)
     with tempfile.TemporaryDirectory(prefix="lictor-chaos-", ignore_cleanup_errors=True) as scratch:
         return _run_on_new_cluster(args, Path(scratch) / "cluster", options, out)
 
 
-def _options(args: Args) -> Options:
+def _options(args: Args, *, is_federated: bool) -> Options:
     from cli.chaos.runner import FAULT_KINDS, Options
     from cli.chaos.system_faults import clock_skew_prefix
 
-    kinds = tuple(args.text("faults", DEFAULT_FAULTS).split(","))
+    kinds = tuple(args.text("faults", f"{DEFAULT_FAULTS},link" if is_federated else DEFAULT_FAULTS).split(","))
     if unknown := [kind for kind in kinds if kind not in FAULT_KINDS]:
         raise UsageError(f"-faults: {unknown[0]!r} is not one of {', '.join(FAULT_KINDS)}")
+    if "link" in kinds and not is_federated:
+        raise UsageError(
+            "-faults: link cuts the links between datacenters, but there is only one. Use -datacenters 2"
+        )
     if "skew" in kinds:
         clock_skew_prefix(1.0)  # raises now if libfaketime is missing
     return Options(
@@ -89,45 +104,57 @@ def _options(args: Args) -> Options:
 
 def _run_on_new_cluster(args: Args, directory: Path, options: Options, out: Path) -> int:
     from cli.chaos.system_faults import SmallDisks
+    from cli.chaos.topology import Topology
     from cli.cluster.layout import Layout
     from cli.cluster.mesh import Mesh
-    from cli.cluster.supervisor import Supervisor, remove
+    from cli.cluster.supervisor import remove
 
     layout = Layout(directory)
     if args.given("config"):
         _adopt_file(layout, Path(args.text("config")), options)
     else:
-        _generate_file(layout, args)
-    supervisor = Supervisor(layout)
-    disks, mesh = SmallDisks(supervisor), Mesh(supervisor, lambda text: echo(f"  {text}"))
-    if "disk-full" in options.faults:
-        disks.mount(supervisor.servers)
-    echo(f"Starting {', '.join(supervisor.names)} …")
+        _generate_files(layout, args)
+    topology = Topology(layout)
+    meshes = {cluster: Mesh(cluster, lambda text: echo(f"  {text}")) for cluster in topology.clusters.values()}
+    echo(f"Starting {', '.join(topology.addresses)} …")
     code = 1
     try:
-        supervisor.start(supervisor.names)
-        supervisor.wait_ready(supervisor.names, lambda text: None)
-        if args.given("config"):
-            mesh.reconcile()
-        code = _run_and_check(supervisor, options, out)
+        for cluster in meshes:
+            if "disk-full" in options.faults:
+                SmallDisks(cluster).mount(cluster.servers)
+            cluster.start(cluster.names)
+        for cluster, mesh in meshes.items():
+            cluster.wait_ready(cluster.names, lambda text: None)
+            if args.given("config"):
+                mesh.reconcile()
+        if topology.federation:
+            topology.federation.wait_for_links()
+        code = _run_and_check(topology, options, out)
     finally:
-        mesh.stop(layout.workloads)
-        supervisor.stop(supervisor.names)
+        for cluster, mesh in meshes.items():
+            mesh.stop(cluster.layout.workloads)
+            cluster.stop(cluster.names)
         if code and not args.boolean("discard"):
             _save_artifacts(directory, out / "cluster")
-        disks.unmount()
-        remove(layout)
+        for cluster in meshes:
+            SmallDisks(cluster).unmount()
+            remove(cluster.layout)
     return code
 
 
-def _generate_file(layout: Layout, args: Args) -> None:
+def _generate_files(layout: Layout, args: Args) -> None:
+    from cli.cluster.datacenter_commands import create
     from cli.cluster.layout import Plan, write_plan
     from cli.cluster.ports import free_offset
 
-    servers = args.number("servers", 3)
-    Plan(servers, 2)  # validates the number of servers
-    offset = args.number("port-offset") if args.given("port-offset") else free_offset(servers, 2, standard=False)
-    write_plan(layout, Plan(servers, 2, offset))
+    servers, datacenters = args.number("servers", 3), args.number("datacenters", 1)
+    plan = Plan(servers, 2, args.number("port-offset", 0))
+    if datacenters != 1:
+        create(layout, plan, datacenters, auto_ports=not args.given("port-offset"))
+    elif args.given("port-offset"):
+        write_plan(layout, plan)
+    else:
+        write_plan(layout, Plan(servers, 2, free_offset(servers, 2, standard=False)))
 
 
 def _adopt_file(layout: Layout, file: Path, options: Options) -> None:
@@ -151,11 +178,13 @@ def _adopt_file(layout: Layout, file: Path, options: Options) -> None:
 def _save_artifacts(directory: Path, destination: Path) -> None:
     """Copy logs and data, without keys, for the analysis of a failure."""
     shutil.rmtree(destination, ignore_errors=True)
-    shutil.copytree(directory, destination, ignore=shutil.ignore_patterns("tls", "leaves", "*.sock", "cluster.json"))
+    shutil.copytree(
+        directory, destination, ignore=shutil.ignore_patterns("tls", "leaves", "*.sock", "cluster.json", "*.key")
+    )
     echo(f"The nodes' logs and data are in {destination}.")
 
 
-def _run_and_check(supervisor: Supervisor, options: Options, out: Path) -> int:
+def _run_and_check(topology: Topology, options: Options, out: Path) -> int:
     import msgspec
 
     from cli.chaos import report as text
@@ -163,19 +192,22 @@ def _run_and_check(supervisor: Supervisor, options: Options, out: Path) -> int:
     from cli.chaos.timeline import draw
     from cli.cluster.mesh import Mesh
 
-    report = asyncio.run(run_chaos(supervisor, options, echo))
+    report = asyncio.run(run_chaos(topology, options, echo))
     lines = text.lines(report)
-    failing = Mesh(supervisor, echo).unhealthy(RECOVERY_S)
+    clusters = topology.clusters.values()
+    failing = [status for cluster in clusters for status in Mesh(cluster, echo).unhealthy(RECOVERY_S)]
     lines += [f"FAILED: {status.name} is {status.state}, and its health is {status.health}." for status in failing]
-    if (workloads := supervisor.layout.workloads) and not failing:
+    if (workloads := [workload for cluster in clusters for workload in cluster.layout.workloads]) and not failing:
         lines.append(f"Still running and healthy: {', '.join(workload.name for workload in workloads)}.")
     (out / "report.txt").write_text("\n".join(lines) + "\n")
-    (out / "timeline.svg").write_text(draw(report.history, supervisor.servers))
+    (out / "timeline.svg").write_text(draw(report.history, topology.servers))
     (out / "history.json").write_bytes(msgspec.json.format(msgspec.json.encode(report.history)))
     echo("\n".join(lines))
     echo(f"Timeline: {out / 'timeline.svg'}   history: {out / 'history.json'}")
-    acknowledged_writes = sum(1 for op in report.history.operations if op.kind != READ and op.completed)
-    if not acknowledged_writes:
-        echo("FAILED: no write was acknowledged, so the run proves nothing.")
+    acknowledged_writes = [op for op in report.history.operations if op.kind != READ and op.completed]
+    if not any(op.is_remote or not topology.federation for op in acknowledged_writes):
+        echo(
+            f"FAILED: no {'remote ' if topology.federation else ''}write was acknowledged, so the run proves nothing."
+        )
         return 1
     return 0 if report.passed and not failing else 1

@@ -35,6 +35,18 @@ class Operation(msgspec.Struct, frozen=True):
     node: str = ""
     index: int = 0
     """For a read, the response's X-Consul-Index."""
+    datacenter: str = ""
+    """The datacenter that the call was for; empty in a single cluster."""
+
+    @property
+    def register(self) -> str:
+        """The key, with its datacenter. The same key in two datacenters is two independent registers."""
+        return f"{self.key} in {self.datacenter}" if self.datacenter else self.key
+
+    @property
+    def is_remote(self) -> bool:
+        """Whether the call went through a node of another datacenter."""
+        return bool(self.datacenter) and not self.node.endswith(f".{self.datacenter}")
 
     @property
     def completed(self) -> bool:
@@ -57,6 +69,7 @@ class LeaderSpan(msgspec.Struct, frozen=True):
     since_s: float
     leader: str
     term: int
+    datacenter: str = ""
 
 
 class History(msgspec.Struct):

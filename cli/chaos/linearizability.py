@@ -59,9 +59,21 @@ def _candidates(ops: Sequence[Operation], done: int) -> list[int]:
     return candidates
 
 
+def _is_useful(op: Operation, value: str | None, observed: set[str | None], candidates: Iterable[Operation]) -> bool:
+    """Return whether to try ``op`` now. One whose outcome is unknown may also happen later, or never.
+
+    If nobody saw its value, it can only explain a failed cas, and it can do so immediately before that. Trying it
+    anywhere else would make the search exponential in the number of writes that fail during an outage.
+    """
+    if op.completed or op.value in observed:
+        return True
+    return any(o.kind == CAS and o.completed and not o.succeeded and o.expected == value for o in candidates)
+
+
 def check_key(key: str, operations: Iterable[Operation]) -> Verdict:
     """Decide whether the operations on one key, which is initially absent, are linearizable."""
     ops = sorted((op for op in operations if op.kind != READ or op.completed), key=lambda op: op.invoked_s)
+    observed = {op.value for op in ops if op.kind == READ} | {op.expected for op in ops if op.kind == CAS}
     stack: list[tuple[int, str | None]] = [(0, None)]
     visited = set(stack)
     max_depth = -1
@@ -78,7 +90,8 @@ def check_key(key: str, operations: Iterable[Operation]) -> Verdict:
         for number in reversed(candidates):
             possible, next_value = _step(ops[number], value)
             state = (done | 1 << number, next_value)
-            if possible and state not in visited:
+            is_new = possible and state not in visited
+            if is_new and _is_useful(ops[number], value, observed, (ops[other] for other in candidates)):
                 visited.add(state)
                 stack.append(state)
     return Verdict(key, False, len(ops), undecided=True)
@@ -92,29 +105,32 @@ def check(operations: Iterable[Operation]) -> list[Verdict]:
     by_key: dict[str, list[Operation]] = defaultdict(list)
     for op in operations:
         if op.mode != "stale":
-            by_key[op.key].append(op)
+            by_key[op.register].append(op)
     return [check_key(key, ops) for key, ops in sorted(by_key.items())]
 
 
 def session_violations(operations: Iterable[Operation]) -> list[str]:
     """Return violations of the guarantees that hold in every read mode.
 
-    Every value must come from a real write, and a key's index must never decrease for a client that reads through the
-    same node.
+    Every value must come from a real write to the same datacenter, and a key's index must never decrease for a client
+    that reads through the same node. The exception is a stale read of another datacenter: it is served from a watch,
+    which may be behind a read that crossed the link.
     """
-    ops = sorted(operations, key=lambda op: op.invoked_s)
-    write_times: dict[str, dict[str | None, float]] = defaultdict(dict)
-    for op in ops:
-        if op.kind in (WRITE, CAS):
-            write_times[op.key][op.value] = op.invoked_s
+    ops = list(operations)
+    writes = {(op.key, op.value): op for op in ops if op.kind in (WRITE, CAS)}
     violations = []
-    last_reads: dict[tuple[str, str, str], tuple[float, int]] = {}
+    indexes: dict[tuple[str, str, str], int] = {}
     for op in sorted((op for op in ops if op.kind == READ and op.completed), key=lambda op: op.returned_s):
-        if op.value is not None and write_times[op.key].get(op.value, FOREVER) > op.returned_s:
-            violations.append(f"{op.client} read {op.value!r} from {op.key}, which no client had written")
-        reader = (op.client, op.node, op.key)
-        _, index = last_reads.get(reader, (0.0, 0))
+        write = writes.get((op.key, op.value))
+        if op.value is not None and (write is None or write.invoked_s > op.returned_s):
+            violations.append(f"{op.client} read {op.value!r} from {op.register}, which no client had written")
+        elif op.value is not None and write is not None and write.datacenter != op.datacenter:
+            violations.append(f"{op.client} read {op.value!r} from {op.register}, but it was for {write.datacenter}")
+        if op.mode == "stale" and op.is_remote:
+            continue
+        reader = (op.client, op.node, op.register)
+        index = indexes.get(reader, 0)
         if op.index < index:
-            violations.append(f"{op.client} at {op.node} saw index {index} of {op.key}, then {op.index}")
-        last_reads[reader] = (op.returned_s, max(index, op.index))
+            violations.append(f"{op.client} at {op.node} saw index {index} of {op.register}, then {op.index}")
+        indexes[reader] = max(index, op.index)
     return violations

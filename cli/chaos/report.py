@@ -80,7 +80,7 @@ def lines(report: Report) -> list[str]:
     writes = [op for op in history.operations if op.kind != READ]
     unknown_count = sum(1 for op in writes if not op.completed)
     gaps = write_gaps(history)
-    terms = {span.term for span in history.leaders if span.leader}
+    terms = {(span.datacenter, span.term) for span in history.leaders if span.leader}
     out = [
         f"Seed {history.seed}, {history.duration_s:.0f} s, {len(history.operations)} operations on "
         f"{len(report.verdicts)} keys, {report.acknowledged} acknowledged registrations",
@@ -90,6 +90,8 @@ def lines(report: Report) -> list[str]:
         f"  writes     {len(writes) - unknown_count} acknowledged, {unknown_count} of unknown outcome, longest gap "
         f"{gaps[0].length_s:.2f} s",
     ]
+    if remote := Counter(op.kind == READ for op in history.operations if op.is_remote and op.completed):
+        out.append(f"  remote     {remote[True]} reads and {remote[False]} acknowledged writes crossed a link")
     out += [f"  gap        {describe(gap)}" for gap in gaps[:REPORTED_GAPS_MAX] if gap.length_s >= REPORTED_GAP_MIN_S]
     out += [f"  error      {count}x {text}" for text, count in sorted(report.errors.items())]
     for verdict in report.verdicts:
@@ -104,6 +106,7 @@ def lines(report: Report) -> list[str]:
             ]
     out += [f"VIOLATION  {text}" for text in report.session_violations]
     out += [f"LOST       {text}" for text in report.lost]
+    out += [f"MISPLACED  {text}" for text in report.misplaced]
     out.append(
         "Passed: every key is linearizable, nothing acknowledged was lost."
         if report.passed

@@ -9,17 +9,21 @@ from collections.abc import Callable
 
 import msgspec
 
+from cli.chaos.audit import audit, lost, misplaced
 from cli.chaos.history import Fault, History, LeaderSpan
 from cli.chaos.linearizability import Verdict, check, session_violations
 from cli.chaos.system_faults import SmallDisks, clock_skew_prefix
-from cli.chaos.workload import Client, Recorder, lost_registrations
+from cli.chaos.topology import Topology, qualified
+from cli.chaos.workload import Client, Recorder
 from cli.cluster.supervisor import Supervisor
 
 LEADER_POLL_S = 0.1
 NodeAction = Callable[[str], object]
-FAULT_KINDS = ("kill", "pause", "partition", "one-way", "kill-all", "disk-full", "skew")
+FAULT_KINDS = ("kill", "pause", "partition", "one-way", "kill-all", "disk-full", "skew", "link")
 FAULT_INTERVAL_S, FAULT_DURATION_S = (0.8, 2.5), (0.5, 3.5)
 """Bounds of the pause between faults, and of a fault's length."""
+LINK_CUT_FACTOR = 2.0
+"""A cut of the links lasts this much longer, so that some cuts end before they are detected and some after."""
 SKEWS_S = (-120.0, -5.0, 5.0, 120.0)
 """The clock skews to inject. Node certificates tolerate a skew of five minutes."""
 
@@ -34,8 +38,8 @@ class Options(msgspec.Struct, frozen=True):
 
 
 class Report(msgspec.Struct, frozen=True):
-    """The result of a run. It passed when nothing was lost, every key is linearizable and no client's reads went
-    backwards.
+    """The result of a run. It passed when nothing was lost or misplaced, every key is linearizable and no client's
+    reads went backwards.
     """
 
     history: History
@@ -44,47 +48,64 @@ class Report(msgspec.Struct, frozen=True):
     """The violations that `session_violations` found."""
     lost: list[str]
     """Acknowledged registrations and intentions that were missing after the run."""
+    misplaced: list[str]
+    """Registrations that were found in another datacenter than the one they were sent to."""
     errors: dict[str, int]
     acknowledged: int
     """The number of acknowledged registrations and intentions."""
 
     @property
     def passed(self) -> bool:
-        return not self.lost and not self.session_violations and all(v.linearizable for v in self.verdicts)
+        return not (self.lost or self.misplaced or self.session_violations) and all(
+            v.linearizable for v in self.verdicts
+        )
 
 
 class Faults:
     """The sequence of faults. The seed decides kinds and times; which node leads is looked up when a fault begins."""
 
-    def __init__(self, cluster: Supervisor, options: Options, recorder: Recorder, log: Callable[[str], None]) -> None:
-        self.cluster, self.disks = cluster, SmallDisks(cluster)
+    def __init__(self, topology: Topology, options: Options, recorder: Recorder, log: Callable[[str], None]) -> None:
+        self.topology = topology
+        self.datacenter = next(iter(topology.clusters))
+        """The datacenter of the current fault."""
         self.options = options
         self.recorder = recorder
         self.log = log
         self.rng = random.Random(f"{options.seed}/faults")
         self.injected: list[Fault] = []
 
+    @property
+    def cluster(self) -> Supervisor:
+        return self.topology.clusters[self.datacenter]
+
+    @property
+    def disks(self) -> SmallDisks:
+        return SmallDisks(self.cluster)
+
     async def run(self, until_s: float) -> None:
         """Inject faults until ``until_s``; each is undone before this returns, also when cancelled."""
         while True:
             await asyncio.sleep(self.rng.uniform(*FAULT_INTERVAL_S))
             kind = self.rng.choice(self.options.faults)
-            duration_s = self.rng.uniform(*FAULT_DURATION_S)
+            duration_s = self.rng.uniform(*FAULT_DURATION_S) * (LINK_CUT_FACTOR if kind == "link" else 1)
             if self.recorder.now_s() + duration_s > until_s:
                 return
+            if self.topology.federation:
+                self.datacenter = self.rng.choice(list(self.topology.clusters))
             nodes = await self._targets(kind)
+            names = qualified(nodes, self.datacenter)
             begin_s = self.recorder.now_s()
-            self.log(f"{begin_s:6.1f} s  {kind} {', '.join(nodes)} for {duration_s:.1f} s")
+            self.log(f"{begin_s:6.1f} s  {kind} {', '.join(names)} for {duration_s:.1f} s")
             try:
                 await self._inject(kind, nodes)
                 await asyncio.sleep(duration_s)
             finally:
                 await self._undo(kind, nodes)
-                self.injected.append(Fault(kind, tuple(nodes), begin_s, self.recorder.now_s()))
+                self.injected.append(Fault(kind, tuple(names), begin_s, self.recorder.now_s()))
 
     async def _targets(self, kind: str) -> list[str]:
         servers = self.cluster.servers
-        if kind == "kill-all":
+        if kind in ("kill-all", "link"):
             return servers
         minority = (len(servers) - 1) // 2
         targets = self.rng.sample(servers, self.rng.randint(1, max(1, minority)))
@@ -98,6 +119,9 @@ class Faults:
         if kind in ("partition", "one-way"):
             await asyncio.to_thread(self.cluster.partition, nodes, one_way=kind == "one-way")
             return
+        if kind == "link":
+            await asyncio.to_thread(self.topology.cut_links, self.datacenter)
+            return
         skew_s = self.rng.choice(SKEWS_S) if kind == "skew" else 0.0
         actions: dict[str, NodeAction] = {
             "pause": self.cluster.pause,
@@ -107,8 +131,8 @@ class Faults:
         await _on_each(nodes, actions.get(kind, self.cluster.kill))
 
     async def _undo(self, kind: str, nodes: list[str]) -> None:
-        if kind in ("partition", "one-way"):
-            await asyncio.to_thread(self.cluster.heal)
+        if kind in ("partition", "one-way", "link"):
+            await asyncio.to_thread(self.topology.heal)
             return
         actions: dict[str, NodeAction] = {
             "pause": self.cluster.resume,
@@ -142,22 +166,29 @@ def _leader(cluster: Supervisor) -> tuple[str, int]:
     return name, term
 
 
-async def _watch_leader(cluster: Supervisor, recorder: Recorder, spans: list[LeaderSpan]) -> None:
+async def _watch_leader(cluster: Supervisor, datacenter: str, recorder: Recorder, spans: list[LeaderSpan]) -> None:
+    previous = None
     while True:
-        leader, term = await asyncio.to_thread(_leader, cluster)
-        if not spans or (spans[-1].leader, spans[-1].term) != (leader, term):
-            spans.append(LeaderSpan(recorder.now_s(), leader, term))
+        leader, term = current = await asyncio.to_thread(_leader, cluster)
+        if current != previous:
+            spans.append(
+                LeaderSpan(recorder.now_s(), leader and qualified([leader], datacenter)[0], term, datacenter)
+            )
+        previous = current
         await asyncio.sleep(LEADER_POLL_S)
 
 
-async def run(cluster: Supervisor, options: Options, log: Callable[[str], None]) -> Report:
+async def run(topology: Topology, options: Options, log: Callable[[str], None]) -> Report:
     """Run clients and faults for the given time, undo the faults, then check what was recorded."""
     recorder = Recorder(time.monotonic())
     spans: list[LeaderSpan] = []
-    faults = Faults(cluster, options, recorder, log)
-    addresses = {name: cluster.http_addr(name) for name in cluster.names}
-    clients = [Client(f"c{n}", addresses, recorder, seed=options.seed) for n in range(options.clients)]
-    watcher = asyncio.ensure_future(_watch_leader(cluster, recorder, spans))
+    faults = Faults(topology, options, recorder, log)
+    addresses, clusters = topology.addresses, topology.clusters
+    clients = [
+        Client(f"c{n}", addresses, recorder, seed=options.seed, datacenters=list(clusters))
+        for n in range(options.clients)
+    ]
+    watchers = [asyncio.ensure_future(_watch_leader(item, name, recorder, spans)) for name, item in clusters.items()]
     try:
         async with asyncio.TaskGroup() as group:
             group.create_task(faults.run(options.duration_s))
@@ -165,19 +196,24 @@ async def run(cluster: Supervisor, options: Options, log: Callable[[str], None])
                 group.create_task(client.run(options.duration_s))
     finally:
         stopped_s = recorder.now_s()
-        watcher.cancel()
-        await asyncio.gather(watcher, return_exceptions=True)
-    lost: list[str] = []
-    for node in cluster.servers:
-        missing = await lost_registrations(addresses[node], recorder, timeout_s=20)
-        lost += [f"{item}, queried at {node}" for item in missing]
+        for watcher in watchers:
+            watcher.cancel()
+        await asyncio.gather(*watchers, return_exceptions=True)
+    missing: list[str] = []
+    extra: list[str] = []
+    for datacenter, cluster in clusters.items():
+        for node in qualified(cluster.servers, datacenter):
+            contents = await audit(node, addresses[node], datacenter, recorder, options.seed)
+            missing += [f"{item}, queried at {node}" for item in lost(contents, recorder, datacenter)]
+            extra += [f"{item}, queried at {node}" for item in misplaced(contents, recorder, datacenter)]
     history = History(options.seed, recorder.now_s(), recorder.operations, faults.injected, spans, stopped_s)
     log(f"checking {len(history.operations)} operations")
     return Report(
         history=history,
         verdicts=check(history.operations),
         session_violations=session_violations(history.operations),
-        lost=lost,
+        lost=missing,
+        misplaced=extra,
         errors=recorder.errors,
         acknowledged=len(recorder.services) + len(recorder.intentions),
     )

@@ -24,6 +24,7 @@ FAULTS = {
     "one-way": ("#d98ad9", "inbound blocked"),
     "disk-full": ("#7e5109", "disk full"),
     "skew": ("#f1c40f", "clock skewed"),
+    "link": ("#e84393", "links cut"),
 }
 """The colour of each fault, and what it did to its nodes."""
 UNKNOWN_FAULT = ("#566573", "other fault")
@@ -81,8 +82,9 @@ def draw(history: History, nodes: list[str]) -> str:
                 tip = f"{fault.kind} {node} {fault.begin_s:.2f}-{fault.end_s:.2f} s"
                 colour, _ = FAULTS.get(fault.kind, UNKNOWN_FAULT)
                 canvas.box(fault.begin_s, fault.end_s, y, FAULT_H, colour, tip)
-    ends = [span.since_s for span in history.leaders[1:]] + [history.duration_s]
-    for span, end_s in zip(history.leaders, ends, strict=True):
+    for number, span in enumerate(history.leaders, 1):
+        later = (other.since_s for other in history.leaders[number:] if other.datacenter == span.datacenter)
+        end_s = next(later, history.duration_s)
         if span.leader in nodes:
             y = top + nodes.index(span.leader) * LANE_H + LEAD_Y
             colour = TERM_COLOURS[span.term % len(TERM_COLOURS)]

@@ -1,5 +1,5 @@
 """The clients of a chaos run: they read, write and compare-and-set keys through every node, register services and
-intentions, and record each response.
+intentions, and record each response. With several datacenters, they use the same keys in each, through any node.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import json
 import random
 import time
 import uuid
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import aiohttp
@@ -36,6 +36,8 @@ class Recorder:
         self.operations: list[Operation] = []
         self.services: set[str] = set()
         """Names whose registration was acknowledged."""
+        self.destinations: dict[str, str] = {}
+        """The datacenter that each registration was sent to, whether acknowledged or not."""
         self.intentions: set[tuple[str, str]] = set()
         self.errors: dict[str, int] = {}
         self._serial = 0
@@ -52,7 +54,7 @@ class Recorder:
     def key(self, rng: random.Random, seed: int) -> str:
         """Return one of the keys in use now."""
         generation = len(self.operations) // OPERATIONS_PER_GENERATION
-        return f"chaos/{seed}/{generation}/{rng.randrange(ACTIVE_KEYS)}"
+        return f"{key_prefix(seed)}{generation}/{rng.randrange(ACTIVE_KEYS)}"
 
     def count_error(self, text: str) -> None:
         """Count an error response by its first line."""
@@ -65,11 +67,20 @@ class Recorder:
 class Client:
     """One closed-loop client. It stays with a node for a while, then moves to another."""
 
-    def __init__(self, name: str, nodes: Mapping[str, str], recorder: Recorder, *, seed: int) -> None:
+    def __init__(
+        self,
+        name: str,
+        nodes: Mapping[str, str],
+        recorder: Recorder,
+        *,
+        seed: int,
+        datacenters: Sequence[str] = ("",),
+    ) -> None:
         self.name = name
         self.nodes = nodes
         self.recorder = recorder
         self.seed = seed
+        self.datacenters = datacenters
         self.rng = random.Random(f"{seed}/{name}")
         self.stopping = False
         """Set this to stop after the operation in flight; a cancelled operation would not be recorded."""
@@ -92,32 +103,40 @@ class Client:
     async def _run_operation(self, http: aiohttp.ClientSession, node: str) -> bool:
         draw = self.rng.random()
         key = self.recorder.key(self.rng, self.seed)
-        base = f"http://{self.nodes[node]}"
+        datacenter = self.rng.choice(self.datacenters) if len(self.datacenters) > 1 else self.datacenters[0]
+        call = Operation(self.name, key, READ, 0, node=node, datacenter=datacenter)
         if draw < 0.40:
-            value = f"{self.name}-{self.recorder.next_serial()}"
-            return await self._write(
-                http, node, f"{base}/v1/kv/{key}", Operation(self.name, key, WRITE, 0, value=value)
-            )
+            return await self._write(http, replace(call, kind=WRITE, value=self._new_value()), {})
         if draw < 0.85:
-            return (await self._read(http, node, base, key, self.rng.choice(MODES))) is not None
+            return (await self._read(http, replace(call, mode=self.rng.choice(MODES)))) is not None
         if draw < 0.95:
-            current = await self._read(http, node, base, key, "default")
+            current = await self._read(http, replace(call, mode="default"))
             if current is None:
                 return False
-            value = f"{self.name}-{self.recorder.next_serial()}"
-            op = Operation(self.name, key, CAS, 0, value=value, expected=current[0])
-            return await self._write(http, node, f"{base}/v1/kv/{key}?cas={current[1]}", op)
-        return await self._register(http, base)
+            op = replace(call, kind=CAS, value=self._new_value(), expected=current[0])
+            return await self._write(http, op, {"cas": str(current[1])})
+        return await self._register(http, call)
+
+    def _new_value(self) -> str:
+        return f"{self.name}-{self.recorder.next_serial()}"
 
     async def _request(
-        self, http: aiohttp.ClientSession, method: str, url: str, **kwargs: Any
+        self,
+        http: aiohttp.ClientSession,
+        op: Operation,
+        method: str,
+        path: str,
+        params: dict[str, str],
+        **kwargs: Any,
     ) -> tuple[aiohttp.ClientResponse, str] | None:
-        """Return the response and its body if the status is 200 (or 404, for a read).
+        """Send a request through the operation's node to its datacenter, and return the response and its body.
 
-        Anything else is counted as an error, and returns None.
+        Any status but 200 (or 404, for a read) is counted as an error, and returns None.
         """
+        url = f"http://{self.nodes[op.node]}{path}"
+        params = params | {"dc": op.datacenter} if op.is_remote else params
         try:
-            async with http.request(method, url, **kwargs) as response:
+            async with http.request(method, url, params=params, **kwargs) as response:
                 text = await response.text()
         except (aiohttp.ClientError, TimeoutError) as error:
             self.recorder.count_error(type(error).__name__)
@@ -127,11 +146,11 @@ class Client:
         self.recorder.count_error(text)
         return None
 
-    async def _write(self, http: aiohttp.ClientSession, node: str, url: str, op: Operation) -> bool:
+    async def _write(self, http: aiohttp.ClientSession, op: Operation, params: dict[str, str]) -> bool:
         invoked_s = self.recorder.now_s()
         # aiohttp resends a PUT if a keep-alive connection breaks, so without an id it could be applied twice.
         headers = {REQUEST_ID_HEADER: uuid.uuid4().hex}
-        response = await self._request(http, "PUT", url, data=op.value, headers=headers)
+        response = await self._request(http, op, "PUT", f"/v1/kv/{op.key}", params, data=op.value, headers=headers)
         # Even a refused connection proves nothing: it may have been the second attempt.
         completed = response is not None
         self.recorder.operations.append(
@@ -140,31 +159,30 @@ class Client:
                 invoked_s=invoked_s,
                 returned_s=self.recorder.now_s() if completed else FOREVER,
                 succeeded=response is None or response[1].strip() == "true",
-                node=node,
             )
         )
         return completed
 
-    async def _read(
-        self, http: aiohttp.ClientSession, node: str, base: str, key: str, mode: str
-    ) -> tuple[str | None, int] | None:
+    async def _read(self, http: aiohttp.ClientSession, op: Operation) -> tuple[str | None, int] | None:
         """Return (value, ModifyIndex) as read, or None without a response."""
         invoked_s = self.recorder.now_s()
-        result = await self._request(http, "GET", f"{base}/v1/kv/{key}" + ("" if mode == "default" else f"?{mode}"))
+        result = await self._request(
+            http, op, "GET", f"/v1/kv/{op.key}", {} if op.mode == "default" else {op.mode: ""}
+        )
         if result is None:
             return None
         response, text = result
         row: dict[str, Any] = json.loads(text)[0] if response.status == 200 else {"Value": "", "ModifyIndex": 0}
         value = base64.b64decode(row["Value"] or "").decode() if response.status == 200 else None
         index = int(response.headers.get("X-Consul-Index", "0"))
+        if op.is_remote and op.mode == "default" and response.headers.get("X-Consul-KnownLeader") == "false":
+            op = replace(op, mode="stale")  # while a link is down, a watched key is served stale and marked so
         self.recorder.operations.append(
-            Operation(
-                self.name, key, READ, invoked_s, self.recorder.now_s(), value=value, mode=mode, node=node, index=index
-            )
+            replace(op, invoked_s=invoked_s, returned_s=self.recorder.now_s(), value=value, index=index)
         )
         return value, row["ModifyIndex"]
 
-    async def _register(self, http: aiohttp.ClientSession, base: str) -> bool:
+    async def _register(self, http: aiohttp.ClientSession, call: Operation) -> bool:
         """Register a service in the catalog and an intention for it; remember both if acknowledged."""
         name = f"chaos-{self.seed}-{self.name}-{self.recorder.next_serial()}"
         service = {
@@ -172,36 +190,17 @@ class Client:
             "Address": "127.0.0.1",
             "Service": {"ID": name, "Service": name, "Port": 9},
         }
-        if await self._request(http, "PUT", f"{base}/v1/catalog/register", json=service) is None:
+        self.recorder.destinations[name] = call.datacenter
+        if await self._request(http, call, "PUT", "/v1/catalog/register", {}, json=service) is None:
             return False
         self.recorder.services.add(name)
-        url = f"{base}/v1/connect/intentions/exact?source={name}&destination={name}-db"
-        if await self._request(http, "PUT", url, json={"Action": "allow"}) is None:
+        path, pair = "/v1/connect/intentions/exact", {"source": name, "destination": f"{name}-db"}
+        if await self._request(http, call, "PUT", path, pair, json={"Action": "allow"}) is None:
             return False
         self.recorder.intentions.add((name, f"{name}-db"))
         return True
 
 
-async def lost_registrations(address: str, recorder: Recorder, *, timeout_s: float) -> list[str]:
-    """Return the acknowledged registrations and intentions that a consistent read at ``address`` does not show.
-
-    Retries until ``timeout_s`` while there is no leader, then raises :class:`TimeoutError`.
-    """
-    deadline = time.monotonic() + timeout_s
-    async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=5)) as http:
-        while True:
-            try:
-                async with http.get(f"http://{address}/v1/catalog/services?consistent") as response:
-                    services = await response.json() if response.status == 200 else None
-                async with http.get(f"http://{address}/v1/connect/intentions?consistent") as response:
-                    intentions = await response.json() if response.status == 200 else None
-            except (aiohttp.ClientError, TimeoutError):
-                services = intentions = None
-            if services is not None and intentions is not None:
-                break
-            if time.monotonic() > deadline:
-                raise TimeoutError(f"{address} served no consistent read within {timeout_s} s after the faults ended")
-            await asyncio.sleep(0.1)
-    pairs = {(row["SourceName"], row["DestinationName"]) for row in intentions}
-    lost = [f"service {name}" for name in sorted(recorder.services - set(services))]
-    return lost + [f"intention {a} => {b}" for a, b in sorted(recorder.intentions - pairs)]
+def key_prefix(seed: int) -> str:
+    """Return the prefix of all keys of a run."""
+    return f"chaos/{seed}/"

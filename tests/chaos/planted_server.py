@@ -95,6 +95,18 @@ def apply_a_retry_twice() -> None:
     StateMachine.apply = forgetful  # type: ignore[method-assign]
 
 
+def apply_remote_writes_locally() -> None:
+    """A write for another datacenter is applied in this one, as by a server that ignores the datacenter."""
+    from node.federation.backend import RemoteBackend
+
+    async def apply(self: RemoteBackend, command: Any, **options: Any) -> Any:
+        return await self._home("").apply(command, **options)
+
+    RemoteBackend.apply = apply  # type: ignore[method-assign]
+
+
+WRONG_DATACENTER = "apply remote writes locally"
+FEDERATION_BUGS = {WRONG_DATACENTER: apply_remote_writes_locally}
 BUGS: dict[str, Callable[[], None]] = {
     NONE: lambda: None,
     "skip the fsync": skip_the_fsync,
@@ -122,7 +134,7 @@ def main(arguments: list[str]) -> int:
         sync_beside(self, fd, done)
 
     DiskAio.sync = written_and_synced  # type: ignore[method-assign]
-    BUGS[arguments[0]]()
+    (BUGS | FEDERATION_BUGS)[arguments[0]]()
     return lictor(arguments[1:])
 
 

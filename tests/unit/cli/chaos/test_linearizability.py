@@ -89,6 +89,24 @@ def test_session_violations_include_invented_values_and_older_responses() -> Non
     assert "saw index 7" in found[1]
 
 
+def test_each_datacenter_has_its_own_registers() -> None:
+    write = op(WRITE, 0, 1, "a", datacenter="dc2", node="n.dc1")
+    correct = [write, op(READ, 2, 3, None, datacenter="dc1"), op(READ, 2, 3, "a", datacenter="dc2")]
+    assert ([verdict.linearizable for verdict in check(correct)], session_violations(correct)) == ([True, True], [])
+    swapped = [write, op(READ, 2, 3, "a", datacenter="dc1"), op(READ, 2, 3, None, datacenter="dc2")]
+    assert [verdict.linearizable for verdict in check(swapped)] == [False, False]
+    (violation,) = session_violations(swapped)
+    assert violation.endswith("from k in dc1, but it was for dc2")
+
+
+def test_many_writes_that_failed_during_an_outage_do_not_exhaust_the_search() -> None:
+    failed = [op(WRITE, number, FOREVER, f"failed {number}") for number in range(40)]
+    history = [*failed, op(WRITE, 50, 51, "a"), op(READ, 52, 53, "failed 0"), op(READ, 54, 55, "failed 39")]
+    assert check_key("k", history).linearizable
+    verdict = check_key("k", [*history, op(READ, 56, 57, "a")])
+    assert (verdict.linearizable, verdict.undecided) == (False, False)
+
+
 def brute_force(ops: list[Operation]) -> bool:
     """The definition itself: some order, compatible with time, explains every known answer."""
     unknown = [o for o in ops if not o.completed and o.kind != READ]
