@@ -1,130 +1,192 @@
-"""Measure reads in another datacenter, and what watchers of one remote service cost its servers.
+"""Measure reads and blocking queries in another datacenter, beside Consul.
 
-python -m benchmarks.federation [--reads 2000] [--watchers 1000] [--consul PATH]
+    python -m benchmarks.federation [--round-trips-ms 0,40] [--reads 300] [--watchers 1000]
 
-Both datacenters run on loopback, the second at 127.0.0.2. The difference between a remote and a local read is
-therefore the overhead on top of the network's round trips.
+Each product runs two federated servers from the same configuration files, in network namespaces, with and without
+ACLs. The client connects to the server of dc1 and reads a service of dc2 that has ten instances. Reads alternate
+between the products and with a probe of the network's round-trip time, which is subtracted from their latency.
+
+Needs root, and what ``tests/hosts`` needs. Consul runs only if ``CONSUL_PROGRAM`` names its executable.
 """
 
 from __future__ import annotations
 
 import argparse
-import asyncio
-import re
+import contextlib
+import ctypes
+import http.client
+import json
+import os
+import resource
+import socket
 import statistics
-import subprocess
-import sys
-import tempfile
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Iterator
 from pathlib import Path
 
-import aiohttp
-
 from benchmarks.cpu_time import cpu_s
-from proxy.net.descriptors import raise_limit
-from tests.support.ports import free_ports
+from tests.hosts.cluster import LICTOR, STARTS_S, wait_until
+from tests.hosts.datacenters import Datacenter, federation
 
-KEY = "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s="
-SERVICE = "/v1/health/service/web"
-SETTLE_S = 2.0
-"""How long the watchers get to reach the server."""
+PATH = "/v1/health/service/web?dc=dc2"
+INSTANCES = 10
+CLOSED_PORT = 9
+WARM_UP_READS = 20
+SETTLE_S = 3.0
+"""How long the watchers' requests are given to reach dc2. Neither product reports that."""
+_CLONE_NEWNET = 0x40000000
 
 
-@contextmanager
-def server(program: Sequence[str], directory: Path, number: int, join: str = "") -> Iterator[tuple[str, str, int]]:
-    """Run the only server of a datacenter; yield its URL, its WAN address and its pid."""
-    http, rpc, lan, wan = free_ports(4)
-    command = [
-        *program, "agent", "-server", "-bootstrap", f"-node=server-{number}", f"-datacenter=dc{number}",
-        f"-bind=127.0.0.{number}", f"-encrypt={KEY}", f"-data-dir={directory / str(number)}", "-dns-port=-1",
-        f"-http-port={http}", f"-server-port={rpc}", f"-serf-lan-port={lan}", f"-serf-wan-port={wan}",
-        "-hcl=limits { http_max_conns_per_client = 10000 }", *([f"-retry-join-wan={join}"] if join else []),
-        "-retry-interval-wan=1s",
-    ]  # fmt: skip
-    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
+@contextlib.contextmanager
+def on_host_of(datacenter: Datacenter) -> Iterator[None]:
+    """Create this thread's sockets in a datacenter's network namespace."""
+    libc = ctypes.CDLL(None, use_errno=True)
+    with Path("/proc/thread-self/ns/net").open() as home, Path("/run/netns", datacenter.host.space).open() as target:
+        if libc.setns(target.fileno(), _CLONE_NEWNET):
+            raise OSError(ctypes.get_errno(), f"cannot enter the network namespace of {datacenter.name}")
         try:
-            yield f"http://127.0.0.1:{http}", f"127.0.0.{number}:{wan}", process.pid
+            yield
         finally:
-            process.kill()
+            libc.setns(home.fileno(), _CLONE_NEWNET)
 
 
-async def register(session: aiohttp.ClientSession, url: str, port: int) -> None:
-    """Register or change the service, waiting for the datacenter to accept writes."""
-    row = {"Node": "host", "Address": "192.0.2.1", "Service": {"Service": "web", "Port": port}}
-    async with asyncio.timeout(60):
-        while True:
-            with suppress(aiohttp.ClientError):
-                async with session.put(url, json=row):
-                    return
-            await asyncio.sleep(0.2)
+class Pair:
+    """Two federated servers of one product, and the measurements of reads through the first."""
 
+    def __init__(self, label: str, local: Datacenter, remote: Datacenter, *, acl: bool) -> None:
+        self.label, self.local, self.remote = label, local, remote
+        self.headers = {"X-Consul-Token": self._read_only_token()} if acl else {}
+        self.reads_ms: list[float] = []
+        self.probes_ms: list[float] = []
+        self._port = 8000
+        for number in range(INSTANCES):
+            self.register(number)
 
-async def get(session: aiohttp.ClientSession, url: str) -> str:
-    """Read a URL; return its index."""
-    async with session.get(url) as response:
-        await response.read()
+    def _read_only_token(self) -> str:
+        rules = 'node_prefix "" { policy = "read" } service_prefix "" { policy = "read" }'
+        policy = self.local.json("PUT", "acl/policy", {"Name": "read", "Rules": rules})
+        token = self.local.json("PUT", "acl/token", {"Policies": [{"ID": policy["ID"]}]})
+        wait_until(lambda: self.remote.accepts(token))
+        return str(token["SecretID"])
+
+    def register(self, number: int) -> int:
+        """Register an instance directly in dc2, with a port that none had before. Return the port."""
+        self._port += 1
+        service = {"Service": "web", "Port": self._port}
+        check = {"CheckID": "web", "Name": "web", "ServiceID": "web", "Status": "passing"}
+        body = {"Node": f"host-{number}", "Address": f"198.51.100.{number + 1}", "Service": service, "Check": check}
+        self.remote.json("PUT", "catalog/register", body)
+        return self._port
+
+    def connect(self) -> http.client.HTTPConnection:
+        connection = http.client.HTTPConnection("127.0.0.1", 8500, timeout=STARTS_S)
+        with on_host_of(self.local):
+            connection.connect()
+        return connection
+
+    def read(self, connection: http.client.HTTPConnection) -> str:
+        """Read the service once, record the latency, and return the index."""
+        started_at = time.perf_counter()
+        connection.request("GET", PATH, headers=self.headers)
+        response = connection.getresponse()
+        body = response.read()
+        self.reads_ms.append((time.perf_counter() - started_at) * 1000)
+        assert response.status == 200, body
+        assert len(json.loads(body)) == INSTANCES, body
         return response.headers["X-Consul-Index"]
 
+    def probe(self) -> None:
+        """Record one round trip: the kernel of dc2 rejects a connection to a closed port."""
+        with on_host_of(self.local), socket.socket() as sock:
+            started_at = time.perf_counter()
+            sock.connect_ex((self.remote.host.address, CLOSED_PORT))
+            self.probes_ms.append((time.perf_counter() - started_at) * 1000)
 
-async def read_costs(session: aiohttp.ClientSession, url: str, reads: int, pids: list[int]) -> str:
-    """Return the latency of sequential reads, and the CPU time that each takes on both servers together."""
-    samples, started_cpu_s = [], cpu_s(pids)
-    for _ in range(reads):
-        started_s = time.perf_counter()
-        await get(session, url)
-        samples.append(time.perf_counter() - started_s)
-    cpu_ms = (cpu_s(pids) - started_cpu_s) / reads * 1000
-    median_ms, fastest_ms = statistics.median(samples) * 1000, min(samples) * 1000
-    return f"median {median_ms:.2f} ms, fastest {fastest_ms:.2f} ms, {cpu_ms:.2f} CPU-ms"
+    def link_bytes(self) -> int:
+        """Return the bytes that dc2 has sent to the network and received from it."""
+        lines = Path(f"/proc/{self.remote.pid}/net/dev").read_text().splitlines()
+        counters = next(line.partition(":")[2].split() for line in lines if "eth0:" in line)
+        return int(counters[0]) + int(counters[8])
 
-
-async def remote_calls(session: aiohttp.ClientSession, url: str) -> int:
-    """Return how many calls and streams a Lictor server has received from other datacenters."""
-    async with session.get(f"{url}/v1/agent/metrics?format=prometheus") as response:
-        counts = re.findall(r'^lictor_rpc_requests_total\{.*"remote.*\} (\d+)', await response.text(), re.MULTILINE)
-    return sum(map(int, counts))
+    def cpu_ms(self) -> tuple[float, float]:
+        """Return the CPU time of the servers of dc1 and dc2."""
+        return cpu_s([self.local.pid]) * 1000, cpu_s([self.remote.pid]) * 1000
 
 
-async def measure(name: str, near: str, far: str, pids: list[int], args: argparse.Namespace) -> None:
-    """Print one product's results."""
-    async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0), raise_for_status=True) as session:
-        await register(session, f"{near}/v1/catalog/register", 80)
-        await register(session, f"{near}/v1/catalog/register?dc=dc2", 80)
-        remote = f"{near}{SERVICE}?dc=dc2"
-        for kind, url in (("local", near + SERVICE), ("remote", remote)):
-            print(f"{name}: {kind} read: {await read_costs(session, url, args.reads, pids)}")
+def measure_reads(pairs: list[Pair], count: int) -> None:
+    """Print the time that a read takes beyond one round trip, and the CPU time of both servers."""
+    cpu_ms = dict.fromkeys(pairs, 0.0)
+    connections = {pair: pair.connect() for pair in pairs}
+    for number in range(-WARM_UP_READS, count):
+        for pair in pairs:
+            pair.probe()
+            before = sum(pair.cpu_ms())
+            pair.read(connections[pair])
+            cpu_ms[pair] += sum(pair.cpu_ms()) - before if number >= 0 else 0
+    print(f"{'':18}{'network':>9}{'read':>9}{'added':>9}{'added, minimum':>16}{'CPU':>8}   (ms; medians)")
+    for pair in pairs:
+        probes, reads = pair.probes_ms[-count:], pair.reads_ms[-count:]
+        network, read = statistics.median(probes), statistics.median(reads)
+        print(
+            f"{pair.label:18}{network:9.2f}{read:9.2f}{read - network:9.2f}{min(reads) - min(probes):16.2f}"
+            f"{cpu_ms[pair] / count:8.2f}",
+            flush=True,
+        )
 
-        index = await get(session, remote)
-        calls, started_cpu_s = await remote_calls(session, far) if name == "Lictor" else 0, cpu_s(pids[1:])
-        urls = (f"{remote}&index={index}&wait={100 + number}s" for number in range(args.watchers))
-        watchers = asyncio.gather(*(get(session, url) for url in urls))
-        await asyncio.sleep(SETTLE_S)
-        await register(session, f"{far}/v1/catalog/register", 81)
-        assert index not in await watchers
-        cost = f"{(cpu_s(pids[1:]) - started_cpu_s) * 1000:.0f} CPU-ms on the remote server"
-        if name == "Lictor":
-            cost += f"; calls over the link: {await remote_calls(session, far) - calls}"
-        print(f"{name}: one change for {args.watchers:,} watchers: {cost}")
+
+def measure_watchers(pair: Pair, count: int, options: str) -> None:
+    """Print the cost of starting blocking queries and delivering one change, including the link's idle traffic."""
+    with contextlib.closing(pair.connect()) as connection:
+        path = f"{PATH}{options}&index={pair.read(connection)}&wait=9m"
+    connections = []
+    bytes_before, cpu_before = pair.link_bytes(), pair.cpu_ms()
+    for _ in range(count):
+        connections.append(pair.connect())
+        connections[-1].request("GET", path, headers=pair.headers)
+    time.sleep(SETTLE_S)
+    port = pair.register(0)
+    bodies = [connection.getresponse().read() for connection in connections]
+    kib = (pair.link_bytes() - bytes_before) / 1024
+    local_ms, remote_ms = (after - before for after, before in zip(pair.cpu_ms(), cpu_before, strict=True))
+    for body in set(bodies):
+        assert port in [row["Service"]["Port"] for row in json.loads(body)], "a response without the change"
+    for connection in connections:
+        connection.close()
+    print(
+        f"{pair.label + options.replace('&', ' ?'):26}{count:9}{kib:13.0f}{local_ms:12.0f}{remote_ms:12.0f}",
+        flush=True,
+    )
+
+
+def run(round_trip_ms: float, reads: int, watchers: int) -> None:
+    """Start all pairs with this distance between their datacenters, and measure them."""
+    programs = {"Lictor": LICTOR} | ({"Consul": (path,)} if (path := os.environ.get("CONSUL_PROGRAM")) else {})
+    with contextlib.ExitStack() as stack:
+        pairs = []
+        for acl in (False, True):
+            for name, program in programs.items():
+                running = federation(program, ["dc1", "dc2"], round_trip_ms=round_trip_ms, acl=acl)
+                pairs.append(Pair(f"{name}, ACLs" if acl else name, *stack.enter_context(running), acl=acl))
+        print(f"\nDatacenters {round_trip_ms:g} ms apart")
+        measure_reads(pairs, reads)
+        if watchers:
+            print(f"{'':26}{'watchers':>9}{'KiB on link':>13}{'CPU-ms dc1':>12}{'CPU-ms dc2':>12}")
+            for pair in pairs:
+                for count, options in ((1, ""), (watchers, ""), (watchers, "&cached")):
+                    measure_watchers(pair, count, options)
 
 
 def main() -> None:
-    """Run the benchmark."""
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--reads", type=int, default=2000)
+    """Measure and print."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--round-trips-ms", default="0,40", help="the watchers are measured at the first")
+    parser.add_argument("--reads", type=int, default=300)
     parser.add_argument("--watchers", type=int, default=1000)
-    parser.add_argument("--consul", help="also measure this Consul binary")
-    args = parser.parse_args()
-    raise_limit()
-    programs = {"Lictor": [sys.executable, "-P", "-m", "cli"]} | ({"Consul": [args.consul]} if args.consul else {})
-    for name, program in programs.items():
-        with (
-            tempfile.TemporaryDirectory() as folder,
-            server(program, Path(folder), 1) as (near, wan, near_pid),
-            server(program, Path(folder), 2, wan) as (far, _, far_pid),
-        ):
-            asyncio.run(measure(name, near, far, [near_pid, far_pid], args))
+    options = parser.parse_args()
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    for number, round_trip_ms in enumerate(options.round_trips_ms.split(",")):
+        run(float(round_trip_ms), options.reads, 0 if number else options.watchers)
 
 
 if __name__ == "__main__":

@@ -288,6 +288,31 @@ def agents(releases: Releases) -> Iterator[Sequence[Load]]:
         yield [*(partial(read, path) for path in http_api.READS), *writes, forward, register, ask]
 
 
+@contextlib.contextmanager
+def idle_cluster(releases: Releases) -> Iterator[Sequence[Load]]:
+    """CPU time and memory of three servers and a client agent that receive no requests."""
+    with contextlib.ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        running = {}
+        for number, release in enumerate(releases):
+            running[release] = http_api.Cluster(folder / str(number), 3, free_offset(3, 1), release.environment)
+            stack.callback(running[release].stop)
+
+        def measure(release: Release) -> Figures:
+            processes = {name: running[release].process(name) for name in running[release].nodes}
+            pids = [process.pid for process in processes.values()]
+            before, started_at = cpu_s(pids), time.monotonic()
+            time.sleep(3)
+            figures = {
+                "idle cluster: CPU-ms per second": (cpu_s(pids) - before) / (time.monotonic() - started_at) * 1e3
+            }
+            mib = {name: process.memory_info().rss / 2**20 for name, process in processes.items()}
+            figures["idle client agent: MiB"] = mib.pop("client-1")
+            return figures | {"idle server: MiB": statistics.mean(mib.values())}
+
+        yield [measure]
+
+
 def _same(request: bytes, _number: int) -> bytes:
     return request
 
@@ -335,6 +360,7 @@ PARTS = {
     "idle": Part(idle, 0.2),
     "instructions": Part(instructions, 0.05),
     "agents": Part(agents, turns=4),
+    "idle_cluster": Part(idle_cluster, 0.6, turns=3),
     "raft": Part(
         partial(program, "raft_write --calls --writes 300 --rounds 1", r"(?=\d+ (calls a write))(\d+)"),
         0.2,
