@@ -17,7 +17,7 @@ import ctypes
 import http.client
 import json
 import os
-import resource
+import re
 import socket
 import statistics
 import time
@@ -25,6 +25,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from benchmarks.cpu_time import cpu_s
+from proxy.net.descriptors import raise_limit
 from tests.hosts.cluster import LICTOR, STARTS_S, wait_until
 from tests.hosts.datacenters import Datacenter, federation
 
@@ -108,6 +109,12 @@ class Pair:
         counters = next(line.partition(":")[2].split() for line in lines if "eth0:" in line)
         return int(counters[0]) + int(counters[8])
 
+    def remote_calls(self) -> int | None:
+        """Return how many calls and streams dc2 has received over the link. Only Lictor reports that."""
+        _, text = self.remote.request("GET", "agent/metrics?format=prometheus")
+        counts = re.findall(r'^lictor_rpc_requests_total\{.*"remote.*\} (\d+)', text, re.MULTILINE)
+        return sum(map(int, counts)) if counts else None
+
     def cpu_ms(self) -> tuple[float, float]:
         """Return the CPU time of the servers of dc1 and dc2."""
         return cpu_s([self.local.pid]) * 1000, cpu_s([self.remote.pid]) * 1000
@@ -138,7 +145,7 @@ def measure_watchers(pair: Pair, count: int, options: str) -> None:
     """Print the cost of starting blocking queries and delivering one change, including the link's idle traffic."""
     with contextlib.closing(pair.connect()) as connection:
         path = f"{PATH}{options}&index={pair.read(connection)}&wait=9m"
-    connections = []
+    connections, calls_before = [], pair.remote_calls()
     bytes_before, cpu_before = pair.link_bytes(), pair.cpu_ms()
     for _ in range(count):
         connections.append(pair.connect())
@@ -152,10 +159,9 @@ def measure_watchers(pair: Pair, count: int, options: str) -> None:
         assert port in [row["Service"]["Port"] for row in json.loads(body)], "a response without the change"
     for connection in connections:
         connection.close()
-    print(
-        f"{pair.label + options.replace('&', ' ?'):26}{count:9}{kib:13.0f}{local_ms:12.0f}{remote_ms:12.0f}",
-        flush=True,
-    )
+    calls = "" if calls_before is None else (pair.remote_calls() or 0) - calls_before
+    label = pair.label + options.replace("&", " ?")
+    print(f"{label:26}{count:9}{calls:>11}{kib:13.0f}{local_ms:12.0f}{remote_ms:12.0f}", flush=True)
 
 
 def run(round_trip_ms: float, reads: int, watchers: int) -> None:
@@ -170,9 +176,9 @@ def run(round_trip_ms: float, reads: int, watchers: int) -> None:
         print(f"\nDatacenters {round_trip_ms:g} ms apart")
         measure_reads(pairs, reads)
         if watchers:
-            print(f"{'':26}{'watchers':>9}{'KiB on link':>13}{'CPU-ms dc1':>12}{'CPU-ms dc2':>12}")
+            print(f"{'':26}{'watchers':>9}{'new calls':>11}{'KiB on link':>13}{'CPU-ms dc1':>12}{'CPU-ms dc2':>12}")
             for pair in pairs:
-                for count, options in ((1, ""), (watchers, ""), (watchers, "&cached")):
+                for count, options in ((watchers, ""), (watchers, "&cached"), (1, "")):
                     measure_watchers(pair, count, options)
 
 
@@ -183,8 +189,7 @@ def main() -> None:
     parser.add_argument("--reads", type=int, default=300)
     parser.add_argument("--watchers", type=int, default=1000)
     options = parser.parse_args()
-    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    raise_limit()
     for number, round_trip_ms in enumerate(options.round_trips_ms.split(",")):
         run(float(round_trip_ms), options.reads, 0 if number else options.watchers)
 
