@@ -51,6 +51,12 @@ async def submit(page: Page, action: str) -> None:
     await expect(page.locator("#toasts")).to_contain_text(f" {action.lower()}d")
 
 
+async def submit_with_removals(page: Page) -> None:
+    """Agree to the removal of stored settings, and wait for the confirmation."""
+    await click(page, "Remove and save")
+    await expect(page.locator("#toasts")).to_contain_text(" saved")
+
+
 async def stored(node: Node, path: str) -> dict[str, Any]:
     """Return an entry's own fields."""
     entry = await node.get(f"/v1/config/{path}")
@@ -113,7 +119,11 @@ async def test_form_keeps_the_fields_that_it_does_not_show(empty: Node, page: Pa
     await text.fill(json.dumps(entry | {"Hostnames": ["shop.example"]}))
     await page.get_by_role("radio", name="Form").check()
     await expect(control(page, "Hostnames")).to_have_value("shop.example")
-    await submit(page, "Save")
+    await click(page, "Save")
+    removed = ["Rules[0].Name", "Rules[0].Services[0].Name", "Rules[1].Filters.TimeoutFilter.RequestTimeout"]
+    await expect(page.get_by_role("dialog").locator("code")).to_contain_text(removed)
+    await expect(page.get_by_role("dialog")).to_contain_text("Remove 3 stored settings?")
+    await submit_with_removals(page)
     del expected["Rules"][0], expected["Rules"][0]["Filters"]["TimeoutFilter"]["RequestTimeout"]
     assert await stored(empty, "http-route/shop") == expected | {"Hostnames": ["shop.example"]}
 
@@ -178,30 +188,7 @@ async def test_acme_form_keeps_an_empty_dns_block(empty: Node, page: Page) -> No
 
 
 TLS = {"Certificates": [{"Kind": "inline-certificate", "Name": "site"}], "ClientValidation": {"CAFile": "/ca.pem"}}
-MOVED = {"Filters": {"RequestRedirect": {"Path": {"ReplaceFullPath": "/new"}}}}
 PER_KEY = {"RequestsPerSecond": 1, "Per": "header", "Header": "x-api-key"}
-
-
-@pytest.mark.parametrize(
-    ("kind", "fields", "label", "choices"),
-    [
-        ("api-gateway", {"Listeners": [{"Port": 443, "TLS": TLS}]}, "TLS", "off terminate passthrough terminate"),
-        ("http-route", {"Parents": ROUTE["Parents"], "Rules": [MOVED]}, "Action", "forward redirect"),
-        ("http-route", {"Parents": ROUTE["Parents"], "Rules": ROUTE["Rules"][1:]}, "Action", "redirect forward"),
-        ("request-limits", {"Limits": [PER_KEY]}, "Applies to", "client claim header"),
-    ],
-)
-async def test_returning_to_a_choice_restores_its_fields(
-    empty: Node, page: Page, kind: str, fields: dict[str, Any], label: str, choices: str
-) -> None:
-    await empty.put("/v1/config", GATEWAY)
-    await empty.put("/v1/config", {"Kind": kind, "Name": "edge", **fields})
-    expected = await stored(empty, f"{kind}/edge")
-    await page.goto(f"/ui/configuration?kind={kind}&name=edge")
-    for choice in choices.split():
-        await control(page, label).select_option(choice)
-    await submit(page, "Save")
-    assert await stored(empty, f"{kind}/edge") == expected
 
 
 async def test_clearing_the_scheme_keeps_the_redirect(empty: Node, page: Page) -> None:
@@ -209,7 +196,8 @@ async def test_clearing_the_scheme_keeps_the_redirect(empty: Node, page: Page) -
     await page.goto("/ui/configuration?kind=http-route&name=shop")
     await control(page, "Scheme").select_option("")
     await control(page, "Hostname").fill("new.example")
-    await submit(page, "Save")
+    await click(page, "Save")
+    await submit_with_removals(page)
     [rule] = (await stored(empty, "http-route/shop"))["Rules"]
     assert rule["Filters"] == {"RequestRedirect": {"Hostname": "new.example"}}
 

@@ -13,6 +13,7 @@ import { RENAMED, entryField, toJson } from "./entry.js";
 import { FORMS } from "./forms/index.js";
 import { write } from "./forms/paths.js";
 import { KINDS, editable, entryLink, template } from "./kinds.js";
+import { confirmRemovals } from "./removals.js";
 
 const LIST = "/ui/configuration";
 
@@ -41,7 +42,10 @@ export async function edit(page, kind, name) {
   async function save() {
     const entry = parsed(editor.read());
     if (entry.Kind !== kind || entry.Name !== name) throw new Error(RENAMED);
-    if (!(await send("PUT", `/v1/config?cas=${mine.index()}`, entry))) throw new Error("Someone else has changed this entry. See above.");
+    const index = mine.index();
+    const replacesStored = FORMS.has(kind) && mine.row()?.ModifyIndex === index;
+    if (replacesStored && !(await confirmRemovals(editable(mine.row()), entry))) return;
+    if (!(await send("PUT", `/v1/config?cas=${index}`, entry))) throw new Error("Someone else has changed this entry. See above.");
     toast(`${labelOf(kind)} ${name} saved`);
     if (KINDS[kind]?.secrets.length) {
       for (const secret of KINDS[kind].secrets) write(entry, secret, "");

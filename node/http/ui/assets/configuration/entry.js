@@ -50,7 +50,7 @@ export function entryField(signal, stored) {
   let hasForm = false;
 
   /** Show the text in the preferred view. Text that is not an entry of a kind with a form can only be shown as JSON. */
-  function update() {
+  function update({ reset = false } = {}) {
     let entry = null;
     try {
       entry = parsed(json.read());
@@ -59,6 +59,7 @@ export function entryField(signal, stored) {
       // the validation result explains the syntax error
     }
     const asForm = Boolean(entry) && hasForm && preferred === "form";
+    if (reset && entry && hasForm) form.reset(FORMS.get(entry.Kind).controls, entry);
     if (asForm) form.show(FORMS.get(entry.Kind).controls, entry);
     form.element.hidden = !asForm;
     json.element.hidden = asForm;
@@ -81,7 +82,7 @@ export function entryField(signal, stored) {
     /** Replace the text. `typing`: wait for a pause before validating it. */
     load(text, { typing = false } = {}) {
       json[typing ? "edit" : "load"](text);
-      update();
+      update({ reset: !typing });
     },
     valid() {
       field.input = form.element.hidden ? undefined : form.invalid();

@@ -7,17 +7,25 @@ const CHALLENGES = [["", "Automatic"], ["http-01", "HTTP-01"], ["tls-alpn-01", "
 const DNS_PROVIDERS = [["hook", "The servers' acme_dns_hook"], ["rfc2136", "Dynamic update (RFC 2136)"]];
 const ALGORITHMS = [["", "Default"], ["hmac-sha256", "HMAC-SHA256"], ["hmac-sha384", "HMAC-SHA384"], ["hmac-sha512", "HMAC-SHA512"]];
 
+const allowsDns = (challenge) => !challenge || challenge === "dns-01";
 const usesDns = (entry) => entry.Challenge === "dns-01" || isObject(entry.DNS);
 const usesRfc2136 = (entry) => isObject(read(entry, "DNS.RFC2136"));
 
 function setChallenge(entry, chosen) {
-  if (chosen !== "dns-01") delete entry.DNS;
+  if (!allowsDns(chosen)) delete entry.DNS;
 }
 
 function setDnsProvider(entry, chosen) {
-  if (chosen === "rfc2136") entry.DNS = { ...entry.DNS, RFC2136: { Algorithm: "hmac-sha256" } };
-  else delete entry.DNS.RFC2136;
+  const { RFC2136, ...others } = entry.DNS ?? {};
+  if (chosen === "none") delete entry.DNS;
+  else entry.DNS = chosen === "rfc2136" ? { ...others, RFC2136: RFC2136 ?? { Algorithm: "hmac-sha256" } } : others;
 }
+
+const DNS_PROVIDER = {
+  current: (entry) => (usesRfc2136(entry) ? "rfc2136" : usesDns(entry) ? "hook" : "none"),
+  changed: setDnsProvider,
+  restores: { DNS: String },
+};
 
 export const INLINE_CERTIFICATE = {
   fresh: () => ({}),
@@ -41,9 +49,10 @@ export const ACME_CERTIFICATE = {
     text("Email", "Contact email", { size: "full" }),
     checkbox("TermsAgreed", "I accept the CA's terms of service"),
     text("Directory", "ACME directory URL", { size: "full", placeholder: "Let's Encrypt", hint: "The CA that issues the certificate" }),
-    select("Challenge", "Challenge", CHALLENGES, { changed: setChallenge, restores: ["DNS"] }),
-    mode("DNS provider", DNS_PROVIDERS, { when: usesDns, current: (entry) => (usesRfc2136(entry) ? "rfc2136" : "hook"), changed: setDnsProvider, restores: ["DNS.RFC2136"] }),
-    number("DNS.PropagationSeconds", "Propagation time in seconds", { when: usesDns, size: "", placeholder: "30" }),
+    select("Challenge", "Challenge", CHALLENGES, { changed: setChallenge, restores: { DNS: allowsDns } }),
+    mode("DNS provider", [["none", "None"], ...DNS_PROVIDERS], { ...DNS_PROVIDER, when: (entry) => !entry.Challenge }),
+    mode("DNS provider", DNS_PROVIDERS, { ...DNS_PROVIDER, when: (entry) => entry.Challenge === "dns-01" }),
+    number("DNS.PropagationSeconds", "Propagation time in seconds", { when: usesDns, size: "", placeholder: "30", changed: (entry) => (entry.DNS ??= {}) }),
     newRow("", { when: usesRfc2136 }),
     text("DNS.RFC2136.Server", "Name server", { when: usesRfc2136, required: true, placeholder: "ns1.example.com" }),
     text("DNS.RFC2136.Zone", "Zone", { when: usesRfc2136 }),

@@ -3,7 +3,7 @@
 // Each control edits the field at `path` of an object: the entry, or an item of a list. Common options:
 //
 //     hint, placeholder, required
-//     when(object)             show the control only if this holds, or if its field is set
+//     when(object)             whether the field has an effect; if not, it is shown only while set, and must be cleared
 //     suggest(known, object)   autocomplete values; `known` has the cluster's `services` and `entries`
 //     size                     "narrow" or "full"
 import { read } from "./paths.js";
@@ -38,7 +38,8 @@ export const checkbox = (path, label, options) => text(path, label, { checkbox: 
 
 /**
  * `choices`: [value, label] pairs, of which the first is the default. `changed(object, value)` adjusts other fields.
- * `restores`: the paths of those that get their values back when the user returns to an earlier choice.
+ * `restores` maps the path of each of those to a function that groups the choices: the field has one value for each
+ * group, which returns when the user selects a choice of that group. `String` gives each choice its own.
  */
 export const select = (path, label, choices, options) => text(path, label, { choices, ...options });
 

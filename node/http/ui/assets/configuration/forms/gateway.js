@@ -28,8 +28,8 @@ const LISTENER = [
   number("Port", "Port", { required: true }),
   select("Protocol", "Protocol", [["http", "HTTP"], ["tcp", "TCP"]], { size: "narrow" }),
   newRow(),
-  text("Hostname", "Hostname", { placeholder: "Any" }),
-  mode("TLS", [["off", "Off"], ["terminate", "Terminate"], ["passthrough", "Passthrough"]], { current: tlsMode, changed: setTlsMode, restores: ["TLS", "Protocol"], covers: ["TLS.Mode"] }),
+  text("Hostname", "Hostname", { placeholder: "Any", when: (listener) => listener.Protocol !== "tcp" || tlsMode(listener) !== "off" }),
+  mode("TLS", [["off", "Off"], ["terminate", "Terminate"], ["passthrough", "Passthrough"]], { current: tlsMode, changed: setTlsMode, restores: { TLS: String, Protocol: (chosen) => chosen === "passthrough" }, covers: ["TLS.Mode"] }),
   list("TLS.Certificates", "Certificates", "certificate", CERTIFICATE, { when: terminates, fresh: newCertificate, min: 1 }),
   section("Security", [
     strings("TrustedProxies", "Trusted proxies", { hint: "Load balancers whose X-Forwarded-For is trusted, such as 10.0.0.0/8" }),

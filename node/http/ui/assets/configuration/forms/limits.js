@@ -3,6 +3,8 @@ import { is, list, number, select, strings, text } from "./controls.js";
 
 const PER = [["", "All requests together"], ["client", "Each client address"], ["caller", "Each calling service"], ["header", "Each value of a header"], ["claim", "Each value of a JWT claim"]];
 
+const lowerCase = (choice) => choice.toLowerCase();
+
 function dropKey(limit) {
   delete limit.Header;
   delete limit.Claim;
@@ -11,7 +13,7 @@ function dropKey(limit) {
 const LIMIT = [
   number("RequestsPerSecond", "Requests per second", { required: true, size: null }),
   number("RequestsMaxBurst", "Burst"),
-  select("Per", "Applies to", PER, { changed: dropKey, restores: ["Header", "Claim"] }),
+  select("Per", "Applies to", PER, { changed: dropKey, restores: { Header: lowerCase, Claim: lowerCase } }),
   text("Header", "Header", { required: true, size: "full", when: is("Per", "header") }),
   strings("Claim", "Claim", { required: true, size: "full", when: is("Per", "claim"), hint: "For a nested claim, separate the names with commas." }),
   text("Match.HTTP.PathPrefix", "Path prefix", { placeholder: "Any", when: (limit) => !limit.Match?.HTTP?.PathExact && !limit.Match?.HTTP?.PathRegex }),

@@ -2,6 +2,7 @@
 import { fill, h } from "../../dom.js";
 import { field } from "../../parts/form.js";
 import { icon } from "../../parts/icon.js";
+import { choiceMemory } from "./choices.js";
 import { isObject, isUnset, otherFields, read, write } from "./paths.js";
 
 const FILE_BYTES_MAX = 1 << 20;
@@ -15,21 +16,36 @@ function fits(control, object) {
 
 const isSet = (control, object) => (control.type === "section" ? control.controls.some((inner) => isSet(inner, object)) : !isUnset(read(object, control.path)));
 
+const applies = (control, object) => !control.when || Boolean(control.when(object));
+
 const visible = (controls, object) =>
-  controls.filter((control) => (control.type === "section" || fits(control, object)) && ((control.when?.(object) ?? true) || isSet(control, object)));
+  controls.filter((control) => (control.type === "section" || fits(control, object)) && (applies(control, object) || isSet(control, object)));
 
 const pathsOf = (controls, object) =>
   visible(controls, object).flatMap((control) => (control.type === "section" ? pathsOf(control.controls, object) : [control.path, ...(control.covers ?? [])]));
 
+/** Identifies an input together with its value. */
+const signature = (control, object) => JSON.stringify([control.label, control.path, isSet(control, object) ? read(object, control.path) : null]);
+
+/** Return the signatures of the inputs that are required but empty, or set without effect. */
+const irregular = (controls, object) =>
+  visible(controls, object).flatMap((control) => {
+    if (control.type === "section") return irregular(control.controls, object);
+    if (control.type === "list") return (read(object, control.path) || []).flatMap((item) => irregular(control.controls, item));
+    return !applies(control, object) || (control.required && !isSet(control, object)) ? [signature(control, object)] : [];
+  });
+
 /**
- * Return `{element, show(controls, entry), invalid()}`. `changed(entry)` is called after each edit, and `showJson` when
- * the user wants to see the other fields. `stored`: the entry exists, so its secrets may be left empty.
+ * Return `{element, reset(controls, entry), show(controls, entry), invalid()}`. `changed(entry)` is called after each
+ * edit, and `showJson` when the user wants to see the other fields. `stored`: the entry exists, so its secrets may be
+ * left empty.
  */
 export function entryForm({ known, stored, changed, showJson }) {
   const element = h("div", { class: "entry-form" });
   const expanded = new Map();
-  /** By object, then by control and choice: the fields that were replaced when the user left that choice. */
-  const replaced = new WeakMap();
+  let memory = choiceMemory();
+  /** What is irregular in the stored entry. The server has accepted it, so it does not prevent a save. */
+  let accepted = new Set();
   let shown;
   let fields = [];
 
@@ -45,15 +61,6 @@ export function entryForm({ known, stored, changed, showJson }) {
     draw(focus);
   }
 
-  function switchChoice({ label, restores, changed: apply }, object, from, to) {
-    const byChoice = replaced.get(object) ?? new Map();
-    const before = restores.map((path) => [path, read(object, path)]);
-    apply(object, to);
-    for (const [path, value] of byChoice.get(`${label}/${to}`) ?? []) write(object, path, value);
-    byChoice.set(`${label}/${from}`, before.filter(([path, value]) => read(object, path) !== value));
-    replaced.set(object, byChoice);
-  }
-
   function group(controls, object, key, implied = []) {
     const others = otherFields(object, [...implied, ...pathsOf(controls, object)]);
     const note = h("p", { class: "hint other-fields" }, "Also set: ", h("code", {}, others.join(", ")), " ", h("button", { class: "link", type: "button", onclick: showJson }, "Edit as JSON"));
@@ -66,12 +73,17 @@ export function entryForm({ known, stored, changed, showJson }) {
   }
 
   function drawInput(control, object, key) {
-    const { label, path, choices, lines, checkbox, hint, check, suggest } = control;
+    const { label, path, choices, lines, checkbox, suggest } = control;
     const found = control.current ? control.current(object) : read(object, path);
     const value = isUnset(found) ? (choices?.[0][0] ?? "") : control.format(found);
     const keepsSecret = control.secret && stored;
-    const options = choices && (choices.some(([one]) => one === value) ? choices : [...choices, [value, value]]);
-    const one = field("control", label, { value, options, lines, checkbox, hint, check, code: Boolean(lines), required: control.required && !keepsSecret, suggestions: suggest && [] });
+    const unlisted = choices && [...new Set([value, memory.firstChoice(control, object) ?? value])].filter((one) => !choices.some(([listed]) => listed === one));
+    const options = choices && [...choices, ...unlisted.map((one) => [one, one])];
+    const isIgnored = !applies(control, object);
+    const hint = isIgnored ? "Has no effect with the current choices." : control.hint;
+    const check = (typed) => (isIgnored && isSet(control, object) ? `${label} has no effect with the current choices. Clear it, or change them.` : (control.check?.(typed) ?? ""));
+    const required = control.required && !keepsSecret && !isIgnored;
+    const one = field("control", label, { value, options, lines, checkbox, hint, check, code: Boolean(lines), required, suggestions: suggest && [] });
     const { input } = one;
     input.dataset.key = key;
     if (control.size) one.element.classList.add(control.size);
@@ -79,15 +91,18 @@ export function entryForm({ known, stored, changed, showJson }) {
     if (control.placeholder || keepsSecret) input.placeholder = keepsSecret ? "Leave empty to keep the stored key" : control.placeholder;
     input.addEventListener(choices ? "change" : "input", () => {
       const next = control.parse(one.read());
-      if (path) write(object, path, next);
-      if (control.restores) switchChoice(control, object, value, next);
-      else control.changed?.(object, next);
-      if (choices) restructured(key);
-      else changed(shown.entry);
+      if (choices) {
+        memory.choose(control, object, value, next);
+        return restructured(key);
+      }
+      write(object, path, next);
+      control.changed?.(object, next);
+      if (isIgnored) one.valid();
+      return changed(shown.entry);
     });
     if (suggest) input.addEventListener("focus", () => fill(input.list, suggest(known, object).map((name) => h("option", { value: name }))));
     if (lines) input.after(fileButton(one, label));
-    fields.push(one);
+    fields.push({ input, valid: () => (accepted.has(signature(control, object)) && (isIgnored || !isSet(control, object))) || one.valid() });
     return one.element;
   }
 
@@ -118,7 +133,13 @@ export function entryForm({ known, stored, changed, showJson }) {
 
   return {
     element,
+    /** Start over from this entry, and forget earlier choices. */
+    reset(controls, entry) {
+      memory = choiceMemory();
+      accepted = new Set(stored ? irregular(controls, entry) : []);
+    },
     show(controls, entry) {
+      if (shown?.controls === controls) memory.transfer(shown.entry, entry);
       const focus = element.contains(document.activeElement) && document.activeElement.dataset.key;
       shown = { controls, entry };
       draw(focus);

@@ -28,7 +28,7 @@ const service = text("Name", "Service", { required: true, suggest: (known) => kn
 function conditions(path, noun, label, choices) {
   const controls = [
     text("Name", label, { required: true }),
-    select("Match", "Condition", choices, { changed: (item, match) => match === "present" && write(item, "Value", "") }),
+    select("Match", "Condition", choices, { changed: (item, match) => match === "present" && write(item, "Value", ""), restores: { Value: (match) => match === "present" } }),
     text("Value", "Value", { required: true, when: (item) => item.Match !== "present" }),
   ];
   return list(path, "", noun, controls, { fresh: () => ({ Match: "exact" }) });
@@ -38,6 +38,7 @@ const MATCH = [
   select("Path.Match", "Path match", PATH_MATCHES, {
     size: "narrow",
     changed: (match, kind) => write(match, "Path.Value", kind && (read(match, "Path.Value") || "/")),
+    restores: { "Path.Value": Boolean },
   }),
   text("Path.Value", "Path", { required: true, when: (match) => read(match, "Path.Match") }),
   select("Method", "Method", [["", "Any"], ...METHODS], { size: "narrow" }),
@@ -59,7 +60,7 @@ const REDIRECT_FIELD = { when: redirects, changed: (rule) => redirects(rule) || 
 
 const RULE = [
   text("Name", "Rule name"),
-  mode("Action", [["forward", "Forward"], ["redirect", "Redirect"]], { current: (rule) => (redirects(rule) ? "redirect" : "forward"), changed: setAction, restores: [REDIRECT, "Services"] }),
+  mode("Action", [["forward", "Forward"], ["redirect", "Redirect"]], { current: (rule) => (redirects(rule) ? "redirect" : "forward"), changed: setAction, restores: { [REDIRECT]: String, Services: String } }),
   list("Matches", "Matches (any of)", "match", MATCH, { fresh: newMatch, none: "All requests" }),
   list("Services", "Forward to", "service", [service, number("Weight", "Weight", { placeholder: "1" })], { when: forwards, min: 1 }),
   newRow("Redirect to", { when: redirects }),
@@ -71,8 +72,8 @@ const RULE = [
     "Rewrite, timeout, retries and JWT",
     [
       text("Filters.URLRewrite.Path", "Path rewrite", { hint: "Replaces the matched path or prefix" }),
-      text("Filters.TimeoutFilter.RequestTimeout", "Timeout", { size: "narrow", hint: "Such as 30s" }),
-      number("Filters.RetryFilter.NumRetries", "Retries"),
+      text("Filters.TimeoutFilter.RequestTimeout", "Timeout", { size: "narrow", hint: "Such as 30s", when: forwards }),
+      number("Filters.RetryFilter.NumRetries", "Retries", { when: forwards }),
       jwtProviders("Filters.JWT"),
     ],
     { when: forwards },
