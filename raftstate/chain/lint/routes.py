@@ -10,7 +10,7 @@ from itertools import chain, islice
 from raftstate.chain.gateway_routes import ROUTES, common_hosts, covers
 from raftstate.chain.gateway_rules import compiled_match
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, Listener
-from raftstate.chain.kinds.http_route import HTTP_ROUTE, Parent, RouteMatch
+from raftstate.chain.kinds.http_route import HTTP_ROUTE, HttpRouteEntry, Parent, RouteMatch
 from raftstate.chain.kinds.tcp_route import TCP_ROUTE
 from raftstate.chain.lint.dangling import missing_entry
 from raftstate.chain.lint.matches import contradiction, includes, with_lower_case_headers
@@ -49,6 +49,20 @@ def _by_path(matches: Iterable[_RankedMatch]) -> PathTable:
     return table
 
 
+def _ignored_values(route: HttpRouteEntry) -> Problems:
+    """Yield the values of a route's matches that are not compared. Consul ignores them too."""
+    for number, rule in enumerate(route.rules):
+        for position, match in enumerate(rule.matches):
+            at = f"Rules[{number}].Matches[{position}]"
+            if match.path is not None and not match.path.match and match.path.value not in ("", "/"):
+                text = "is ignored without Match, so every path matches: set Match to prefix, exact or regex"
+                yield f"{at}.Path.Value", text
+            for field, conditions in (("Headers", match.headers), ("Query", match.query)):
+                for index, condition in enumerate(conditions):
+                    if condition.match == "present" and condition.value:
+                        yield f"{at}.{field}[{index}].Value", "is ignored with Match present: use exact to compare it"
+
+
 class GatewayRoutes:
     """Finds the problems of the ``http-route`` and ``tcp-route`` entries in a view."""
 
@@ -70,6 +84,7 @@ class GatewayRoutes:
         if key[0] == HTTP_ROUTE.name:
             yield from self._unserved_hostnames(key)
             yield from self._unreachable_matches(key)
+            yield from _ignored_values(self._view.parsed(key))
         elif earlier := [name for _, name in self._competing_routes(key) if name < key[1]]:
             text = f"{TCP_ROUTE.name} {earlier[0]!r} uses the same listener, and the first route by name wins"
             yield "Parents", f"gets no connections: {text}"
