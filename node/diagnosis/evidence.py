@@ -11,6 +11,7 @@ import msgspec
 
 from node.mesh.older import Entries
 from node.mesh.problems import Mesh
+from node.mesh.reports import RouteTraffic
 from raftstate.model.catalog import SIDECAR_SUFFIX, InstanceHealth
 from raftstate.model.intention import ENFORCE, Intention
 from raftstate.model.observations import Dependencies, ProxyObservations
@@ -73,6 +74,8 @@ class Evidence:
     upstream_probes: Mapping[ListenerKey, ProbeResult] = field(default_factory=dict)
     app_probes: Mapping[tuple[str, str], ProbeResult] = field(default_factory=dict)
     """By node and instance."""
+    route_traffic: Mapping[str, Sequence[RouteTraffic]] = field(default_factory=dict)
+    """By gateway. It is collected only while a gateway keeps responding with 5xx."""
 
     @property
     def entries(self) -> Entries:

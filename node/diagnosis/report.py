@@ -27,6 +27,7 @@ from node.diagnosis.objects import (
     states_of,
 )
 from node.diagnosis.reachability import unreachable
+from node.diagnosis.route_errors import route_errors
 from node.diagnosis.routing import Routing
 from node.diagnosis.services import services, upstreams
 from node.mesh.problems import INFO, STOPPED, Problem, find_problems, join_names, worst_first
@@ -80,6 +81,7 @@ def diagnose(evidence: Evidence) -> Report:
                 proxy.reports_calls for proxy in evidence.proxies_of(destination)
             ):
                 _mark(declared, object_id(SERVICE, destination), failure.problem)  # only its callers can report it
+    problems += _route_problems(route_errors(evidence, streaks), declared, problems)
     problems = [_with_routing(problem, evidence, routing) for problem in problems]
     problems += closed_ports(evidence, declared)
     notes = [*_unobserved(evidence), *failures.notes(streaks, evidence.entries)]
@@ -203,6 +205,24 @@ def _add_failure(problems: list[Problem], failure: Failure, states: dict[str, Ob
         return False
     problems.append(new_problem)
     return True
+
+
+def _route_problems(
+    errors: Iterable[tuple[Problem, set[str]]], declared: dict[str, DeclaredObject], known: Sequence[Problem]
+) -> list[Problem]:
+    """Mark the routes whose requests fail, and return the problems that no known one explains."""
+    if not (errors := list(errors)):
+        return []
+    working = {state.id for state in states_of(declared.values()) if state.state == WORKING}
+    explained = {problem.service for problem in known if problem.level < INFO}
+    unexplained = []
+    for problem, related in errors:
+        if problem.object in working:
+            if problem.level == STOPPED:
+                _mark(declared, problem.object, problem)
+            if not related & explained:
+                unexplained.append(problem)
+    return unexplained
 
 
 def _mark(declared: dict[str, DeclaredObject], id: str, problem: Problem) -> None:

@@ -10,13 +10,15 @@ from dataclasses import replace
 import msgspec
 
 from node.diagnosis.evidence import Evidence, ListenerKey, PathProbe, ProxyState, proxies_of
+from node.diagnosis.failures import sustained_streaks
 from node.diagnosis.gateways import gateway_names
 from node.diagnosis.reachability import stalled_paths
+from node.diagnosis.route_errors import server_errors
 from node.diagnosis.services import needed_services
-from node.errors import NodeError
+from node.errors import BadRequest, NodeError, Refused
 from node.http.context import Context
 from node.mesh.problems import Mesh
-from node.mesh.reports import PROBE, AgentProbeReply, AgentProbeRequest
+from node.mesh.reports import PROBE, ROUTES, AgentProbeReply, AgentProbeRequest, RouteTraffic
 from raftstate.chain.listener_name import is_listener
 from raftstate.model.catalog import InstanceHealth
 from raftstate.model.intention import Intention
@@ -63,9 +65,19 @@ async def collect_evidence(ctx: Context, mesh: Mesh, *, probe: bool) -> Evidence
         {key: result for results in listener_probes for key, result in results.items()},
         upstream_probes=upstream_probes,
         app_probes=app_probes,
+        route_traffic=await route_traffic(ctx) if server_errors(sustained_streaks(proxies)) else {},
     )
     paths = await asyncio.gather(*(_probe_path(ctx, *path) for path in (stalled_paths(evidence) if probe else ())))
     return replace(evidence, path_probes=[result for results in paths for result in results])
+
+
+async def route_traffic(ctx: Context, gateway: str = "") -> dict[str, list[RouteTraffic]]:
+    """Return the traffic of the routes of one gateway, or of all."""
+    try:
+        reply = await ctx.unfiltered.operator(ROUTES, {"gateway": gateway})
+    except (BadRequest, Refused):  # an older server does not know the RPC
+        return {}
+    return msgspec.convert(reply, dict[str, list[RouteTraffic]])
 
 
 async def _probe_path(ctx: Context, caller: ProxyState, callees: Sequence[ProxyState]) -> list[PathProbe]:

@@ -60,6 +60,8 @@ class ServiceHistory(Wire, frozen=True):
     points: tuple[HistoryPoint, ...] = ()
     complete_since: str = ""
     """When the most recently started server began recording. Earlier points may be too low."""
+    unreachable_servers: int = 0
+    """The servers whose records are missing. If there are any, all points may be too low."""
 
 
 class _Totals(NamedTuple):
@@ -156,7 +158,7 @@ def _scaled(histogram: Sequence[int], calls: int) -> list[float]:
     return [count * calls / total for count in histogram] if total and len(histogram) == _WIDTH - _COUNTERS else []
 
 
-def service_history(parts: Sequence[HistoryPart], now: float) -> ServiceHistory:
+def service_history(parts: Sequence[HistoryPart], now: float, unreachable_servers: int = 0) -> ServiceHistory:
     """Sum the servers' records.
 
     The most recent seconds are omitted, because their reports may still be in transit.
@@ -172,4 +174,4 @@ def service_history(parts: Sequence[HistoryPart], now: float) -> ServiceHistory:
             calls, errors, refusals = (round(count / duration_s, 3) for count in counts[:_COUNTERS])
             p50, p99 = (quantile_ms(counts[_COUNTERS:], share) for share in (0.5, 0.99))
             points.append(HistoryPoint(time_text(step * STEP_S), calls, errors, refusals, p50, p99))
-    return ServiceHistory(STEP_S, tuple(points), time_text(max(part.since for part in parts)))
+    return ServiceHistory(STEP_S, tuple(points), time_text(max(part.since for part in parts)), unreachable_servers)

@@ -183,7 +183,8 @@ class MeshTraffic:
             return own
         request = {"service": service, "own": True}
         others = (self._query_server(*server, HISTORY, request, HistoryPart) for server in self._other_servers())
-        return service_history([own, *filter(None, await asyncio.gather(*others))], time.time())
+        parts = await asyncio.gather(*others)
+        return service_history([own, *filter(None, parts)], time.time(), parts.count(None))
 
     def _local_rows(self) -> list[_Row]:
         now = self._now()

@@ -8,14 +8,17 @@ from pathlib import Path
 
 import pytest
 import pytest_asyncio
+from msgspec import to_builtins
 from msgspec.structs import replace
 from playwright.async_api import Browser, Locator, Page, Route, expect
 
 from node.mesh.reports import CALLS
+from raftstate.model.observations import FailureStreak, ProxyObservations
 from raftstate.model.traffic import TappedCall
 from raftstate.model.wire import to_msgpack
 from tests.support.acl import ROOT, ask, guarded, token_with
 from tests.support.http_api import Node
+from tests.ui import meshes
 from tests.ui.gateways import RATE_LIMITED, add_gateways, add_routes, requests, route, rule
 from tests.ui.site import backend_of
 
@@ -230,6 +233,47 @@ async def test_a_gateway_is_not_shown_as_working_while_its_listeners_fail(gatewa
     await expect(header.locator(".badge.warning")).to_have_text("Degraded")
     await expect(header).to_contain_text(re.compile(r"\d listeners? failing"))
     await expect(header).not_to_contain_text("Working")
+
+
+async def test_a_route_with_errors_is_not_shown_as_working(gateways: Node, page: Page) -> None:
+    backend = backend_of(gateways)
+    backend.routes["edge"] = [requests("https", "api", 10.0, errors=1.0)]
+    backend.routes["legacy"] = [replace(row, errors_per_s=1.0) for row in backend.routes["legacy"]]
+    await page.goto("/ui/gateways/legacy")
+    await expect(page.locator(".gateway-summary .badge.warning")).to_have_text("Degraded")
+    await expect(page.locator(".listener header .badge").first).to_have_text("Degraded")
+    await page.goto("/ui/gateways/edge")
+    await expect(route_named(page, "api").locator("header .badge")).to_have_text("Degraded")
+    await expect(route_named(page, "shop").locator("header .badge")).to_have_text("Working")
+
+    backend.routes["edge"] = [requests("https", "api", 1.0, errors=1.0)]
+    streak = FailureStreak("server-error", "app", 500, "ingress", "https", "edge", "", 9, 9000, 1.0, 9.0)
+    (edge,) = (row for row in backend.traffic["Sidecars"] if row["Service"] == "edge")
+    edge["Observations"] = to_builtins(ProxyObservations((streak,)))
+    await expect(route_named(page, "api").locator("header .badge")).to_have_text("Failing")
+    assert "100 % of the requests to http-route api" in str((await gateways.get("/v1/mesh/status"))["Troubles"])
+
+    backend.traffic = backend.traffic | {"Sidecars": [edge | {"Connected": False}]}
+    await expect(page.get_by_role("table", name="Instances")).to_contain_text("Proxy disconnected")
+
+
+async def test_partly_rejected_calls_and_missing_data_are_shown_as_such(shop: Node, page: Page) -> None:
+    limited = meshes.refused("web", "cart", 1.5) | {"CallsPerSecond": 6.5, "LastCall": meshes.time_text(0.1)}
+    envoy = meshes.sidecar("cart") | {"ReportsCalls": False}
+    backend_of(shop).traffic = meshes.traffic([limited], [envoy])
+    await page.goto("/ui/mesh")
+    await expect(page.locator(".edge")).to_have_class(re.compile("^edge warn(?!.*refused)"))
+    await page.goto("/ui/services/cart")
+    await expect(page.locator(".card", has_text="Called by")).to_contain_text("6.5/s, 1.5/s rejected")
+    await expect(page.get_by_role("region", name="Live tap").get_by_text("cannot be tapped")).to_be_visible()
+
+    history = to_builtins(replace(meshes.history(0.0), unreachable_servers=1))
+    history["Points"][0]["CallsPerSecond"] = 12.0
+    await page.route("**/v1/mesh/history/*", lambda route: route.fulfill(json=history))
+    await page.goto("/ui/services/web")
+    charts = page.get_by_role("region", name="Last hour")
+    await expect(charts).to_contain_text("The history of 1 unreachable server is missing")
+    await expect(charts.locator(".values").first).to_have_text("–")
 
 
 async def test_each_filter_counts_the_routes_that_it_lists(gateways: Node, page: Page) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 
-import msgspec
 from aiohttp import web
 
 from node.diagnosis.gateway_view import GatewayView, GatewayViews
@@ -12,11 +11,11 @@ from node.errors import BadRequest, NoLeader, Refused
 from node.http.context import FILTER, Context, Routes, requires_read
 from node.http.endpoints.mesh_status import RESTRICTED, report_of
 from node.http.errors import HttpError
-from node.http.evidence import may_diagnose
+from node.http.evidence import may_diagnose, route_traffic
 from node.http.options import path_part
 from node.http.respond import filtered_by_acls, json_response
 from node.mesh.history import ServiceHistory
-from node.mesh.reports import HISTORY, ROUTES, RouteTraffic
+from node.mesh.reports import HISTORY
 from node.queries.gateways import certificate_statuses_of, entries_of
 from raftstate.chain.destination import stored_destination
 from raftstate.chain.gateway_status import Entries
@@ -95,10 +94,7 @@ async def _external_services(ctx: Context, kind: str, gateway: str) -> list[str]
 async def _views(ctx: Context, entries: Entries, gateway: str) -> GatewayViews:
     """Collect the states and the traffic of one gateway, or of all."""
     services = sorted((await ctx.backend.query("catalog.services", {}, mode="stale")).raw)
-    traffic: dict[str, list[RouteTraffic]] = {}
-    with contextlib.suppress(*_UNKNOWN_RPC):
-        reply = await ctx.unfiltered.operator(ROUTES, {"gateway": gateway})
-        traffic = msgspec.convert(reply, dict[str, list[RouteTraffic]])
+    traffic = await route_traffic(ctx, gateway)
     if ctx.backend.contact().known_leader:
         with contextlib.suppress(NoLeader):
             objects = (await report_of(ctx, probe=False)).objects

@@ -12,6 +12,7 @@ from node.diagnosis.reachability import stalled_paths
 from node.diagnosis.report import Report, diagnose
 from node.mesh.merge import time_text
 from node.mesh.problems import Mesh
+from node.mesh.reports import RouteTraffic
 from raftstate.chain.flat_plan import flat_plan
 from raftstate.chain.kinds import stored_kinds
 from raftstate.model.catalog import InstanceHealth, Node, ServiceInstance
@@ -116,6 +117,24 @@ def test_a_listener_that_its_own_agent_cannot_reach_fails() -> None:
     key = ("n1", meshes.sidecar("edge", "n1")["Instance"], "web")
     (one,) = report(listener_probes={key: ProbeResult("timeout", "no response", "127.0.0.1:80")}).problems
     assert (one.object, one.cause) == ("listener/edge/web", "port")
+
+
+@pytest.mark.parametrize(("errors_per_s", "state"), [(1.0, "failing"), (0.05, "working")])
+def test_a_route_with_errors_is_reported_although_its_listener_has_few(errors_per_s: float, state: str) -> None:
+    traffic = {"edge": [RouteTraffic("web", "r", calls_per_s=1.0, errors_per_s=errors_per_s)]}
+    found = report(failure=streak("server-error", "app", 500, attempts=100_000), route_traffic=traffic)
+    (one,) = found.problems
+    assert (one.object, found.is_healthy) == ("http-route/r", False)
+    assert f"{100 * errors_per_s:.0f} % of the requests to http-route r" in one.text
+    assert next(item.state for item in found.objects if item.id == one.object) == state
+    assert report(route_traffic=traffic).is_healthy  # the streak has ended
+
+
+def test_a_failing_route_adds_no_problem_if_another_explains_it() -> None:
+    traffic = {"edge": [RouteTraffic("web", "r", calls_per_s=1.0, errors_per_s=1.0)]}
+    found = report(failure=streak("server-error", "app", 500, attempts=500), route_traffic=traffic)
+    assert [one.object for one in found.problems] == ["listener/edge/web"]
+    assert [one.id for one in found.objects if one.state == "failing"] == ["http-route/r"]
 
 
 def test_a_failure_with_an_unknown_reason_is_reported_with_its_sample() -> None:

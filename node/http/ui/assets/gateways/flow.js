@@ -10,7 +10,7 @@ import { count, plural, rate } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
 import { renderIfChanged, renderKeyed } from "../parts/keyed.js";
 import { kindLabel } from "../parts/kinds.js";
-import { errorShare, explanation, hasErrors, isFailing, stateBadge, toneOf, trafficFigures } from "./state.js";
+import { errorShare, explanation, hasErrors, isDegraded, isFailing, partBadge, toneOf, trafficFigures } from "./state.js";
 
 /** Routes shown for each listener at first, and after each click on "Show more". */
 const [FIRST_PAGE, PAGE] = [10, 100];
@@ -80,7 +80,8 @@ export function flow({ columns, noun }) {
         const shown = found.slice(0, limits.get(id) ?? FIRST_PAGE);
         element.className = `branch ${toneOf(head)}${shown.length ? "" : " bare"}`;
         card.className = `box listener ${toneOf(head)}`;
-        renderIfChanged(description, JSON.stringify(head, withoutTraffic), () => describeHead(head));
+        const degraded = isDegraded(head, all);
+        renderIfChanged(description, JSON.stringify([head, degraded], withoutTraffic), () => describeHead(head, degraded));
         fill(figures, head.Traffic && trafficFigures(head.Traffic, head).slice(0, 2));
         fill(unmatched, head.Unmatched?.RequestsPerSecond > 0 && `${rate(head.Unmatched.RequestsPerSecond)}/s match no route`);
         const key = (route) => JSON.stringify([route, head.Health.Text, servicesOf(route).map((name) => kinds.get(name))], withoutTraffic);
@@ -104,17 +105,18 @@ export function flow({ columns, noun }) {
 const servicesOf = (route) => route.Rules.flatMap((rule) => rule.Services.map((service) => service.Name));
 const searchText = (route) => [route.Name, ...route.Hostnames, ...route.Rules.flatMap((rule) => [...rule.Matches, ...rule.Filters]), ...servicesOf(route), ...(route.Endpoints ?? [])].join(" ").toLowerCase();
 
-const describeHead = (head) =>
+const describeHead = (head, degraded) =>
   h(
     "div",
     { class: "about" },
-    h("header", {}, h("h3", { dir: "auto" }, head.href ? h("a", { href: head.href }, head.title) : head.title), head.Health.State && stateBadge(head.Health)),
+    h("header", {}, h("h3", { dir: "auto" }, head.href ? h("a", { href: head.href }, head.title) : head.title), head.Health.State && partBadge(head, degraded)),
     head.lines.filter(Boolean).map((line) => h("p", { class: "faint", dir: "auto" }, line)),
     !head.explained && explanation(head.Health),
   );
 
 function createRoute(route, head, kinds) {
   const figures = h("dl", { class: "figures small" });
+  const state = h("span", {});
   const hosts = route.Hostnames.map((host) => (host === "*" ? "any host" : host));
   const card = h(
     "div",
@@ -122,7 +124,7 @@ function createRoute(route, head, kinds) {
     h(
       "div",
       { class: "about" },
-      h("header", {}, h("h4", { dir: "auto" }, h("a", { href: route.href ?? entryLink(route.Kind, route.Name) }, route.Name)), stateBadge(route.Health)),
+      h("header", {}, h("h4", { dir: "auto" }, h("a", { href: route.href ?? entryLink(route.Kind, route.Name) }, route.Name)), state),
       hosts.length > 0 && h("p", { class: "faint", dir: "auto" }, hosts.slice(0, HOSTS_MAX).join(", "), hosts.length > HOSTS_MAX && ` and ${count(hosts.length - HOSTS_MAX)} more`),
     ),
     figures,
@@ -142,6 +144,7 @@ function createRoute(route, head, kinds) {
     update(current) {
       element.className = `route ${toneOf(current)}`;
       card.className = `box ${toneOf(current)}`;
+      renderIfChanged(state, [isDegraded(current)], () => partBadge(current, isDegraded(current)));
       fill(figures, current.Traffic && trafficFigures(current.Traffic, { tcp: head.tcp || current.tcp }));
     },
   };

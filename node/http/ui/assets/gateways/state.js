@@ -14,7 +14,13 @@ export const hasErrors = (part) => errorShare(part.Traffic) >= ERRORS_WARN;
 /** Return the CSS class of a listener, route or service. */
 export const toneOf = (part) => (isFailing(part) ? "bad" : hasErrors(part) ? "warn" : part.Traffic?.RequestsPerSecond ? "live" : "still");
 
+/** Whether a listener or route works, but has errors or a route that fails. */
+export const isDegraded = (part, routes = []) => part.Health.State === "working" && (hasErrors(part) || routes.some((route) => isFailing(route) || hasErrors(route)));
+
 export const stateBadge = ({ State }) => health(...(STATES[State] ?? STATES.unknown));
+
+/** Return the badge of a listener or route. */
+export const partBadge = (part, degraded) => (degraded ? health("warning", "Degraded") : stateBadge(part.Health));
 
 const sentence = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1)}`;
 

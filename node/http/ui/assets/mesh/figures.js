@@ -21,6 +21,7 @@ export function total(pairs) {
     p50: maximum("P50Ms"),
     p99: maximum("P99Ms"),
     refused: pairs.some(isRejected),
+    blocked: pairs.some(isBlocked),
     audited: pairs.some(isAudited),
   };
 }
@@ -50,14 +51,17 @@ export function recordDeniedPairs(problems) {
 /** Whether a pair's calls are being rejected, or would be if retried. */
 export const isRejected = (pair) => pair.RefusalsPerSecond > 0 || deniedPairs.has(`${pair.Source}\n${pair.Destination}`);
 
+/** Whether all of a pair's calls are rejected. A rate limit, or an intention with permissions, lets some through. */
+export const isBlocked = (pair) => isRejected(pair) && !(pair.RefusalsPerSecond > 0 && pair.CallsPerSecond > 0);
+
 /** Whether a pair's latest calls passed only because of audit mode. Calls are counted a few seconds late. */
 export const isAudited = (pair) =>
   Date.now() - new Date(pair.LastAudited || 0) < RECENT_MS && new Date(pair.LastCall) - new Date(pair.LastAudited) < REPORT_DELAY_MS;
 
-/** Return the tone: bad for rejected calls, warn for errors and audited calls, otherwise live, or still if idle. */
-export function tone({ refused, audited, errorShare, calls, active }) {
-  if (refused) return "bad";
-  if (audited || errorShare >= ERRORS_WARN) return "warn";
+/** Return the tone: bad if all calls are rejected, warn for some rejections, errors and audited calls, otherwise live, or still if idle. */
+export function tone({ blocked, refused, audited, errorShare, calls, active }) {
+  if (blocked) return "bad";
+  if (refused || audited || errorShare >= ERRORS_WARN) return "warn";
   return calls || active ? "live" : "still";
 }
 

@@ -260,13 +260,13 @@ export function graph({ select, signal }) {
     if (["bad", "warn"].includes(tone) && item.tone !== tone) lines.append(item.element); // on top of the healthy lines
     item.tone = tone;
     const named = item.element.classList.contains("named") ? " named" : "";
-    item.element.setAttribute("class", `edge ${tone}${figures.refused ? " refused" : ""}${labelled ? "" : " crowded"}${named}`);
+    item.element.setAttribute("class", `edge ${tone}${figures.blocked ? " refused" : ""}${labelled ? "" : " crowded"}${named}`);
     item.line.style.setProperty("--width", `${(1.3 + Math.min(4, Math.log10(1 + figures.calls) * 1.3)).toFixed(1)}px`);
     item.flow.style.setProperty("--pace", `${figures.calls > 100 ? 0.7 : figures.calls > 5 ? 1.2 : 2.2}s`);
     const [x, y, direction] = end;
-    set(item.tip, { d: figures.refused ? `M${x - 7 * direction} ${y - 8}v16` : `M${x - 7 * direction} ${y - 4.5}L${x} ${y}L${x - 7 * direction} ${y + 4.5}` });
+    set(item.tip, { d: figures.blocked ? `M${x - 7 * direction} ${y - 8}v16` : `M${x - 7 * direction} ${y - 4.5}L${x} ${y}L${x - 7 * direction} ${y + 4.5}` });
     set(item.label, card.vertical ? { x: middle[1], y: middle[0] + 4, transform: TRANSPOSE } : { x: middle[0], y: middle[1] + 4 });
-    setText(item.label, figures.refused ? "rejected" : figures.calls ? `${rate(figures.calls)}/s` : "");
+    setText(item.label, figures.blocked ? "rejected" : figures.calls ? `${rate(figures.calls)}/s` : "");
   }
 
   function onClick(event) {

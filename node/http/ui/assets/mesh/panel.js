@@ -7,7 +7,7 @@ import { icon } from "../parts/icon.js";
 import { isGateway, kindLabel, serviceLink } from "../parts/kinds.js";
 import { allowButton } from "./allow.js";
 import { isGroup } from "./compose.js";
-import { formatErrorRate, isAudited, isRejected, NOT_REPORTED, tone, total } from "./figures.js";
+import { formatErrorRate, isAudited, isBlocked, isRejected, NOT_REPORTED, tone, total } from "./figures.js";
 
 const NEIGHBOURS_MAX = 40;
 
@@ -26,15 +26,15 @@ export function pairPanel(pair, samples) {
   const reason = refused ? pair.RefusedBy : pair.AuditedBy;
   return [
     h("h2", { class: "pair" }, pairName(pair)),
-    h("p", {}, refused ? badge("Rejected", "bad") : audited ? badge("Allowed by audit mode", "warn") : badge("Allowed", "good"), " ", badge(pair.Protocol || "tcp")),
-    (refused || audited) && h("div", { class: refused ? "reason" : "reason warn" }, h("p", {}, reason.Text), allowButton({ ...pair, RefusedBy: reason })),
+    h("p", {}, figures.blocked ? badge("Rejected", "bad") : refused ? badge("Partly rejected", "warn") : audited ? badge("Allowed by audit mode", "warn") : badge("Allowed", "good"), " ", badge(pair.Protocol || "tcp")),
+    (refused || audited) && h("div", { class: figures.blocked ? "reason" : "reason warn" }, h("p", {}, reason.Text), allowButton({ ...pair, RefusedBy: reason })),
     h(
       "dl",
       { class: "figures" },
       refused && figure("Rejected", `${rate(figures.refusals)}/s`, "bad"),
       (figures.calls > 0 || !refused) && [
         figure("Calls", `${rate(figures.calls)}/s`),
-        figure("Errors", formatErrorRate(figures), tone({ ...figures, refused: false, audited: false })),
+        figure("Errors", formatErrorRate(figures), tone({ ...figures, blocked: false, refused: false, audited: false })),
         figures.p99 > 0 && [figure("p50", ms(figures.p50)), figure("p99", ms(figures.p99))],
         figure("Active", count(pair.Active)),
       ],
@@ -64,7 +64,7 @@ export function nodePanel(node, pairs, status, { select, focus, focused }) {
           "ul",
           { class: "sides" },
           rows.slice(0, NEIGHBOURS_MAX).map((pair) =>
-            h("li", {}, h("button", { class: `link ${tone(total([pair]))}`, type: "button", dir: "auto", onclick: () => select(`${pair.Source}\n${pair.Destination}`) }, isGroup(node.id) ? pairName(pair) : pair[name]), h("span", {}, isRejected(pair) ? "rejected" : `${rate(pair.CallsPerSecond)}/s`)),
+            h("li", {}, h("button", { class: `link ${tone(total([pair]))}`, type: "button", dir: "auto", onclick: () => select(`${pair.Source}\n${pair.Destination}`) }, isGroup(node.id) ? pairName(pair) : pair[name]), h("span", {}, isBlocked(pair) ? "rejected" : `${rate(pair.CallsPerSecond)}/s`)),
           ),
         )
       : h("p", { class: "faint" }, emptyText),
@@ -82,7 +82,7 @@ export function nodePanel(node, pairs, status, { select, focus, focused }) {
 /** Several pairs between two groups. */
 export const edgePanel = (edge, select) => [
   h("h2", {}, plural(edge.pairs.length, "pair")),
-  h("ul", { class: "sides" }, edge.pairs.map((pair) => h("li", {}, h("button", { class: `link pair ${tone(total([pair]))}`, type: "button", onclick: () => select(`${pair.Source}\n${pair.Destination}`) }, pairName(pair)), h("span", {}, isRejected(pair) ? "rejected" : `${rate(pair.CallsPerSecond)}/s`)))),
+  h("ul", { class: "sides" }, edge.pairs.map((pair) => h("li", {}, h("button", { class: `link pair ${tone(total([pair]))}`, type: "button", onclick: () => select(`${pair.Source}\n${pair.Destination}`) }, pairName(pair)), h("span", {}, isBlocked(pair) ? "rejected" : `${rate(pair.CallsPerSecond)}/s`)))),
 ];
 
 /** A stacked area chart of the last few minutes: served calls, and rejected calls in red. */

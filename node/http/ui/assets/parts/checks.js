@@ -31,7 +31,7 @@ export const metadata = (meta) =>
 /** Return a sidecar's state as badges; `sidecar` is a row of `/v1/mesh/traffic`, undefined where there is none. */
 export function sidecarBadge(sidecar) {
   if (!sidecar) return h("span", { class: "faint" }, "none");
-  const state = sidecar.Trouble ? badge("Error", "bad") : sidecar.Ready ? badge("Ready", "good") : badge("Not ready", "warn");
+  const state = sidecar.Trouble ? badge("Error", "bad") : sidecar.Connected === false ? badge("Not connected", "warn") : sidecar.Ready ? badge("Ready", "good") : badge("Not ready", "warn");
   return [state, sidecar.Intentions === "audit" && [" ", badge("Audit mode", "warn")]];
 }
 

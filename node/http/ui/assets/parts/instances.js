@@ -9,6 +9,9 @@ import { table } from "./table.js";
 
 const RANK = { critical: 0, warning: 1, maintenance: 2, passing: 3 };
 
+/** A proxy's health check lags behind its disconnection. */
+const healthBadge = (row) => (worst(row.Checks) === "passing" && row.sidecar?.Connected === false ? health("warning", "Proxy disconnected") : health(worst(row.Checks)));
+
 /**
  * Return `{ element, follow }`. `follow(onChange)` keeps the table current, and calls `onChange` with the instances
  * and the mesh traffic, each null until it has loaded. `gateway`: the instances are their own proxies.
@@ -22,7 +25,7 @@ export function instanceTable(page, service, { empty, gateway = false }) {
     label: "Instances",
     columns: [
       { title: "Instance", cell: (row) => row.Service.ID, sort: (row) => row.Service.ID },
-      { title: "Health", cell: (row) => health(worst(row.Checks)), sort: (row) => RANK[worst(row.Checks)] },
+      { title: "Health", cell: (row) => healthBadge(row), sort: (row) => RANK[worst(row.Checks)] },
       { title: "Node", cell: (row) => row.Node.Node, sort: (row) => row.Node.Node, wide: true },
       { title: "Address", cell: (row) => h("code", {}, address(row.Service.Address || row.Node.Address, row.Service.Port)), wide: true },
       { title: gateway ? "Proxy" : "Sidecar", cell: (row) => sidecarBadge(row.sidecar), sort: (row) => row.sidecar?.Ready ?? "" },

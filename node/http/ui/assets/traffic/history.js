@@ -2,22 +2,22 @@
 // in all three.
 import { path } from "../api.js";
 import { fill, h, s, set } from "../dom.js";
-import { NOT_REPORTED } from "../mesh/figures.js";
-import { ms, rate, share } from "../parts/format.js";
+import { ms, plural, rate, share } from "../parts/format.js";
 
 const MINUTE_MS = 60 * 1000;
 /** The time axis covers the shortest of these that holds all points, so a new cluster's charts are readable. */
 const SPANS_MIN = [4, 10, 30, 60];
 const [WIDTH, HEIGHT] = [600, 100];
 const CLOCK = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
+const UNREPORTED = "Not reported: Envoy does not report the calls that it allows, so the charts omit them.";
 const perSecond = (value) => `${rate(value)}/s`;
 const errorShare = (point) => (point.CallsPerSecond ? Math.min(1, point.ErrorsPerSecond / point.CallsPerSecond) : null);
 
 /** A series is its label, its CSS class, and a function that returns a point's value, or null if it has none. */
-const charts = (gateway) => [
+const charts = (gateway, isUnreported) => [
   {
     title: gateway ? "Requests" : "Calls", format: perSecond, scaleMin: 1,
-    series: [["", "served", (point) => point.CallsPerSecond], !gateway && ["rejected", "rejected", (point) => point.RefusalsPerSecond || null]].filter(Boolean),
+    series: [["", "served", (point) => point.CallsPerSecond || (point.mayBeLow || isUnreported() ? null : 0)], !gateway && ["rejected", "rejected", (point) => point.RefusalsPerSecond || null]].filter(Boolean),
   },
   { title: "Errors", format: share, scaleMin: 0.01, series: [["", "errors", errorShare]] },
   { title: "Latency", format: ms, scaleMin: 1, series: [["p50", "served", (point) => point.P50Ms || null], ["p99", "tail", (point) => point.P99Ms || null]] },
@@ -30,7 +30,7 @@ export function historyCharts(page, service, { gateway = false } = {}) {
   let end = 0;
   let selectedTime = null;
   const note = h("p", { class: "faint" });
-  const panels = charts(gateway).map(chart);
+  const panels = charts(gateway, () => unreported).map(chart);
   const grid = h(
     "div",
     { class: "charts", tabindex: 0, role: "group", "aria-label": "Charts. Use the arrow keys to select a time.", onkeydown: step, onblur: () => select(null) },
@@ -80,7 +80,7 @@ export function historyCharts(page, service, { gateway = false } = {}) {
     selectedTime = time;
     const selected = points.find((one) => one.at === time);
     for (const panel of panels) panel.show(selected ?? points.at(-1), Boolean(selected));
-    fill(note, selected ? CLOCK.format(selected.at) : unreported ? NOT_REPORTED : remark);
+    fill(note, selected ? CLOCK.format(selected.at) : unreported ? UNREPORTED : remark);
   }
 
   function step(event) {
@@ -91,13 +91,15 @@ export function historyCharts(page, service, { gateway = false } = {}) {
     select((points[index + by] ?? points[index] ?? points[0]).at);
   }
 
-  function update({ Points, StepSeconds, CompleteSince }) {
-    points = Points.map((one) => ({ ...one, at: Date.parse(one.Time) }));
+  function update({ Points, StepSeconds, CompleteSince, UnreachableServers }) {
+    const since = Date.parse(CompleteSince);
+    // Where a server's record is missing, zero means unknown, and is drawn as a gap.
+    points = Points.map((one) => ({ ...one, at: Date.parse(one.Time), mayBeLow: UnreachableServers > 0 || Date.parse(one.Time) + StepSeconds * 1000 < since }));
     end = points.at(-1)?.at ?? 0;
     spanMin = SPANS_MIN.find((minutes) => points.length * StepSeconds <= minutes * 60) ?? SPANS_MIN.at(-1);
-    const since = Date.parse(CompleteSince);
     grid.hidden = !points.some((one) => one.CallsPerSecond || one.RefusalsPerSecond);
     if (!CompleteSince) remark = "The servers run an older release, which keeps no history.";
+    else if (UnreachableServers) remark = `The history of ${plural(UnreachableServers, "unreachable server")} is missing, so values may be too low.`;
     else if (grid.hidden) remark = `No incoming ${gateway ? "requests" : "calls"} were recorded.`;
     else remark = since > points[0].at + 2 * StepSeconds * 1000 ? `A server restarted at ${CLOCK.format(since)}, so earlier values may be too low.` : "";
     for (const panel of panels) panel.draw();
@@ -108,7 +110,12 @@ export function historyCharts(page, service, { gateway = false } = {}) {
   return {
     element,
     follow: () => page.follow(path`/v1/mesh/history/${service}`, update, { block: false, everyS: 5 }),
-    setUnreported: (value) => ((unreported = value), select(selectedTime)),
+    setUnreported(value) {
+      if (value === unreported) return;
+      unreported = value;
+      for (const panel of panels) panel.draw();
+      select(selectedTime);
+    },
   };
 }
 

@@ -10,7 +10,7 @@ const FILTERS = [["path", "Path prefix", "any"], ["method", "Method", "any"], ["
 const GRPC_SERVER_ERRORS = ["UNKNOWN", "DEADLINE_EXCEEDED", "INTERNAL", "UNAVAILABLE", "DATA_LOSS"];
 const COLUMNS = [["Time", "wide"], ["Status"], ["Request"], ["From", "wide"], ["To", "wide"], ["Duration", "end"]];
 
-/** Return the tap's element. */
+/** Return `{ element, setUnreported }`. `setUnreported(true)` explains why calls do not appear. */
 export function liveTap(page, service) {
   let running = null;
   let seen = 0;
@@ -19,6 +19,7 @@ export function liveTap(page, service) {
   const button = h("button", { class: "button primary", type: "button", onclick: () => (running ? stop("Stopped.") : start()) }, "Start tap");
   const status = h("p", { class: "faint", role: "status" }, "Watch calls as they finish. Query strings, headers and bodies are not captured.");
   const totals = h("p", { class: "faint" });
+  const unreported = h("p", { class: "faint", hidden: true }, "Envoy and older proxies cannot be tapped, so the calls that they receive do not appear here. Use their access log.");
   const problem = h("p", { class: "problem", role: "alert" });
   const body = h("tbody", {});
   const head = h("thead", {}, h("tr", {}, COLUMNS.map(([title, style]) => h("th", { scope: "col", class: style }, title))));
@@ -69,7 +70,8 @@ export function liveTap(page, service) {
     fill(totals, plural(seen, "call"), seen > ROWS_MAX && `, of which the last ${ROWS_MAX} are shown`, missed > 0 && `. ${count(missed)} more were skipped: narrow the filters`, ".");
   }
 
-  return h("section", { class: "card tap", "aria-label": "Live tap" }, h("header", {}, h("h2", {}, "Live tap"), status), controls, problem, calls, totals);
+  const element = h("section", { class: "card tap", "aria-label": "Live tap" }, h("header", {}, h("h2", {}, "Live tap"), status), unreported, controls, problem, calls, totals);
+  return { element, setUnreported: (value) => (unreported.hidden = !value) };
 }
 
 function row(call) {

@@ -5,7 +5,7 @@ import { fill, h } from "../dom.js";
 import { egressBranches, ingressBranches } from "../gateways/branches.js";
 import { certificateTable } from "../gateways/certificates.js";
 import { flow } from "../gateways/flow.js";
-import { explanation, isFailing, stateBadge, trafficFigures } from "../gateways/state.js";
+import { explanation, hasErrors, isFailing, stateBadge, trafficFigures } from "../gateways/state.js";
 import { badge, health } from "../parts/badge.js";
 import { plural, shellQuote } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
@@ -41,6 +41,7 @@ function createPage(page, first) {
     gateway: true,
     empty: () => h("p", { class: "faint" }, "No instance is visible. To start one: ", h("code", {}, `lictor gateway ${shellQuote(name)}`)),
   });
+  const tap = liveTap(page, name);
   const newEntry = (entryKind, more) => `/ui/configuration?${new URLSearchParams({ new: entryKind, ...more })}`;
   page.title(
     name,
@@ -50,7 +51,7 @@ function createPage(page, first) {
   );
   fill(
     page.root,
-    summary, figures, charts && charts.element, diagram.element, certificateSection, liveTap(page, name),
+    summary, figures, charts && charts.element, diagram.element, certificateSection, tap.element,
     h("section", { class: "view" }, h("h2", {}, "Instances"), instances.element),
   );
 
@@ -58,10 +59,10 @@ function createPage(page, first) {
     const branches = ingress ? ingressBranches(gateway) : egressBranches(gateway, traffic);
     const failing = new Set(branches.flatMap((branch) => branch.routes.filter(isFailing).map((route) => `${route.Kind}/${route.Name}`))).size;
     const failingListeners = gateway.Listeners.filter(isFailing).length;
-    const isDegraded = gateway.Health.State === "working" && failing + failingListeners > 0;
+    const isDegraded = gateway.Health.State === "working" && (failing + failingListeners > 0 || branches.some(({ head, routes }) => [head, ...routes].some(hasErrors)));
     const rates = ingress ? gateway.Traffic : branches[0].head.Traffic;
     const unmeasured = ingress && !rates && gateway.Health.State === "working";
-    renderIfChanged(summary, [gateway.Health, gateway.Unverified, failing, failingListeners, unmeasured], () =>
+    renderIfChanged(summary, [gateway.Health, gateway.Unverified, failing, failingListeners, isDegraded, unmeasured], () =>
       h(
         "div",
         { class: "gateway-summary" },
@@ -78,6 +79,7 @@ function createPage(page, first) {
         unmeasured && h("p", { class: "faint" }, "Requests are not counted by route: the gateway is Envoy, or it or the cluster runs an older release."),
       ),
     );
+    tap.setUnreported(unmeasured);
     figures.hidden = !rates;
     fill(figures, rates && trafficFigures(rates));
     diagram.element.hidden = !branches.length;

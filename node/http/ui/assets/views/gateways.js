@@ -3,7 +3,7 @@ import { access, path } from "../api.js";
 import { h } from "../dom.js";
 import { egressBranches, listenerAddress } from "../gateways/branches.js";
 import { needsAttention } from "../gateways/certificates.js";
-import { errorShare, isFailing, stateBadge } from "../gateways/state.js";
+import { errorShare, hasErrors, isFailing, partBadge } from "../gateways/state.js";
 import { health, tag } from "../parts/badge.js";
 import { plural, rate, share } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
@@ -23,6 +23,7 @@ function summarize({ Kind, Name, Health, Traffic, Listeners, UnattachedRoutes, C
     listeners: Listeners.map(listenerAddress),
     serves: Kind === "terminating-gateway" ? plural(ExternalServices.length, `${visible}external service`) : plural(routes.length, `${visible}route`),
     problems: new Set(problems.map((part) => part.Health.Text)).size,
+    hasErrors: [{ Traffic }, ...Listeners.flatMap((one) => [one, ...one.Routes])].some(hasErrors),
     hosts: [...routes.flatMap((route) => route.Hostnames), ...ExternalServices.map((service) => service.Name)].join(" "),
   };
 }
@@ -33,7 +34,7 @@ export async function show(page) {
     label: "Gateways",
     columns: [
       { title: "Gateway", cell: (row) => row.Name, sort: (row) => row.Name },
-      { title: "State", cell: (row) => (row.problems && !isFailing(row) ? health("warning", plural(row.problems, "problem")) : stateBadge(row.Health)), sort: (row) => (isFailing(row) ? -Infinity : -row.problems) },
+      { title: "State", cell: (row) => (row.problems && !isFailing(row) ? health("warning", plural(row.problems, "problem")) : partBadge(row, row.hasErrors && row.Health.State === "working")), sort: (row) => (isFailing(row) ? -Infinity : -row.problems) },
       { title: "Kind", cell: (row) => KIND_NAMES[row.Kind], sort: (row) => row.Kind, wide: true, short: true },
       { title: "Listeners", cell: (row) => [row.listeners.slice(0, LISTENERS_MAX).map(tag), row.listeners.length > LISTENERS_MAX && "…"], wide: true },
       { title: "Serves", cell: (row) => row.serves, wide: true, short: true },

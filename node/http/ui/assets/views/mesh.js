@@ -151,7 +151,7 @@ export async function show(page) {
     return {
       ...node, status, line, kind, unreported, title: name,
       shortLine: size || rateText.replace("makes ", ""),
-      tone: level === 0 ? "bad" : level < 3 ? "warn" : tone({ ...served, refused: false, audited: false, calls: 0, active: 0 }),
+      tone: level === 0 ? "bad" : level < 3 ? "warn" : tone({ ...served, blocked: false, refused: false, audited: false, calls: 0, active: 0 }),
       ariaLabel: `${name}, ${kind ? `${KIND_NAMES[kind]}, ` : ""}${size || status}; ${isUnknown ? "incoming calls are not reported" : `serves ${describeFigures(served)}`}`,
     };
   }

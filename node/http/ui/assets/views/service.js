@@ -27,6 +27,7 @@ export async function show(page) {
     empty: () => empty("No instance is registered", h("code", {}, `lictor services register -name ${shellQuote(service)} -port …`)),
   });
   const charts = historyCharts(page, service);
+  const tap = liveTap(page, service);
   const callers = h("section", { class: "card" });
   const callees = h("section", { class: "card" });
   const rules = h("section", { class: "card" });
@@ -35,7 +36,7 @@ export async function show(page) {
   const chain = h("section", { class: "card" });
 
   page.title(service, h("a", { class: "button", href: `/ui/mesh?${new URLSearchParams({ focus: service, pick: service })}` }, icon("mesh"), "Show in the mesh"));
-  fill(page.root, summary, charts.element, instances.element, h("div", { class: "cards" }, callers, callees, rules), egress, ingress, chain, liveTap(page, service));
+  fill(page.root, summary, charts.element, instances.element, h("div", { class: "cards" }, callers, callees, rules), egress, ingress, chain, tap.element);
 
   function draw() {
     const kind = kinds.get(service);
@@ -68,6 +69,7 @@ export async function show(page) {
     fillPairList(callers, "Called by", inbound, "Source", unreported ? NOT_REPORTED : "No recent incoming calls.");
     if (unreported && inbound.length) callers.append(h("p", { class: "after faint" }, COUNTED_BY_CALLERS));
     charts.setUnreported(unreported);
+    tap.setUnreported(unreported);
     fillPairList(callees, "Calls", all.filter((pair) => pair.Source === service), "Destination", "No recent outgoing calls.");
   }
 
@@ -87,9 +89,9 @@ export async function show(page) {
 
 function callRow(pair, name, kind) {
   const figures = total([pair]);
-  const numbers = isRejected(pair)
+  const numbers = figures.blocked
     ? badge("Rejected", "bad")
-    : [`${rate(figures.calls)}/s`, figures.errorShare > 0 && `${share(figures.errorShare)} errors`, figures.p99 > 0 && `p99 ${ms(figures.p99)}`].filter(Boolean).join(", ");
+    : [`${rate(figures.calls)}/s`, figures.refusals > 0 && `${rate(figures.refusals)}/s rejected`, figures.errorShare > 0 && `${share(figures.errorShare)} errors`, figures.p99 > 0 && `p99 ${ms(figures.p99)}`].filter(Boolean).join(", ");
   const to = `/ui/mesh?${new URLSearchParams({ pick: `${pair.Source}\n${pair.Destination}` })}`;
   return h("li", {}, h("a", { class: `link ${tone(figures)}`, href: to, dir: "auto" }, name, kind && [" ", kindLabel(kind)]), h("span", {}, numbers), isRejected(pair) && [h("p", { class: "why" }, pair.RefusedBy.Text), allowButton(pair)]);
 }
