@@ -98,7 +98,7 @@ def up(args: Args) -> None:
     _print_workloads(mesh.status())
     if supervisor.config.workloads and not layout.record:
         note(f"To start its services and gateways: lictor cluster up -config {layout.config}{_dir_argument(layout)}")
-    _note_stopped(supervisor.layout, {name: supervisor.state(name) for name in supervisor.names})
+    _note_stopped(supervisor, {name: supervisor.state(name) for name in supervisor.names})
     clients = [name for name in supervisor.names if name not in supervisor.servers]
     agent_address = supervisor.http_addr((clients or supervisor.names)[0])
     echo(f"Leader: {supervisor.leader() or '(none yet)'}.  Agent: {agent_address}")
@@ -196,13 +196,19 @@ def _plan(args: Args) -> Plan:
     return plan
 
 
-def _note_stopped(layout: Layout, states: Mapping[str, str]) -> None:
-    """Print how to restart dead nodes and resume paused ones."""
+def _note_stopped(supervisor: Supervisor, states: Mapping[str, str]) -> None:
+    """Print how to restart dead nodes, services and gateways, and resume paused ones."""
+    layout = supervisor.layout
     paused = [name for name, state in states.items() if state == PAUSED]
-    if DEAD in states.values():
-        note(f"To start the dead nodes: lictor cluster up{_dir_argument(layout)}")
+    if dead := [name for name, state in states.items() if state == DEAD]:
+        note(f"To start {_stopped_label(supervisor.names, dead, 'dead')}: lictor cluster up{_dir_argument(layout)}")
     if paused:
-        note(f"To resume the paused nodes: lictor cluster resume {' '.join(paused)}{_dir_argument(layout)}")
+        command = f"lictor cluster resume {' '.join(paused)}{_dir_argument(layout)}"
+        note(f"To resume {_stopped_label(supervisor.names, paused, 'paused')}: {command}")
+
+
+def _stopped_label(nodes: Sequence[str], names: Sequence[str], state: str) -> str:
+    return f"the {state} nodes" if set(names) <= set(nodes) else ", ".join(names)
 
 
 def _note_partition(layout: Layout, partitioned: Sequence[str]) -> None:
@@ -273,7 +279,7 @@ def status(args: Args) -> int:
         ]
         print_table(("Node", "Role", "Pid", "State", "Raft", "Term", "Applied", "HTTP"), rows)
         _print_workloads(workloads)
-        _note_stopped(supervisor.layout, states)
+        _note_stopped(supervisor, states)
         _note_partition(supervisor.layout, supervisor.partitioned_nodes())
         if denied_node := next((node for node in nodes if node.denied), None):
             note(f"Note: term and applied index are hidden: {denied_node.error} Give a token: -token-file FILE")

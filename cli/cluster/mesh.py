@@ -29,6 +29,7 @@ from raftstate.model.address import LOOPBACK, host_port
 
 READY_AFTER_S = 1.5
 """An app without a port counts as ready once it has run for this long."""
+_CHECK_DELAY_S = 10.0
 _POLL_S = 0.05
 _API_WAIT_S = 10.0
 _TOKEN_VARIABLES = ("LICTOR_HTTP_TOKEN", "CONSUL_HTTP_TOKEN", "LICTOR_HTTP_TOKEN_FILE", "CONSUL_HTTP_TOKEN_FILE")
@@ -232,6 +233,9 @@ class Mesh:
             elif not problem and workload.command:
                 running_since = running_since or time.monotonic()
                 problem = "has only just started" if time.monotonic() - running_since < READY_AFTER_S else ""
+            if not problem and workload.role != SERVICE and not self._becomes_healthy(workload):
+                self._report(f"{name} is running, but fails its health check. To see why: lictor status")
+                return
             if not problem:
                 self._report(f"{name} is ready ({time.monotonic() - started_at:.1f} s)")
                 return
@@ -241,6 +245,15 @@ class Mesh:
                     f"command again. The end of its log:\n{self._cluster.log_tail(name)}"
                 )
             time.sleep(_POLL_S)
+
+    def _becomes_healthy(self, gateway: Workload) -> bool:
+        """Wait briefly for a gateway's health check, which follows its ready line."""
+        deadline = time.monotonic() + _CHECK_DELAY_S
+        while self._health(gateway, _API_WAIT_S) == "critical":
+            if time.monotonic() > deadline:
+                return False
+            time.sleep(_POLL_S)
+        return True
 
 
 def _accepts(port: int) -> bool:

@@ -82,7 +82,8 @@ def project(tmp_path):
 def test_lifecycle_of_a_mesh_with_acls(project):
     acls = 'acl_enabled = true\nacl_token_file = "root.token"'
     project.write(replicas=2, cluster=acls, more='[services.web]\nupstreams = ["api"]')
-    project.run("cluster", "up", "-config", "mesh.toml", "-token-file", "root.token")  # which it creates
+    up = project.run("cluster", "up", "-config", "mesh.toml", "-token-file", "root.token")  # which it creates
+    assert "critical" not in up.stdout
     before = project.status()
     assert [before[name]["health"] for name in ("api-1", "api-2", "edge")] == ["passing"] * 3
     assert "Hello" in get(before["web-1"]["upstreams"]["api"])
@@ -92,7 +93,7 @@ def test_lifecycle_of_a_mesh_with_acls(project):
 
     project.run("cluster", "kill", "api")
     assert not listens(project.app_port)
-    project.run("cluster", "status", code=1)
+    assert "To start api-1, api-2: lictor cluster up" in project.run("cluster", "status", code=1).stderr
     project.run("cluster", "start", "api")
     assert listens(project.app_port + 1)
 
