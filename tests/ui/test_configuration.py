@@ -25,7 +25,7 @@ async def test_an_entry_is_created_from_its_template(empty: Node, page: Page) ->
     await page.get_by_label("Name", exact=True).press("Tab")
     text, verdict = page.get_by_label("Entry", exact=True), page.get_by_role("region", name="Validation")
     await expect(text).to_have_value(re.compile('"Service": "web-next"'))
-    await expect(verdict).to_contain_text("protocol of 'web-next'")
+    await expect(verdict).to_contain_text("'web-next' has the protocol")
     await text.fill(json.dumps({"Kind": "service-splitter", "Name": "web", "Splits": [{"Weight": 100}]}))
     await expect(verdict).to_contain_text("The server accepts this entry.")
     await page.get_by_role("button", name="Create").click()
