@@ -63,6 +63,8 @@ async def test_a_join_needs_a_secret_and_a_unique_name(tmp_path: Path) -> None:
         await asyncio.gather(keyless.start(), twin.start())
         path = f"/v1/agent/join/{address_of(dc1)}?wan=1"
 
+        assert "JoinTokn" in (await keyless.request("PUT", path, {"JoinTokn": "x"})).text
+        assert "needs ?wan=1" in (await keyless.request("PUT", path.partition("?")[0], {"JoinToken": "x"})).text
         assert "needs a secret" in (await keyless.request("PUT", path)).text
         assert "no `encrypt` key" in (await dc1.request("PUT", f"/v1/agent/join/{address_of(keyless)}?wan=1")).text
         for issuer, role, problem in ((dc1, "client", "is for a client"), (twin, "datacenter", "another cluster")):

@@ -174,7 +174,7 @@ SAME_TYPES = {
 """Endpoints that read their bodies by the types of others above."""
 ELSEWHERE = {
     "PUT /v1/acl/bootstrap", "PUT /v1/agent/connect/answer/{id}", "PUT /v1/operator/autopilot/configuration",
-    "PUT /v1/operator/join-token",
+    "PUT /v1/operator/join-token", "PUT /v1/agent/join/{address}",
     "POST /v1/acl/login", "POST /v1/acl/oidc/auth-url", "POST /v1/acl/oidc/callback",
     "POST /v1/acl/templated-policy/preview/{name:.+}",
 }  # fmt: skip
