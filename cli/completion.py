@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 from cli.errors import UsageError
 from cli.flags import Args, Command, Commands, Flag
-from cli.main import FAMILIES as ALL
+from cli.main import TOP_LEVEL_COMMANDS as ALL
 from cli.main import load
 from cli.output import echo
 
@@ -39,10 +39,10 @@ class Completions:
         }
 
 
-def choices(families: Mapping[str, Mapping[str, Command]]) -> dict[str, Completions]:
+def choices(top_level: Mapping[str, Mapping[str, Command]]) -> dict[str, Completions]:
     """Return the subcommands and flags that can follow each command prefix, such as ``acl token``."""
-    completions: dict[str, Completions] = {"": Completions([(word, ALL[word][1]) for word in families])}
-    for word, commands in families.items():
+    completions: dict[str, Completions] = {"": Completions([(word, ALL[word][1]) for word in top_level])}
+    for word, commands in top_level.items():
         completions[word] = Completions()
         for name, command in commands.items():
             parts = name.split()

@@ -1,7 +1,7 @@
 """Go-style command-line flags: ``-name X``, ``-name=X`` or ``--name X``, anywhere among the arguments.
 
 argparse cannot parse these: it matches prefixes of single-dash long options and reads ``-http`` as ``-h ttp``. A
-*command* can be run (``services register``); a *family* is a group of subcommands (``services``).
+*command* can be run (``services register``); a *top-level command* may only group subcommands (``services``).
 """
 
 from __future__ import annotations
@@ -383,8 +383,8 @@ def _flag_help(flag: Flag) -> str:
     return flag.help + variable + (" (required)" if flag.required else "")
 
 
-def family_usage(word: str, summary: str, commands: Mapping[str, Command]) -> str:
-    """Return the help text of a family: its commands and what they do."""
+def subcommands_usage(word: str, summary: str, commands: Mapping[str, Command]) -> str:
+    """Return the help text of a top-level command: its subcommands and what they do."""
     lines = [f"Usage: lictor {word} COMMAND [flags]", "", f"  {summary}", "", "Commands:"]
     lines += command_lines(word, commands)
     lines += ["", f"lictor {word} COMMAND -help shows a command's flags."]
@@ -392,7 +392,7 @@ def family_usage(word: str, summary: str, commands: Mapping[str, Command]) -> st
 
 
 def command_lines(word: str, commands: Mapping[str, Command]) -> list[str]:
-    """Return a help line for each subcommand of a family."""
+    """Return a help line for each subcommand of a top-level command."""
     subcommands = {name.removeprefix(f"{word} "): command for name, command in commands.items() if name != word}
     width = max(map(len, subcommands), default=0)
     return [f"  {name:<{width}}  {command.summary}" for name, command in subcommands.items()]

@@ -20,8 +20,8 @@ from cli.flags import (
     Commands,
     HelpRequested,
     command_lines,
-    family_usage,
     parse,
+    subcommands_usage,
     suggest,
     usage,
 )
@@ -37,7 +37,7 @@ PROXIES = ("connect", "gateway")
 """The commands that run a proxy."""
 TRACEBACK = "LICTOR_TRACEBACK"
 """Set this variable to print the traceback of an unexpected error."""
-FAMILIES = {
+TOP_LEVEL_COMMANDS = {
     "demo": ("cli.demo.command", "Run a local demo: a cluster, two apps, denied calls and failover"),
     "ui": ("cli.commands.ui", "Open the web UI"),
     "services": ("cli.commands.services", "Register, deregister, list and inspect services"),
@@ -97,6 +97,7 @@ FAMILIES = {
     "completion": ("cli.completion", "Print a completion script for bash, zsh or fish"),
     "version": ("cli.commands.version", "Print the version"),
 }
+"""The module and the help summary of each top-level command."""
 GROUPS = {
     "OBSERVE": ("demo", "ui", "status", "sidecars", "members", "health", "top", "tap", "why", "logs", "check"),
     "SERVICE MESH": ("services", "catalog", "connect", "gateway", "acme", "intentions", "identity", "config"),
@@ -129,7 +130,7 @@ CONSUL_ERROR, CONSUL_UNKNOWN = 1, 127
 def _consul_exit_code(argv: Sequence[str]) -> int:
     """Return the exit code that the Consul CLI would use for an error."""
     word = ALIASES.get(argv[0], argv[0])
-    if word not in FAMILIES and command_reason(argv) is None:
+    if word not in TOP_LEVEL_COMMANDS and command_reason(argv) is None:
         return CONSUL_UNKNOWN
     # For `intentions check`, exit code 1 means that the call is denied.
     return 2 if (word, *argv[1:2]) == ("intentions", "check") else CONSUL_ERROR
@@ -137,11 +138,11 @@ def _consul_exit_code(argv: Sequence[str]) -> int:
 
 def overview() -> str:
     """Return the help text of ``lictor`` itself."""
-    width = max(map(len, FAMILIES))
+    width = max(map(len, TOP_LEVEL_COMMANDS))
     lines = ["Usage: lictor COMMAND [flags]", "", "  A service mesh with service discovery, intentions and mTLS.", ""]
     lines.append("Commands:")
     for title, words in GROUPS.items():
-        lines += [f"  {title}", *(f"  {word:<{width}}  {FAMILIES[word][1]}" for word in words)]
+        lines += [f"  {title}", *(f"  {word:<{width}}  {TOP_LEVEL_COMMANDS[word][1]}" for word in words)]
     lines += [
         "",
         "Write flags as -name VALUE, -name=VALUE or --name VALUE; -- ends them. Every command that contacts an agent",
@@ -153,15 +154,15 @@ def overview() -> str:
     return "\n".join(lines)
 
 
-CONSUL_FAMILIES = {"tls": "cli.commands.tls_consul"}
-"""Families that behave differently when run as ``consul``, because Consul's files and flags differ."""
+CONSUL_MODULES = {"tls": "cli.commands.tls_consul"}
+"""The modules to use instead when run as ``consul``, for commands whose files and flags differ in Consul."""
 
 
 def load(word: str) -> dict[str, Command]:
-    """Import a family's module and return its commands by full name."""
-    module = FAMILIES[word][0]
+    """Import a top-level command's module and return its subcommands by full name."""
+    module = TOP_LEVEL_COMMANDS[word][0]
     commands: Commands = importlib.import_module(
-        CONSUL_FAMILIES.get(word, module) if called_as_consul() else module
+        CONSUL_MODULES.get(word, module) if called_as_consul() else module
     ).commands
     return {name: command for name, command in commands.items() if name.partition(" ")[0] == word}
 
@@ -194,8 +195,10 @@ def run(argv: Sequence[str]) -> int:
     word = ALIASES.get(argv[0], argv[0])
     if (unsupported := command_reason([word, *argv[1:]])) is not None:
         raise CliError(f"lictor {unsupported[0]} is not supported: {unsupported[1]}")
-    if word not in FAMILIES:
-        raise UsageError(f"lictor: unknown command {argv[0]!r}.{suggest(word, list(FAMILIES))} See: lictor -help")
+    if word not in TOP_LEVEL_COMMANDS:
+        raise UsageError(
+            f"lictor: unknown command {argv[0]!r}.{suggest(word, list(TOP_LEVEL_COMMANDS))} See: lictor -help"
+        )
     if word in PROXIES:
         from cli.sidecar.handover import prepare_handover
 
@@ -204,7 +207,7 @@ def run(argv: Sequence[str]) -> int:
     try:
         name, arguments = find(commands, word, argv[1:])
     except HelpRequested:
-        echo(family_usage(word, FAMILIES[word][1], commands))
+        echo(subcommands_usage(word, TOP_LEVEL_COMMANDS[word][1], commands))
         return 0 if argv[-1] in HELP_WORDS else CONSUL_ERROR if called_as_consul() else EXIT_USAGE
     command = commands[name]
     try:

@@ -11,7 +11,7 @@ from typing import Any
 from cli.client import QUERY_FLAGS
 from cli.connection import VARIABLES
 from cli.flags import Command, Flag, synopsis
-from cli.main import FAMILIES, load
+from cli.main import TOP_LEVEL_COMMANDS, load
 
 DOCS = Path(__file__).parents[1] / "docs" / "reference"
 _HEADER = """\
@@ -37,7 +37,7 @@ def commands_page() -> str:
     """Return the text of ``commands.md``."""
     variables = "\n" + "\n".join(f"- `LICTOR_{n}`: {t}." for n, t in VARIABLES.items())
     parts = [_HEADER + _CONNECTION_FLAGS_INTRO, _agent_table(), variables]
-    for word, (_, summary) in FAMILIES.items():
+    for word, (_, summary) in TOP_LEVEL_COMMANDS.items():
         commands = load(word)
         has_subcommands = any(name != word for name in commands)
         if has_subcommands:

@@ -14,7 +14,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from cli.completion import bash, choices, fish, zsh
 from cli.errors import EXIT_CODES
 from cli.flags import Command
-from cli.main import FAMILIES, load
+from cli.main import TOP_LEVEL_COMMANDS, load
 from node.version import LICTOR_VERSION
 
 
@@ -29,15 +29,15 @@ def _flags(command: Command) -> Iterator[str]:
         yield f".TP\n\\fB\\-{_roff(flag.name)}\\fR{value}\n{_roff(flag.help)}{' (required)' if flag.required else ''}"
 
 
-def man_page(word: str, family: Mapping[str, Command]) -> str:
-    """Return the manual page of one family of commands."""
+def man_page(word: str, subcommands: Mapping[str, Command]) -> str:
+    """Return the manual page of a top-level command."""
     name = f"lictor-{word}"
     lines = [
         f'.TH {name.upper()} 1 "" "Lictor {LICTOR_VERSION}" "Lictor"',
-        f".SH NAME\n{_roff(name)} \\- {_roff(FAMILIES[word][1])}",
+        f".SH NAME\n{_roff(name)} \\- {_roff(TOP_LEVEL_COMMANDS[word][1])}",
         ".SH COMMANDS",
     ]
-    for full, command in family.items():
+    for full, command in subcommands.items():
         rest = " [\\-\\- CMD ARGS]" if command.rest else ""
         lines.append(f".SS lictor {_roff(full)} [flags] {_roff(command.arguments)}{rest}".rstrip())
         lines.append(_roff(command.summary))
@@ -49,7 +49,7 @@ def man_page(word: str, family: Mapping[str, Command]) -> str:
     return "\n".join([*lines, ".SH SEE ALSO\n.BR lictor (1)", ""])
 
 
-def overview_page(families: Iterable[str]) -> str:
+def overview_page(top_level: Iterable[str]) -> str:
     """Return the manual page of ``lictor`` itself."""
     lines = [
         f'.TH LICTOR 1 "" "Lictor {LICTOR_VERSION}" "Lictor"',
@@ -58,7 +58,7 @@ def overview_page(families: Iterable[str]) -> str:
         ".SH DESCRIPTION\nRuns the servers, agents and sidecars of a service mesh, and the commands for them.",
         "Write flags as \\-name VALUE, \\-name=VALUE or \\-\\-name VALUE.",
         ".SH COMMANDS",
-        *(f".TP\n.BR lictor\\-{_roff(word)} (1)\n{_roff(FAMILIES[word][1])}" for word in families),
+        *(f".TP\n.BR lictor\\-{_roff(word)} (1)\n{_roff(TOP_LEVEL_COMMANDS[word][1])}" for word in top_level),
         ".SH ENVIRONMENT",
         ".TP\n.B LICTOR_HTTP_ADDR, CONSUL_HTTP_ADDR\nThe agent's address: HOST:PORT, a URL, or unix:///PATH.",
         ".TP\n.B LICTOR_HTTP_TOKEN, CONSUL_HTTP_TOKEN\nThe ACL token.",
@@ -71,13 +71,13 @@ def overview_page(families: Iterable[str]) -> str:
 
 def write(folder: Path) -> None:
     """Write all files below `folder`."""
-    families = {word: load(word) for word in FAMILIES}
+    top_level = {word: load(word) for word in TOP_LEVEL_COMMANDS}
     pages = folder / "man1"
     pages.mkdir(parents=True, exist_ok=True)
-    (pages / "lictor.1").write_text(overview_page(families))
-    for word, family in families.items():
-        (pages / f"lictor-{word}.1").write_text(man_page(word, family))
-    found = choices(families)
+    (pages / "lictor.1").write_text(overview_page(top_level))
+    for word, subcommands in top_level.items():
+        (pages / f"lictor-{word}.1").write_text(man_page(word, subcommands))
+    found = choices(top_level)
     for name, text in (("lictor.bash", bash(found)), ("_lictor", zsh(found)), ("lictor.fish", fish(found))):
         (folder / name).write_text(text)
 

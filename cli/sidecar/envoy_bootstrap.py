@@ -113,8 +113,8 @@ def _ads() -> dict[str, Any]:
             {
                 "envoy_grpc": {
                     "cluster_name": AGENT_CLUSTER,
-                    # Envoy's default backoff reaches 30 s, during which it would miss a revocation. xDS reads the
-                    # policy here, not from the enclosing service.
+                    # Envoy's default backoff reaches 30 s, during which it would miss a revocation. For xDS, the
+                    # retry policy must be set in envoy_grpc; Envoy ignores the one in GrpcService.
                     "retry_policy": {"retry_back_off": {"base_interval": "0.2s", "max_interval": "2s"}},
                 }
             }

@@ -95,7 +95,7 @@ class RecentLogs(logging.Handler):
         attributes = {name: getattr(record, name) for name in ("created", "levelname", "levelno", "name")}
         self._records.append(logging.makeLogRecord({**attributes, "msg": record.getMessage()[:RECENT_CHARS]}))
 
-    def since(self, level: int, count: int) -> list[logging.LogRecord]:
+    def latest(self, level: int, count: int) -> list[logging.LogRecord]:
         """Return the most recent records at or above a level, oldest first."""
         records = [record for record in tuple(self._records) if record.levelno >= level]
         return records[max(0, len(records) - count) :]

@@ -41,6 +41,7 @@ from node.external.rpcs import (
 from node.server_names import SERVER_SERVICE
 from raftstate.model.catalog import CRITICAL, PASSING, SERF_HEALTH, STATUSES, Check, Node
 from raftstate.model.wire import from_fields_of
+from raftstate.state.catalog_tables import INSTANCE_LIST
 from raftstate.state.commands import DeregisterService, Txn, TxnCheck
 from raftstate.state.store import Store
 
@@ -146,7 +147,7 @@ class ExternalChecks:
     def _refresh(self) -> None:
         """Reread the catalog if it has changed and the last read is old enough."""
         now, store = time.monotonic(), self._store()
-        changed = [store.changed_at((family,)) for family in ("nodes", "checks", "service-places")]
+        changed = [store.changed_at((family,)) for family in ("nodes", "checks", INSTANCE_LIST)]
         catalog_version = (id(store), *changed)
         if now < self._next_read_at or catalog_version == self._catalog_version:
             return

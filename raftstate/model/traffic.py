@@ -122,7 +122,7 @@ class CallerCounts(Wire, frozen=True, omit_defaults=True):
     This field and ``failed_by`` are sent only if the agent sets ``Watch.details``, because older agents reject them.
     """
     failed_by: str = ""
-    """The most common cause among the failures at that time, such as a 500 from ``api-1``."""
+    """The most common cause of the failures around ``last_error``, such as a 500 from ``api-1``."""
     failure_reason: str = ""
     """The reason code for ``failed_by``. Sent only if the agent sets ``Watch.reason_codes``."""
     refusal_cause: RefusalCause = NO_CAUSE

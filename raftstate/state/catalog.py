@@ -22,7 +22,7 @@ from raftstate.model.catalog import (
     same_except_version,
 )
 from raftstate.state import sessions
-from raftstate.state.catalog_tables import destination_of
+from raftstate.state.catalog_tables import INSTANCE_LIST, destination_of
 from raftstate.state.commands import (
     CatalogRegister,
     DeregisterCheck,
@@ -192,7 +192,7 @@ def put_service(step: Step, service: ServiceInstance) -> None:
     if not listing_unchanged:
         step.touch("services")
     if old is None or (old.service, old.tags) != (row.service, row.tags):
-        step.touch("service-places")
+        step.touch(INSTANCE_LIST)
         if key in store.checks.by_instance:
             for check in [*store.checks.by_instance[key].values()]:
                 put_check(step, check)
@@ -334,7 +334,7 @@ def remove_service(step: Step, service: ServiceInstance) -> None:
     store.services.remove(key)
     touch_service(step, service)
     step.touch("node", service.node)
-    step.touch("service-places")
+    step.touch(INSTANCE_LIST)
     if _listed_tags(step, (service.service,)) != before:
         step.touch("services")
 

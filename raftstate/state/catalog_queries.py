@@ -17,6 +17,7 @@ from raftstate.model.catalog import (
     ServiceInstance,
     to_catalog_service,
 )
+from raftstate.state.catalog_tables import INSTANCE_LIST
 from raftstate.state.changes import WatchKey
 from raftstate.state.external import gateways_to
 from raftstate.state.recent import InstanceKey, Mark
@@ -57,7 +58,7 @@ def services(store: Store, node_meta: Mapping[str, str] | None = None) -> ReadRe
             for row in store.services.by_node.get(name, {}).values():
                 tags_by_service.setdefault(row.service, set()).update(row.tags)
     value = {name: sorted(tags_by_service[name]) for name in sorted(tags_by_service)}
-    return store.result(value, ("service-places",), ("nodes",))
+    return store.result(value, (INSTANCE_LIST,), ("nodes",))
 
 
 def service(store: Store, service: str, tags: Iterable[str] = ()) -> ReadResult:
@@ -108,7 +109,7 @@ def services_by_port(store: Store, port: int) -> ReadResult:
 
 def services_by_address(store: Store, address: str) -> ReadResult:
     """The instances whose service address (not their node's address) is ``address``."""
-    return store.result(_in_order(store.services.by_address.get(address)), ("service-places",))
+    return store.result(_in_order(store.services.by_address.get(address)), (INSTANCE_LIST,))
 
 
 def health_service(store: Store, service: str, tags: Iterable[str] = (), passing: bool = False) -> ReadResult:
@@ -122,7 +123,7 @@ def health_services(store: Store, services: Iterable[str]) -> ReadResult:
     """Like `health_service`, for several services at once."""
     by_name = store.services.by_name
     rows = [row for service in services for row in _in_order(by_name.get(service))]
-    return _health(store, rows, False, ("service-places",), ("checks",))
+    return _health(store, rows, False, (INSTANCE_LIST,), ("checks",))
 
 
 def health_connect(store: Store, service: str, passing: bool = False) -> ReadResult:

@@ -11,6 +11,9 @@ from raftstate.state.table import Group, Table, UndoLog
 CheckKey = tuple[str, str]
 """(node, check id)"""
 
+INSTANCE_LIST = "service-places"
+"""The watch key that changes when any instance is added or removed, or changes its service name or tags."""
+
 
 class Spellings:
     """A case-insensitive index of registered names, because Consul ignores case."""

@@ -13,6 +13,7 @@ from raftstate.chain.kinds.terminating_gateway import ALL, TERMINATING_GATEWAY, 
 from raftstate.model.catalog import KIND_TYPICAL
 from raftstate.model.external import GatewayLink
 from raftstate.model.wire import from_fields_of
+from raftstate.state.catalog_tables import INSTANCE_LIST
 from raftstate.state.changes import WatchKey
 from raftstate.state.result import ReadResult
 from raftstate.state.store import Store
@@ -59,7 +60,7 @@ def services_of(store: Store, gateway: str) -> ReadResult:
     links = [from_fields_of(GatewayLink, item, service=item.name) for item in explicit.values()]
     watch: list[WatchKey] = [("config", KIND, gateway)]
     if (wildcard := next((service for service in entry.services or () if service.name == ALL), None)) is not None:
-        watch += [("services",), ("service-places",), ("config-kind", SERVICE_DEFAULTS.name)]
+        watch += [("services",), (INSTANCE_LIST,), ("config-kind", SERVICE_DEFAULTS.name)]
         link = from_fields_of(GatewayLink, wildcard, service=ALL, from_wildcard=True)
         excluded = {*explicit, gateway.lower()}
         links += [replace(link, service=name) for name in _all_external(store) if name.lower() not in excluded]

@@ -24,6 +24,7 @@ from raftstate.model.intention import (
 )
 from raftstate.model.jwt import JwtRequirement
 from raftstate.state import entry_jwt
+from raftstate.state.catalog_tables import INSTANCE_LIST
 from raftstate.state.changes import WatchKey
 from raftstate.state.commands import DeleteIntention, UpsertIntention
 from raftstate.state.intention_tables import intention_key, intention_watch_keys
@@ -359,10 +360,10 @@ def resolve(store: Store, reference: str) -> ReadResult:
     try:
         service, name = resolve_reference(store, reference)
     except Refused as refused:
-        return store.result({"Error": refused.refusal.message}, ("service-places",))
+        return store.result({"Error": refused.refusal.message}, (INSTANCE_LIST,))
     if service:
         exists = any(row.service == service for row in store.services.by_id.get(name, {}).values())
         value = {"Service": service, "Instance": name, "Exists": exists}
     else:
         value = {"Service": name, "Instance": "", "Exists": name == WILDCARD or name in store.services.by_name}
-    return store.result(value, ("service-places",))
+    return store.result(value, (INSTANCE_LIST,))

@@ -8,6 +8,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from raftstate.state.catalog import touch_check, touch_service
+from raftstate.state.catalog_tables import INSTANCE_LIST
 from raftstate.state.commands import RenameNode
 from raftstate.state.names import require_name
 from raftstate.state.refusal import CONFLICT, Refused
@@ -47,7 +48,7 @@ def rename_node(step: Step, command: RenameNode) -> bool:
     for service in services:
         touch_service(step, replace(service, node=new))
     if services:
-        step.touch("service-places")
+        step.touch(INSTANCE_LIST)
     for check in checks:
         touch_check(step, replace(check, node=new))
     if checks:

@@ -11,7 +11,7 @@ import pytest
 
 from cli.errors import UsageError
 from cli.flags import HelpRequested
-from cli.main import ALIASES, FAMILIES, find, load
+from cli.main import ALIASES, TOP_LEVEL_COMMANDS, find, load
 from proxy.clusters import settings as upstream_settings
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -77,7 +77,7 @@ def _problem(line: str) -> str | None:
     word = ALIASES.get(words[0], words[0])
     if word.isupper() or word.startswith("-") or word == "…":
         return None  # `lictor COMMAND -help`
-    if word not in FAMILIES:
+    if word not in TOP_LEVEL_COMMANDS:
         return "no such command"
     try:
         commands = load(word)

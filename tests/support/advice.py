@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from cli.main import FAMILIES, load
+from cli.main import TOP_LEVEL_COMMANDS, load
 
 ROOT = Path(__file__).resolve().parents[2]
 SOURCES = (
@@ -38,7 +38,7 @@ def commands_in(remedy: str) -> list[list[str]]:
 
 def command_name(words: list[str]) -> str:
     """Return the name of the command that these words run. Raises KeyError if there is none."""
-    known = load(words[0]) if words[0] in FAMILIES else {}
+    known = load(words[0]) if words[0] in TOP_LEVEL_COMMANDS else {}
     for length in (3, 2, 1):
         if (name := " ".join(words[:length])) in known:
             return name

@@ -71,7 +71,7 @@ async def monitor(ctx: Context, request: web.Request) -> web.StreamResponse:
     formatter = JsonFormatter() if as_json else ConsulFormatter()
     if name := request.query.get("proxy"):
         return await _proxy_log(ctx, request, name, LEVELS[level], int(count), formatter)
-    history = "".join(f"{formatter.format(item)}\n" for item in recent_logs.since(LEVELS[level], int(count)))
+    history = "".join(f"{formatter.format(item)}\n" for item in recent_logs.latest(LEVELS[level], int(count)))
     if request.query.get("follow", "true") == "false":
         return web.Response(text=history)
     queue = LineQueue(LEVELS[level], formatter)

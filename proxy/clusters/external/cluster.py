@@ -97,7 +97,7 @@ class ExternalCluster(Cluster):
 
     def _keep_spare(self, instance: Instance, channel: ExternalChannel) -> None:
         self._spares[channel] = instance.key, monotonic() + SPARE_TTL_S
-        self._connector.endpoints.pick_next(instance)
+        self._connector.endpoints.move_to_front(instance)
 
     def tick(self, now: float) -> None:
         """Close spares that no request has used. Called every second."""

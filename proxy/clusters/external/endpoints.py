@@ -47,7 +47,7 @@ class ExternalEndpoints:
         for host in self.hosts.values():
             host.tick(now)
 
-    def pick_next(self, instance: Instance) -> None:
+    def move_to_front(self, instance: Instance) -> None:
         """Move an endpoint to the front of the round robin."""
         instance.current_weight = (
             max((item.current_weight for item in self.balancer.instances.values()), default=0.0) + 1

@@ -19,13 +19,14 @@ EntryChanges = Mapping[EntryKey, Entry | None]
 
 @dataclass(frozen=True)
 class ClusterView:
-    """The entries and services that a token may read. Warnings name nothing else."""
+    """The entries and services that a token may read. Warnings never mention any others."""
 
     entries: Mapping[EntryKey, Entry]
     registered: Collection[str] = ()
     """The names of the services in the catalog."""
     may_read: Callable[[str, str], bool] = lambda kind, name: True
-    """Whether the token may read an entry with this kind and name. If not, a missing entry may still exist."""
+    """Whether the token may read an entry with this kind and name. One that it may not read is absent from
+    ``entries`` even if it exists."""
     _parsed: dict[EntryKey, Any] = field(default_factory=dict, init=False, repr=False)
 
     def with_changes(self, changes: EntryChanges) -> ClusterView:

@@ -21,7 +21,7 @@ from cli.flags import (
     usage,
     whole_number,
 )
-from cli.main import ALIASES, FAMILIES, find, load, main
+from cli.main import ALIASES, TOP_LEVEL_COMMANDS, find, load, main
 from raftstate.model.input_warnings import WarningsTo
 
 
@@ -186,7 +186,7 @@ def test_bad_ratios(text: str) -> None:
 
 
 def _leaves() -> list[tuple[str, Command]]:
-    return [leaf for word in FAMILIES if word != "chaos" for leaf in load(word).items()]
+    return [leaf for word in TOP_LEVEL_COMMANDS if word != "chaos" for leaf in load(word).items()]
 
 
 def test_every_command_has_help_and_distinct_flags(capsys: pytest.CaptureFixture[str]) -> None:
@@ -252,7 +252,7 @@ def test_unrequested_help_is_a_usage_error(typed: list[str], code: int) -> None:
 
 
 def test_aliases_resolve() -> None:
-    assert set(ALIASES.values()) <= set(FAMILIES)
+    assert set(ALIASES.values()) <= set(TOP_LEVEL_COMMANDS)
     assert main(["intention", "-help"]) == 0
 
 

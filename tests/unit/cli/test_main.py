@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from cli.main import FAMILIES, GROUPS, main
+from cli.main import GROUPS, TOP_LEVEL_COMMANDS, main
 from tests.support.fake_agent import agent
 
 
 def test_the_help_lists_every_command_once() -> None:
-    assert Counter(word for words in GROUPS.values() for word in words) == Counter(list(FAMILIES))
+    assert Counter(word for words in GROUPS.values() for word in words) == Counter(list(TOP_LEVEL_COMMANDS))
 
 
 def test_bash_completes_commands_and_flags() -> None:

@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from cli.flags import parse, usage
-from cli.main import FAMILIES, load
+from cli.main import TOP_LEVEL_COMMANDS, load
 from cli.reference import DOCS, PAGES
 
-COMMANDS = {name: command for word in FAMILIES for name, command in load(word).items()}
+COMMANDS = {name: command for word in TOP_LEVEL_COMMANDS for name, command in load(word).items()}
 
 
 @pytest.mark.parametrize("name", PAGES)

@@ -12,7 +12,7 @@ from cli.commands.rtt import distance_s
 from cli.commands.snapshot import prune
 from cli.errors import UsageError
 from cli.flags import Args, parse
-from cli.main import FAMILIES, load, main
+from cli.main import TOP_LEVEL_COMMANDS, load, main
 from cli.sidecar.proxy_command import entry_from_flags
 from cli.unsupported import COMMANDS
 from tests.support.fake_agent import agent
@@ -35,7 +35,7 @@ def test_unsupported_commands_explain_why_in_one_line(name: str, capsys: pytest.
 
 
 def test_no_command_is_both_supported_and_unsupported() -> None:
-    there = {name for word in FAMILIES for name in load(word)} | set(FAMILIES)
+    there = {name for word in TOP_LEVEL_COMMANDS for name in load(word)} | set(TOP_LEVEL_COMMANDS)
     assert not there & COMMANDS.keys()
 
 
