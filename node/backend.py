@@ -179,7 +179,7 @@ class Backend(Reads, Protocol):
     """The cluster's state as seen from this node. All methods may raise the errors of `node.errors`."""
 
     def at(self, datacenter: str) -> Backend:
-        """Return the backend of a datacenter; this one for its own name or an empty one.
+        """Return the backend of a datacenter, or this backend if the name is empty or the local datacenter's.
 
         Another datacenter has its own indexes, and checks each call against `node.acl_tokens.caller_token`. If it is
         unknown or unreachable, the calls raise NoPath.
@@ -204,7 +204,7 @@ class Backend(Reads, Protocol):
     def query_now(self, name: str, params: Mapping[str, Any]) -> QueryResult | None:
         """Return what ``query(name, params, mode="stale")`` would, if that needs no waiting; else None.
 
-        It does not count as a use of the query. Raises BadRequest.
+        It does not keep the query in a client agent's cache. Raises BadRequest.
         """
 
     def subscribe(self, name: str, params: Mapping[str, Any] | None = None) -> AsyncIterator[ViewEvent]:

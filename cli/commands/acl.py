@@ -6,7 +6,7 @@ import json
 from typing import Any
 
 from cli.client import API_FLAGS, READ_FLAGS, Api, quote
-from cli.commands import acl_families, acl_tokens
+from cli.commands import acl_resources, acl_tokens
 from cli.commands.acl_rows import WRITE_FLAGS, print_row, print_rows, variables
 from cli.commands.files import resolve_text_argument
 from cli.commands.rows import Columns
@@ -53,7 +53,7 @@ def set_agent_token(args: Args) -> None:
     echo(f"ACL token {kind!r} set" if token else f"ACL token {kind!r} cleared")
 
 
-commands |= acl_tokens.commands | acl_families.COMMANDS
+commands |= acl_tokens.commands | acl_resources.COMMANDS
 
 _COLUMNS: Columns = {
     "Name": "TemplateName",

@@ -19,7 +19,7 @@ from raftstate.model.catalog import NODE_WARNING
 
 NODE_SUFFIX = "-lictor"
 CHECK_PREFIX = "lictor:"
-"""Keeps Consul from taking the copy of a node's ``serfHealth`` check for its own."""
+"""The prefix of copied check IDs, so that Consul does not mistake a copied ``serfHealth`` for a check it manages."""
 _SERVICE_FIELDS = ("ID", "Service", "Tags", "Address", "Port", "Meta", "TaggedAddresses", "Weights")
 _CHECK_FIELDS = ("CheckID", "Name", "Status", "ServiceID")
 _RESERVED_META = ("consul-", "external-")

@@ -66,7 +66,7 @@ class ClientNode:
         self.link.set_tls_context(self._context())
 
     def _on_renamed(self) -> None:
-        self.renewal.use(self.certificate.name)
+        self.renewal.set_node_name(self.certificate.name)
         self._use_renewed_certificate()
         self.link.reconnect("this node was renamed")
 

@@ -50,8 +50,8 @@ class CertificateRenewal:
         self.warning = ""
         self._warned_on: datetime.date | None = None
 
-    def use(self, node: str) -> None:
-        """Renew the certificate of this node name from now on."""
+    def set_node_name(self, node: str) -> None:
+        """Switch to the certificate that was issued for another node name."""
         self._node, self.version = node, adopted_trust_version(self._files, node)
         self._wake.set()
 
@@ -79,7 +79,7 @@ class CertificateRenewal:
                     await self._renew()
                 except (NodeError, OSError) as error:
                     log.warning("cannot renew the node's certificate yet: %s", error)
-            # This also covers a renewal by a server that had not seen the change yet.
+            # Retry if renewal failed, or if the signing server had not seen the CA change yet.
             attempts = attempts + 1 if self._announced and self._is_due() else 0
             if attempts:
                 delay_s = min(RETRY_S_MAX, 2.0**attempts) * random.uniform(0.5, 1.0)

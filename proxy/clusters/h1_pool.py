@@ -160,7 +160,7 @@ class Http1Pool(Http1Source):
     def server_lost(self, server: UpstreamConnection, error: Exception | None) -> None:
         """Do nothing: :meth:`pop_idle` skips the stream."""
 
-    def server_full(self, server: UpstreamConnection, full: bool) -> None:
+    def server_backpressure(self, server: UpstreamConnection, full: bool) -> None:
         """Do nothing: no request is being sent."""
 
 

@@ -1,4 +1,4 @@
-"""Translates HTTP/2 requests for services that speak HTTP/1.1. Each request has a pooled connection to itself.
+"""Translates HTTP/2 requests for services that speak HTTP/1.1. Each request gets its own pooled connection.
 
 Sources: RFC 9113, section 8 (connection-specific fields 8.2.2, cookies 8.2.3, requests 8.3.1).
 """
@@ -46,7 +46,7 @@ _KINDS: Final = {
 
 
 class TranslatedRequest(Upstream):
-    """One request: the server's side of an HTTP/2 exchange, and the response handler of an HTTP/1.1 connection."""
+    """One request. It acts as the upstream of an HTTP/2 stream, and handles the HTTP/1.1 response."""
 
     def __init__(self, pool: Http1Pool, instance: Instance, flusher: BatchFlusher) -> None:
         self.server: UpstreamConnection | None = None
@@ -57,7 +57,7 @@ class TranslatedRequest(Upstream):
         self._exchange: StreamExchange | None = None
         self._chunked = False
         self._request_sent = False
-        self._server_full = False
+        self._server_backpressure = False
         self._informational_count = 0
         self._head_forwarded = False
         self._last_piece = b""
@@ -107,7 +107,7 @@ class TranslatedRequest(Upstream):
         return b"".join([exchange.method, b" ", exchange.target, b" HTTP/1.1\r\nhost: ", host, lines.getvalue()])
 
     def sendable_bytes(self, stream_id: int) -> int:
-        return 0 if self._server_full else _UNLIMITED
+        return 0 if self._server_backpressure else _UNLIMITED
 
     def send_data(self, stream_id: int, data: bytes | bytearray, *, end: bool) -> None:
         if self._chunked:
@@ -117,7 +117,7 @@ class TranslatedRequest(Upstream):
             self._send(data, end=end)
 
     def try_send_data(self, stream_id: int, data: bytes, *, end: bool) -> bool:
-        if self._server_full:
+        if self._server_backpressure:
             return False
         self.send_data(stream_id, data, end=end)
         return True
@@ -229,10 +229,10 @@ class TranslatedRequest(Upstream):
         exchange.owner.server_ended(exchange, error)
         exchange.owner.flush()
 
-    def server_full(self, server: UpstreamConnection, full: bool) -> None:
+    def server_backpressure(self, server: UpstreamConnection, full: bool) -> None:
         """Record whether the server accepts more of the request."""
         exchange = self._exchange
-        self._server_full = full
+        self._server_backpressure = full
         if not full and exchange is not None and server is self.server:
             exchange.owner.now = monotonic()
             exchange.owner.server_writable(exchange)

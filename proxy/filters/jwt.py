@@ -45,7 +45,7 @@ class JwtFilter(Filter):
         return None
 
     def _verify_other_methods(self, exchange: Exchange) -> None:
-        """Verify the JWT requirements that would apply if the app ran the request as another method.
+        """Verify the JWT requirements that apply if the app honors a method override, or treats HEAD as GET.
 
         Only the request's own route may edit the request, so the edits for those requirements are discarded.
         """

@@ -63,7 +63,7 @@ def matches_any_path(conditions: Conditions, request: Request) -> bool:
         return True
     view = RequestView(request.method.encode("latin-1"), request.target.encode("latin-1"), request.headers)
     try:
-        interpretations = other_interpretations(DecodedRequest(view), by_values=False)
+        interpretations = other_interpretations(DecodedRequest(view), by_headers_or_query=False)
     except TooManyInterpretations:
         return False
     return any(conditions.matches_any(item) for item in interpretations)
@@ -97,7 +97,7 @@ class _Limit:
         self.per_second: float = limit.requests_per_second
         self.burst: float = limit.burst
         self.conditions = Conditions(limit.match)
-        self.by_values = limit.match.uses_headers_or_query
+        self.by_headers_or_query = limit.match.uses_headers_or_query
         self.by_method = bool(limit.match.methods)
         self.text = f"{_describe(limit, entry.shared)}, by {entry.display_name}"
         """The message of a rejection. Agents before 0.4.0 parse the entry's name from the end of it."""
@@ -209,9 +209,9 @@ class RequestLimiter:
             self._entries.append((entry.first_only, limits))
             if entry.shared:
                 self._shared += limits
-        self._by_request = any(not limit.conditions.always for _, limits in self._entries for limit in limits)
+        self._has_conditions = any(not limit.conditions.always for _, limits in self._entries for limit in limits)
         """Whether the request head is needed to determine which limits apply."""
-        self._by_values = any(limit.by_values for _, limits in self._entries for limit in limits)
+        self._by_headers_or_query = any(limit.by_headers_or_query for _, limits in self._entries for limit in limits)
         self._by_method = any(limit.by_method for _, limits in self._entries for limit in limits)
         self._reported_at: float = 0.0
 
@@ -221,7 +221,7 @@ class RequestLimiter:
         ``caller`` is the calling service, ``client`` the address of an ingress client, and ``now`` a time in seconds,
         always from the same clock.
         """
-        interpretations = self._interpretations(request) if self._by_request else None
+        interpretations = self._interpretations(request) if self._has_conditions else None
         buckets: list[tuple[_Limit, _Bucket, str]] = []
         exceeded_limit: _Limit | None = None
         longest_wait_s = 0.0
@@ -265,10 +265,12 @@ class RequestLimiter:
         try:
             interpretations = [
                 [normalized_request(request)],
-                *other_interpretations(raw_request, by_values=self._by_values),
+                *other_interpretations(raw_request, by_headers_or_query=self._by_headers_or_query),
             ]
             for method in overrides:
-                interpretations += interpretations_as(method, raw_request, by_values=self._by_values)
+                interpretations += interpretations_as(
+                    method, raw_request, by_headers_or_query=self._by_headers_or_query
+                )
         except TooManyInterpretations:
             return []
         return interpretations

@@ -20,18 +20,18 @@ Interpretation = list[DecodedRequest]
 """One interpretation of a request, in each of its spellings."""
 
 
-def other_interpretations(request: DecodedRequest, *, by_values: bool) -> list[Interpretation]:
+def other_interpretations(request: DecodedRequest, *, by_headers_or_query: bool) -> list[Interpretation]:
     """Return a request's non-literal interpretations.
 
-    Set ``by_values`` if the rules also match on headers or query parameters.
+    Set ``by_headers_or_query`` if the rules also match on headers or query parameters.
     Raises :class:`~proxy.matching.path_interpretations.TooManyInterpretations`.
     """
     path = request.path
     plain = _UNAMBIGUOUS.fullmatch(path) is not None
-    if plain and not by_values:
+    if plain and not by_headers_or_query:
         return []
     choices: list[tuple[int, dict[str, str] | None]] = [] if plain else [(EVERY_VALUE, None)]
-    if by_values:
+    if by_headers_or_query:
         pairs = parse_qsl(request.query.decode("latin-1"), keep_blank_values=True) if request.query else []
         choices += [(FIRST_VALUE, dict(pairs[::-1])), (LAST_VALUE, dict(pairs))]
     return [
@@ -41,8 +41,8 @@ def other_interpretations(request: DecodedRequest, *, by_values: bool) -> list[I
     ]
 
 
-def interpretations_as(method: str, sent: DecodedRequest, *, by_values: bool) -> list[Interpretation]:
+def interpretations_as(method: str, sent: DecodedRequest, *, by_headers_or_query: bool) -> list[Interpretation]:
     """Return all interpretations of a request, with its method replaced by ``method``."""
     request = sent.interpreted_as(sent.path, EVERY_VALUE, None)
     request.method = method
-    return [[request], *other_interpretations(request, by_values=by_values)]
+    return [[request], *other_interpretations(request, by_headers_or_query=by_headers_or_query)]

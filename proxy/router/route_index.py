@@ -155,7 +155,7 @@ class RouteIndex:
         self.optional_filters: dict[str, list[object]] = {}
         """The optional filters of each route that has any; see
         :attr:`~raftstate.model.plan.Route.optional_filters`."""
-        self._by_values: set[str] = set()
+        self._by_headers_or_query: set[str] = set()
         self._by_method: set[str] = set()
 
     @property
@@ -171,7 +171,7 @@ class RouteIndex:
     @property
     def matches_headers_or_query(self) -> bool:
         """Whether a rule matches headers or query parameters."""
-        return bool(self._by_values)
+        return bool(self._by_headers_or_query)
 
     @property
     def uses_cors(self) -> bool:
@@ -236,7 +236,7 @@ class RouteIndex:
         if any(rule.filters is not None and rule.filters.cors is not None for rule in route.rules):
             self._with_cors.add(name)
         if any(item.match.uses_headers_or_query for item in matches):
-            self._by_values.add(name)
+            self._by_headers_or_query.add(name)
         if any(item.match.methods for item in matches):
             self._by_method.add(name)
         if any(rule.action.guards for rule in route.rules):
@@ -265,7 +265,7 @@ class RouteIndex:
         self._with_cors.discard(name)
         self._with_guards.discard(name)
         self.optional_filters.pop(name, None)
-        self._by_values.discard(name)
+        self._by_headers_or_query.discard(name)
         self._by_method.discard(name)
         matches = self._matches.pop(name)
         for hostname in route.hosts if matches else ():

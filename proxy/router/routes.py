@@ -131,7 +131,9 @@ class Routing:
         if self._only is not None:
             return False
         try:
-            interpretations = other_interpretations(DecodedRequest(view), by_values=self.matches_headers_or_query)
+            interpretations = other_interpretations(
+                DecodedRequest(view), by_headers_or_query=self.matches_headers_or_query
+            )
         except TooManyInterpretations:
             return True
         for interpretation in interpretations:
@@ -159,7 +161,9 @@ class Routing:
             if method in overrides and (other_match is None or not _services(own_match) <= _services(other_match)):
                 return False
             if self._index.has_guards:
-                for interpretation in interpretations_as(method, request, by_values=self.matches_headers_or_query):
+                for interpretation in interpretations_as(
+                    method, request, by_headers_or_query=self.matches_headers_or_query
+                ):
                     if (match := self._index.find_any(interpretation)) is not None and _lacks_guard(route, match):
                         return False
         return True
@@ -169,7 +173,9 @@ class Routing:
         request = DecodedRequest(view)
         requirements: list[JwtRequirement] = []
         for method in self._other_methods(request):
-            for interpretation in interpretations_as(method, request, by_values=self.matches_headers_or_query):
+            for interpretation in interpretations_as(
+                method, request, by_headers_or_query=self.matches_headers_or_query
+            ):
                 jwt = self._jwt_for(interpretation)
                 if jwt is not None and jwt not in requirements:
                     requirements.append(jwt)
@@ -179,7 +185,9 @@ class Routing:
         """Return the override methods. HEAD implies GET, as in most frameworks, unless HEAD has its own rule."""
         methods = overriding_methods(request.method, request.headers)
         if self.restricts_access and (request.method == "HEAD" or "HEAD" in methods):
-            for interpretation in interpretations_as("HEAD", request, by_values=self.matches_headers_or_query):
+            for interpretation in interpretations_as(
+                "HEAD", request, by_headers_or_query=self.matches_headers_or_query
+            ):
                 if not self._names_method(interpretation):
                     return [*methods, "GET"]
         return methods

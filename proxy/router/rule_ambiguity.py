@@ -37,4 +37,4 @@ def selects_one_router_rule(rules: CompiledRouter, view: RequestView) -> bool:
 
 
 def _interpretations(request: DecodedRequest) -> list[Interpretation]:
-    return other_interpretations(request, by_values=False)
+    return other_interpretations(request, by_headers_or_query=False)

@@ -111,7 +111,7 @@ def _missing(id: str) -> Refused:
     return Refused(UNKNOWN_QUERY, f"Cannot modify non-existent prepared query: '{id[:80]}'")
 
 
-def end_with_session(step: Step, session: str) -> None:
+def delete_session_queries(step: Step, session: str) -> None:
     """Delete the queries of a session that has ended."""
     queries = step.store.of(PreparedQueries)
     for id in sorted(queries.by_session.get(session, ())):

@@ -14,7 +14,7 @@ from raftstate.state.commands import SessionCreate, SessionDestroy, SessionRenew
 from raftstate.state.kv import release_key, remove_key
 from raftstate.state.kv_tables import check_ids
 from raftstate.state.names import require_name, require_text
-from raftstate.state.prepared_queries import end_with_session
+from raftstate.state.prepared_queries import delete_session_queries
 from raftstate.state.refusal import CHECK_FAILS, CONFLICT, INVALID, UNKNOWN_NODE, Refused
 from raftstate.state.result import ReadResult
 from raftstate.state.step import Step, to_plain
@@ -78,7 +78,7 @@ def invalidate(step: Step, session: Session) -> None:
     step.touch_deleted("session", session.id)
     step.touch("sessions")
     step.mark(session.node in store.sessions.by_node, "node-sessions", session.node)
-    end_with_session(step, session.id)
+    delete_session_queries(step, session.id)
     locked_keys = sorted(store.kv.by_session.get(session.id, ()))
     for key in locked_keys:
         if session.behavior == BEHAVIOR_DELETE:

@@ -192,7 +192,7 @@ class Client:
     def server_lost(self, server: UpstreamConnection, error: Exception | None) -> None:
         self.outcome = self.outcome or "lost"
 
-    def server_full(self, server: UpstreamConnection, full: bool) -> None:
+    def server_backpressure(self, server: UpstreamConnection, full: bool) -> None:
         pass
 
 

@@ -110,7 +110,7 @@ class Http1Connection(RequestReader):
             return False
         if self._client_full:
             return True
-        if self._server_full or self._connecting:
+        if self._server_backpressure or self._connecting:
             return False  # the server, not the client, is stalling the body
         return message is not None and message.head is not None and bool(message.head.length) and not message.complete
 
@@ -231,7 +231,7 @@ class Http1Connection(RequestReader):
         self._connecting = False
         if server is not self._server:
             self._server = server
-            self._server_full = False
+            self._server_backpressure = False
             if self._client_full:
                 server.channel.pause_reading()
         if exchange.timeouts is not None:
@@ -451,7 +451,7 @@ class Http1Connection(RequestReader):
             self._channel.write(rest)
         if self._client_ended:
             self._channel.peer.write_eof()
-        if self._reading_paused and not self._server_full:
+        if self._reading_paused and not self._server_backpressure:
             self._channel.resume_reading()
 
     def _tunnel_ended(self) -> None:
@@ -462,7 +462,7 @@ class Http1Connection(RequestReader):
         if server is not self._server:
             return
         self._server = None
-        self._server_full = False
+        self._server_backpressure = False
         message = self._active
         if message is None:
             if self._connection_auth:
@@ -481,9 +481,9 @@ class Http1Connection(RequestReader):
             self._bad_gateway(describe_failure(error, started=server.response_began))
             self._advance()
 
-    def server_full(self, server: UpstreamConnection, full: bool) -> None:
+    def server_backpressure(self, server: UpstreamConnection, full: bool) -> None:
         if server is self._server:
-            self._server_full = full
+            self._server_backpressure = full
             if full:
                 self._update_state()
             else:
@@ -535,7 +535,7 @@ class Http1Connection(RequestReader):
 
     def _drop_server(self) -> None:
         server, self._server = self._server, None
-        self._server_full = False
+        self._server_backpressure = False
         if server is not None:
             server.close()
 

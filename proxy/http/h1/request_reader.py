@@ -43,7 +43,7 @@ class RequestReader(ChannelProtocol):
         """Whether the whole active request has been forwarded."""
         self._connecting = False
         """Whether a connection for the active request is being made."""
-        self._server_full = False
+        self._server_backpressure = False
         """Whether the upstream connection is applying backpressure."""
         self._client_full = False
         """Whether the client is applying backpressure."""
@@ -157,7 +157,7 @@ class RequestReader(ChannelProtocol):
     def _blocked(self) -> bool:
         """Whether received bytes must wait unparsed."""
         active = self._active
-        if active is not None and (active.complete or self._connecting or self._server_full):
+        if active is not None and (active.complete or self._connecting or self._server_backpressure):
             return True
         return bool(self._parser.messages) or self._parser.after_upgrade is not None
 
@@ -217,7 +217,9 @@ class RequestReader(ChannelProtocol):
                     return
                 if not parser.messages and not parser.after_upgrade:
                     self._half_close_upstream()
-        paused = bool(self._backlog) or (self._server_full and not self._request_sent and self._active is not None)
+        paused = bool(self._backlog) or (
+            self._server_backpressure and not self._request_sent and self._active is not None
+        )
         if paused is not self._reading_paused:
             self._reading_paused = paused
             if paused:

@@ -70,9 +70,9 @@ class TransformedResponse:
             self._lost = True
             self._client.server_lost(server, error)
 
-    def server_full(self, server: UpstreamConnection, full: bool) -> None:
+    def server_backpressure(self, server: UpstreamConnection, full: bool) -> None:
         """Pass on backpressure from the server."""
-        self._client.server_full(server, full)
+        self._client.server_backpressure(server, full)
 
     def _process(self, server: UpstreamConnection) -> None:
         pending_input = self._input

@@ -70,7 +70,7 @@ class ResponseHandler(Protocol):
     def server_lost(self, server: UpstreamConnection, error: Exception | None) -> None:
         """Handle the loss of the connection. The response to a request in flight is incomplete."""
 
-    def server_full(self, server: UpstreamConnection, full: bool) -> None:
+    def server_backpressure(self, server: UpstreamConnection, full: bool) -> None:
         """Handle the start or end of backpressure from the server."""
 
 
@@ -376,10 +376,10 @@ class UpstreamConnection(ChannelProtocol):
         self._fail(error)
 
     def pause_reading(self) -> None:
-        self._owner.server_full(self, True)
+        self._owner.server_backpressure(self, True)
 
     def resume_reading(self) -> None:
-        self._owner.server_full(self, False)
+        self._owner.server_backpressure(self, False)
 
     def _fail(self, error: Exception | None) -> None:
         if self.lost:
