@@ -360,6 +360,10 @@ class FederationStatus(TypedDict):
     Datacenter: str
     Server: str
     Links: list[LinkStatus]
+    JoinError: str
+    """Why ``retry_join_wan`` has not succeeded since this server started; otherwise empty."""
+    ExpectsLink: bool
+    """Whether the configuration names another datacenter as the primary."""
 
 
 class GetFederation(OperatorRpc[FederationStatus], frozen=True):

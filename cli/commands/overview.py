@@ -7,7 +7,7 @@ from typing import Any
 
 from cli.client import Api
 from cli.errors import CliError
-from cli.output import one_line
+from cli.output import Styled, echo, one_line, print_table
 
 PROBLEMS_MAX = 8
 WARNING_LEVEL = 3
@@ -50,6 +50,31 @@ def status_lines(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
         )
     for text in status.get("Notes", ()):
         yield f"Note: {one_line(text)}", ""
+
+
+def print_datacenters(rows: Sequence[dict[str, Any]]) -> None:
+    """Print the table of datacenters. The first is the one that the status is for."""
+    print_table(("Datacenter", "Link", "RTT", "Servers", "Replication", "Lag"), list(map(_datacenter_cells, rows)))
+
+
+def _datacenter_cells(row: dict[str, Any]) -> tuple[str, ...]:
+    link, replication = row["Link"], row["Replication"] or "unknown"
+    if row["Primary"] not in ("", row["Name"]):
+        replication += f" (primary: {row['Primary']})"
+    return (
+        row["Name"],
+        link if link == "local" else Styled(link, "green" if link == "up" else "red"),
+        "-" if row["RoundTripMs"] is None else f"{row['RoundTripMs']:.1f}ms",
+        "-" if link == "local" else f"{row['ReachableServers']}/{row['Servers']}",
+        replication,
+        "-" if row["LagMs"] is None else f"{row['LagMs'] / 1000:.1f}s",
+    )
+
+
+def print_datacenter_note(api: Api) -> None:
+    """If ``-datacenter`` was given, remind the user that the advised commands need it too."""
+    if name := api.datacenter:
+        echo(f"Note: this is datacenter {name}. Run these commands there, or with -datacenter {name}.")
 
 
 def problem_lines(rows: Sequence[dict[str, Any]]) -> Iterator[tuple[str, str]]:

@@ -9,7 +9,7 @@ from typing import Any
 
 from cli.client import API_FLAGS, READ_FLAGS, Api, quote
 from cli.commands.files import read_text
-from cli.commands.overview import is_healthy, mesh_status, status_lines
+from cli.commands.overview import is_healthy, mesh_status, print_datacenter_note, print_datacenters, status_lines
 from cli.commands.rows import Columns, print_if_json, print_rows
 from cli.errors import EXIT_FAILED, EXIT_NO_LEADER, EXIT_USAGE, CliError, Rejected, UsageError
 from cli.flags import Args, Commands, Flag
@@ -94,7 +94,7 @@ def _consul_member_row(member: dict[str, Any]) -> tuple[str, ...]:
     example="-json",
 )
 def status(args: Args) -> int:
-    """Show the Raft leader, its peers, and the cluster's problems, worst first."""
+    """Show the Raft leader, its peers, the cluster's problems, worst first, and its links to other datacenters."""
     api = Api.of(args)
     leader, peers = api.get("/v1/status/leader").json(), api.get("/v1/status/peers").json()
     wants_mesh = args.boolean("check") or args.boolean("all") or not called_as_consul()
@@ -108,6 +108,11 @@ def status(args: Args) -> int:
     elif wants_mesh:
         for line, colour in status_lines(mesh):
             echo(Styled(line, colour) if colour else line)
+        if mesh.get("Troubles"):
+            print_datacenter_note(api)
+        if mesh.get("Datacenters"):
+            echo()
+            print_datacenters(mesh["Datacenters"])
         if rows := [(item["ID"], item["State"], one_line(item["Text"]) or "-") for item in mesh.get("Objects", ())]:
             print_table(("Object", "State", "Details"), rows)
     if not leader:

@@ -7,6 +7,7 @@ import textwrap
 from typing import Any
 
 from cli.client import API_FLAGS, Api, quote
+from cli.commands.overview import print_datacenter_note
 from cli.commands.rows import print_if_json
 from cli.errors import UsageError
 from cli.flags import Args, Commands, Flag
@@ -37,6 +38,13 @@ commands = Commands()
 )
 def why(args: Args) -> int:
     """Diagnose why calls to a service fail, from another service or instance, or from external clients."""
+    code = _explain(args)
+    if code and not args.boolean("json"):
+        print_datacenter_note(Api.of(args))
+    return code
+
+
+def _explain(args: Args) -> int:
     is_url = len(args.positional) == 1 and "://" in args.positional[0]
     if len(args.positional) == 1 and not is_url:
         return _explain_ingress(args, args.positional[0])

@@ -48,6 +48,33 @@ groups:
           summary: "{{ $labels.follower }} is {{ $value }} log entries behind"
           action: "Check that server's log and its connection to the leader"
 
+  # These series exist only in federated datacenters.
+  - name: lictor-federation
+    rules:
+      - alert: LictorLinkDown
+        expr: lictor_federation_link_up == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach datacenter {{ $labels.remote_datacenter }}"
+          action: "lictor status shows the error. Check that datacenter's servers, and the network to their RPC port"
+
+      - alert: LictorWanJoinFailing
+        expr: lictor_federation_join_failing == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot join the federation"
+          action: "lictor status shows the error. Check retry_join_wan and the shared key"
+
+      - alert: LictorReplicationBehind
+        expr: lictor_replication_healthy == 0 or lictor_replication_lag_seconds > 30
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The datacenter of {{ $labels.instance }} may enforce outdated ACLs and intentions"
+          action: "lictor status shows why replication from the primary datacenter is blocked, failing or slow"
+
   - name: lictor-agents
     rules:
       - alert: LictorAgentNotSynced

@@ -4,6 +4,42 @@ rule_files:
 evaluation_interval: 15s
 
 tests:
+  - name: one link goes down, one server never joins, and one secondary falls behind
+    interval: 1m
+    input_series:
+      - series: lictor_federation_link_up{instance="s1", remote_datacenter="dc2"}
+        values: "1 0x9"
+      - series: lictor_federation_link_up{instance="s1", remote_datacenter="dc3"}
+        values: "1x10"
+      - series: lictor_federation_join_failing{instance="s4"}
+        values: "1x10"
+      - series: lictor_replication_healthy{instance="s2"}
+        values: "1x10"
+      - series: lictor_replication_lag_seconds{instance="s2"}
+        values: "0+60x10"
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: LictorLinkDown
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: s1, remote_datacenter: dc2}
+            exp_annotations:
+              summary: "s1 cannot reach datacenter dc2"
+              action: "lictor status shows the error. Check that datacenter's servers, and the network to their RPC port"
+      - eval_time: 6m
+        alertname: LictorWanJoinFailing
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: s4}
+            exp_annotations:
+              summary: "s4 cannot join the federation"
+              action: "lictor status shows the error. Check retry_join_wan and the shared key"
+      - eval_time: 4m
+        alertname: LictorReplicationBehind
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: s2}
+            exp_annotations:
+              summary: "The datacenter of s2 may enforce outdated ACLs and intentions"
+              action: "lictor status shows why replication from the primary datacenter is blocked, failing or slow"
+
   - name: the leader is lost, and one server remains behind
     interval: 15s
     input_series:

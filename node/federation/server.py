@@ -170,7 +170,14 @@ class Federation:
     async def status(self, request: GetFederation) -> FederationStatus:
         """Return this server's links."""
         links = [] if self._started_links is None else self._started_links.statuses()
-        return {"Datacenter": self.local.config.datacenter, "Server": self.local.node.name, "Links": links}
+        config = self.local.config
+        return {
+            "Datacenter": config.datacenter,
+            "Server": self.local.node.name,
+            "Links": links,
+            "JoinError": self._joins.retry_error if config.federation.retry_join else "",
+            "ExpectsLink": config.primary_datacenter not in ("", config.datacenter),
+        }
 
     async def join(self, request: JoinWan) -> str:
         """Federate with another datacenter; return its name."""

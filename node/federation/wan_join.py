@@ -73,6 +73,8 @@ class WanJoin:
 
     def __init__(self, local: LocalCluster, membership: Callable[[], Membership]) -> None:
         self._local, self._membership, self._key = local, membership, shared_key(local)
+        self.retry_error = ""
+        """Why `retry_join` has never succeeded; empty once it has."""
 
     def _require_enabled(self) -> None:
         if not self._local.config.federation.enabled:
@@ -190,13 +192,17 @@ class WanJoin:
         started_at, delay_s, has_joined, reported = loop.time(), RETRY_S_MIN, False, ""
         while True:
             if not has_joined or not all_links_up():
-                succeeded, problems = await self._join_all(await addresses.resolve())
+                candidates = await addresses.resolve()
+                succeeded, problems = await self._join_all(candidates)
                 has_joined = has_joined or succeeded
                 if problems and not succeeded and problems != reported:
                     log.warning("federation: cannot join yet, and will keep trying: %s", problems)
                 reported = problems
+                self.retry_error = "" if has_joined else problems if candidates else "no address was found"
             if not has_joined and 0 < settings.retry_max * settings.retry_interval_s < loop.time() - started_at:
                 log.error("federation: giving up after %d attempts to join: %s", settings.retry_max, reported)
+                if self.retry_error:
+                    self.retry_error += " (retry_max_wan was reached: restart this server to try again)"
                 return
             await asyncio.sleep(settings.retry_interval_s if has_joined else delay_s)
             delay_s = min(settings.retry_interval_s, delay_s * 1.5)

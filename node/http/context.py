@@ -147,6 +147,10 @@ class Context:
         """Return the Consul fallback, unless there is none or the request came from one."""
         return None if FORWARDED_HEADER in request.headers else self.options.consul_fallback
 
+    def is_own_node(self, node: str) -> bool:
+        """Whether a node of that datacenter is this agent. Other datacenters may use the same node names."""
+        return self.link is None and node == self.agent.options.node
+
     def may_read(self, resource: str, name: str) -> bool:
         """Whether the request's token may read a resource."""
         return self.reader is None or self.reader.can_read(resource, name)

@@ -166,7 +166,7 @@ async def run_probes(
     """Have an agent run probes. There are no results if the agent cannot be asked."""
     try:
         async with asyncio.timeout(timeout_s):
-            if request.node == ctx.agent.options.node:
+            if ctx.is_own_node(request.node):
                 return await ctx.agent.mesh_reports.run_probes(request)
             reply = await ctx.unfiltered.operator(PROBE, {"request": to_msgpack(request)})
             return msgspec.convert(reply, AgentProbeReply).results

@@ -65,7 +65,7 @@ class Problem(Wire, frozen=True):
     cause: str
     """From `node.mesh.why.CAUSES`, or ``quorum``, ``server``, ``left-out``, ``silent``, ``warning``, ``audited``,
     ``active_tests``, ``older``, ``exposed-key``, ``missing-entry``, ``failures``, ``protocol``,
-    ``timeout``, ``unknown``."""
+    ``timeout``, ``unknown``, or one of `node.diagnosis.datacenters`."""
     level: int
     text: str
     remedy: str = ""

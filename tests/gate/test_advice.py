@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ast
 
-from tests.e2e import test_advice, test_advice_cluster
+from tests.e2e import test_advice, test_advice_cluster, test_federation_status
 from tests.support.advice import ROOT, SOURCES, Advice, advice_in, advice_in_source, unquoted_in
 
 IN_OTHER_FILES = {
@@ -14,11 +14,15 @@ IN_OTHER_FILES = {
 """Commands that need another kind of cluster, with the file that runs them."""
 
 
+REPAIRS = {Advice(case.function, case.command) for case in test_advice.REPAIRS}
+REPAIRS |= test_advice_cluster.REPAIRS | test_federation_status.REPAIRS
+
+
 def untested(advice: set[Advice]) -> set[Advice]:
     """A command that changes something needs a test for each function that names it; any other needs one test."""
     inspections = {case.command for case in test_advice.INSPECTIONS} | test_advice_cluster.INSPECTIONS
-    repairs = {Advice(case.function, case.command) for case in test_advice.REPAIRS} | test_advice_cluster.REPAIRS
-    return {item for item in advice - repairs - IN_OTHER_FILES.keys() if item.command not in inspections}
+    inspections |= test_federation_status.INSPECTIONS
+    return {item for item in advice - REPAIRS - IN_OTHER_FILES.keys() if item.command not in inspections}
 
 
 def test_every_advised_command_has_a_test() -> None:
@@ -28,8 +32,7 @@ def test_every_advised_command_has_a_test() -> None:
 
 
 def test_every_repair_belongs_to_a_remedy_that_exists() -> None:
-    repairs = {Advice(case.function, case.command) for case in test_advice.REPAIRS} | test_advice_cluster.REPAIRS
-    assert repairs <= advice_in_source()
+    assert advice_in_source() >= REPAIRS
 
 
 def test_a_new_remedy_is_noticed() -> None:

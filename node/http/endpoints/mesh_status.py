@@ -5,21 +5,24 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Container, Iterable
+from dataclasses import replace
 from typing import Any
 
 import msgspec
 from aiohttp import web
 
 from node.config import is_loopback
+from node.diagnosis.datacenters import Datacenters
 from node.diagnosis.report import Report, diagnose
-from node.errors import BadRequest, NodeError, NoLeader
+from node.errors import BadRequest, NodeError, NoLeader, NoPath
 from node.external.rpcs import NO_AGENT, ExternalNode, ListExternal
 from node.http.context import FILTER, Context, Routes
+from node.http.datacenter_status import collect_datacenters
 from node.http.evidence import collect_evidence, may_diagnose
 from node.http.instances import CatalogInstances
 from node.http.respond import filtered_by_acls, json_response
 from node.http.responses.mesh import MeshStatus
-from node.mesh.problems import STOPPED, Mesh, find_problems
+from node.mesh.problems import STOPPED, Mesh, find_problems, worst_first
 from node.operator_rpcs import GetAutopilotHealth, call_operator
 from node.queries.gateways import certificate_statuses_of, entries_with_indexes
 from node.server_names import SERVER_SERVICE
@@ -98,6 +101,10 @@ async def _status(ctx: Context, request: web.Request, no_quorum: str) -> web.Str
     report = (
         Report(find_problems(mesh)) if unverified else diagnose(await collect_evidence(ctx, mesh, probe=wants_fresh))
     )
+    datacenters, unverified_links = await _datacenters(ctx, no_quorum)
+    unverified = unverified or unverified_links
+    if datacenters is not None:
+        report = replace(report, problems=worst_first([*report.problems, *datacenters.problems()]))
     body = {
         **counts,
         "Troubles": report.problems,
@@ -105,8 +112,21 @@ async def _status(ctx: Context, request: web.Request, no_quorum: str) -> web.Str
         "Unverified": unverified,
         "Notes": report.notes,
         "Objects": report.objects if "objects" in request.query else (),
+        "Datacenters": datacenters.rows() if datacenters is not None else (),
+        "DefaultIntentionPolicy": "allow" if ctx.default_allow else "deny",
     }
     return json_response(body, headers=filtered_by_acls(hidden))
+
+
+async def _datacenters(ctx: Context, no_quorum: str) -> tuple[Datacenters | None, str]:
+    """Return the state of links and replication, or else why it could not be read."""
+    if not (may_diagnose(ctx) or ctx.may_read("operator", "")):
+        return None, RESTRICTED
+    try:
+        async with asyncio.timeout(TIMEOUT_S if no_quorum else None):
+            return await collect_datacenters(ctx, has_leader=not no_quorum), ""
+    except (NodeError, TimeoutError) as error:
+        return None, f"the links to other datacenters cannot be read: {error}"
 
 
 async def report_of(ctx: Context, *, probe: bool = True) -> Report:
@@ -117,7 +137,7 @@ async def report_of(ctx: Context, *, probe: bool = True) -> Report:
 
 
 async def _lost_quorum(ctx: Context) -> str:
-    """Return why there is no leader, or an empty string."""
+    """Return why there is no leader, or an empty string. Raises NoPath."""
     if ctx.backend.contact().known_leader:
         return ""
     try:
@@ -125,6 +145,8 @@ async def _lost_quorum(ctx: Context) -> str:
             await ctx.unfiltered.query("catalog.datacenters")
     except NoLeader as error:
         return str(error).removeprefix("No cluster leader: ")
+    except NoPath:
+        raise  # nothing is known about the leader of an unreachable datacenter
     except (NodeError, TimeoutError):
         return NO_SERVER
     return ""

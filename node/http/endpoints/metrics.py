@@ -13,12 +13,20 @@ from typing import Any
 
 from aiohttp import web
 
+from node.federation.api import UP
 from node.http.context import AGENT_READ, Context, Routes
 from node.http.endpoints.agent import try_operator
 from node.http.endpoints.exposition import Sample, as_json, prometheus
 from node.http.respond import json_response
 from node.http.responses.agent import AgentMetrics
-from node.operator_rpcs import AutopilotHealth, GetAutopilotHealth, GetRaftStatus, GetRowCounts
+from node.operator_rpcs import (
+    AutopilotHealth,
+    FederationStatus,
+    GetAutopilotHealth,
+    GetFederation,
+    GetRaftStatus,
+    GetRowCounts,
+)
 from node.replication_rpcs import PRIMARY, REPLICATING, GetReplicationStatus, ReplicationStatus
 from raftstate.model.acme import AcmeCertificate
 
@@ -53,6 +61,10 @@ HELP_TEXTS = {
     "lictor.autopilot.failure_tolerance": "Servers that may fail before writes stop (leader only).",
     "lictor.acme.failures": "Failed ACME orders for a certificate since it was last issued (leader only).",
     "lictor.acme.expires_seconds": "Time until an ACME certificate expires (leader only).",
+    "lictor.federation.link_up": "Whether this server reaches any server, by remote_datacenter: 1 or 0.",
+    "lictor.federation.link_rtt_seconds": "Round-trip time of a link that is up, by remote_datacenter.",
+    "lictor.federation.unreachable_servers": "Servers that this server cannot reach, by remote_datacenter.",
+    "lictor.federation.join_failing": "1 while retry_join_wan has not succeeded and there is no link; else absent.",
     "lictor.replication.healthy": "Whether this secondary datacenter is replicating: 1 or 0 (leader only).",
     "lictor.replication.lag_seconds": "Time since this secondary's copy was last known to be current (leader only).",
     "lictor.state.rows": "Rows of the replicated state, by table (servers only).",
@@ -86,6 +98,7 @@ async def gauges(ctx: Context) -> list[Sample]:
     if ctx.agent.options.is_server:
         status, rows = await asyncio.gather(try_operator(ctx, GetRaftStatus()), try_operator(ctx, GetRowCounts()))
         samples += [*_raft_gauges(status or {}), *_state_gauges(rows or {})]
+        samples += _link_gauges(await try_operator(ctx, GetFederation()))
         if status and status["state"] == "leader":
             samples += _autopilot_gauges(await try_operator(ctx, GetAutopilotHealth()))
             samples += _replication_gauges(await try_operator(ctx, GetReplicationStatus()))
@@ -153,6 +166,20 @@ def _autopilot_gauges(health: AutopilotHealth | None) -> Iterator[Sample]:
         for product in ("lictor", "consul"):
             yield Sample(f"{product}.autopilot.healthy", float(health["Healthy"]))
             yield Sample(f"{product}.autopilot.failure_tolerance", health["FailureTolerance"])
+
+
+def _link_gauges(federation: FederationStatus | None) -> Iterator[Sample]:
+    if federation is None:
+        return
+    if federation["JoinError"] and not federation["Links"]:
+        yield Sample("lictor.federation.join_failing", 1)
+    for link in federation["Links"]:
+        labels = (("remote_datacenter", link["Datacenter"]),)
+        yield Sample("lictor.federation.link_up", float(link["State"] == UP), labels)
+        unreachable = sum(server["State"] != UP for server in link["Servers"])
+        yield Sample("lictor.federation.unreachable_servers", unreachable, labels)
+        if link["State"] == UP:
+            yield Sample("lictor.federation.link_rtt_seconds", link["RTTMs"] / 1000, labels)
 
 
 def _replication_gauges(status: ReplicationStatus | None) -> Iterator[Sample]:

@@ -500,7 +500,7 @@ class _FactCollector:
         """Ask the caller's agent to probe the instances. Return no results if it cannot be asked."""
         agent, backend = self._ctx.agent, self._ctx.backend
         request = AgentProbeRequest(caller.node, self._source[0], caller.id, tuple(callees))
-        if caller.node == agent.options.node:
+        if self._ctx.is_own_node(caller.node):
             return await agent.mesh_reports.run_probes(request)
         try:
             reply = await backend.operator(PROBE, {"request": to_msgpack(request)})

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TypedDict
 
+from node.diagnosis.datacenters import DatacenterRow
 from node.diagnosis.objects import ObjectState
 from node.diagnosis.request import Step
 from node.mesh.instance_status import Reason
@@ -114,6 +115,8 @@ class MeshStatus(TypedDict):
     Unverified: str
     Notes: list[str]
     Objects: list[ObjectState]
+    Datacenters: list[DatacenterRow]
+    DefaultIntentionPolicy: str
 
 
 class InstanceProbe(ProbeResult, frozen=True, kw_only=True):

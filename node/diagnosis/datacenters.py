@@ -1,0 +1,156 @@
+"""The datacenters of a federation as ``lictor status`` lists them, and the problems of links and replication."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+
+from node.federation.api import UP
+from node.mesh.problems import DEGRADED, INFO, STOPPED, Problem, join_names
+from node.operator_rpcs import FederationStatus, LinkStatus
+from node.replication_rpcs import BLOCKED, FAILING, PRIMARY, ReplicationStatus
+from raftstate.model.wire import Wire
+
+LOCAL = "local"
+LAG_MS_MAX = 30_000
+"""Replication counts as far behind above this lag."""
+
+
+class DatacenterRow(Wire, frozen=True):
+    """A datacenter, as seen from the one that the status is for."""
+
+    name: str
+    link: str
+    """``up`` or ``down``; ``local`` for the datacenter that the status is for."""
+    round_trip_ms: float | None = None
+    down_for_ms: int = 0
+    servers: int = 0
+    reachable_servers: int = 0
+    replication: str = ""
+    """Its ``State`` in ``/v1/operator/federation``; empty if it is unknown."""
+    primary: str = ""
+    lag_ms: int | None = None
+    """None in a primary, and if it is unknown."""
+
+
+@dataclass(frozen=True)
+class Datacenters:
+    """One server's links, and the replication status of each datacenter that responded."""
+
+    federation: FederationStatus
+    replication: Mapping[str, ReplicationStatus] = field(default_factory=dict)
+
+    def rows(self) -> list[DatacenterRow]:
+        """Return this datacenter and then the others; nothing if there are no links."""
+        links = self.federation["Links"]
+        return [self._row(self.federation["Datacenter"], None), *map(self._link_row, links)] if links else []
+
+    def _link_row(self, link: LinkStatus) -> DatacenterRow:
+        return self._row(link["Datacenter"], link)
+
+    def _row(self, name: str, link: LinkStatus | None) -> DatacenterRow:
+        status, servers = self.replication.get(name), link["Servers"] if link else []
+        return DatacenterRow(
+            name,
+            link["State"] if link else LOCAL,
+            round_trip_ms=link["RTTMs"] if link and link["State"] == UP else None,
+            down_for_ms=link["DownForMs"] if link else 0,
+            servers=len(servers),
+            reachable_servers=sum(server["State"] == UP for server in servers),
+            replication=status["State"] if status else "",
+            primary=status["PrimaryDatacenter"] if status else "",
+            lag_ms=status["LagMs"] if status and status["State"] != PRIMARY else None,
+        )
+
+    def problems(self) -> Iterator[Problem]:
+        """Yield the problems of this datacenter's links, and of replication into it or from it."""
+        own, links = self.federation["Datacenter"], self.federation["Links"]
+        primary = self.replication[own]["PrimaryDatacenter"] if own in self.replication else ""
+        down = {link["Datacenter"] for link in links if link["State"] != UP}
+        for link in links:
+            if link["Datacenter"] in down:
+                yield _link_down(own, link, is_primary=link["Datacenter"] == primary)
+            elif any(server["State"] != UP for server in link["Servers"]):
+                yield _servers_down(own, link)
+        if self.federation["JoinError"] and not down:
+            yield _not_joined(self.federation)
+        is_explained = primary in down or (bool(self.federation["JoinError"]) and not links)
+        for name, status in self.replication.items():
+            if (name == own and not is_explained) or (name != own and status["PrimaryDatacenter"] == own):
+                yield from _replication(name, status)
+
+
+def _duration(ms: int) -> str:
+    seconds = ms // 1000
+    return f"{seconds} s" if seconds < 120 else f"{seconds // 60} min" if seconds < 7200 else f"{seconds // 3600} h"
+
+
+def _link_down(own: str, link: LinkStatus, *, is_primary: bool) -> Problem:
+    name, flags = link["Datacenter"], f"-datacenter {shlex.quote(own)}"
+    text = (
+        f"the link from {own} to datacenter {name} has been down for {_duration(link['DownForMs'])}: "
+        f"{link['LastError'] or 'no server has responded yet'}. Requests for {name} fail"
+    )
+    addresses = join_names([server["Address"] for server in link["Servers"]]) if link["Servers"] else "them"
+    remedy = f"check that the servers of {name} are running, and that those of {own} can connect to {addresses}. "
+    if is_primary:
+        text += ", and so do replication and writes of ACLs, configuration entries and intentions: it is the primary"
+        remedy += f"If it will not come back, make {own} the primary: lictor operator federation promote {flags}"
+    else:
+        remedy += f"If it will not come back, run in {own}: lictor force-leave -wan {shlex.quote(name)}"
+    return Problem("link-down", STOPPED, text, remedy)
+
+
+def _servers_down(own: str, link: LinkStatus) -> Problem:
+    name, down = link["Datacenter"], [server for server in link["Servers"] if server["State"] != UP]
+    servers = join_names([f"{server['Name']} ({server['Address']})" for server in down])
+    return Problem(
+        "link-degraded",
+        INFO,
+        f"{own} cannot reach {len(down)} of the {len(link['Servers'])} servers of datacenter {name}: {servers}",
+        f"check the network between them, and the servers: lictor status -datacenter {shlex.quote(name)}",
+    )
+
+
+def _not_joined(federation: FederationStatus) -> Problem:
+    """With working links, the addresses are probably outdated, so that is only a warning."""
+    return Problem(
+        "wan-join",
+        INFO if federation["Links"] else STOPPED,
+        f"retry_join_wan has not succeeded on {federation['Server']} of datacenter {federation['Datacenter']}: "
+        f"{federation['JoinError']}",
+        "check the addresses in retry_join_wan (federation.retry_join), that those servers are running and "
+        "reachable, and that both datacenters have the same encrypt key (federation.key_file)",
+    )
+
+
+def _replication(name: str, status: ReplicationStatus) -> Iterator[Problem]:
+    primary, lag_ms, flags = status["PrimaryDatacenter"], status["LagMs"], f"-datacenter {shlex.quote(name)}"
+    subject = f"replication from {primary} to datacenter {name}"
+    if status["State"] == BLOCKED:
+        yield Problem(
+            "replication-blocked",
+            DEGRADED,
+            f"{subject} is blocked: it would overwrite {status['ConflictCount']} object(s) of {name} that are "
+            f"missing or different in {primary}",
+            f"list them: lictor operator federation status {flags}; copy those that you need to {primary}, then "
+            f"overwrite the rest: lictor operator federation replicate -replace {flags}",
+        )
+    elif status["State"] == FAILING:
+        age = "has never succeeded" if lag_ms is None else f"last succeeded {_duration(lag_ms)} ago"
+        yield Problem(
+            "replication-failing",
+            DEGRADED,
+            f"{subject} is failing, and {age}: {status['LastErrorMessage']}",
+            f"correct that error; replication is retried automatically. To check: lictor operator federation status "
+            f"{flags}",
+        )
+    elif lag_ms is None or lag_ms > LAG_MS_MAX:
+        progress = "has not finished its first copy" if lag_ms is None else f"is {_duration(lag_ms)} behind"
+        yield Problem(
+            "replication-lag",
+            DEGRADED,
+            f"{subject} {progress}, so {name} may enforce outdated ACLs and intentions",
+            f"check the bandwidth and the load on both leaders: lictor operator federation status {flags}",
+        )

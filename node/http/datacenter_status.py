@@ -1,0 +1,39 @@
+"""Collects the state of links and replication for `node.diagnosis.datacenters`."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+from node.diagnosis.datacenters import Datacenters
+from node.errors import BadRequest, NodeError
+from node.federation.api import UP
+from node.http.context import Context
+from node.operator_rpcs import GetFederation, call_operator
+from node.replication_rpcs import ReplicationStatus, replication_status
+
+REPLICATION_TIMEOUT_S = 3.0
+
+
+async def collect_datacenters(ctx: Context, *, has_leader: bool) -> Datacenters | None:
+    """Return None if the server runs a release without federation. Raises NodeError.
+
+    Without a leader, replication is left out: it has stopped, and the missing leader is the cause to report.
+    """
+    try:
+        federation = await call_operator(ctx.unfiltered, GetFederation())
+    except BadRequest:
+        return None
+    if not (has_leader and (federation["Links"] or federation["ExpectsLink"])):
+        return Datacenters(federation)
+    own = federation["Datacenter"]
+    names = [own, *(link["Datacenter"] for link in federation["Links"] if link["State"] == UP)]
+    statuses = await asyncio.gather(*(_replication(ctx, "" if name == own else name) for name in names))
+    return Datacenters(federation, {name: status for name, status in zip(names, statuses, strict=True) if status})
+
+
+async def _replication(ctx: Context, datacenter: str) -> ReplicationStatus | None:
+    with suppress(NodeError, TimeoutError):
+        async with asyncio.timeout(REPLICATION_TIMEOUT_S):
+            return await replication_status(ctx.unfiltered.at(datacenter))
+    return None

@@ -1,0 +1,153 @@
+"""``lictor status`` and the metrics in a federation. Each advised command is taken from the remedy and run."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import json
+from contextlib import redirect_stderr, redirect_stdout
+from pathlib import Path
+from typing import Any
+
+from msgspec.structs import replace
+
+from cli.main import main
+from node.mesh.why import CAUSES
+from tests.support.advice import Advice, command_name, commands_in
+from tests.support.federation import Datacenter, federation
+from tests.support.promises import PATIENCE_S
+
+REPAIRS = {
+    Advice("datacenters._link_down", "force-leave"),
+    Advice("datacenters._link_down", "operator federation promote"),
+    Advice("datacenters._replication", "operator federation replicate"),
+}
+INSPECTIONS = {"operator federation status", "status"}
+"""What this file covers, for ``tests/gate/test_advice.py``."""
+PRIMARY_IS_DC1 = 'primary_datacenter = "dc1"'
+
+
+async def lictor(datacenter: Datacenter, *words: str, code: int = 0) -> str:
+    address = datacenter.config.node("server-1").http_endpoint
+    with redirect_stdout(io.StringIO()) as output, redirect_stderr(output):
+        actual = await asyncio.to_thread(main, [*words, "-http-addr", address])
+    assert actual == code, output.getvalue()
+    return output.getvalue()
+
+
+async def problems(datacenter: Datacenter, *causes: str) -> list[dict[str, Any]]:
+    """Wait until exactly these problems are reported, and return them."""
+    deadline = asyncio.get_running_loop().time() + PATIENCE_S
+    while True:
+        found: list[dict[str, Any]] = (await datacenter.get("/v1/mesh/status"))["Troubles"]
+        if tuple(problem["Cause"] for problem in found) == causes:
+            return found
+        assert asyncio.get_running_loop().time() < deadline, found
+        await asyncio.sleep(0.05)
+
+
+def advised(problem: dict[str, Any], command: str) -> list[str]:
+    (words,) = (words for words in commands_in(problem["Remedy"]) if command_name(words) == command)
+    return words
+
+
+async def gauges(datacenter: Datacenter) -> dict[str, float]:
+    text = (await datacenter.request("GET", "/v1/agent/metrics?format=prometheus")).text
+    lines = [line for line in text.splitlines() if line.startswith(("lictor_federation_", "lictor_replication_"))]
+    return {name: float(value) for name, value in map(str.split, lines)}
+
+
+async def test_a_link_that_goes_down_is_reported_until_it_is_removed(tmp_path: Path) -> None:
+    async with federation(tmp_path, settings={"dc2": PRIMARY_IS_DC1}) as fed:
+        dc1, dc2, to_dc1 = fed["dc1"], fed["dc2"], '{remote_datacenter="dc1"}'
+        await problems(dc2)
+        text = await lictor(dc1, "status", "-check")
+        assert "All is well." in text
+        local, remote = (line.split() for line in text.splitlines()[-2:])
+        assert local == ["dc1", "local", "-", "-", "primary", "-"]
+        assert remote[:2] + remote[3:] == ["dc2", "up", "1/1", "replicating", "(primary:", "dc1)", "0.0s"]
+        rows = json.loads(await lictor(dc1, "status", "-json", "-datacenter", "dc2"))["Datacenters"]
+        assert [(row["Name"], row["Link"], row["LagMs"]) for row in rows] == [
+            ("dc2", "local", 0),
+            ("dc1", "up", None),
+        ]
+        values = await gauges(dc2)
+        assert values[f"lictor_federation_link_up{to_dc1}"] == 1
+        assert 0 < values[f"lictor_federation_link_rtt_seconds{to_dc1}"] < 2
+
+        await fed.partition("dc2")
+        values = await gauges(dc2)
+        assert values[f"lictor_federation_link_up{to_dc1}"] == 0
+        assert values[f"lictor_federation_unreachable_servers{to_dc1}"] == 1
+        assert f"lictor_federation_link_rtt_seconds{to_dc1}" not in values
+        text = await lictor(dc1, "status", "-check", code=1)
+        assert "the link from dc1 to datacenter dc2 has been down" in text
+        assert "All is well." not in text
+        response = await dc1.request("GET", "/v1/mesh/status?dc=dc2")
+        assert (response.status, response.text[:27]) == (500, "No path to datacenter 'dc2'")
+
+        (problem,) = await problems(dc2, "link-down")
+        await lictor(dc2, *advised(problem, "operator federation promote"))
+        (problem,) = await problems(dc2, "link-down")
+        assert "primary" not in problem["Text"]
+        await lictor(dc2, *advised(problem, "force-leave"))
+        await problems(dc2)
+        assert (await dc2.get("/v1/mesh/status"))["Datacenters"] == []
+        assert await gauges(dc2) == {}
+
+
+async def test_a_join_that_fails_and_then_replication_that_is_blocked(tmp_path: Path) -> None:
+    async with federation(tmp_path, datacenters=0) as fed:
+        dc1, dc2 = fed.add("dc1"), fed.add("dc2", join="dc1")
+        await dc2.start()
+        (problem,) = await problems(dc2, "wan-join")
+        assert dc1.config.servers()[0].rpc_endpoint in problem["Text"]
+        assert await gauges(dc2) == {"lictor_federation_join_failing": 1}
+        await dc2.put("/v1/config", {"Kind": "service-defaults", "Name": "only-here", "Protocol": "http"})
+        await dc2.stop()
+        dc2.config = replace(dc2.config, primary_datacenter="dc1")
+        await asyncio.gather(dc1.start(), dc2.start())
+
+        (problem,) = await problems(dc1, "replication-blocked")
+        assert await problems(dc2, "replication-blocked") == [problem]
+        assert "only-here" in await lictor(dc1, *advised(problem, "operator federation status"))
+        await lictor(dc1, *advised(problem, "operator federation replicate"))
+        await problems(dc1)
+        await problems(dc2)
+
+
+async def test_a_secondary_without_a_link_is_not_healthy(tmp_path: Path) -> None:
+    async with federation(tmp_path, datacenters=1, settings={"dc1": 'primary_datacenter = "main"'}) as fed:
+        (problem,) = await problems(fed["dc1"], "replication-failing")
+        assert "replication from main to datacenter dc1 is failing, and has never succeeded" in problem["Text"]
+
+
+async def test_why_top_and_status_of_another_datacenter(tmp_path: Path) -> None:
+    async with federation(tmp_path, datacenters=1) as fed:
+        dc1, dc2 = fed["dc1"], fed.add("dc2", servers=3, join="dc1")
+        await dc2.start()
+        await fed.wait_for_mesh()
+        await dc2.put("/v1/agent/service/register", {"Name": "only-in-dc2", "Port": 80})
+        text = await lictor(dc1, "why", "-datacenter", "dc2", "only-in-dc2", "consul", code=CAUSES["sidecar"])
+        assert "only-in-dc2 on server-1 has no running sidecar" in text
+        assert "with -datacenter dc2" in text
+        leader = await dc2.leader()
+        assert f"Leader: {leader.federation.local.node.name}" in await lictor(
+            dc1, "top", "-once", "-datacenter", "dc2"
+        )
+        await dc2.stop(next(name for name, server in dc2.servers.items() if server is not leader))
+        (problem,) = await problems(dc1, "link-degraded")
+        text = await lictor(dc1, *advised(problem, "status"))
+        assert "3 servers" in text
+
+
+async def test_links_are_hidden_from_a_token_that_may_not_read_them(tmp_path: Path) -> None:
+    async with federation(tmp_path, acl=True) as fed:
+        anonymous = await fed["dc1"].get("/v1/mesh/status", token="")
+        assert (anonymous["Datacenters"], anonymous["Healthy"]) == ([], False)
+        remote = await fed["dc1"].get("/v1/mesh/status?dc=dc2", token=fed["dc2"].token)
+        assert [(row["Name"], row["Replication"]) for row in remote["Datacenters"]] == [
+            ("dc2", "primary"),
+            ("dc1", "primary"),
+        ]
+        assert remote["Healthy"]

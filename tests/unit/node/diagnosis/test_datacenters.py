@@ -1,0 +1,28 @@
+"""Which states of replication and joins are problems, and for whom."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from node.diagnosis.datacenters import Datacenters
+from node.mesh.problems import DEGRADED, INFO
+
+
+def problems(own: str, other: str, join_error: str = "", **dc2: Any) -> list[tuple[str, int]]:
+    link = {"Datacenter": other, "State": "up", "Servers": []}
+    federation: Any = {"Datacenter": own, "Server": "server-1", "Links": [link], "JoinError": join_error}
+    status: Any = {"State": "replicating", "PrimaryDatacenter": "dc1", "LagMs": 0} | dc2
+    return [(problem.cause, problem.level) for problem in Datacenters(federation, {"dc2": status}).problems()]
+
+
+@pytest.mark.parametrize(("lag_ms", "is_problem"), [(0, False), (30_000, False), (30_001, True), (None, True)])
+def test_lag_is_a_problem_of_the_secondary_and_its_primary(lag_ms: int | None, is_problem: bool) -> None:
+    expected = [("replication-lag", DEGRADED)] if is_problem else []
+    assert problems("dc2", "dc1", LagMs=lag_ms) == problems("dc1", "dc2", LagMs=lag_ms) == expected
+    assert problems("dc3", "dc2", LagMs=lag_ms) == []
+
+
+def test_a_failing_join_is_only_a_warning_while_the_links_work() -> None:
+    assert problems("dc2", "dc1", "10.1.0.11: connection refused") == [("wan-join", INFO)]
