@@ -1,10 +1,11 @@
-// The HTTP API of the node that served this page.
+// The HTTP API of the node that served this page. Every request is for the selected datacenter.
 //
 //     const rows = await get("/v1/catalog/nodes");
 //     await send("PUT", "/v1/kv/a", "text");                       // an object is sent as JSON
 //     follow("/v1/health/state/any", (rows) => …, page.signal);    // repeats on each change, with blocking queries
 //
 // Build paths with `path`, which escapes user-supplied names: path`/v1/kv/${key}`.
+import { inDatacenter, selected } from "./datacenters/selected.js";
 
 const TOKEN = "lictor-token";
 const WAIT_S = 25;
@@ -119,7 +120,7 @@ async function fetchWithToken(method, url, { signal, body, quiet, missing }) {
     const isRawBody = body === undefined || typeof body === "string" || body instanceof Blob;
     let response;
     try {
-      response = await fetch(url, {
+      response = await fetch(inDatacenter(url), {
         method,
         headers,
         body: isRawBody ? body : JSON.stringify(body),
@@ -138,9 +139,10 @@ async function fetchWithToken(method, url, { signal, body, quiet, missing }) {
     if (response.status === 403 && !quiet) {
       if (secret !== token.get()) continue; // the token has changed since
       const isRevoked = secret && text.includes("ACL not found");
-      if (isRevoked) token.set("");
+      if (isRevoked && !selected) token.set(""); // a token that another datacenter rejects may be valid in this one
       if (isRevoked || (!secret && /permission|token|acl/i.test(text))) {
-        pendingPrompt ??= promptForToken(isRevoked ? "Your token has expired or was deleted." : `API error: ${text}`, method !== "GET").finally(() => (pendingPrompt = null));
+        const rejection = selected ? `Your token is not valid in datacenter ${selected}. Use a global token, or one of that datacenter.` : "Your token has expired or was deleted.";
+        pendingPrompt ??= promptForToken(isRevoked ? rejection : `API error: ${text}`, method !== "GET").finally(() => (pendingPrompt = null));
         if (await pendingPrompt) continue;
       }
     }

@@ -16,6 +16,8 @@
 // An error that `show` throws is shown in place of the content. `go("/ui/keys")` navigates; so do ordinary links.
 // Styles: use the classes of style.css; colours are its custom properties, so both colour schemes work.
 import { access, events, follow, get, setQuorumLost, onTokenNeeded, quorum, token } from "./api.js";
+import { inDatacenter, selected } from "./datacenters/selected.js";
+import { remoteBanner, selector } from "./datacenters/selector.js";
 import { fill, h } from "./dom.js";
 import { confirm, dialog } from "./parts/dialog.js";
 import { field, form } from "./parts/form.js";
@@ -51,7 +53,7 @@ let hasNavigated = false;
 
 /** Navigate to another view. `replace`: do not add a history entry. */
 export function go(to, { replace = false } = {}) {
-  history[replace ? "replaceState" : "pushState"](null, "", to);
+  history[replace ? "replaceState" : "pushState"](null, "", inDatacenter(to));
   return open();
 }
 
@@ -83,11 +85,11 @@ async function open() {
   const actions = h("div", { class: "actions" });
   const parentView = view && !view[2] && VIEWS.find((one) => one[0] === parts[0]);
   const up = parentView && h("a", { class: "up", href: `/ui/${parentView[0]}` }, `← ${parentView[2]}`);
-  fill(main, connectionBanner, quorumBanner, filteredBanner, h("div", { class: "head" }, up, heading, actions), root);
+  fill(main, remoteBanner, connectionBanner, quorumBanner, filteredBanner, h("div", { class: "head" }, up, heading, actions), root);
   const title = (text, ...more) => {
     fill(heading, text);
     fill(actions, more);
-    document.title = `${text} · Lictor`;
+    document.title = [text, selected, "Lictor"].filter(Boolean).join(" · ");
   };
   const wait = setTimeout(() => root.childNodes.length || root.append(loading()), 250);
   const fail = (error) => !signal.aborted && fill(root, failed(error, open));
@@ -145,6 +147,7 @@ fill(
   document.getElementById("side"),
   h("a", { class: "brand", href: "/ui/" }, h("img", { src: "/ui/assets/mark.svg", alt: "", width: 26, height: 26 }), "Lictor"),
   nodeLabel,
+  selector,
   statusLink,
   h("nav", { "aria-label": "Main" }, links),
   h("div", { class: "foot" }, login, theme),
@@ -174,9 +177,19 @@ setTheme(localStorage.getItem("lictor-theme") in THEMES ? localStorage.getItem("
 
 // Connection and access
 
+let isUnreachable = false;
 events.addEventListener("state", ({ detail }) => {
+  isUnreachable = detail.startsWith("No path to datacenter");
+  const [heading, text] = isUnreachable
+    ? [`Datacenter ${selected} is unreachable. `, `Changes will fail, and any data shown is stale. ${detail}.`]
+    : ["Not connected. ", detail];
   connectionBanner.hidden = !detail;
-  fill(connectionBanner, detail && [icon("warning"), h("b", {}, "Not connected. "), `${detail} Trying again…`]);
+  fill(connectionBanner, detail && [icon("warning"), h("b", {}, heading), `${text} Trying again…`]);
+  if (isUnreachable) {
+    statusLink.className = "pulse bad";
+    fill(statusLink, icon("warning"), h("span", {}, "Unreachable"));
+  }
+  showQuorum();
 });
 
 // Mesh status
@@ -196,7 +209,7 @@ onStatus(({ Troubles }) => {
 events.addEventListener("quorum", showQuorum);
 function showQuorum() {
   const text = `This page shows the last known state, because ${quorum.lost}.`;
-  main.classList.toggle("past", Boolean(quorum.lost));
+  main.classList.toggle("past", Boolean(quorum.lost) || isUnreachable);
   quorumBanner.hidden = !quorum.lost;
   if (quorum.lost && !remedy) { // a request failed, so the last status is out of date
     statusLink.className = "pulse bad";
@@ -236,7 +249,7 @@ async function askForToken(reason = "", writing = false) {
         } catch (error) {
           if (error.status !== 404) { // 404: the secret of this node's acl_token_file, which is not a cluster token
             token.set(before);
-            throw error.status === 403 ? new Error("This token is not valid in this cluster.") : error;
+            throw error.status === 403 ? new Error(`This token is not valid in ${selected ? `datacenter ${selected}` : "this cluster"}.`) : error;
           }
         }
         close(true);
@@ -252,7 +265,7 @@ async function askForToken(reason = "", writing = false) {
 onTokenNeeded(askForToken);
 
 const showPlace = () => get("/v1/agent/self", { quiet: true })
-  .then(({ Config }) => fill(nodeLabel, Config.Datacenter, h("span", {}, " · "), Config.NodeName))
+  .then(({ Config }) => fill(nodeLabel, selected && "Through ", Config.Datacenter, h("span", {}, " · "), Config.NodeName))
   .catch(() => fill(nodeLabel, location.host));
 events.addEventListener("token", showPlace);
 showPlace();

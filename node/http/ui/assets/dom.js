@@ -5,7 +5,8 @@
 //
 // Attributes: null, undefined and false omit one, true sets an empty one; `on…` takes a function, `style` an
 // object of custom properties, `data` an object of data attributes. Children: nodes, texts, numbers, lists of them;
-// null, undefined and false are skipped.
+// null, undefined and false are skipped. An `href` that starts with /ui/ stays in the selected datacenter.
+import { inDatacenter } from "./datacenters/selected.js";
 
 const SVG = "http://www.w3.org/2000/svg";
 
@@ -31,6 +32,8 @@ export function set(element, attributes) {
       element.value = value ?? "";
     } else if (value === null || value === undefined || value === false) {
       element.removeAttribute(name);
+    } else if (name === "href" && String(value).startsWith("/ui/")) {
+      element.setAttribute(name, inDatacenter(value));
     } else {
       element.setAttribute(name, value === true ? "" : String(value));
     }

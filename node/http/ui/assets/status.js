@@ -20,8 +20,12 @@ export async function pollStatus(everyS) {
     await follow("/v1/mesh/status", onResponse, polling.signal, { everyS, block: false });
   } catch (error) {
     if (!(error instanceof ApiError)) throw error; // the token lacks permission
+    updates.dispatchEvent(new CustomEvent("refused", { detail: error }));
   }
 }
+
+/** Call `listener` with the ApiError if the status is not available, which ends the polling. */
+export const onStatusError = (listener) => updates.addEventListener("refused", ({ detail }) => listener(detail));
 
 /** Call `listener` with each response, until `signal` is aborted. */
 export function onStatus(listener, signal) {

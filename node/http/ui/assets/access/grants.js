@@ -1,5 +1,6 @@
 // A token's or role's grants: policies, roles, service identities and node identities.
 import { get } from "../api.js";
+import { selected as selectedDatacenter } from "../datacenters/selected.js";
 import { h } from "../dom.js";
 import { picks } from "../editing/picks.js";
 import { tag } from "../parts/badge.js";
@@ -49,7 +50,7 @@ export function grantFields(signal, { roles = false } = {}) {
   const kinds = Object.entries(GRANTS).filter(([field]) => roles || field !== "Roles");
   const fields = new Map(kinds.map(([field, { name, label, noun, free, hint }]) => [field, picks(name, label, { noun, free, hint })]));
   let row = {};
-  let datacenter = "dc1";
+  let datacenter = selectedDatacenter || "dc1";
 
   // Without permission to list the options, the user can still type a name.
   for (const [field, { list }] of kinds) {
@@ -58,7 +59,7 @@ export function grantFields(signal, { roles = false } = {}) {
       .catch(() => {});
   }
   get("/v1/agent/self", { signal, quiet: true })
-    .then(({ Config }) => (datacenter = Config.Datacenter))
+    .then(({ Config }) => (datacenter = selectedDatacenter || Config.Datacenter))
     .catch(() => {});
 
   return {

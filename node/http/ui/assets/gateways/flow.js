@@ -3,6 +3,7 @@
 // A branch is `{ id, head, routes }`. `head` describes the listener, and `routes` are as in /v1/mesh/gateways.
 import { access, path } from "../api.js";
 import { entryLink } from "../configuration/kinds.js";
+import { inDatacenter } from "../datacenters/selected.js";
 import { fill, h } from "../dom.js";
 import { tag } from "../parts/badge.js";
 import { filterBar } from "../parts/filters.js";
@@ -50,7 +51,7 @@ export function flow({ columns, noun }) {
   const element = h("section", { class: "flow-chart", "aria-label": `${columns[0]}s and ${noun}s` }, bar, headings, list);
 
   function searched() {
-    history.replaceState(null, "", `${location.pathname}${search.value ? `?${new URLSearchParams({ q: search.value })}` : ""}`);
+    history.replaceState(null, "", inDatacenter(`${location.pathname}${search.value ? `?${new URLSearchParams({ q: search.value })}` : ""}`));
     draw();
   }
 

@@ -1,4 +1,5 @@
 // Dialogs built on the native <dialog>, which traps and restores focus. Escape closes them.
+import { selected } from "../datacenters/selected.js";
 import { fill, h, uid } from "../dom.js";
 import { icon } from "./icon.js";
 
@@ -23,7 +24,7 @@ export function dialog(title, content, { side = false } = {}) {
       h(
         "header",
         {},
-        h("h2", { id: name }, title),
+        h("h2", { id: name }, title, selected && [" ", h("span", { class: "badge note" }, `in ${selected}`)]),
         h("button", { class: "quiet", type: "button", "aria-label": "Close", onclick: () => close() }, icon("close")),
       ),
       h("div", { class: "body" }, content(close)),

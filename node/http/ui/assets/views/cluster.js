@@ -1,8 +1,11 @@
-// The cluster view: servers and Raft status, the CA, certificates that expire soon, and live events.
+// The cluster view: links to other datacenters, servers and Raft status, the CA, certificates that expire soon, and live events.
+import { datacenterLinks } from "../datacenters/links.js";
+import { selected as selectedDatacenter } from "../datacenters/selected.js";
 import { fill, h } from "../dom.js";
 import { badge, health } from "../parts/badge.js";
 import { ago, count, plural } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
+import { onStatus } from "../status.js";
 
 const EXPIRES_SOON_MS = 12 * 3600 * 1000;
 const EVENTS_MAX = 100;
@@ -15,6 +18,8 @@ export async function show(page) {
   const leaves = h("section", { class: "card" }, h("h2", {}, "Sidecar certificates"));
   const eventList = h("ol", { class: "events", "aria-live": "polite" });
   const events = h("section", { class: "card" }, h("h2", {}, "Events"), eventList);
+  const datacenters = datacenterLinks();
+  onStatus(datacenters.update, page.signal);
   let before = null;
 
   /** Add a line to the event list. */
@@ -22,7 +27,7 @@ export async function show(page) {
     eventList.prepend(h("li", { class: tone }, icon({ good: "check", bad: "cross" }[tone] ?? "info"), h("p", {}, text), ago(Date.now())));
     while (eventList.childElementCount > EVENTS_MAX) eventList.lastChild.remove();
   }
-  addEvent("note", "Changes to servers, checks and the CA appear here as they happen, along with user events.");
+  addEvent("note", "Changes to servers, checks and the CA appear here as they happen", selectedDatacenter ? `. User events appear only in the UI of an agent in ${selectedDatacenter}.` : ", along with user events.");
 
   function drawServers(state) {
     const all = Object.values(state.Servers).sort((a, b) => (a.Name < b.Name ? -1 : 1));
@@ -44,7 +49,7 @@ export async function show(page) {
 
   await Promise.all([
     page.follow("/v1/operator/autopilot/state", (state) => {
-      if (!summary.isConnected) fill(page.root, summary, servers, h("div", { class: "cards halves" }, events, h("div", { class: "view" }, roots, leaves)));
+      if (!summary.isConnected) fill(page.root, summary, datacenters.element, servers, h("div", { class: "cards halves" }, events, h("div", { class: "view" }, roots, leaves)));
       drawServers(state);
     }, { everyS: 2 }),
     page.follow("/v1/connect/ca/roots", withPrevious((old, now) => {
@@ -57,7 +62,7 @@ export async function show(page) {
       for (const check of now) if (old && !then.has(name(check))) addEvent("bad", h("b", { dir: "auto" }, check.ServiceID || check.Node), " is failing: ", h("span", { dir: "auto" }, check.Name));
       for (const check of old ?? []) if (!current.has(name(check))) addEvent("good", h("b", { dir: "auto" }, check.ServiceID || check.Node), " has recovered: ", h("span", { dir: "auto" }, check.Name));
     })),
-    page.follow("/v1/event/list", withPrevious((old, now) => {
+    !selectedDatacenter && page.follow("/v1/event/list", withPrevious((old, now) => {
       const then = new Set(old?.map((one) => one.ID));
       for (const one of now) if (old && !then.has(one.ID)) addEvent("note", "Event ", h("b", { dir: "auto" }, one.Name), one.Payload && h("code", { dir: "auto" }, ` ${decoded(one.Payload)}`));
     })),

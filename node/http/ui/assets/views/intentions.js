@@ -1,5 +1,6 @@
 // The intentions view: a matrix and a list, both editable.
 import { get } from "../api.js";
+import { selected as selectedDatacenter } from "../datacenters/selected.js";
 import { fill, h } from "../dom.js";
 import { ANY, PAIR, decider, effect } from "../intentions/decide.js";
 import { edit, pairOf } from "../intentions/editor.js";
@@ -91,8 +92,9 @@ export async function show(page) {
   }
   choose(mode);
 
-  get("/v1/agent/self", { signal: page.signal, quiet: true })
-    .then(({ DebugConfig }) => ((state.byDefault = DebugConfig.DefaultIntentionPolicy ?? "deny"), draw()))
+  // The agent's own settings do not apply in another datacenter.
+  get(selectedDatacenter ? "/v1/mesh/status" : "/v1/agent/self", { signal: page.signal, quiet: true })
+    .then((found) => ((state.byDefault = (found.DebugConfig ?? found).DefaultIntentionPolicy ?? "deny"), draw()))
     .catch(() => {});
   get("/v1/catalog/services", { signal: page.signal, quiet: true })
     .then((names) => (state.names = Object.keys(names)))

@@ -1,5 +1,6 @@
 // The live mesh view: calls between services, with their rates, latencies and rejections.
 import { access } from "../api.js";
+import { inDatacenter } from "../datacenters/selected.js";
 import { fill, h, uid } from "../dom.js";
 import { busiest, compose, isGroup } from "../mesh/compose.js";
 import { cards } from "../mesh/cards.js";
@@ -70,7 +71,7 @@ export async function show(page) {
     if (state.focus) query.set("focus", state.focus);
     if (state.selected) query.set("pick", state.selected);
     if (state.list) query.set("as", "list");
-    history.replaceState(null, "", `/ui/mesh${query.size ? `?${query}` : ""}`);
+    history.replaceState(null, "", inDatacenter(`/ui/mesh${query.size ? `?${query}` : ""}`));
     draw();
   }
 

@@ -1,5 +1,6 @@
 // The node list: hosts that run an agent, and external nodes.
 import { get, path } from "../api.js";
+import { selected as selectedDatacenter } from "../datacenters/selected.js";
 import { h } from "../dom.js";
 import { badge, health, tag } from "../parts/badge.js";
 import { plural } from "../parts/format.js";
@@ -44,9 +45,13 @@ export async function show(page) {
     );
   }
 
-  get("/v1/agent/members", { signal: page.signal, quiet: true })
-    .then((members) => {
-      servers = new Set(members.filter((one) => one.Tags.role === "consul").map((one) => one.Name));
+  const options = { signal: page.signal, quiet: true };
+  const serverNames = selectedDatacenter
+    ? get("/v1/catalog/service/consul", options).then((rows) => rows.map((one) => one.Node))
+    : get("/v1/agent/members", options).then((members) => members.filter((one) => one.Tags.role === "consul").map((one) => one.Name));
+  serverNames
+    .then((names) => {
+      servers = new Set(names);
       draw();
     })
     .catch(() => {}); // only the server badges depend on this
