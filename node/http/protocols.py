@@ -30,7 +30,7 @@ GATEWAYS = {API_GATEWAY.name: "http", INGRESS_GATEWAY.name: "tcp"}
 Entries = Mapping[tuple[str, str], Mapping[str, Any]]
 
 
-async def require_http(ctx: Context, *changes: Any) -> None:
+async def validate_protocols(ctx: Context, *changes: Any) -> None:
     """Reject commands that would leave an HTTP-only feature on a non-HTTP service. Raises BadRequest."""
     if not any(map(_can_violate, changes)):
         return

@@ -14,7 +14,7 @@ from node.http.body import Body
 from node.http.context import CONTEXT, REQUEST_BODY, Context
 from node.http.entry_limits import require_within_limits
 from node.http.errors import BadRequest, HttpError
-from node.http.protocols import require_http
+from node.http.protocols import validate_protocols
 from node.http.write_permissions import authorize_command
 from node.input.consul_json import BadJson, loads
 from raftstate.model.input_warnings import warn
@@ -42,7 +42,7 @@ async def write(ctx: Context, request: web.Request, command: Any) -> Any:
     if ctx.access is not None:
         await authorize_command(ctx, request, command)
     await require_within_limits(ctx, command)
-    await require_http(ctx, command)
+    await validate_protocols(ctx, command)
     command = await with_sealed_keys(ctx.backend, command)
     return (await ctx.unfiltered.apply(command, request_id=request_id(request))).unwrap()
 

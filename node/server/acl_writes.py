@@ -23,7 +23,7 @@ from node.backend import Applied, Backend
 from node.errors import BadRequest, Refused
 from node.host.text_files import NotText, read_text
 from node.operator_rpcs import OpenSecrets, Outcome, WriteAcl, call_operator
-from node.server.token_secrets import TokenSecrets, method_name, query_name
+from node.server.token_secrets import TokenSecrets, auth_method_secret_name, query_name
 from raftstate.acl import WRITE
 from raftstate.state import commands as c
 
@@ -64,7 +64,7 @@ def _with_secret(command: AclCommand, secret: str, secrets: TokenSecrets) -> Acl
             sealed = secrets.seal(query_name(query.id), secret)
             return replace(command, query=replace(query, token_hash=hash_secret(secret), sealed_token=sealed))
         case c.UpsertAuthMethod(method=method):
-            sealed = secrets.seal(method_name(method.name), secret)
+            sealed = secrets.seal(auth_method_secret_name(method.name), secret)
             return replace(command, method=replace(method, sealed_secret=sealed))
     raise BadRequest("acl.write: the secret does not match the token being written")
 

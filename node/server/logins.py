@@ -29,7 +29,7 @@ from node.login.claims import Identity, identity_of
 from node.login.kubernetes import ApiServer
 from node.login.provider import Provider
 from node.operator_rpcs import Login, LoginCallback, LoginUrl, Logout, NewToken
-from node.server.token_secrets import TokenSecrets, method_name
+from node.server.token_secrets import TokenSecrets, auth_method_secret_name
 from raftstate.clock import utc_now
 from raftstate.model.acl import Policy, Role, Token
 from raftstate.model.auth_method import GLOBAL, JWT, KUBERNETES, OIDC, AuthMethod, BindingRule
@@ -155,7 +155,7 @@ class Logins:
         return result.decode(AuthMethod)
 
     def _secret_of(self, method: AuthMethod) -> str:
-        name = method_name(method.name)
+        name = auth_method_secret_name(method.name)
         return self._secrets.open({name: method.sealed_secret}).get(name, "")
 
     def _check_locality(self, method: AuthMethod) -> None:

@@ -3,7 +3,7 @@
 A token is looked up by its secret's hash; the encrypted secret is only needed to show it to callers who may write
 tokens. AES-SIV (RFC 5297) is deterministic, so a retried write is identical to the first attempt. The name of the
 secret's owner is authenticated with it: a token's accessor ID, the `query_name` of a prepared query, or the
-`method_name` of an auth method.
+`auth_method_secret_name` of an auth method.
 """
 
 from __future__ import annotations
@@ -59,6 +59,6 @@ def query_name(id: str) -> str:
     return f"query/{id}"
 
 
-def method_name(name: str) -> str:
+def auth_method_secret_name(name: str) -> str:
     """Return the name under which the client secret of an auth method is encrypted."""
     return f"auth-method/{name}"

@@ -49,7 +49,7 @@ class Rejections:
         """The resources that Envoy currently rejects, with its error messages."""
         self.count = 0
         """How many resources Envoy has rejected."""
-        self.before: CallerAccess | None = None
+        self.resumed_access: CallerAccess | None = None
         """The permissions behind the resources that Envoy kept from an earlier stream; None if they are unknown."""
         self._unacknowledged: dict[Key, dict[str, _SentResource]] = {}
         """By type and nonce: resources that are awaiting an ACK or NACK."""
@@ -147,7 +147,7 @@ class Rejections:
             return accepted_version is None or accepted_version.resource != resource
         if accepted_version is not None and accepted_version.access is None:
             return False
-        before = self.before if accepted_version is None else accepted_version.access
+        before = self.resumed_access if accepted_version is None else accepted_version.access
         return before is None or access is None or access.revokes_from(before, Caller(_service(key), ""))
 
     def apply_fallbacks(self, resources: Resources) -> None:

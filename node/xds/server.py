@@ -404,7 +404,7 @@ class _Stream:
                 services, allows_unnamed = self._session.callers
                 known.watch(services, all_services=allows_unnamed)
                 callers = known.instances(), known.services()
-                if not self._session.has_callers(*callers):
+                if not self._session.callers_unchanged(*callers):
                     await self._compile(self._session.update_callers, *callers)
                 responses = self._session.responses()
                 deadline = self._session.next_deadline

@@ -162,7 +162,7 @@ class Session:
         self._compile()
         return bool(self._resources)
 
-    def has_callers(self, instances: Mapping[str, Sequence[str]], services: Sequence[str]) -> bool:
+    def callers_unchanged(self, instances: Mapping[str, Sequence[str]], services: Sequence[str]) -> bool:
         """Whether :meth:`update_callers` would change nothing."""
         return (instances, services) == (self._instances, self._services)
 
@@ -171,7 +171,7 @@ class Session:
 
         Returns whether there may be something to send.
         """
-        if self.has_callers(instances, services):
+        if self.callers_unchanged(instances, services):
             return False
         self._instances, self._services = instances, services
         self._compile()
@@ -192,7 +192,7 @@ class Session:
         self._callers = self._access.services(), self._access.allows_unnamed
         self._chains.update(self._access, self._instances, self._services)
         if self._chains.access_unchanged:
-            self._rejections.before, self._chains.access_unchanged = self._access, False
+            self._rejections.resumed_access, self._chains.access_unchanged = self._access, False
         untracked: set[str] = set()
         if self._check_address is not None:
             untracked = self._withdrawn_endpoints.update(snapshot, self._clock())
@@ -200,7 +200,7 @@ class Session:
         before = self._versions.get(types.CLUSTER, {})
         self._build_resources()
         after = self._versions[types.CLUSTER]
-        # Calls through a replaced cluster continue, and the new cluster's health checks do not close them.
+        # Calls through a replaced cluster stay open, but are untracked: the new cluster cannot close them.
         untracked |= {upstream_of(name) for name in before.keys() & after.keys() if before[name] != after[name]}
         self._mark_untracked(untracked)
         self._compare_initial_versions()
@@ -221,7 +221,9 @@ class Session:
             )
 
     def _mark_untracked(self, upstreams: set[str]) -> None:
-        upstreams = upstreams & self._withdrawn_endpoints.checked  # the others always close all their calls together
+        """Mark upstreams as untracked: they have calls that failing an instance's health check would not close."""
+        # Upstreams without health checks need no mark, because their calls are never closed per instance.
+        upstreams = upstreams & self._withdrawn_endpoints.checked
         if not upstreams <= self._generations.untracked:
             self._generations.untracked |= upstreams
             self._build_resources()
@@ -302,7 +304,7 @@ class Session:
         return responses
 
     def _deny_early(self) -> list[Any]:
-        """Return the responses with :mod:`node.xds.early_denials`, which the regular ones then replace."""
+        """Return the responses that push temporary deny filters (:mod:`node.xds.early_denials`) before the rest."""
         if self._snapshot is None or not (filters := self._early_denials.take(self._snapshot)):
             return []
         url = types.EXTENSION

@@ -32,12 +32,12 @@ class Role(ABC):
     def mirrored(self) -> tuple[MirrorCounts, ...]:
         """Return the outcomes of the requests that the role has mirrored, by target service."""
 
-    def admissions(self) -> Iterable[InboundCalls]:
+    def inbound_handlers(self) -> Iterable[InboundCalls]:
         """Return the inbound handler of each service to which the role forwards calls from the mesh."""
         return ()
 
     def drain(self) -> None:  # noqa: B027 - optional
-        """Stop accepting work that does not arrive through :meth:`admissions` or an upstream."""
+        """Stop accepting work that does not arrive through :meth:`inbound_handlers` or an upstream."""
 
     async def close(self) -> None:  # noqa: B027 - optional
         """Close what the role itself has opened. Idempotent."""

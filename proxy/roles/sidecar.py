@@ -57,7 +57,7 @@ class SidecarRole(Role):
     def mirrored(self) -> tuple[MirrorCounts, ...]:
         return self.inbound.service.mirrored()
 
-    def admissions(self) -> Iterable[InboundCalls]:
+    def inbound_handlers(self) -> Iterable[InboundCalls]:
         return (self.inbound,)
 
     def drain(self) -> None:

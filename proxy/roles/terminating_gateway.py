@@ -142,7 +142,7 @@ class TerminatingGatewayRole(Role):
         """Yield the services for which an attribute is true. The filter runs in C, for speed."""
         return filter(attrgetter(attribute), self._services.values())
 
-    def admissions(self) -> Iterable[InboundCalls]:
+    def inbound_handlers(self) -> Iterable[InboundCalls]:
         return list(map(attrgetter("calls"), (*self._services.values(), *self._removed)))
 
     def limiters(self) -> Iterator[RequestLimiter]:

@@ -51,6 +51,6 @@ def register_gauges(context: ProxyContext, roles: Roles, mesh: MeshListener, rea
 
 
 def _http_counters(context: ProxyContext, roles: Roles) -> Iterator[tuple[Labels, HttpCounters]]:
-    for calls in roles.admissions():
-        yield from calls.service.traffic.http_counters()
+    for handler in roles.inbound_handlers():
+        yield from handler.service.traffic.http_counters()
     yield from context.upstreams.http_counters()

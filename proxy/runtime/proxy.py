@@ -189,7 +189,7 @@ class Proxy:
         await context.telemetry.flush_spans()
         self._closed.set()
         await context.tasks.close()
-        for calls in self.roles.admissions():  # after the tasks, one of which may just have connected
+        for calls in self.roles.inbound_handlers():  # after the tasks, one of which may just have connected
             calls.close()
         context.telemetry.close_log()
         await asyncio.sleep(0)  # sockets are closed on the loop's next turn
@@ -236,7 +236,7 @@ class Proxy:
     def tap(self, taps: Sequence[Tap], on_call: OnCall) -> None:
         """Pass the inbound and ingress calls that match one of ``taps`` to ``on_call``, replacing earlier taps."""
         self.context.telemetry.tap(taps, on_call)
-        for calls in self.roles.admissions():
+        for calls in self.roles.inbound_handlers():
             calls.service.observe(self.context.telemetry.inbound)
         self.upstreams.observe_ingress()
 

@@ -50,7 +50,7 @@ class Roles:
 
     def tick(self, now: float, *, sweep: bool) -> None:
         """Run timers, once a second. ``sweep``: also clean up, and retry the ports that could not be opened."""
-        for calls in self._active_admissions():
+        for calls in self._active_inbound_handlers():
             calls.tick(now)
         for role in self._all:
             role.tick(now, sweep=sweep)
@@ -62,18 +62,18 @@ class Roles:
         """Return the outcomes of mirrored requests, by target service."""
         return merged_mirror_counts(item for role in self._all for item in role.mirrored())
 
-    def admissions(self) -> list[InboundCalls]:
-        """Return the admission control of each service that receives calls from the mesh."""
-        return list(chain.from_iterable(role.admissions() for role in self._all))
+    def inbound_handlers(self) -> list[InboundCalls]:
+        """Return the inbound handler of each service that receives calls from the mesh."""
+        return list(chain.from_iterable(role.inbound_handlers() for role in self._all))
 
-    def _active_admissions(self) -> Iterator[InboundCalls]:
+    def _active_inbound_handlers(self) -> Iterator[InboundCalls]:
         """Yield the admission control of the app, and of each external service that has been called."""
-        yield from self.sidecar.admissions()
-        yield from filter(attrgetter("was_called"), self.terminating.admissions())
+        yield from self.sidecar.inbound_handlers()
+        yield from filter(attrgetter("was_called"), self.terminating.inbound_handlers())
 
     def inbound_call_count(self) -> int:
         """Return the number of calls from the mesh that are in flight."""
-        return sum(len(calls.live.all) for calls in self._active_admissions())
+        return sum(len(calls.live.all) for calls in self._active_inbound_handlers())
 
     def live_calls(self) -> int:
         """Return the number of calls in flight, in both directions."""
@@ -83,7 +83,7 @@ class Roles:
         """Return the merged report of all roles."""
         ports = self._context.ports
         inbound_failures = tuple(
-            failure for calls in self._active_admissions() for failure in calls.service.traffic.failures()
+            failure for calls in self._active_inbound_handlers() for failure in calls.service.traffic.failures()
         )
         own_report = ProxyReport(
             error="; ".join(ports.errors),
@@ -112,7 +112,7 @@ class Roles:
 
     def drain(self) -> None:
         """Admit no more calls from the mesh."""
-        for calls in self.admissions():
+        for calls in self.inbound_handlers():
             calls.drain()
         for role in self._all:
             role.drain()

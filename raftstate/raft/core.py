@@ -99,7 +99,7 @@ class RaftCore(SnapshotTransfer):
 
     def tick(self) -> None:
         """Run the timers that are due. Call it at `next_deadline`; calling earlier or later is harmless."""
-        now = self.enter()
+        now = self.activate_clock()
         if not self.is_leader:
             self._tick_follower(now)
             return
@@ -136,7 +136,7 @@ class RaftCore(SnapshotTransfer):
 
     def receive(self, peer: str, message: Message) -> None:
         """Handle a message from the server `peer`, whose name the transport has authenticated."""
-        now = self.enter()
+        now = self.activate_clock()
         match message:
             case AppendEntries():
                 self._on_append(peer, message, now)
@@ -195,9 +195,9 @@ class RaftCore(SnapshotTransfer):
         """Return the messages to send. `Outbox` specifies when each may be sent."""
         if self.is_leader:
             if self._reads is not None and self._reads.wants_round:
-                self._send_heartbeats(self.enter())
+                self._send_heartbeats(self.activate_clock())
             if self._has_new_entries:
-                self.enter()
+                self.activate_clock()
                 self._send_appends()
         out = Outbox(self._send_now, self._send_after_sync, self.term)
         self._send_now, self._send_after_sync = [], []
@@ -205,7 +205,7 @@ class RaftCore(SnapshotTransfer):
 
     def synced(self, term: int) -> None:
         """Record that the journal is synced up to the point at which an Outbox of this `term` was taken."""
-        self.enter()
+        self.activate_clock()
         if term == self.term and self.voted_for == self.id:
             self._count_vote(self.id)
         if self.is_leader:
@@ -223,7 +223,7 @@ class RaftCore(SnapshotTransfer):
 
         Raises NotLeader, or MembershipRefused if another change is in progress or this one is not allowed.
         """
-        self.enter()
+        self.activate_clock()
         self.require_leader()
         if not self.membership_committed:
             raise MembershipRefused("another membership change is still in progress: wait for it and try again")
@@ -273,7 +273,7 @@ class RaftCore(SnapshotTransfer):
 
         `done(None)` is called once this server is no longer the leader. Raises NotLeader or TransferFailed.
         """
-        now = self.enter()
+        now = self.activate_clock()
         self.require_leader()
         others = [server for server in self.members.voters if server != self.id]
         if self._transfer is not None:
@@ -329,7 +329,7 @@ class RaftCore(SnapshotTransfer):
 
         With `lease`, a valid lease avoids the quorum round. Raises NotLeader.
         """
-        self.enter()
+        self.activate_clock()
         self.require_leader()
 
         def confirmed(index: int | None) -> None:

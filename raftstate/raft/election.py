@@ -54,8 +54,8 @@ class Election(SyncObjAdapter):
         self._min_timeout_s = self.config.election_timeout_min_s
         self._max_timeout_s = self.config.election_timeout_max_s
         for command, index, term in self.entries(base.index + 1, len(deps.log)):
-            self._adopt_setting(index, term, command)
-        now = self.enter()
+            self._apply_cluster_config(index, term, command)
+        now = self.activate_clock()
         # Just before a crash, this server may have promised a leader not to vote, unless the server is new.
         since = now if deps.data_dir_locked_at is None else min(now, deps.data_dir_locked_at)
         self._heard_at = since if self.term or self.first_index else NEVER
@@ -76,7 +76,7 @@ class Election(SyncObjAdapter):
         """Id of the cluster that this server belongs to; empty until it has one."""
         return self.cluster_ids.value
 
-    def _adopt_setting(self, index: int, term: int, command: bytes) -> None:
+    def _apply_cluster_config(self, index: int, term: int, command: bytes) -> None:
         """Apply a newly appended entry's membership or cluster ID, if it has one."""
         if command[:1] == CLUSTER_ID:
             self.cluster_ids.set(index, term, command[1:].decode())

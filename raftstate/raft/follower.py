@@ -83,9 +83,9 @@ class FollowerReplication(Election):
                 continue
             if local_term is not None:
                 self._truncate(index)
-                self._truncate_settings(index)
+                self._truncate_cluster_config(index)
             self.log.add(command, index, term)
-            self._adopt_setting(index, term, command)
+            self._apply_cluster_config(index, term, command)
         match = max(match, first)
         self._follow_commit(min(message.commit, match), leader_commit=message.commit)
         self._send_after_sync.append((peer, AppendReply(self.term, message.round, True, match)))
@@ -100,7 +100,7 @@ class FollowerReplication(Election):
             index -= 1
         return max(index, self.first_index)
 
-    def _truncate_settings(self, start: int) -> None:
+    def _truncate_cluster_config(self, start: int) -> None:
         self.cluster_ids.truncate(start)
         self.memberships.truncate(start)
 
@@ -116,7 +116,7 @@ class FollowerReplication(Election):
         count = min(self.commit - self.applied, self.config.apply_batch)
         if count <= 0 or self._installing:
             return False
-        self.enter()
+        self.activate_clock()
         size = 0
         for command, index, term in self.entries(self.applied + 1, count):
             size += len(command)

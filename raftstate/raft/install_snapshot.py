@@ -217,7 +217,7 @@ class SnapshotTransfer(Replication):
 
     def installed(self) -> None:
         """Record that the driver has made the snapshot durable and restored the state machine from it."""
-        self.enter()
+        self.activate_clock()
         install = self._install
         assert install is not None
         self._install, self._installing = None, False
@@ -242,7 +242,7 @@ class SnapshotTransfer(Replication):
 
     def compact(self, index: int) -> None:
         """Drop the log up to `index`, which a durable snapshot now covers, except for `trailing_entries`."""
-        self.enter()
+        self.activate_clock()
         self.snapshot_wanted = False
         if index <= self.first_index:
             return  # a newer snapshot from the leader was installed while this one was being written

@@ -113,7 +113,7 @@ class SyncObjAdapter(SyncObj):  # type: ignore[misc]
         self._rng = rng
         self._min_timeout_s, self._max_timeout_s = 1.0, 2.0
         conf = SyncObjConf(autoTick=False, journalFile=log, pollerType="select", commandsQueueSize=1)
-        self.enter()
+        self.activate_clock()
         super().__init__(Node(server), [], conf, nodeClass=Node, transport=_NoTransport())
         self._SyncObj__raftLastApplied = applied
         # Unlike pysyncobj's, the journal's commit index is recorded along with the entries it covers (like etcd's
@@ -121,7 +121,7 @@ class SyncObjAdapter(SyncObj):  # type: ignore[misc]
         stored_commit = log.getRaftCommitIndex()
         self._SyncObj__raftCommitIndex = max(applied, min(stored_commit, self.last_index) if stored_commit > 1 else 0)
 
-    def enter(self) -> float:
+    def activate_clock(self) -> float:
         """Make this core's clock the one that pysyncobj reads; return the time."""
         global _current_clock
         _current_clock = self._clock

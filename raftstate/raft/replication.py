@@ -47,7 +47,7 @@ class Replication(FollowerReplication):
 
         Raises NotLeader, TooBusy or CommandTooLarge, in which case nothing was proposed.
         """
-        self.enter()
+        self.activate_clock()
         self.require_leader()
         size = len(command)
         if size > self.config.command_bytes_max:
@@ -65,7 +65,7 @@ class Replication(FollowerReplication):
 
     def propose_restore(self, payload: bytes, done: ProposeDone) -> int:
         """Put a step of a restore in the log (`restore.py`). Raises NotLeader."""
-        self.enter()
+        self.activate_clock()
         self.require_leader()
         return self._propose(RESTORE + payload, done)
 
@@ -274,7 +274,7 @@ class Replication(FollowerReplication):
 
         All reads requested before the next round begins share it. Raises NotLeader.
         """
-        self.enter()
+        self.activate_clock()
         self.require_leader()
         if self.commit < self.noop_index:
             self._early_reads.append(done)
@@ -286,7 +286,7 @@ class Replication(FollowerReplication):
 
     def lease_valid(self) -> bool:
         """Whether no other leader can exist at this moment, and everything ever acknowledged is committed here."""
-        now = self.enter()
+        now = self.activate_clock()
         if not self.is_leader or self.commit < self.noop_index or self._lease_revoked:
             return False
         if self.members.voters == (self.id,):
@@ -315,7 +315,7 @@ class Replication(FollowerReplication):
 
     def propose_cluster_id(self, cluster_id: str, done: ProposeDone) -> None:
         """Assign an ID to a cluster that has none. Raises NotLeader."""
-        self.enter()
+        self.activate_clock()
         self.require_leader()
         index = self._propose(CLUSTER_ID + cluster_id.encode(), done)
         self.cluster_ids.set(index, self.term, cluster_id)
@@ -323,7 +323,7 @@ class Replication(FollowerReplication):
     def _append_forced_settings(self) -> None:
         """Append the settings that an operator forced, as the first entries of a new term."""
         for command in (CLUSTER_ID + self.cluster_id.encode(), MEMBERS + encode_members(self.members)):
-            self._adopt_setting(self._append_own(command), self.term, command)
+            self._apply_cluster_config(self._append_own(command), self.term, command)
 
     def _track_members(self) -> None:
         """Track the progress of exactly the other current members."""

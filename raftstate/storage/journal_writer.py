@@ -118,7 +118,7 @@ class Writer:
                     self._close_previous()
                 self._bytes += len(data)
                 self._mark_durable(on_durable)
-                self._mark_synced(commit_index)
+                self._write_sync_marker(commit_index)
                 self._remove_old()
             except OSError as error:
                 raise self._fail(error) from error
@@ -158,7 +158,7 @@ class Writer:
         if self.failed is not None or self._file is None:
             return
         try:
-            self._mark_synced(durable_commit_index)
+            self._write_sync_marker(durable_commit_index)
         except OSError as error:
             raise self._fail(error) from error
 
@@ -167,7 +167,7 @@ class Writer:
         self._unmarked = True
         on_durable()
 
-    def _mark_synced(self, durable_commit_index: int) -> None:
+    def _write_sync_marker(self, durable_commit_index: int) -> None:
         # The marker is not synced: it reaches the disk with the next group or when the kernel writes back.
         sync_marker = self._due_sync_marker(durable_commit_index)
         if sync_marker:

@@ -79,7 +79,7 @@ class TruncatesMatching(RaftCore):
         matches = message.term >= self.term and self.term_at(message.prev_index) == message.prev_term
         if matches and self.first_index <= message.prev_index < self.last_index:
             self._SyncObj__deleteEntriesFrom(message.prev_index + 1)
-            self._truncate_settings(message.prev_index + 1)
+            self._truncate_cluster_config(message.prev_index + 1)
         super()._on_append(peer, message, now)
 
 
@@ -164,7 +164,7 @@ class ReadsWithoutRound(RaftCore):
 class KeepsMembershipAfterTruncation(RaftCore):
     """A membership entry that was taken back still counts."""
 
-    def _truncate_settings(self, start: int) -> None: ...
+    def _truncate_cluster_config(self, start: int) -> None: ...
 
 
 class SnapshotsAmidRestore(LogRestore):

@@ -14,7 +14,7 @@ from aiohttp import web
 from node.acl_tokens import caller_token
 from node.certificate_keys import changed_secrets, with_sealed_keys
 from node.http.context import COMMAND, FILTER, Context, Routes
-from node.http.endpoints.acl.families import DISABLED, policy_names
+from node.http.endpoints.acl.crud import DISABLED, policy_names
 from node.http.endpoints.acl.shapes import PolicyBody, RoleBody, policy_from_body, role_from_body
 from node.http.endpoints.config import checked_entry
 from node.http.endpoints.intentions import IntentionBody, prepare_intention
@@ -22,7 +22,7 @@ from node.http.endpoints.kv import check_writable, decoded_value
 from node.http.entry_limits import require_within_limits
 from node.http.errors import BadRequest, HttpError
 from node.http.ids import new_id, uuid_of
-from node.http.protocols import require_http
+from node.http.protocols import validate_protocols
 from node.http.redaction import without_private_keys
 from node.http.respond import json_response
 from node.http.write_permissions import authorize_command
@@ -121,7 +121,7 @@ async def _authorized_batch(ctx: Context, request: web.Request) -> c.Batch:
     if ctx.access is not None:
         await authorize_command(ctx, request, command)
     await require_within_limits(ctx, *(change.command for change in command.changes))
-    await require_http(ctx, *(change.command for change in command.changes))
+    await validate_protocols(ctx, *(change.command for change in command.changes))
     return command
 
 

@@ -9,7 +9,7 @@ from aiohttp import web
 
 from node import replication_rpcs as rpcs
 from node.http.context import ACL_READ, ACL_WRITE, OPEN, OPERATOR_WRITE, Context, Routes
-from node.http.endpoints.acl.families import DISABLED
+from node.http.endpoints.acl.crud import DISABLED
 from node.http.errors import HttpError
 from node.http.options import query_bool
 from node.http.reading import query_response, read

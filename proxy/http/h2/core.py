@@ -44,7 +44,6 @@ from proxy.http.h2.frames import (
     GOAWAY,
     HEADERS,
     INITIAL_WINDOW,
-    LAST_STREAM_ID,
     PADDED,
     PING,
     PREFACE,
@@ -53,14 +52,15 @@ from proxy.http.h2.frames import (
     PUSH_PROMISE,
     RST_STREAM,
     SETTINGS,
+    STREAM_ID_MAX,
     STREAMS_MAX,
     TABLE_SIZE,
     WINDOW_UPDATE,
     check_dependency,
     frame_size_error,
     goaway,
-    number_at,
     protocol_error,
+    uint32_at,
     without_padding,
 )
 from proxy.http.h2.hpack import Decoder
@@ -140,7 +140,7 @@ class Http2Core(FrameSender):
                 start = at + 9
                 if available - start < size:
                     break
-                stream_id = number_at(data, at + 5) & LAST_STREAM_ID
+                stream_id = uint32_at(data, at + 5) & STREAM_ID_MAX
                 kind, flags = data[at + 3], data[at + 4]
                 at = start + size
                 try:
@@ -197,13 +197,13 @@ class Http2Core(FrameSender):
             elif len(payload) < 8:
                 raise frame_size_error("GOAWAY is shorter than 8 bytes")
             else:
-                events.append(GoAwayReceived(number_at(payload, 0) & LAST_STREAM_ID))
+                events.append(GoAwayReceived(uint32_at(payload, 0) & STREAM_ID_MAX))
         # Unknown frame types are ignored (section 5.5).
 
     def _fail_stream(self, kind: int, stream_id: int, size: int, error: StreamError, events: list[Event]) -> None:
         """Reset only the stream affected by a stream error (section 5.4.2)."""
         if kind == DATA:
-            self._return_to_connection(size)
+            self._replenish_connection_window(size)
         events.append(StreamReset(stream_id, error.code, str(error)))
         self._send_reset(stream_id, error.code)
 
@@ -226,7 +226,7 @@ class Http2Core(FrameSender):
             if stream is None and self._is_idle(stream_id):
                 raise protocol_error("DATA on an idle stream")
             # The frame was in flight when the stream was reset, or it violates the protocol. Either way, drop it.
-            self._return_to_connection(flow_bytes)
+            self._replenish_connection_window(flow_bytes)
             self._reset_closed_stream(stream_id, events)
             return
         stream.consume(flow_bytes)
@@ -355,7 +355,7 @@ class Http2Core(FrameSender):
             raise protocol_error("RST_STREAM on an idle stream")
         if self._streams.pop(stream_id, None) is not None:
             self._resets.add(stream_id, by_us=False)
-            events.append(StreamReset(stream_id, number_at(payload, 0)))
+            events.append(StreamReset(stream_id, uint32_at(payload, 0)))
 
     def _on_priority(self, stream_id: int, payload: bytes) -> None:
         if not stream_id:
@@ -371,7 +371,7 @@ class Http2Core(FrameSender):
     def _on_window_update(self, stream_id: int, payload: bytes, events: list[Event]) -> None:
         if len(payload) != 4:
             raise frame_size_error("WINDOW_UPDATE must be 4 bytes long")
-        size = number_at(payload, 0) & WINDOW_MAX
+        size = uint32_at(payload, 0) & WINDOW_MAX
         if not stream_id:
             if not size:
                 raise protocol_error("WINDOW_UPDATE with a zero increment")
@@ -402,7 +402,7 @@ class Http2Core(FrameSender):
             raise frame_size_error("SETTINGS whose length is not a multiple of six")
         before = self._peer_window
         for at in range(0, len(payload), 6):
-            self._apply_setting((payload[at] << 8) | payload[at + 1], number_at(payload, at + 2))
+            self._apply_setting((payload[at] << 8) | payload[at + 1], uint32_at(payload, at + 2))
         self._settings_received = True
         delta = self._peer_window - before
         if delta:

@@ -15,7 +15,7 @@ from proxy.http.h2.errors import Http2Error
 from proxy.http.h2.events import Event
 from proxy.http.h2.exchange import StreamPeer
 from proxy.http.h2.fields import FieldList
-from proxy.http.h2.frames import LAST_STREAM_ID, goaway
+from proxy.http.h2.frames import STREAM_ID_MAX, goaway
 from proxy.http.h2.window_growth import GROWTH_RTT_S_MIN, WindowGrowth
 from proxy.mux.flow import MemoryBudget
 from proxy.net.channel import NO_PEER, Channel, Data
@@ -156,7 +156,7 @@ class Http2Endpoint(StreamPeer):
         if not self.closed:
             self.core.reset(stream_id, code)
 
-    def go_away(self, error: ErrorCodes = ErrorCodes.NO_ERROR, last_stream_id: int = LAST_STREAM_ID) -> None:
+    def go_away(self, error: ErrorCodes = ErrorCodes.NO_ERROR, last_stream_id: int = STREAM_ID_MAX) -> None:
         """Ask the peer to open no more streams; those in flight continue."""
         if not self.closed:
             self.channel.write(goaway(last_stream_id, error))

@@ -14,12 +14,12 @@ from proxy.http.h2.frames import (
     FRAME_BYTES_MAX,
     HEADERS,
     INITIAL_WINDOW,
-    LAST_STREAM_ID,
     LIST_SIZE,
     PING,
     PREFACE,
     RST_STREAM,
     SETTINGS,
+    STREAM_ID_MAX,
     STREAMS_MAX,
     WINDOW_UPDATE,
     frame,
@@ -92,7 +92,7 @@ class FrameSender:
     def open(self) -> int:
         """Open a stream and return its id, which must be used immediately; 0 when the ids are used up."""
         stream_id = self._next_id
-        if stream_id > LAST_STREAM_ID:
+        if stream_id > STREAM_ID_MAX:
             return 0
         self._next_id = stream_id + 2
         self._streams[stream_id] = Stream(stream_id, self._stream_window, self._peer_window)
@@ -169,7 +169,7 @@ class FrameSender:
 
         ``stream_id`` is 0 if the peer has ended the stream.
         """
-        self._return_to_connection(size)
+        self._replenish_connection_window(size)
         stream = self._streams.get(stream_id) if stream_id else None
         if stream is not None and not stream.end_received:
             increment = stream.replenish(size)
@@ -199,7 +199,7 @@ class FrameSender:
         if stream_id in self._streams:
             self._send_reset(stream_id, code)
 
-    def _return_to_connection(self, size: int) -> None:
+    def _replenish_connection_window(self, size: int) -> None:
         """Return ``size`` bytes to the connection's window alone."""
         increment = self._window.replenish(size)
         if increment:

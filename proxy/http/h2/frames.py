@@ -12,7 +12,7 @@ from mypy_extensions import i32, i64, u8
 from proxy.http.h2.errors import Http2Error
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-LAST_STREAM_ID: Final = (1 << 31) - 1
+STREAM_ID_MAX: Final = (1 << 31) - 1
 FRAME_BYTES_MAX: Final = 16 * 1024
 """Longest payload that we accept, which is the smallest limit allowed (section 4.2)."""
 
@@ -82,7 +82,7 @@ def number(value: int) -> bytes:
     return encoded
 
 
-def number_at(data: bytes, at: int) -> int:
+def uint32_at(data: bytes, at: int) -> int:
     """Return the unsigned 32-bit number at an offset."""
     return (data[at] << 24) | (data[at + 1] << 16) | (data[at + 2] << 8) | data[at + 3]
 
@@ -103,7 +103,7 @@ def check_dependency(stream_id: int, payload: bytes) -> None:
 
     Priorities are otherwise ignored (RFC 9113, section 5.3.2).
     """
-    if number_at(payload, 0) & LAST_STREAM_ID == stream_id:
+    if uint32_at(payload, 0) & STREAM_ID_MAX == stream_id:
         raise protocol_error("a stream that depends on itself")
 
 

@@ -11,12 +11,12 @@ from msgspec import UNSET
 
 from node.http.body import IndexedBody
 from node.http.context import ACL_READ, ACL_WRITE, Context, Routes
-from node.http.endpoints.acl.families import ObjectType, add_endpoints, decrypt_secrets, when_enabled
+from node.http.endpoints.acl.crud import ObjectType, add_endpoints, decrypt_secrets, when_enabled
 from node.http.endpoints.acl.shapes import HIDDEN
 from node.http.errors import BadRequest
 from node.http.responses.acl import AuthMethodRow, BindingRuleRow
 from node.input.consul_json import Duration
-from node.server.token_secrets import method_name
+from node.server.token_secrets import auth_method_secret_name
 from raftstate.model.acl import TemplateVariables
 from raftstate.model.auth_method import KUBERNETES, AuthMethod, BindingRule, MethodConfig, is_jwt
 from raftstate.model.clean import Name
@@ -103,7 +103,7 @@ async def _config(ctx: Context, request: web.Request, row: AuthMethod) -> dict[s
     """Return an auth method's configuration. Its secret is shown only with ``acl:write``."""
     config: dict[str, Any] = msgspec.to_builtins(row.config)
     if row.sealed_secret:
-        name = method_name(row.name)
+        name = auth_method_secret_name(row.name)
         secrets = await decrypt_secrets(ctx, request, {name: row.sealed_secret})
         config["ServiceAccountJWT" if row.type == KUBERNETES else "OIDCClientSecret"] = secrets.get(name, HIDDEN)
     return config

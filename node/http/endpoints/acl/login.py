@@ -7,7 +7,7 @@ from aiohttp import web
 from node.acl_tokens import using_token
 from node.http.acl.middleware import request_token
 from node.http.context import OPEN_UNFILTERED, Context, Routes
-from node.http.endpoints.acl.families import when_enabled
+from node.http.endpoints.acl.crud import when_enabled
 from node.http.endpoints.acl.tokens import respond_with_token
 from node.http.respond import json_response
 from node.http.responses.acl import AuthUrlRow, TokenRow

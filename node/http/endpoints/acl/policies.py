@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from aiohttp import web
 
 from node.http.context import ACL_READ, ACL_WRITE, Context, Routes
-from node.http.endpoints.acl.families import ObjectType, add_endpoints, policy_names, when_enabled
+from node.http.endpoints.acl.crud import ObjectType, add_endpoints, policy_names, when_enabled
 from node.http.endpoints.acl.shapes import (
     PolicyBody,
     RoleBody,

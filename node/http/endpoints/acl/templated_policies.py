@@ -7,7 +7,7 @@ import hashlib
 from aiohttp import web
 
 from node.http.context import ACL_READ, Context, Routes
-from node.http.endpoints.acl.families import when_enabled
+from node.http.endpoints.acl.crud import when_enabled
 from node.http.endpoints.acl.shapes import policy_row
 from node.http.errors import BadRequest
 from node.http.respond import json_response

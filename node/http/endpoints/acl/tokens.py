@@ -15,7 +15,7 @@ from aiohttp import web
 from node.acl_tokens import NOT_FOUND, hash_secret, using_token
 from node.http.acl.middleware import request_token
 from node.http.context import ACL_READ, ACL_WRITE, OPEN, OPEN_UNFILTERED, Context, Routes
-from node.http.endpoints.acl.families import (
+from node.http.endpoints.acl.crud import (
     decrypt_secrets,
     id_from_path,
     policy_names,

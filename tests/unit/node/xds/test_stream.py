@@ -35,7 +35,7 @@ class Session:
 
     def run_timers(self) -> None: ...
 
-    def has_callers(self, *_: Any) -> bool:
+    def callers_unchanged(self, *_: Any) -> bool:
         return True
 
     def responses(self) -> list[str]:

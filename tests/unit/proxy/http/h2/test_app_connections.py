@@ -14,7 +14,7 @@ from hyperframe.frame import GoAwayFrame, PingFrame
 
 from proxy.authz import Decision, Request
 from proxy.http.h2.downstream import GOAWAY_RETRIES_MAX
-from proxy.http.h2.frames import LAST_STREAM_ID
+from proxy.http.h2.frames import STREAM_ID_MAX
 from proxy.router.h2_app import STREAMS_BEFORE_SETTINGS
 from tests.support.sidecars import until
 from tests.unit.proxy.http.h2.support_inbound import ALLOWED, DENIED, setting
@@ -173,7 +173,7 @@ async def test_an_app_connection_that_runs_out_of_stream_ids_is_replaced() -> No
         (first,) = s.apps
         first.conn.send_headers(1, [(":status", "200")], end_stream=True)
         await s.step()
-        s.connection._apps[0].endpoint.core._next_id = LAST_STREAM_ID + 2
+        s.connection._apps[0].endpoint.core._next_id = STREAM_ID_MAX + 2
         s.request("/b")
         await s.step()
         _, second = s.apps
