@@ -224,7 +224,7 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     path: Path
     datacenter: Annotated[str, Setting(consul="datacenter")] = "dc1"
     primary_datacenter: Annotated[str, Setting(consul="primary_datacenter")] = ""
-    """The datacenter whose ACLs, configuration entries and intentions this one replicates; empty for its own."""
+    """The datacenter whose ACLs, configuration entries and intentions this one replicates; empty in the primary."""
     dns_domain: str = "consul"
     trust_domain: Domain = ""
     """If empty, ``<uuid>.consul`` is generated together with the first root certificate."""

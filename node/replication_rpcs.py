@@ -32,7 +32,7 @@ class ReplicationStatus(TypedDict):
     LastError: str
     LastErrorMessage: str
     Conflicts: list[str]
-    """The first of the objects that block replication, because it would overwrite them."""
+    """The first few local objects that replication would overwrite. They block it."""
     ConflictCount: int
     DiscardedChanges: int
 

@@ -104,8 +104,8 @@ def due_s(spec: AcmeEntry, index: int, row: AcmeCertificate) -> float:
 def mark_due(spec: AcmeEntry, index: int, row: AcmeCertificate, now: float) -> AcmeCertificate:
     """Return the row, updated so that an order is due immediately.
 
-    If only the backoff delayed the order, the renewal time stays. Otherwise each retry for a failing host would also
-    renew the certificate of the other hosts, and count against the CA's duplicate certificate limit.
+    If only the backoff delayed the order, the renewal time is kept. Resetting it would make each retry for a failing
+    host renew the certificate of the other hosts, and count against the CA's duplicate certificate limit.
     """
     row = replace(row, retry_at="", problem="")
     return row if due_s(spec, index, row) <= now else replace(row, renew_at=format_time(now))

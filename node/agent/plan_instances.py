@@ -21,7 +21,7 @@ from raftstate.model.sidecar import Endpoint, Instances, by_key
 
 
 class PlanInstances:
-    """Watches the services that a plan routes to, and the services with instances that it recently routed to.
+    """Watches the services that a plan routes to, and former targets whose instances recently received calls.
 
     The exposed dictionaries are replaced rather than mutated. Unchanged values keep their object identity.
     """

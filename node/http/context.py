@@ -144,7 +144,7 @@ class Context:
         )
 
     def fallback_for(self, request: web.Request) -> ConsulFallback | None:
-        """Return the Consul fallback, unless there is none or the request came from one."""
+        """Return the Consul fallback; None if it is not configured, or if the request was already forwarded."""
         return None if FORWARDED_HEADER in request.headers else self.options.consul_fallback
 
     def is_own_node(self, node: str) -> bool:
@@ -229,9 +229,9 @@ class Route:
     methods: tuple[str, ...]
     path: str
     handler: Handler
-    family: str
+    group: str
     name: str
-    """Together with ``family``, this forms the operation's ID in the OpenAPI document."""
+    """Together with ``group``, this forms the operation's ID in the OpenAPI document."""
     summary: str
     access: Access | None = None
     """The required permission. If None, all requests are rejected while ACLs are enabled."""
@@ -251,11 +251,11 @@ class Route:
 
 
 class Routes:
-    """The route table of an endpoint family, filled by decorating handlers."""
+    """The route table of a group of endpoints, filled by decorating handlers."""
 
     def __init__(
         self,
-        family: str,
+        group: str,
         wrap: Callable[[Handler], Handler] = lambda handler: handler,
         *,
         read: Access | None = None,
@@ -265,7 +265,7 @@ class Routes:
 
         ``read`` and ``write``: default permissions for GET and other methods.
         """
-        self.family = family.replace(" ", "_")
+        self.group = group.replace(" ", "_")
         self.table: list[Route] = []
         self._wrap, self._read, self._write = wrap, read, write
 
@@ -295,7 +295,7 @@ class Routes:
             title = summary or (handler.__doc__ or "").strip().partition("\n")[0].rstrip(".")
             default_access = self._read if methods.startswith("GET") else self._write
             fields = operation, title, access or default_access, body, response, statuses, text, streams
-            self.table.append(Route(tuple(methods.split()), path, self._wrap(handler), self.family, *fields))
+            self.table.append(Route(tuple(methods.split()), path, self._wrap(handler), self.group, *fields))
             return handler
 
         return register

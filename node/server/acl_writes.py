@@ -23,7 +23,7 @@ from node.backend import Applied, Backend
 from node.errors import BadRequest, Refused
 from node.host.text_files import NotText, read_text
 from node.operator_rpcs import OpenSecrets, Outcome, WriteAcl, call_operator
-from node.server.token_secrets import TokenSecrets, auth_method_secret_name, query_name
+from node.server.token_secrets import TokenSecrets, auth_method_secret_name, query_secret_name
 from raftstate.acl import WRITE
 from raftstate.state import commands as c
 
@@ -61,7 +61,7 @@ def _with_secret(command: AclCommand, secret: str, secrets: TokenSecrets) -> Acl
         case c.UpsertToken(token=row) | c.BootstrapACL(token=row) if hash_secret(secret) == row.secret_hash:
             return replace(command, token=replace(row, sealed_secret=secrets.seal(row.accessor_id, secret)))
         case c.UpsertPreparedQuery(query=query):
-            sealed = secrets.seal(query_name(query.id), secret)
+            sealed = secrets.seal(query_secret_name(query.id), secret)
             return replace(command, query=replace(query, token_hash=hash_secret(secret), sealed_token=sealed))
         case c.UpsertAuthMethod(method=method):
             sealed = secrets.seal(auth_method_secret_name(method.name), secret)

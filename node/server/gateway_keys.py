@@ -41,7 +41,9 @@ class GatewayKeys:
             return key if key.startswith(SEALED) else self.encrypt(kind, name, key)
         if key.startswith(SEALED):
             try:
-                key = self.decrypt(account_name(name) if request.account else _certificate_name(name), key)
+                key = self.decrypt(
+                    account_secret_name(name) if request.account else _certificate_secret_name(name), key
+                )
             except ValueError:
                 raise BadRequest(
                     f"{kind} {name!r}: {' or '.join(SECRET_FIELDS[kind])} was stored by another cluster"
@@ -53,9 +55,9 @@ class GatewayKeys:
     def encrypt(self, kind: str, name: str, key: str) -> str:
         """Return the encrypted value of an entry's secret field, without validating it."""
         if kind == ACME_CERTIFICATE.name:
-            data = self._secrets.seal(account_name(name), key)
+            data = self._secrets.seal(account_secret_name(name), key)
         else:
-            data = self._secrets.seal(_certificate_name(name), pem.private_keys(key) or key)
+            data = self._secrets.seal(_certificate_secret_name(name), pem.private_keys(key) or key)
         return SEALED + base64.b64encode(data).decode()
 
     def encrypt_if_plain(self, kind: str, name: str, key: str) -> str:
@@ -64,7 +66,7 @@ class GatewayKeys:
 
     def decrypt_if_sealed(self, kind: str, name: str, key: str) -> str:
         """Reverse `encrypt_if_plain`. A value that another cluster encrypted is returned unchanged."""
-        sealed_as = account_name(name) if kind == ACME_CERTIFICATE.name else _certificate_name(name)
+        sealed_as = account_secret_name(name) if kind == ACME_CERTIFICATE.name else _certificate_secret_name(name)
         with suppress(ValueError):
             return self.decrypt(sealed_as, key) if key.startswith(SEALED) else key
         return key
@@ -85,7 +87,7 @@ class GatewayKeys:
     def account_key(self, name: str, sealed: str) -> str:
         """Return the key of an ``acme-certificate``'s external account, or its TSIG secret. Raises Refused."""
         try:
-            return self.decrypt(account_name(name), sealed)
+            return self.decrypt(account_secret_name(name), sealed)
         except ValueError:
             raise Refused(
                 f"{' or '.join(SECRET_FIELDS[ACME_CERTIFICATE.name])} was stored by another cluster: write it again"
@@ -120,13 +122,13 @@ def _stored_keys(store: Store, ref: CertificateRef) -> Iterator[tuple[str, str, 
     if row is not None and ref.kind == INLINE_CERTIFICATE.name:
         entry = store.config_entries.readable(row)
         sealed = str(entry.get(KEY_FIELD, "")).removeprefix(SEALED)
-        yield _certificate_name(ref.name), str(entry[CERTIFICATE_FIELD]), base64.b64decode(sealed)
+        yield _certificate_secret_name(ref.name), str(entry[CERTIFICATE_FIELD]), base64.b64decode(sealed)
 
 
-def account_name(name: str) -> str:
+def account_secret_name(name: str) -> str:
     """Return the name under which the key of an ``acme-certificate``'s external account is encrypted."""
     return f"external-account/{name}"
 
 
-def _certificate_name(name: str) -> str:
+def _certificate_secret_name(name: str) -> str:
     return f"certificate/{name}"

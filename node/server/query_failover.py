@@ -19,7 +19,7 @@ from node.federation.api import UP, links
 from node.operator_rpcs import ExecuteQuery
 from node.queries.failover import Execution, failover_order
 from node.queries.prepared_queries import NOT_FOUND, instances, matches_query, resolve_query
-from node.server.token_secrets import TokenSecrets, query_name
+from node.server.token_secrets import TokenSecrets, query_secret_name
 from raftstate.model.prepared_query import PreparedQuery, ServiceQuery
 
 if TYPE_CHECKING:
@@ -69,7 +69,7 @@ class QueryExecutor:
 
     def _own_token(self, query: PreparedQuery) -> str:
         try:
-            return self._secrets.decrypt(query_name(query.id), query.sealed_token) if query.token_hash else ""
+            return self._secrets.decrypt(query_secret_name(query.id), query.sealed_token) if query.token_hash else ""
         except ValueError:
             raise NodeError("the query's token cannot be decrypted with this cluster's key: set it again") from None
 

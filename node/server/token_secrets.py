@@ -2,7 +2,7 @@
 
 A token is looked up by its secret's hash; the encrypted secret is only needed to show it to callers who may write
 tokens. AES-SIV (RFC 5297) is deterministic, so a retried write is identical to the first attempt. The name of the
-secret's owner is authenticated with it: a token's accessor ID, the `query_name` of a prepared query, or the
+secret's owner is authenticated with it: a token's accessor ID, the `query_secret_name` of a prepared query, or the
 `auth_method_secret_name` of an auth method.
 """
 
@@ -54,7 +54,7 @@ class TokenSecrets:
             raise ValueError("it was encrypted with another key or for another name") from None
 
 
-def query_name(id: str) -> str:
+def query_secret_name(id: str) -> str:
     """Return the name under which the token of a prepared query is encrypted."""
     return f"query/{id}"
 

@@ -95,7 +95,7 @@ def require_valid_chains(step: Step, changes: Changes, entries: Entries) -> None
 
 
 def datacenter_of(store: Store) -> str:
-    """Return the name of the only datacenter, taken from the catalog's nodes."""
+    """Return this datacenter's name, taken from the catalog's nodes."""
     return min((node.datacenter for node in store.nodes.rows.values() if node.datacenter), default="dc1")
 
 

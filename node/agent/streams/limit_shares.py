@@ -29,7 +29,7 @@ class LimitShares:
         self._connected = connected
 
     def record_ack(self, sidecar: ConnectedSidecar, ack: SidecarAck) -> None:
-        """Add up the demand in an acknowledgement."""
+        """Add up the demand that an acknowledgement carries."""
         if ack.demands:
             sidecar.demands = merge_demands(sidecar.demands, ack.demands)
 

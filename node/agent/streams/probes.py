@@ -68,7 +68,7 @@ class SidecarProbes:
         )
 
     def record_ack(self, ack: SidecarAck) -> None:
-        """Deliver the results in an acknowledgement."""
+        """Deliver the results that an acknowledgement carries."""
         for outcome in ack.probe_reports:
             result = self._pending.get(outcome.id)
             if result is not None and not result.done():

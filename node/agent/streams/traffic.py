@@ -52,7 +52,7 @@ class TrafficReports:
                     sidecar.feed.refresh()
 
     def record_ack(self, sidecar: ConnectedSidecar, ack: SidecarAck) -> None:
-        """Record the report in an acknowledgement."""
+        """Record the report that an acknowledgement carries."""
         if ack.calls:
             self.on_calls(ack.calls)
         sidecar.mirrored, sidecar.external = ack.mirrored, ack.external

@@ -79,8 +79,8 @@ def _operation(
         ]
     operation: dict[str, Any] = {
         "summary": route.summary,
-        "operationId": f"{route.family}.{route.name}.{method.lower()}",
-        "tags": [route.family],
+        "operationId": f"{route.group}.{route.name}.{method.lower()}",
+        "tags": [route.group],
         "responses": _responses(route, schemas),
     }
     if parameters:

@@ -35,7 +35,7 @@ from node.queries.prepared_queries import (
 )
 from node.queries.wan_addresses import TRANSLATED_HEADER, translate_instance
 from node.server.acl_writes import open_secrets, write_acl
-from node.server.token_secrets import query_name
+from node.server.token_secrets import query_secret_name
 from raftstate.acl import WRITE
 from raftstate.model.clean import Name
 from raftstate.model.durations import parse_duration_s
@@ -205,9 +205,9 @@ async def _query_responses(ctx: Context, request: web.Request, rows: list[Prepar
     principal = request.get(PRINCIPAL)
     secrets: dict[str, str] = {}
     if principal is not None and _can_write_tokens(principal):
-        sealed = {query_name(row.id): row.sealed_token for row in rows if row.sealed_token}
+        sealed = {query_secret_name(row.id): row.sealed_token for row in rows if row.sealed_token}
         secrets = await open_secrets(ctx.unfiltered, request_token(request), sealed)
-    return [query_row(row, secrets.get(query_name(row.id), HIDDEN) if row.token_hash else "") for row in rows]
+    return [query_row(row, secrets.get(query_secret_name(row.id), HIDDEN) if row.token_hash else "") for row in rows]
 
 
 def _can_write_tokens(principal: Principal) -> bool:

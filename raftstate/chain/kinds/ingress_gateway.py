@@ -174,7 +174,7 @@ INGRESS_GATEWAY = Kind(
         description="Consul's predecessor of the API gateway: listeners and the services behind them.",
         fields={
             "Listeners": "Port, Protocol (tcp, http, http2 or grpc), Services",
-            "Services": "Name (* for all with the listener's protocol) and Hosts, which defaults to NAME.ingress.*",
+            "Services": "Name (* for all services with the listener's protocol), and Hosts (default: NAME.ingress.*)",
             "TLS.Enabled": "serve HTTPS with a certificate from the mesh CA",
         },
         template={"Listeners": [{"Port": 8080, "Protocol": "http", "Services": [{"Name": "web", "Hosts": ["*"]}]}]},

@@ -124,7 +124,7 @@ REQUEST_TESTS = Kind(
         description="Injects faults into a service's requests, or mirrors them to another service, until a set time.",
         fields={
             "Until": "a time such as 2030-01-31T18:00:00Z, or a duration such as 30m",
-            "Faults": "Percent of the requests, with a Delay, a Status or both",
+            "Faults": "the Percent of requests to affect, and the Delay or Status to inject",
             "Mirrors": "the Service to which Percent of the requests are mirrored; responses are compared",
             "Callers": "the calling services that a fault affects; defaults to all",
             "Match.HTTP": "PathPrefix, PathExact, PathRegex, Methods, Header: which requests are affected",

@@ -186,7 +186,7 @@ SERVICE_RESOLVER = Kind(
         fields={
             "Subsets": "a filter for each subset name",
             "DefaultSubset": "the subset for calls that specify none",
-            "Failover": "by subset, or * for all",
+            "Failover": "failover targets for each subset; use * for all subsets",
             "Redirect": "sends all calls to another service",
             "LoadBalancer": "Policy: least_request, round_robin, random, ring_hash, maglev",
         },

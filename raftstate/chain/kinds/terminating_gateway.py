@@ -68,7 +68,7 @@ TERMINATING_GATEWAY = Kind(
         label="Terminating gateway",
         description="Forwards mesh traffic to external services, which have no sidecar.",
         fields={
-            "Services": "the registered Name of each; * for all services without a sidecar",
+            "Services": "the external services, by Name; use * for all services without a sidecar",
             "SNI": "originate TLS with this server name",
             "CAFile": "originate TLS, and trust the CAs in this file on the gateway's host",
             "DisableAutoHostRewrite": "keep the caller's Host header",
