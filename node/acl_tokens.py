@@ -129,7 +129,7 @@ class Principal:
     accessor_id: str
     authorizer: Authorizer
     expires_at: float | None = None
-    """Seconds since the epoch at which the token expires; None if it never does."""
+    """When the token expires, in seconds since the epoch; None if it never does."""
 
 
 class TokenResolver:

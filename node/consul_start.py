@@ -37,7 +37,7 @@ RETRY_S = 1.0
 
 
 class ConsulStart:
-    """Turns one agent's Consul configuration into a ``cluster.toml`` that it can run with."""
+    """Converts an agent's Consul configuration to a ``cluster.toml``."""
 
     def __init__(self, agent: ConsulAgent, directory: Path) -> None:
         self._agent, self._directory = agent, directory

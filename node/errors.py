@@ -104,7 +104,7 @@ class OtherCluster(Unreachable):
 
 
 class NoPath(NodeError):
-    """Another datacenter is unknown or unreachable. The messages contain Consul's, which clients look for."""
+    """Another datacenter is unknown or unreachable. The messages include Consul's wording, which clients match on."""
 
     code = "no-path"
     UNKNOWN, UNREACHABLE = "unknown-datacenter", "datacenter-unreachable"

@@ -48,7 +48,7 @@ CONTAINER_NAME = "consul"
 
 
 def _own_dns_names(config: ClusterConfig, node: NodeConfig) -> set[str]:
-    """Return the names under which the cluster's DNS resolves the API. No web page can rebind them."""
+    """Return the names under which the cluster's DNS resolves the API. They are safe from DNS rebinding."""
     return {
         f"{name}{datacenter}.{domain}".lower()
         for name in (f"{SERVER_SERVICE}.service", f"{node.name}.node")

@@ -77,8 +77,8 @@ def _log_warnings(agent: ConsulAgent) -> None:
         log.warning("configuration: %s", warning)
 
 
-def _describe(options: AgentOptions, config: ClusterConfig, agent: ConsulAgent | None) -> None:
-    """Set the options that the agent only reports, in ``/v1/agent/self``."""
+def _set_reported_options(options: AgentOptions, config: ClusterConfig, agent: ConsulAgent | None) -> None:
+    """Set the options that are only shown in ``/v1/agent/self``."""
     options.log_level = agent.log_level if agent is not None else config.log_level.upper()
     options.bootstrap = agent is not None and agent.joining.bootstrap_expect == 1
 
@@ -161,7 +161,9 @@ class NodeProcess:
             certificate=client.certificate if not node.is_server else None,
             configured_scripts=await self._configured_scripts(),
         )
-        _describe(services.agent.options, config, self._consul.agent if self._consul is not None else None)
+        _set_reported_options(
+            services.agent.options, config, self._consul.agent if self._consul is not None else None
+        )
         self._cleanups.append(services.stop)
         await services.start()
         self._services = services
@@ -176,7 +178,7 @@ class NodeProcess:
             self._tasks.spawn(self._configure(self._configured, self._consul.agent))
 
     async def _open_join_port(self, port: JoinPort) -> None:
-        """Without a key, only a ``-dev`` server listens, and several of them may be configured with one port."""
+        """Open the join port. Without a key, only ``-dev`` servers open it, and a port conflict is not fatal."""
         if port.keyless and not self.node.is_server:
             return
         try:
@@ -221,7 +223,7 @@ class NodeProcess:
         node = config.node(self.node.name)
         if self._services is not None:
             await self._services.reload(node, config.dns)
-            _describe(self._services.agent.options, config, consul_agent)
+            _set_reported_options(self._services.agent.options, config, consul_agent)
         if self._reload_client is not None:
             self._reload_client(config)
         set_log_level(config.log_level)

@@ -277,7 +277,7 @@ class RotateRoot(OperatorRpc[dict[str, Any]], frozen=True):
     request_id: str = ""
 
 
-class JoinTokenAnswer(TypedDict):
+class JoinTokenResponse(TypedDict):
     """A join token; it is not stored, so this is the only time that it is shown."""
 
     Token: str
@@ -285,7 +285,7 @@ class JoinTokenAnswer(TypedDict):
     ExpirationTime: str
 
 
-class CreateJoinToken(OperatorRpc[JoinTokenAnswer], frozen=True):
+class CreateJoinToken(OperatorRpc[JoinTokenResponse], frozen=True):
     """Create a join token for new hosts."""
 
     rpc_name = "join.token"
@@ -294,13 +294,13 @@ class CreateJoinToken(OperatorRpc[JoinTokenAnswer], frozen=True):
     ttl_s: float | None = None
 
 
-class RotationAnswer(TypedDict):
+class RotationResponse(TypedDict):
     """How many CAs the nodes trust while a rotation is in progress."""
 
     Trusted: int
 
 
-class RotateNodeCa(OperatorRpc[RotationAnswer], frozen=True):
+class RotateNodeCa(OperatorRpc[RotationResponse], frozen=True):
     """Start a rotation of the node CA."""
 
     rpc_name = "node_ca.rotate"
@@ -355,7 +355,7 @@ class LinkStatus(TypedDict):
 
 
 class FederationStatus(TypedDict):
-    """The links of one server: the nearest first, those that are down last."""
+    """One server's links, sorted by round-trip time. Links that are down come last."""
 
     Datacenter: str
     Server: str
@@ -400,7 +400,7 @@ class Removal(TypedDict):
 
 
 class RemoveDatacenter(OperatorRpc[Removal], frozen=True):
-    """Remove a datacenter from the federation, or ``SERVER.DATACENTER`` of one that is down."""
+    """Remove a datacenter from the federation, or one of its failed servers, given as ``SERVER.DATACENTER``."""
 
     rpc_name = "federation.remove"
     name: Text

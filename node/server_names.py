@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 SERVER_SERVICE = "consul"
-"""The service that lists the servers, as in Consul. Each server registers it, and omits it from its local service
+"""The service that lists the servers, as in Consul. Each server registers it, but hides it from its agent's service
 list."""
 
 

@@ -2,7 +2,7 @@
 
 A call has the permissions of the agent's own identity, proven by its certificate, plus those of the token sent with
 the call. So a stolen host certificate allows only service discovery and keeping that host's services registered.
-Everything else needs a token. Calls from other servers are not checked, because those servers have checked them.
+Everything else needs a token. Calls forwarded by other servers are not checked again.
 A call from another datacenter has an empty node name, and only the permissions of its token.
 """
 

@@ -210,7 +210,7 @@ async def _set_config(command: c.SetConfigEntry | c.DeleteConfigEntry, run_query
         return permissions
     if command.kind not in KINDS:
         return permissions  # the state machine rejects it
-    if _audits(command.entry):  # audit mode suspends the service's intentions
+    if _enables_audit_mode(command.entry):  # audit mode suspends the service's intentions
         permissions.append(intention_permission("*" if KINDS[command.kind].only_name else command.name, WRITE))
     if KINDS[command.kind].write == "service":  # a token with mesh-wide write access may route calls anywhere
         permissions += [Permission("service", READ, name) for name in _destinations(command)]
@@ -226,7 +226,7 @@ def _destinations(command: c.SetConfigEntry) -> list[str]:
     return sorted(set(KINDS[command.kind].references(entry)) - {command.name})
 
 
-def _audits(entry: Mapping[str, Any]) -> bool:
+def _enables_audit_mode(entry: Mapping[str, Any]) -> bool:
     """Whether an entry's metadata, in any spelling, enables audit mode."""
     return any(isinstance(value, Mapping) and value.get(MODE_KEY) == AUDIT for value in entry.values())
 
@@ -238,7 +238,7 @@ async def _session(command: c.SessionDestroy | c.SessionRenew, run_query: RunQue
 
 
 async def _query(command: c.UpsertPreparedQuery | c.DeletePreparedQuery, run_query: RunQuery) -> list[Permission]:
-    """A prepared query needs the permission for its new and its previous name, or none if it has only an ID."""
+    """A prepared query needs the permission for its new and its previous name, or none if it is unnamed."""
     names, id = [], ""
     match command:
         case c.UpsertPreparedQuery(query=query):

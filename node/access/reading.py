@@ -1,6 +1,7 @@
 """The cluster's state as one token may read it: a backend that applies ACL filtering before any other processing.
 
-Its users cannot infer what is hidden, because filtering, sorting, counting and naming see only the visible rows.
+Callers cannot infer what is hidden, because later steps, such as filter expressions, sorting and counting, see only
+the visible rows.
 """
 
 from __future__ import annotations
@@ -129,7 +130,7 @@ class FilteredBackend:
         min_index: int = 0,
         wait_s: float = 0.0,
     ) -> QueryResult:
-        """See Reads.query. ``filtered`` does not depend on parameters that select rows."""
+        """See Reads.query. ``filtered`` ignores row selectors such as tags, so it cannot reveal hidden rows."""
         params = params or {}
         if self._reader.can_read_result(name, params):
             result = await self._backend.query(name, params, mode=mode, min_index=min_index, wait_s=wait_s)

@@ -17,8 +17,8 @@ def account_id(spec: AcmeEntry, email: str = "") -> str:
 def account_for(spec: AcmeEntry, accounts: Iterable[AcmeAccount]) -> AcmeAccount | None:
     """Return the stored account for an entry; None if there is none.
 
-    Release 0.3.0 stored one account per email address. An external account binding may be single-use, and then
-    belongs to the oldest account. Without a binding, an entry keeps its previous account, because CAA records may
+    Release 0.3.0 stored one account per email address. An external account binding may be single-use, so the oldest
+    account, which used it, is chosen. Without a binding, an entry keeps its previous account, because CAA records may
     name it.
     """
     candidates = [

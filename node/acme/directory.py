@@ -96,7 +96,7 @@ class Directory:
 
         ``replaces``: the previous certificate's chain. Naming it exempts the order from rate limits.
         """
-        with self._malformed_responses():
+        with self._translate_malformed_responses():
             await self._connect()
             if not self._transport.account_url:
                 await self._register_account()
@@ -106,7 +106,7 @@ class Directory:
 
     async def finish(self, order: Order) -> str:
         """Ask the CA to validate the hosts, and return the issued chain in PEM."""
-        with self._malformed_responses():
+        with self._translate_malformed_responses():
             await self._validate(order.challenges)
             state = await self._poll(order.url, "pending", VALIDATION_TIMEOUT_S)
             if state["status"] == "ready":
@@ -114,7 +114,7 @@ class Directory:
                 try:
                     await self._transport.post(state["finalize"], {"csr": csr})
                 except OrderError as error:
-                    if error.kind != "orderNotReady":  # an earlier attempt reached the CA, but its response was lost
+                    if error.kind != "orderNotReady":  # orderNotReady means that an earlier attempt reached the CA
                         raise
             state = await self._poll(order.url, "processing", ISSUANCE_TIMEOUT_S)
             if state["status"] != "valid":
@@ -128,7 +128,7 @@ class Directory:
 
         Before a mass revocation, the CA suggests renewing immediately.
         """
-        with self._malformed_responses():
+        with self._translate_malformed_responses():
             await self._connect()
             if "renewalInfo" not in self._urls or not (id := certificate_id(chain)):
                 return None
@@ -197,7 +197,7 @@ class Directory:
             try:
                 await self._transport.post(challenge.url, {})
             except OrderError as error:
-                if error.kind != "malformed":  # the challenge is already in progress or complete
+                if error.kind != "malformed":  # malformed means that it is already in progress or complete
                     raise
         errors_by_host = {}
         for challenge in challenges:
@@ -231,7 +231,7 @@ class Directory:
         raise OrderError(f"timed out waiting for {self._spec.url} to complete the order", rejected=True)
 
     @contextmanager
-    def _malformed_responses(self) -> Iterator[None]:
+    def _translate_malformed_responses(self) -> Iterator[None]:
         try:
             yield
         except (LookupError, TypeError, ValueError, AttributeError) as error:

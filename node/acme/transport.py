@@ -1,4 +1,4 @@
-"""Signed requests to an ACME CA (RFC 8555, section 6), retried while their failure is temporary."""
+"""Signed requests to an ACME CA (RFC 8555, section 6), retried after temporary failures."""
 
 from __future__ import annotations
 

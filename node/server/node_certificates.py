@@ -22,9 +22,9 @@ from node.host.files import write_private
 from node.operator_rpcs import (
     CreateJoinToken,
     GetRotationStatus,
-    JoinTokenAnswer,
+    JoinTokenResponse,
     RotateNodeCa,
-    RotationAnswer,
+    RotationResponse,
     RotationStatus,
 )
 from node.protocol import CertificateReply, CertificateRequest, JoinHello, JoinReply, JoinRequest, decode, encode
@@ -163,7 +163,7 @@ class NodeCertificates:
 
     # -- joining ---------------------------------------------------------------------------------------------------
 
-    async def create_join_token(self, request: CreateJoinToken) -> JoinTokenAnswer:
+    async def create_join_token(self, request: CreateJoinToken) -> JoinTokenResponse:
         """Return a token for new hosts. Raises BadRequest, Refused."""
         role, ttl_s = request.role or CLIENT, request.ttl_s or JOIN_TTL_S
         if role not in TOKEN_ROLES:
@@ -213,7 +213,7 @@ class NodeCertificates:
 
     # -- rotation --------------------------------------------------------------------------------------------------
 
-    async def rotate(self, request: RotateNodeCa) -> RotationAnswer:
+    async def rotate(self, request: RotateNodeCa) -> RotationResponse:
         """Start a rotation of the node CA. Raises Refused."""
         ca = self.ca()
         if ca is None or self._row is None:

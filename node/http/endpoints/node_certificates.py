@@ -12,9 +12,9 @@ from node.http.writing import body_as
 from node.operator_rpcs import (
     CreateJoinToken,
     GetRotationStatus,
-    JoinTokenAnswer,
+    JoinTokenResponse,
     RotateNodeCa,
-    RotationAnswer,
+    RotationResponse,
     RotationStatus,
     call_operator,
 )
@@ -31,7 +31,7 @@ class JoinTokenBody(Wire, frozen=True):
     ttl: str = msgspec.field(default="1h", name="TTL")
 
 
-@routes.add("PUT", "/v1/operator/join-token", body=JoinTokenBody, response=JoinTokenAnswer)
+@routes.add("PUT", "/v1/operator/join-token", body=JoinTokenBody, response=JoinTokenResponse)
 async def join_token(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Create a join token for new hosts."""
     body = await body_as(ctx, request, JoinTokenBody, optional=True)
@@ -42,7 +42,7 @@ async def join_token(ctx: Context, request: web.Request) -> web.StreamResponse:
     return json_response(await call_operator(ctx.backend, CreateJoinToken(body.role, ttl_s)))
 
 
-@routes.add("PUT", "/v1/operator/node-ca/rotate", response=RotationAnswer)
+@routes.add("PUT", "/v1/operator/node-ca/rotate", response=RotationResponse)
 async def rotate(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Start rotating the node CA. Nodes switch to the new CA without a restart."""
     return json_response(await call_operator(ctx.backend, RotateNodeCa()))
