@@ -204,7 +204,7 @@ class Backend(Reads, Protocol):
     def query_now(self, name: str, params: Mapping[str, Any]) -> QueryResult | None:
         """Return what ``query(name, params, mode="stale")`` would, if that needs no waiting; else None.
 
-        It does not keep the query in a client agent's cache. Raises BadRequest.
+        It never adds the query to a client agent's cache. Raises BadRequest.
         """
 
     def subscribe(self, name: str, params: Mapping[str, Any] | None = None) -> AsyncIterator[ViewEvent]:

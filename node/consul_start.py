@@ -158,7 +158,7 @@ class ConsulStart:
             if joining.addresses or joining.bootstrap_expect:
                 entries = ", ".join(map(describe, joining.addresses))
                 log.info("join: %s is looking for its cluster at %s", self._agent.node, entries or "…")
-                async with JoinAddresses(joining.addresses, joining.interval_s).followed() as addresses:
+                async with JoinAddresses(joining.addresses, joining.interval_s).watch() as addresses:
                     cluster = await port.discover(addresses, joining.attempts_max, joining.interval_s)
             else:
                 cluster = await self._wait_for_join(config, port)

@@ -49,7 +49,7 @@ class CloudClient:
         self.environment = environment
 
     def secret(self, value: str) -> str:
-        """Return a credential unchanged, and hide it in later errors: some APIs quote the request in theirs."""
+        """Return a credential unchanged, and redact it from later errors, because some APIs echo the request."""
         if value:
             self._secrets |= {value, urllib.parse.quote_plus(value)}
         return value
@@ -165,7 +165,7 @@ def read_file(path: str | Path) -> bytes:
 
 
 def pages() -> Iterator[int]:
-    """Count the pages of a listing. Raises AutoJoinError if the listing does not end."""
+    """Yield page numbers for a pagination loop. Raises AutoJoinError after `PAGES_MAX` pages."""
     yield from range(PAGES_MAX)
     raise AutoJoinError(f"the listing has more than {PAGES_MAX} pages: narrow the filter")
 

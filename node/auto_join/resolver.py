@@ -17,11 +17,12 @@ from node.tasks import Tasks
 log = logging.getLogger("lictor.join")
 
 FIRST_INTERVAL_S = 1.0
-"""The wait after the first lookup. It doubles up to the retry interval: hosts of a new cluster start together."""
+"""The wait after the first lookup. It is short because the hosts of a new cluster start together, and it doubles up
+to the retry interval."""
 
 
 class JoinAddresses:
-    """The addresses that a list of entries stands for. Raises AutoJoinError for an invalid entry.
+    """The addresses that a list of entries resolves to. Raises AutoJoinError for an invalid entry.
 
     ``entries`` must come from the node's own configuration.
     """
@@ -40,7 +41,7 @@ class JoinAddresses:
         return self._update()
 
     @contextlib.asynccontextmanager
-    async def followed(self) -> AsyncIterator[list[str]]:
+    async def watch(self) -> AsyncIterator[list[str]]:
         """Yield a list that is updated in place until the block ends. A slow lookup does not delay the others."""
 
         async def follow(lookup: _Lookup) -> None:

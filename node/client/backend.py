@@ -136,7 +136,7 @@ class RpcBackend:
                     and error.lost_quorum
                     and self.link.leaderless_s() > QUORUM_LOST_AFTER_S
                 ):
-                    break  # otherwise this server may be the partitioned one, so try another
+                    break  # until then, keep retrying: only this server may be partitioned
             except Busy as error:
                 last_error = error
                 busy_count += 1

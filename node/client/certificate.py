@@ -18,7 +18,8 @@ log = logging.getLogger("lictor.certificates")
 
 
 class ClientCertificate:
-    """The certificate name in use, and the steps to change it. See `node.agent.renaming`."""
+    """Tracks which node name the certificate in use has, and switches it after a rename. See
+    `node.agent.renaming`."""
 
     def __init__(
         self,

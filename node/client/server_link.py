@@ -97,7 +97,7 @@ class ServerLink:
         return self._connection.peer.node if self._connection is not None else ""
 
     def leaderless_s(self) -> float:
-        """Return how long all the servers that this agent tried have been without a leader."""
+        """Return how long ago any server last reported a leader."""
         return asyncio.get_running_loop().time() - self._leader_known_at
 
     def last_contact_ms(self) -> int:

@@ -23,8 +23,8 @@ class Joining:
     secret: str = ""
     """The ``encrypt`` key, with which hosts authenticate each other."""
     keyless: bool = False
-    """Whether it joins or accepts joins without that key. Only a ``-dev`` server accepts such agents, only as
-    clients, and both must have all their addresses on loopback."""
+    """Whether this agent joins or accepts joins without that key. Only clients can join this way, and only a ``-dev``
+    server. All addresses of both must be on loopback."""
     bootstrap_expect: int = 0
     """The number of servers that bootstrap the cluster; 0 if this agent joins a running one."""
     interval_s: float = 30.0
@@ -47,7 +47,7 @@ class ConsulAgent:
     joining: Joining
     log: LogFile
     log_level: str = "INFO"
-    """As it is written; `tables` has the level that it maps to."""
+    """As written in Consul's configuration; `tables` has the Lictor equivalent."""
     initial_token: str = field(default="", repr=False)
     tokens: Mapping[str, str] = field(default_factory=dict, repr=False)
     """The agent's own tokens, by kind."""

@@ -89,7 +89,7 @@ class _Translation:
 
     def agent(self) -> ConsulAgent:
         parsed = self._parsed
-        self._copy()
+        self._copy_direct_keys()
         self._set("cluster.dns_domain", "domain", parsed.text("domain", "consul").rstrip("."))
         if parsed.is_set("connect.ca_config.cluster_id"):
             domain = f"{parsed.text('connect.ca_config.cluster_id')}.consul"
@@ -133,7 +133,7 @@ class _Translation:
             services=services,
             checks=checks,
             local_scripts=parsed.boolean("enable_local_script_checks"),
-            entries=self._own_entries(),
+            entries=self._bootstrap_entries(),
             autopilot=self._autopilot(),
             own_https_certificate=issued_by_node_ca,
             node_id=self._node_id(),
@@ -149,7 +149,7 @@ class _Translation:
         self._tables.setdefault(table, {})[key] = value
         self._origins[target] = origin
 
-    def _copy(self) -> None:
+    def _copy_direct_keys(self) -> None:
         for name, value in self._parsed.values.items():
             if KEYS[name].handling == "copied" and value not in ("", [], {}):
                 self._set(KEYS[name].text, name, _UNBOUNDED[name] if name in _UNBOUNDED and value <= 0 else value)
@@ -158,7 +158,7 @@ class _Translation:
     def _datacenter(self) -> str:
         return self._parsed.text("datacenter", "dc1")
 
-    def _own_entries(self) -> tuple[Mapping[str, Any], ...]:
+    def _bootstrap_entries(self) -> tuple[Mapping[str, Any], ...]:
         """Return the initial configuration entries. As in Consul, only the primary datacenter writes them."""
         entries = tuple(self._entries())
         primary = self._parsed.text("primary_datacenter") or self._datacenter
@@ -299,7 +299,7 @@ class _Translation:
     def _https(self) -> bool:
         """Read the HTTPS settings; return whether the node CA must issue the certificate."""
         port = self._port("https", 0)
-        issued_by_node_ca = not self._tls("cert_file") and not self._tls("key_file")
+        issued_by_node_ca = not self._tls_key("cert_file") and not self._tls_key("key_file")
         if port and issued_by_node_ca and not self._server:
             self._warnings.append(
                 f"HTTPS is not served at port {port}: set tls.https.cert_file and tls.https.key_file"
@@ -321,11 +321,11 @@ class _Translation:
         if not is_loopback(address):
             self._expose_api(f"HTTPS at {address}:{port}")
         for name in ("cert_file", "key_file"):
-            if source_key := self._tls(name):
+            if source_key := self._tls_key(name):
                 self._set(f"node.https_{name}", source_key, self._path(source_key))
-        verify_key = self._tls("verify_incoming")
+        verify_key = self._tls_key("verify_incoming")
         if verify_key and self._parsed.boolean(verify_key):
-            if ca_file := self._tls("ca_file"):
+            if ca_file := self._tls_key("ca_file"):
                 self._set("node.https_client_ca_file", ca_file, self._path(ca_file))
             else:
                 self._parsed.add_error(verify_key, "needs tls.https.ca_file, the CA that signs client certificates")
@@ -337,7 +337,7 @@ class _Translation:
     def _grpc_tls(self) -> None:
         """Read the settings for xDS over TLS. Unlike Consul's servers, Lictor generates no certificate for it."""
         port = self._port("grpc_tls", 0)
-        files = {name: self._tls(name, "grpc") for name in ("cert_file", "key_file")}
+        files = {name: self._tls_key(name, "grpc") for name in ("cert_file", "key_file")}
         if port and (all(files.values()) or "https_cert_file" in self._tables["node"]):
             self._set("node.grpc_tls_port", "ports.grpc_tls", port)
             for name, source_key in files.items():
@@ -349,7 +349,7 @@ class _Translation:
             reason = "without a port and a certificate, gRPC is served in plaintext on loopback"
             self._parsed.notes.setdefault(reason, []).extend(unused_keys)
 
-    def _tls(self, name: str, protocol: str = "https") -> str:
+    def _tls_key(self, name: str, protocol: str = "https") -> str:
         """Return the key that configures this setting for HTTPS or gRPC; empty if none does."""
         keys = (f"tls.{table}.{name}" for table in (protocol, "defaults"))
         return next((key for key in keys if key in self._parsed.values), "")

@@ -181,7 +181,7 @@ class ConsulFallback:
         query = ({"dc": datacenter} if datacenter else {}) | ({} if mode == "default" else {mode: ""})
         target, headers = f"{path}?{urlencode(query)}", self.token_header(token)
         response = await self.request(datacenter, "GET", target, headers, b"", LOOKUP_TIMEOUT_S)
-        # Consul 1.7 responds with 500 if the query is missing in another datacenter than the agent's.
+        # Consul 1.7 responds with 500 if the query does not exist in a remote datacenter.
         if (response.status == 404 and datacenter) or (
             response.status == 500 and b"Query not found" in response.body
         ):

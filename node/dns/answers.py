@@ -172,7 +172,7 @@ class Zone:
             return False
         ttl_s = self._settings.service_ttl_s(registered_name)
         if question.kind == QTYPE.SRV:
-            await self._services(question, instances, ttl_s)
+            await self._srv_records(question, instances, ttl_s)
         else:
             await self._addresses(question, instances, ttl_s)
         return True
@@ -201,7 +201,7 @@ class Zone:
         if not instances:
             return False
         ttl_s = int(parse_duration_s(ttl)) if ttl else self._settings.service_ttl_s(service)
-        await (self._services if question.kind == QTYPE.SRV else self._addresses)(question, instances, ttl_s)
+        await (self._srv_records if question.kind == QTYPE.SRV else self._addresses)(question, instances, ttl_s)
         return True
 
     def _datacenter_in(self, suffix: list[str]) -> str | None:
@@ -255,7 +255,7 @@ class Zone:
         request = DNSRecord(q=DNSQuestion(name, QTYPE.ANY if question.kind == QTYPE.SRV else question.kind))
         return addresses_in(await self.answer(request, udp=False, cname_depth=question.cname_depth + 1))
 
-    async def _services(self, question: _Question, instances: Instances, ttl_s: int) -> None:
+    async def _srv_records(self, question: _Question, instances: Instances, ttl_s: int) -> None:
         """Answer with an SRV record for each instance."""
         suffix = wire_name(question.domain)
         if instances.all_have_ip:

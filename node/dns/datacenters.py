@@ -178,7 +178,7 @@ class _ConsulDirectory:
         found = await self._consul.execute(self._datacenter, name, self._shared.token)
         if found is None:
             return Instances(()), "", ""
-        # A critical check on a selected instance is one that the query ignores.
+        # Consul selected these instances, so any critical check must be one that the query ignores.
         rows = (replace(row, checks=tuple(c for c in row.checks if c.status != CRITICAL)) for row in found.nodes)
         return self._shared.usable(rows, found.datacenter, from_query=True), found.service, found.dns.ttl
 

@@ -85,7 +85,8 @@ def remote_instances(
 
 
 def _at_wan_address(row: InstanceHealth) -> InstanceHealth:
-    """The node keeps its LAN address, so that an SRV target spells out the WAN address, as in Consul."""
+    """Return an instance with its WAN address. The node keeps its LAN address, so that the SRV target encodes the WAN
+    address (``HEX.addr``), as in Consul."""
     translated, node = translate_instance(row), row.node
     if node.address == node.tagged_addresses.get("wan"):  # a Consul agent may have translated it already
         node = replace(node, address=node.tagged_addresses.get("lan", ""))

@@ -112,7 +112,7 @@ async def test_addresses_follow_the_lookups_and_outlast_a_failure(
     monkeypatch.setattr(resolver, "FIRST_INTERVAL_S", 0.02)
     listing = tmp_path / "servers"
     hanging = f"exec={sys.executable} -c 'import signal; signal.pause()'"
-    async with resolver.JoinAddresses(["localhost", hanging, f"exec=cat {listing}"], 0.02).followed() as addresses:
+    async with resolver.JoinAddresses(["localhost", hanging, f"exec=cat {listing}"], 0.02).watch() as addresses:
         assert addresses == ["localhost"]
         listing.write_text("127.0.0.2")
         await eventually(lambda: addresses == ["localhost", "127.0.0.2"])
