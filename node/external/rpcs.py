@@ -61,7 +61,7 @@ class RemoveInstance(OperatorRpc[bool], frozen=True):
 
 
 AGENT_RPCS = frozenset({GetAssignedChecks.rpc_name, ReportResult.rpc_name, RemoveInstance.rpc_name})
-"""RPCs whose ``by`` field is the calling agent."""
+"""RPCs whose ``by`` field names the calling agent."""
 
 
 class ListExternal(OperatorRpc[list[dict[str, Any]]], frozen=True):

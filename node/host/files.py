@@ -32,7 +32,7 @@ class Unreadable(NodeError):
 
 
 class Unwritable(NodeError, OSError):
-    """A file cannot be written, and keeps its previous content. As a NodeError, this is sent to API clients."""
+    """A file cannot be written, and keeps its previous content. It is a NodeError so that API clients see it."""
 
     def __init__(self, path: Path, error: OSError) -> None:
         is_full = error.errno in (errno.ENOSPC, errno.EDQUOT)

@@ -12,7 +12,8 @@ from raftstate.model.wire import Wire
 
 
 class Body:
-    """A buffered request body with aiohttp's read methods. It also holds the query that a handler records."""
+    """A buffered request body with aiohttp's read methods. It also carries the state that `record_query` saves for
+    response caching."""
 
     __slots__ = ("_data", "may_block", "recorded_query", "still_authorized")
 
@@ -64,7 +65,7 @@ class Parked(Exception):
         """The backend to wait on, if the query is for another datacenter."""
         self.name, self.params, self.min_index, self.wait_s = name, params, min_index, wait_s
         self.stale = stale
-        """Whether it is a `?stale` read, for which this node's own data determines whether to wait."""
+        """Whether this is a `?stale` read. If so, this node's local state decides whether to wait."""
 
 
 def record_query(request: web.Request, name: str, params: Mapping[str, Any], raw: Any) -> None:

@@ -93,7 +93,8 @@ class OtherDatacenters:
         return result.raw
 
     def _create_context(self, link: Link) -> Context:
-        """Tokens are resolved in the other datacenter, under its default policy; this one's ACLs do not apply."""
+        """Build a datacenter's context. Tokens are resolved there, under its default policy; local ACLs do not
+        apply."""
         home = self._home
         ctx = Context(
             home.unfiltered.at(link.name), home.agent, home.options, request_log=home.request_log, link=link

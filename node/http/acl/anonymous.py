@@ -1,4 +1,4 @@
-"""What a request without a token learns about results that ACLs filter out.
+"""How anonymous requests are told that ACLs have filtered their results.
 
 ``X-Consul-Results-Filtered-By-ACLs`` reveals that a hidden service or key exists, so anonymous requests never get it
 (Consul's ``maskResultsFilteredByACLs``). The CLI and the web UI must still tell an empty list from a forbidden one.

@@ -1,1 +1,1 @@
-"""The API's endpoints, one module per family. The code that serves them is in the parent package."""
+"""The API's endpoints, one module per group. The code that serves them is in the parent package."""

@@ -313,7 +313,7 @@ async def join(ctx: Context, request: web.Request) -> web.StreamResponse:
         return empty()
     if not ctx.agent.options.is_server:
         raise HttpError(500, "Must be a server to join WAN cluster: point -http-addr at a server")
-    if body.join_token:  # the token may come from any cluster, which is then trusted like one that has the key
+    if body.join_token:  # any cluster could have issued the token, and joining it grants that cluster full trust
         require_permissions(request, Permission("operator", WRITE))
     return empty({"X-Lictor-Datacenter": await call_operator(ctx.unfiltered, JoinWan(address, body.join_token))})
 
@@ -340,7 +340,7 @@ async def force_leave(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 
 async def _stays_alive(ctx: Context, name: str) -> bool:
-    """Whether a node has an agent that keeps sending heartbeats. One that was just stopped still looks alive."""
+    """Whether a node's agent keeps sending heartbeats. This waits, because an agent that just stopped looks alive."""
     loop = asyncio.get_running_loop()
     deadline, index = loop.time() + min(ctx.options.node_ttl_s + 1, FORCE_LEAVE_WAIT_S_MAX), 0
     while (wait_s := deadline - loop.time()) > 0:

@@ -52,7 +52,7 @@ STARTING_HEADER = "X-Lictor-Starting"
 REPLACES_HEADER = "X-Lictor-Replaces"
 """The PID of the sidecar process whose stream this one takes over."""
 REPLACED_HEADER = "X-Lictor-Replaced"
-"""``1``: this process has been replaced, and only follows the configuration while it drains."""
+"""``1``: this process has been replaced, and keeps receiving configuration only until it has drained."""
 
 
 routes.add(

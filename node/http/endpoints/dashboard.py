@@ -53,7 +53,7 @@ async def gateway(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 @routes.add("GET", "/v1/internal/ui/service-kinds", response=dict[str, str])
 async def service_kinds(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """By name: the kind of each gateway, and ``external`` for each external service."""
+    """Map each gateway's name to its kind, and each external service's name to ``external``."""
     entries = await entries_of(ctx.backend, mode="stale")
     kinds = await _gateway_kinds(ctx, entries)
     external = [

@@ -116,6 +116,7 @@ async def list_all(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 
 def index_of(event_id: str) -> int:
-    """Return the index of a list that ends with this event. Clients derive the same index from the ID."""
+    """Return the ``X-Consul-Index`` of a list that ends with this event. Consul clients compute it from the ID
+    too."""
     digits = event_id.replace("-", "")
     return int(digits[:16], 16) ^ int(digits[16:], 16)

@@ -71,7 +71,7 @@ async def _checks(ctx: Context, result: ReadResult) -> web.Response:
         nodes = await ctx.backend.query("catalog.nodes", {"node_meta": dict(result.options.node_meta)}, mode="stale")
         names = {row.node for row in nodes.decode(list[Node])}
         rows = [row for row in rows if row.node in names]
-    # A check does not include its node's locality, so only the checks of the node itself are sorted first.
+    # A check does not include its node's locality, so ?near= only moves the named node's checks to the front.
     rows = nearest(rows, origin, lambda row: Location(row.node))
     matches = filter_of(result.options, Check)
     return query_response(result, await json_list(rows, check_row, matches))

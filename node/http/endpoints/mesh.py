@@ -96,7 +96,7 @@ async def _pairs(ctx: Context, request: web.Request) -> tuple[list[dict[str, Any
 
 def _intention(body: IntentionBody) -> Intention:
     """Return an intention as it would be stored. Raises BadRequest."""
-    if body.action == DENY:  # a stored denial is returned with its entry's JWT, which has no effect on it
+    if body.action == DENY:  # clients may send back the entry's JWT, which does not apply to a deny intention
         body = msgspec.structs.replace(body, jwt=None)
     row = body.intention()
     if row.action not in (ALLOW, DENY) and not row.permissions:

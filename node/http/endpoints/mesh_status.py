@@ -67,7 +67,7 @@ async def status(ctx: Context, request: web.Request) -> web.StreamResponse:
     """
     no_quorum = await _lost_quorum(ctx)
     if not no_quorum:
-        # If the leader is lost meanwhile, these reads wait for the next one, which may never be elected.
+        # Poll the quorum meanwhile: if the leader is lost, these reads would wait for an election that may never end.
         response = asyncio.create_task(_status(ctx, request, ""))
         try:
             while not no_quorum:

@@ -1,4 +1,4 @@
-"""``/v1/acl/templated-polic…``: the built-in policy templates."""
+"""``/v1/acl/templated-policy…`` and ``/v1/acl/templated-policies``: the built-in policy templates."""
 
 from __future__ import annotations
 
