@@ -18,7 +18,7 @@ from raftstate.state import commands as c
 
 
 async def warnings_of(ctx: Context, commands: Iterable[Any]) -> list[str]:
-    """Return the warnings about commands that may or may not have been applied yet."""
+    """Return the warnings about commands. The result is the same before and after they are applied."""
     entries: dict[tuple[str, str], Any] = {}
     intentions = []
     for command in commands:

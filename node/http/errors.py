@@ -21,7 +21,7 @@ class BadRequest(HttpError):
 
 
 class NotFound(HttpError):
-    """404 with a text."""
+    """404 with a message."""
 
     def __init__(self, text: str) -> None:
         super().__init__(404, text)
@@ -35,7 +35,7 @@ class NotSupported(HttpError):
 
 
 class OtherDatacenter(HttpError):
-    """A request's body names another datacenter. The middleware runs it there, unless ``?dc=`` contradicts it."""
+    """A request's body names another datacenter. The middleware reruns the request there, unless ``?dc=`` differs."""
 
     def __init__(self, datacenter: str, expected: str) -> None:
         super().__init__(

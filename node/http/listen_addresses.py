@@ -45,7 +45,7 @@ def _site(
 
 
 def _remove_old_socket(name: str) -> None:
-    """Remove the socket of an earlier run; the lock on the data directory excludes a second agent."""
+    """Remove the socket of an earlier run; no other agent can be using it, since we hold the data directory lock."""
     path = Path(name)
     if path.exists() and not path.is_socket():
         raise PkiError(f"http_socket {path} exists and is not a socket; remove it, or choose another path")

@@ -105,7 +105,7 @@ async def _handle(request: web.Request, handler: Next) -> web.StreamResponse:
             if "filter" in request.query:
                 await _load_filter_parser()
             if request.query.get("peer"):
-                if not _lists_services(request):
+                if not _is_list_request(request):
                     raise HttpError(400, 'Invalid query parameter: "peer" - cluster peering is not supported')
                 return json_response([], headers=query_headers(1, True, 0, "leader"))
         return await apply_format(request, await _in_datacenter(ctx, request, handler))
@@ -163,8 +163,8 @@ async def _load_filter_parser() -> None:
         _parser_loaded = True
 
 
-def _lists_services(request: web.Request) -> bool:
-    """Whether the request is for a list that is simply empty for a cluster peer, since there are no peers."""
+def _is_list_request(request: web.Request) -> bool:
+    """Whether the endpoint returns a list. With ``?peer=`` that list is empty, because there are no peers."""
     lists = ("/v1/catalog/service/", "/v1/catalog/connect/", "/v1/catalog/nodes", "/v1/health/")
     return request.method == "GET" and request.path.startswith(lists)
 

@@ -176,7 +176,7 @@ def read_options(query: MultiMapping[str], headers: Mapping[str, str]) -> ReadOp
 
 
 def wait_of(query: MultiMapping[str]) -> float:
-    """Return how long a hash- or event-driven read may block, seconds, jitter included."""
+    """Return the wait time in seconds, with jitter, for a blocking query that uses a hash instead of an index."""
     wait_s = min(_wait(query.get("wait", "")) or DEFAULT_WAIT_S, MAX_WAIT_S)
     return wait_s + random.uniform(0.0, wait_s / 16)
 

@@ -1,8 +1,8 @@
 """Validates that features which require HTTP, such as splits and L7 intentions, are not used on TCP services.
 
-Consul rejects both for the protocol ``tcp``: the sidecar would wait for a request while the caller waits for the
-service to speak first. Lictor is more lenient in one case. If no protocol is declared, an intention's permissions
-imply HTTP, so ``lictor intentions create -verb`` needs no configuration entry. ``service-intentions`` entries are
+Consul rejects them too. With a server-first protocol, the sidecar would wait for a request while the caller waits for
+the service. Lictor is more lenient in one case. If no protocol is declared, an intention's permissions imply HTTP, so
+``lictor intentions create -verb`` needs no configuration entry. ``service-intentions`` entries are
 validated as in Consul, where the service's defaults must be written first.
 
 Validation happens where writes arrive, so data that is already stored keeps working and can be changed.

@@ -100,7 +100,7 @@ async def read(
 async def _read_remote(
     ctx: Context, request: web.Request, name: str, params: dict[str, Any], options: ReadOptions
 ) -> ReadResult:
-    """Read from another datacenter. Its watches take the place of local views, and repeated reads are not cached."""
+    """Read from another datacenter. Remote watches replace local views, and responses are not cached."""
     backend, body = ctx.unfiltered, cast(Any, request.content)
     mode = "stale" if options.cached and options.max_age_s != 0 else cast(ReadMode, options.mode)
     was_cached = mode == "stale" and backend.query_now(name, params) is not None

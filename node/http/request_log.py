@@ -44,7 +44,7 @@ class Exchange(NamedTuple):
     peer: str
     status: int
     body: bytes = b""
-    """The request's body. Only the name of what it registers is logged."""
+    """The request's body. Only the name of the registered service, check or node is logged."""
 
     @property
     def failed(self) -> bool:

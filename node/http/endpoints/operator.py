@@ -200,8 +200,8 @@ async def set_autopilot_configuration(ctx: Context, request: web.Request) -> web
             f"RemoveServerAfter can only be {current['RemoveServerAfter']!r} here: it is set by "
             "liveness.remove_server_after in cluster.toml"
         )
-    # Clients send back what they read. A default that was only reported is not stored, so that such a write works
-    # while the cluster has servers that cannot store the field.
+    # Clients send back what they read, including defaults. Do not store those, so that the write also works while
+    # older servers cannot store these fields.
     stored = (await ctx.unfiltered.query("operator.autopilot", {})).decode(AutopilotConfig)
     threshold_s = body.last_contact_threshold
     if format_duration(threshold_s) == current["LastContactThreshold"]:

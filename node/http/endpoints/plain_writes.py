@@ -1,4 +1,4 @@
-"""Builds commands for writes that depend only on path and body. `front/writes.py` proposes them without a handler."""
+"""Builds the commands of fast-path writes (`front/writes.py`), which depend only on the request's path and body."""
 
 from __future__ import annotations
 

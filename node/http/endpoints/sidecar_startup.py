@@ -19,7 +19,8 @@ AUTOMATIC_PORTS = range(20000, 23000)
     "GET", "/v1/agent/connect/startup/{service:.*}", access=requires_write("service"), response=SidecarStartup
 )
 async def startup(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """What the sidecar or gateway of ``?instance=ID`` must know before it registers. It needs no server."""
+    """What the sidecar or gateway of ``?instance=ID`` must know before it registers. Works while no server is
+    reachable."""
     service = path_part(request, "service", "service name")
     instance = request.query.get("instance") or service
     agent, sidecar_id = ctx.agent, instance + SIDECAR_SUFFIX

@@ -16,7 +16,7 @@ ENDPOINT_MODULES = (
     "why", "ingress", "dashboard", "external", "acme", "federation", "ports", "sidecar_startup", "openapi",
     "unsupported",
 )  # fmt: skip
-"""Modules of this folder, each with its ``routes``."""
+"""The modules of this package that define ``routes``."""
 
 
 def all_routes() -> list[Route]:

@@ -37,7 +37,7 @@ class TxnKVRow(TypedDict):
 
 
 class TxnResult(TypedDict):
-    """One result of a transaction: exactly one of these."""
+    """One result of a transaction. Exactly one field is set."""
 
     KV: NotRequired[TxnKVRow]
     Node: NotRequired[NodeRow]
@@ -135,7 +135,7 @@ class CheckOp(Wire, frozen=True):
 
 
 class Operation(Wire, frozen=True):
-    """One operation: exactly one of these."""
+    """One operation. Exactly one field must be set."""
 
     kv: KVOp | None = None
     node: NodeOp | None = None

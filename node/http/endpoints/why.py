@@ -78,7 +78,7 @@ PARAMETERS = frozenset({"source", "destination", "method", "path", "url", "dc", 
 
 @dataclass(frozen=True)
 class _Split:
-    """One part of a traffic split: its target, followed by the failover targets."""
+    """One leg of a traffic split. ``targets`` has its primary target, then the failover targets."""
 
     percent: float
     targets: tuple[Target, ...]
@@ -162,7 +162,7 @@ async def diagnose_calls(
 
 
 async def _failing_route(ctx: Context, facts: Facts) -> Reason | None:
-    """Return a problem of the calls that a router sends to other services. The facts cover only its default route."""
+    """Return a problem on one of the router's other routes. ``facts`` covers only its default route."""
     entries = await entries_of(ctx.backend)
     others = Routing(entries, {}).reachable("", [facts.destination]) - {facts.destination, *facts.routed_to}
     for problem in (await report_of(ctx, probe=False)).problems if others else ():
@@ -172,7 +172,7 @@ async def _failing_route(ctx: Context, facts: Facts) -> Reason | None:
 
 
 async def _with_routing(ctx: Context, facts: Facts, reason: Reason) -> Reason:
-    """Add the entries that route the calls to a problem."""
+    """Annotate a problem with the configuration entries that route the calls."""
     if not facts.callers or not facts.has_upstream or reason.cause == "limited":
         return reason
     routing, service = Routing(*await entries_with_indexes(ctx.backend)), (*facts.routed_to, facts.destination)[0]

@@ -114,7 +114,7 @@ class ParkedQueries:
             except NodeError as error:
                 log.debug("http: waiting for %s: %s", parked.name, error)
                 may_block = False
-            self._groups.pop(head.raw, None)  # any later request needs a later read
+            self._groups.pop(head.raw, None)  # close the group: requests that arrive from now on need a newer read
             if not group.readers:
                 return
             try:
@@ -154,7 +154,7 @@ class ParkedQueries:
             timer.cancel()
             del self._by_reader[reader]
             reader.send_response(response, close_after=close_after)
-            if sent:  # the first was counted and logged when its response was made
+            if sent:  # the handler has already counted and logged the first request
                 count(group.head.method, group.head.match, status)
                 reader.log_shared(group.head, response)
             sent += 1

@@ -208,8 +208,8 @@ class Connection(asyncio.Protocol):
         body = bytes(received[head.size : end]) if head.body_size else b""
         self._received = received[end:] if end < len(received) else b""
         if (
-            head.memo is not None
-            and (response := repeats.cached_response(head.memo, listener.stale_read)) is not None
+            head.cached_response is not None
+            and (response := repeats.cached_response(head.cached_response, listener.stale_read)) is not None
         ):
             self.log_shared(head, response)
             self._send(response, close_after=False)

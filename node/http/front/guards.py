@@ -142,7 +142,7 @@ class Deadlines(Generic[C]):
         while self._deadlines:
             connection, deadline = next(iter(self._deadlines.items()))
             if deadline > now:
-                # Enforce a minimum pause, however close together the deadlines are.
+                # Enforce a minimum delay, so that deadlines that are close together expire in one batch.
                 delay_s = max(deadline - now, min(1.0, self._timeout_s / 10))
                 self._timer = loop.call_later(delay_s, self._expire)
                 return

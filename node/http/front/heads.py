@@ -57,7 +57,18 @@ class ParsedHeaders:
 class Head:
     """The head of a plain request; requests with the same bytes share one object."""
 
-    __slots__ = ("_message", "body_size", "fields", "match", "memo", "method", "parked", "raw", "size", "target")
+    __slots__ = (
+        "_message",
+        "body_size",
+        "cached_response",
+        "fields",
+        "match",
+        "method",
+        "parked",
+        "raw",
+        "size",
+        "target",
+    )
 
     def __init__(self, method: str, target: str, fields: ParsedHeaders, raw: bytes) -> None:
         self.method, self.target, self.fields, self.raw = method, target, fields, raw
@@ -67,7 +78,7 @@ class Head:
         self._message: RawRequestMessage | None = None
         self.match: Any = None
         """The route, set by `routing.py`."""
-        self.memo: Any = None
+        self.cached_response: Any = None
         """The cached response for this head; see `repeated_reads.py`."""
         self.parked: Any = None
         """The query that a request with this head last waited for; see `blocking_queries.py`."""
@@ -152,7 +163,7 @@ class HeadCache:
     """An LRU cache of parsed heads, keyed by their bytes: clients often send the same head repeatedly.
 
     Write requests usually have the same headers but different targets, so the header lines are also cached on their
-    own. This is safe because they parse the same way after any plain request line.
+    own. This is safe because parsing them does not depend on the request line.
 
     ``streams`` lists the path prefixes of the streaming endpoints, which are left to aiohttp.
     """

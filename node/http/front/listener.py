@@ -58,7 +58,7 @@ class HttpListener:
         self.heads = HeadCache(streams)
         self.closing = False
         self.networks: dict[str, Network] = {}
-        """By local address: the only network whose clients may connect there."""
+        """Maps a listen address to the only network from which clients may connect to it."""
         self.connections: set[Client] = set()
         self.admission = Admission(options)
         self.head_deadlines = Deadlines[Client](options.head_timeout_s, lambda client: client.time_out("head"))

@@ -70,7 +70,7 @@ def store(head: Head, body: Body, response: web.Response, *, acls_enabled: bool)
         extra_headers = "".join(
             [f"{name}: {response.headers[name]}\r\n" for name in CACHED_HEADERS if name in response.headers]
         )
-        head.memo = CachedResponse(
+        head.cached_response = CachedResponse(
             *body.recorded_query,
             content,
             response_counter(head.method, head.match, "200"),
@@ -82,20 +82,22 @@ def store(head: Head, body: Body, response: web.Response, *, acls_enabled: bool)
 _SERVER = f"\r\nServer: {SERVER_SOFTWARE}\r\n\r\n"
 
 
-def cached_response(memo: CachedResponse, stale_read: StaleRead) -> bytes | None:
+def cached_response(cached: CachedResponse, stale_read: StaleRead) -> bytes | None:
     """Return the cached response, or None if its rows or the token's permissions changed, or the query must wait."""
     try:
-        if memo.still_authorized is not None and not memo.still_authorized():
+        if cached.still_authorized is not None and not cached.still_authorized():
             return None
-        context = memo.context
+        context = cached.context
         result = (
-            stale_read(memo.name, memo.params) if context is None else context.run(stale_read, memo.name, memo.params)
+            stale_read(cached.name, cached.params)
+            if context is None
+            else context.run(stale_read, cached.name, cached.params)
         )
     except NodeError:
         return None  # the handler will get the same error and send the response
-    if result is None or not (result.raw is memo.raw or result.raw == memo.raw):
+    if result is None or not (result.raw is cached.raw or result.raw == cached.raw):
         return None
-    memo.counter.add()
+    cached.counter.add()
     headers = query_headers(result.index, result.known_leader, result.last_contact_ms, "stale")
     lines = "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
-    return f"HTTP/1.1 200 OK\r\n{lines}{memo.tail}{rfc822_formatted_time()}{_SERVER}".encode() + memo.body
+    return f"HTTP/1.1 200 OK\r\n{lines}{cached.tail}{rfc822_formatted_time()}{_SERVER}".encode() + cached.body

@@ -37,7 +37,7 @@ class FrontRunner(web.AppRunner):
             access_log=None,
             shutdown_timeout=1.0,
             keepalive_timeout=AIOHTTP_IDLE_S,
-            auto_decompress=False,  # done by `read_body`; here a corrupt body would cause a 500
+            auto_decompress=False,  # `read_body` decompresses; aiohttp would return 500 for a corrupt body
         )
         self._options, self._streams, self._builders = options, streams, builders
         self._listener: HttpListener | None = None

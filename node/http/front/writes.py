@@ -92,7 +92,7 @@ class FastWrites:
         if not ctx.unfiltered.submit(command, partial(self._on_applied, connection, head, path, body)):
             return False
         self._pending.add(connection)
-        LOOP.requests -= 1  # a pending write is not load: it waits for raft
+        LOOP.requests -= 1  # a write that only waits for Raft does not count as event loop load
         return True
 
     def _find(self, head: Head) -> tuple[CommandBuilder, str, str] | None:

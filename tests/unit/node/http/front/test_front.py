@@ -183,7 +183,7 @@ async def test_a_cached_response_is_reused_only_while_its_token_has_permission(
         for token, expected in (("", (200, False, "")), (ROOT, shown), (seeing, shown), (other, shown)) * 3:
             assert await told(token) == expected
         heads = node.runner.listener.heads._heads.values()
-        assert sum(head.memo is not None for head in heads) == 4
+        assert sum(head.cached_response is not None for head in heads) == 4
         await node.backend.apply(UpsertPolicy(Policy(row_of(seeing).policies[0], "narrower", rules="")))
         assert await told(seeing) == hidden
         await node.backend.apply(DeleteToken(row_of(other).accessor_id))
