@@ -10,8 +10,8 @@ The same rules apply to every request body and definition file:
   values are accepted, because clients compiled from Consul's types always send them.
 - A value must have the type that Consul's decoder requires: ``"Port": "80"`` is rejected.
 
-Most clients spell every key as Consul does. A few set operations detect that, and such a value is converted directly,
-without case folding.
+Most clients spell every key as Consul does. A fast path detects such input and converts it directly, without case
+folding.
 """
 
 from __future__ import annotations

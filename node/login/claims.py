@@ -23,7 +23,7 @@ class Identity:
     missing: frozenset[str] = frozenset()
     """The names of values whose claims the bearer lacks."""
     prefix: str = "value"
-    """What precedes the names of `values` in binding rules."""
+    """The prefix of `values` in binding rules, as in ``value.NAME``."""
 
     def selectable(self) -> dict[str, Any]:
         """Return the row that selectors are evaluated against; ``"team" in value`` tests whether the claim exists."""

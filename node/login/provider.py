@@ -48,7 +48,7 @@ class Provider:
             keys_of(await (await self._key_set()).get())
 
     async def claims(self, token: str) -> dict[str, Any]:
-        """Return the claims of a bearer's token. Raises Refused (403), or 502 if the provider is unreachable."""
+        """Return the claims of a bearer token. Raises Refused (403), or 502 if the provider is unreachable."""
         config = self._config
         if self._pems:
             key_id(token)

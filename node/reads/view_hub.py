@@ -1,7 +1,8 @@
 """Views that subscribers share: a query with many subscribers is run, compared and encoded once for each change.
 
-A subscriber that was connected to another server sends the index that it has. Rows are equal at equal indexes on
-every server, so it gets only later changes, or the whole view if this server's history does not reach back that far.
+A subscriber that was connected to another server sends the index that it has. All servers have the same rows at a
+given index, so the subscriber gets only later changes, or the whole view if this server's history does not reach back
+that far.
 
 Changes for thousands of subscribers, or of thousands of views after a restore, are processed in slices of a few
 milliseconds, so that raft, heartbeats and requests are served in between.
@@ -280,7 +281,7 @@ class ViewHub:
     # -- processing of changes -------------------------------------------------------------------------------------
 
     def _mark_dirty(self, view: _View) -> None:
-        """Schedule a refresh. Called while a command is being applied, so it does nothing else."""
+        """Schedule a refresh. Called while a command is being applied, so it must not run the query yet."""
         if not view.is_dirty:
             view.is_dirty = True
             self._schedule_refresh(view)

@@ -110,7 +110,7 @@ async def join(address: tuple[str, int], token: JoinToken, node: str) -> Joined:
 
 
 def _reject_auto_join(settings: str) -> None:
-    """The cluster's settings become this host's file, but only the host's operator may make it run a command."""
+    """Reject auto-join entries in settings from a server: they can run commands, so only local files may set them."""
     try:
         federation = tomllib.loads(settings).get("federation")
     except tomllib.TOMLDecodeError as error:

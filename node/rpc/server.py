@@ -283,7 +283,7 @@ class ServerConnection(FrameConnection):
         """Return the error to respond with; one call's unexpected failure must not affect the others."""
         if isinstance(error, NodeError):
             return error
-        log.error("rpc: a call to %s failed", self.peer.node, exc_info=error)
+        log.error("rpc: a call from %s failed", self.peer.node, exc_info=error)
         return NodeError(f"the server failed: {type(error).__name__}; see its log")
 
     def _start_feed(self, feeding: Feeding, call: Call, request: Request) -> bool:

@@ -93,7 +93,7 @@ class ServerBackend:
         min_index: int = 0,
         wait_s: float = 0.0,
     ) -> QueryResult:
-        """See Backend.query. A blocking query waits on this server, so a leader change neither wakes nor loses it."""
+        """See Backend.query. A blocking query waits on this server, so a leader change does not interrupt it."""
         params = params or {}
         loop = asyncio.get_running_loop()
         deadline = loop.time() + min(wait_s, WAIT_S_MAX)

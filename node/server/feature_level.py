@@ -92,8 +92,8 @@ class FeatureLevel:
     async def admit(self, server: str, address: str) -> None:
         """Reject a joining server that is too old. Raises Refused.
 
-        A server that does not respond is allowed, because it may be added before it starts. Its Raft connections are
-        checked too.
+        A server that does not respond is allowed, because it may be added before it starts. It is checked again when
+        it opens a Raft connection.
         """
         if self.current and server != self._replica.id:
             supported = await self._query_level(server, address)
@@ -138,7 +138,7 @@ class FeatureLevel:
             await asyncio.sleep(CHECK_INTERVAL_S * random.uniform(0.5, 1.5))
 
     async def reach(self, request: RaiseFeatureLevel) -> int:
-        """Raise the level now if all servers support it; return the level that this one supports. Raises Refused."""
+        """Raise the level if all servers support it; return the level that this server supports. Raises Refused."""
         if self.current < request.level and (
             outdated := _describe_older_servers(await self._raise_level(), request.level)
         ):

@@ -8,7 +8,7 @@ from raftstate.model.durations import format_duration
 
 
 def join_settings(config: ClusterConfig, *, with_primary: bool = False) -> str:
-    """Return the settings as TOML. ``with_primary``: whether the host is a server that knows that key."""
+    """Return the settings as TOML. ``with_primary``: include ``primary_datacenter``, which older nodes reject."""
     cluster = {
         "datacenter": config.datacenter,
         "dns_domain": config.dns_domain,

@@ -115,7 +115,7 @@ class MeshTraffic:
         await self._tasks.close()
 
     async def report(self, params: dict[str, Any]) -> ReportInstructions:
-        """Record an agent's report; return when its next one is due."""
+        """Record an agent's report, and hold the response until the next report is due."""
         node = str(params.get("node") or self._node)
         if node not in self._reports and len(self._reports) >= AGENTS_MAX:
             raise BadRequest(f"this server already holds the reports of {AGENTS_MAX} agents")
@@ -166,7 +166,7 @@ class MeshTraffic:
         return await asyncio.shield(self._gather_task)
 
     async def observed_calls(self, params: dict[str, Any]) -> dict[str, Any]:
-        """Return all calls that the agents remember."""
+        """Return all service-to-service calls that the agents have observed."""
         await self.traffic({})
         return seen_of(*self._latest)
 

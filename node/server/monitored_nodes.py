@@ -14,8 +14,8 @@ PAUSE_FACTOR, PAUSE_S_MAX = 200, 1.0
 class MonitoredNodes:
     """The nodes monitored by heartbeats, grouped by check status.
 
-    Reading thousands of nodes takes milliseconds, so while the catalog keeps changing, slower reads are done less
-    often.
+    Reading thousands of nodes takes milliseconds, so the pause between reads grows with the duration of the last
+    read.
     """
 
     def __init__(self) -> None:

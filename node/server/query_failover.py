@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("lictor.federation")
 
 TARGET_TIMEOUT_S = 2.0
-"""How long one datacenter may delay the next. DNS clients usually wait for 5 s."""
+"""How long to wait for a datacenter before trying the next. DNS clients usually wait for 5 s."""
 
 
 class QueryExecutor:
@@ -74,7 +74,7 @@ class QueryExecutor:
             raise NodeError("the query's token cannot be decrypted with this cluster's key: set it again") from None
 
     async def _fail_over(self, local: Execution, query: ServiceQuery, token: str, mode: ReadMode) -> Execution:
-        """Return the first instances that are current. Those of an unreachable datacenter are the last resort."""
+        """Return the instances of the first target that has any. Stale results are used only as a last resort."""
         nearest, in_consul = await self._other_datacenters()
         targets = failover_order(query.failover, nearest)
         empty, stale = local, None

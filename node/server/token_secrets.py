@@ -2,7 +2,7 @@
 
 A token is looked up by its secret's hash; the encrypted secret is only needed to show it to callers who may write
 tokens. AES-SIV (RFC 5297) is deterministic, so a retried write is identical to the first attempt. The name of the
-secret's owner is authenticated with it: a token's accessor ID, the `query_secret_name` of a prepared query, or the
+secret's owner is the associated data: a token's accessor ID, the `query_secret_name` of a prepared query, or the
 `auth_method_secret_name` of an auth method.
 """
 

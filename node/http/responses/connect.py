@@ -82,7 +82,7 @@ class PermissionRow(ResponseBody, frozen=True, kw_only=True):
 class IntentionRow(ResponseBody, frozen=True, kw_only=True):
     """An intention, with either an action or permissions.
 
-    An instance's service (a Lictor field) is included if set.
+    ``SourceService`` and ``DestinationService`` are Lictor extensions, included if set.
     """
 
     source_name: str

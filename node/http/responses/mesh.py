@@ -75,7 +75,7 @@ class SidecarState(TypedDict):
     Kind: str
     Ready: bool
     ReportsCalls: bool
-    """False for Envoy. The pairs of its service then have only the HTTP requests that Lictor's proxies send to it."""
+    """False for Envoy. Traffic to its service then includes only HTTP requests sent by Lictor's proxies."""
     CertificateExpires: str
     Trouble: str
     Intentions: str
