@@ -11,7 +11,7 @@ from node.mesh.problems import DEGRADED, STOPPED, Problem
 
 
 def hung_applications(evidence: Evidence) -> Iterator[Problem]:
-    """Yield a problem for each service that has such an instance."""
+    """Yield a problem for each service with a stopped or hung instance."""
     hung = {key: probe for key, probe in evidence.app_probes.items() if probe.cause}
     for service in sorted({proxy.service for proxy in evidence.proxies if (proxy.node, proxy.instance) in hung}):
         proxies = evidence.proxies_of(service)

@@ -12,7 +12,7 @@ from raftstate.model.observations import ClosedPort, merged_closed_ports
 
 
 def closed_ports(evidence: Evidence, declared: Mapping[str, DeclaredObject]) -> Iterator[Problem]:
-    """Yield a problem for each such port, until any instance of the gateway has a client on the new port."""
+    """Yield a problem for each closed port, until a client connects to the new port on any instance."""
     by_gateway: dict[str, list[ClosedPort]] = {}
     for proxy in evidence.proxies:
         if proxy.observations is not None and proxy.observations.closed_ports:

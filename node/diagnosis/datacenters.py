@@ -18,11 +18,11 @@ LAG_MS_MAX = 30_000
 
 
 class DatacenterRow(Wire, frozen=True):
-    """A datacenter, as seen from the one that the status is for."""
+    """A datacenter, as seen from the local one."""
 
     name: str
     link: str
-    """``up`` or ``down``; ``local`` for the datacenter that the status is for."""
+    """``up`` or ``down``; ``local`` for the local datacenter."""
     round_trip_ms: float | None = None
     down_for_ms: int = 0
     servers: int = 0

@@ -97,7 +97,7 @@ def notes(streaks: Sequence[FailureStreak], entries: Entries) -> Iterator[str]:
 
 
 def _distinct(streaks: Sequence[FailureStreak]) -> Iterator[FailureStreak]:
-    """Omit the client errors that began a regression, before the proxy recognized it."""
+    """Omit client errors that are part of a regression, but were recorded before the proxy detected it."""
     regressions = {item.key[1:] for item in streaks if item.reason == APP_REGRESSION}
     return (item for item in streaks if item.reason != APP_CLIENT_ERROR or item.key[1:] not in regressions)
 
@@ -112,7 +112,7 @@ def _is_problem(streak: FailureStreak, entries: Entries) -> bool:
         return True
     if streak.reason == SERVER_ERROR:
         return streak.count >= ERRORS_MIN * streak.attempts
-    if streak.reason == APP_CLIENT_ERROR:  # they have never succeeded, so the mesh is suspected only with a reason
+    if streak.reason == APP_CLIENT_ERROR:  # these never succeeded, so blame the mesh only if there is evidence
         is_suspect = streak.status == 400 or rewrites_requests(entries, streak.listener, streak.destination)
         return is_outage and is_suspect and streak.direction == OUTBOUND
     if (streak.reason, streak.origin, streak.direction) == (ABANDONED, CONNECTION, INGRESS):

@@ -250,7 +250,7 @@ class GatewayViews:
 
 
 def _with_overall_health(gateway: GatewayView) -> GatewayView:
-    """A gateway that runs does not work if none of its listeners, or none of its external services, does."""
+    """Downgrade a running gateway's health if none of its listeners or external services works."""
     states = {item.health.state for item in gateway.listeners} | {
         item.health.state for item in gateway.external_services
     }

@@ -1,4 +1,4 @@
-"""What a call from another datacenter may do. It has no node identity, so with ACLs only its token counts."""
+"""Authorizes calls from other datacenters. They have no node identity, so only their ACL token is checked."""
 
 from __future__ import annotations
 
@@ -58,7 +58,8 @@ class RemoteAccess:
         return Reader(await self._tokens.resolve(token), partial(self._tokens.resolve, token))
 
     async def operate(self, token: str, rpc_name: str) -> None:
-        """Check what an operator RPC needs beyond what a client agent's token needs. Raises Refused (403)."""
+        """Apply the extra checks for a remote operator RPC, on top of those for client agents. Raises Refused
+        (403)."""
         if rpc_name in NODE_RPCS:
             raise Refused(f"{rpc_name} cannot be called from another datacenter", http_status=403)
         if self._tokens is None or rpc_name in SELF_CHECKING_RPCS:
@@ -82,7 +83,7 @@ class RemoteAccess:
             result = await self._backend.query(name, params, mode=mode)
             principal = self.principal_now(token)
             if result.raw is None and principal is not None and principal.authorizer is ALLOW_ALL:
-                # This server's acl_token_file is valid without a stored token, as on a secondary that is new.
+                # This server's acl_token_file is valid without a stored token, for example on a new secondary.
                 return result.with_value(Grants("", rules=(MANAGEMENT_RULES,)), filtered=False)
             return result
         if self._tokens is not None:

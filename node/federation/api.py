@@ -1,4 +1,4 @@
-"""What any node can ask about the federation. `Backend.at` reads and writes in another datacenter."""
+"""Federation status queries, available on any node. `Backend.at` reads and writes in another datacenter."""
 
 from __future__ import annotations
 

@@ -73,10 +73,10 @@ class Route(Protocol):
 
 
 class RemoteBackends:
-    """A node's backends for other datacenters. One that nobody holds and that has no watches is dropped."""
+    """A node's backends for other datacenters. A backend is dropped once it has no references or watches."""
 
     def __init__(self, route: Route, home: Callable[[str], Backend]) -> None:
-        """``home``: the `Backend.at` of this node."""
+        """``home``: this node's own `Backend.at` method."""
         self._route, self._home, self._tasks = route, home, Tasks("remote watches")
         self._backends: WeakValueDictionary[str, RemoteBackend] = WeakValueDictionary()
 
@@ -227,7 +227,7 @@ class RemoteBackend:
         return as_result(result.reply, "stale" if result.outage else mode, request.name)
 
     def _can_watch(self, request: QueryRequest) -> bool:
-        return self.watches.has_spare_room or self.watches.find(request) is not None
+        return self.watches.has_spare_capacity or self.watches.find(request) is not None
 
     async def fetch(self, request: QueryRequest) -> RemoteResult:
         """Run a query in the datacenter. During an outage, fall back to its watch unless it must be consistent."""

@@ -1,4 +1,4 @@
-"""All links of one server: keeps them in step with the links table, and accepts the other datacenters' connections.
+"""All links of one server: keeps them in sync with the links table, and accepts the other datacenters' connections.
 
 The leader also sends its view of the federation over each link. That spreads new and removed datacenters, server
 addresses and node CAs.
@@ -49,14 +49,14 @@ class Links:
     """One server's links. It is the `Route` of that server's remote calls."""
 
     def __init__(self, local: LocalCluster, methods: Methods) -> None:
-        """``methods``: receives the methods that federated datacenters may call; it may already have others."""
+        """``methods``: the RPC table for federated datacenters; the link methods are added to it."""
         self._local, self._tasks = local, Tasks("links")
         self._outgoing: dict[str, OutgoingLink] = {}
         self._incoming: dict[ServerConnection, Link] = {}
         self._contexts: dict[tuple[str, bool], tuple[tuple[str, str], ssl.SSLContext]] = {}
         """By link and direction: the TLS context, with the CAs and the cluster ID that it was built from."""
         self._sent: dict[str, tuple[Membership, float]] = {}
-        """By link: the last view that the datacenter acknowledged, and the loop time of that."""
+        """By link: the last view that the datacenter acknowledged, and when (event loop time)."""
         self._sending: set[str] = set()
         self._wake = asyncio.Event()
         calls = RemoteCalls(local)
@@ -105,7 +105,8 @@ class Links:
         self.sync()
 
     def _context(self, row: Link, *, incoming: bool) -> ssl.SSLContext:
-        """Return a context that trusts only this datacenter's node CAs, so that none can speak for another."""
+        """Return a context that trusts only this datacenter's node CAs, so that datacenters cannot impersonate each
+        other."""
         local = self._local
         source, cached = (row.node_ca, local.replica.cluster_id), self._contexts.get((row.key, incoming))
         if cached is None or cached[0] != source:
@@ -127,7 +128,7 @@ class Links:
         return link
 
     async def connection(self, datacenter: str, timeout_s: float = 0.0) -> ClientConnection:
-        """See Route.connection. A link knows within its own timeouts whether it is up."""
+        """See Route.connection. ``timeout_s`` is ignored, because a link has its own timeouts."""
         return await self._link(datacenter).connection()
 
     @asynccontextmanager

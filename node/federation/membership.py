@@ -1,7 +1,7 @@
 """Which datacenters belong to the federation: how joins, updates and removals change the links table. Pure.
 
-A datacenter is the only source of its own description. Others only introduce it, and pass on that it was removed or
-has rejoined; `Link.generation` orders those events.
+A datacenter is the only source of its own description. Others only announce that it exists, was removed or has
+rejoined; `Link.generation` orders those events.
 """
 
 from __future__ import annotations

@@ -21,7 +21,7 @@ SAME_CLUSTER = "same-cluster"
 
 HOPS_MAX = 3
 hops: ContextVar[int] = ContextVar("hops", default=0)
-"""How many links the request that the current task serves has crossed."""
+"""The number of links that the current request has crossed."""
 
 
 def peer_name(server: str, datacenter: str) -> str:

@@ -152,7 +152,7 @@ class Federation:
         return self._started_links.endpoint(origin)
 
     def use_cluster_id(self) -> None:
-        """Present the cluster ID on new connections. A server that starts from a snapshot knows its links first."""
+        """Present the cluster ID on new connections. After loading a snapshot, the links are known before the ID."""
         if self._started_links is not None:
             self._sync()
 

@@ -38,7 +38,7 @@ WATCH_WAIT_S = 300.0
 
 
 class RemoteCalls:
-    """The handlers of `protocol.REMOTE` and `protocol.REMOTE_STREAM` on links of the grade ``datacenter``."""
+    """The handlers of `protocol.REMOTE` and `protocol.REMOTE_STREAM` for links whose ``grade`` is ``datacenter``."""
 
     def __init__(self, local: LocalCluster) -> None:
         self._local, self._access = local, RemoteAccess(local.backend, local.tokens)
@@ -69,7 +69,10 @@ class RemoteCalls:
             raise NoLeader(f"{error} (datacenter {self._local.config.datacenter})") from None
 
     async def _authorized_body(self, request: RemoteRequest) -> msgspec.Struct:
-        """Return the request as a client agent would send it. A missing token must not pass for an older agent."""
+        """Return the request as a client agent would send it.
+
+        A missing token becomes an empty one, because None marks a call from an older agent, which may skip ACLs.
+        """
         match request.method:
             case protocol.APPLY:
                 write = decode(request.body, ApplyRequest)
@@ -98,7 +101,7 @@ class RemoteCalls:
                 yield item
 
     async def _watch(self, request: QueryRequest) -> AsyncGenerator[bytes, None]:
-        """Yield a query's result, and again whenever it, the token's permissions or the leader's presence change."""
+        """Yield a query's result, and again whenever the result, the token's permissions or KnownLeader changes."""
         backend, token = self._local.backend, request.token or ""
         while True:
             principal = self._access.principal_now(token)

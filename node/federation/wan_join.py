@@ -1,6 +1,6 @@
 """Joining a federation: two servers prove to each other that they know a secret, and exchange their descriptions.
 
-The exchange is that of a joining host (`node.rpc.join`), with a token of the role ``datacenter``. The token is
+The handshake is the same as for a joining host (`node.rpc.join`), with a ``datacenter`` token. The token is
 created by an operator, or derived from the key that both datacenters share.
 """
 
@@ -74,7 +74,7 @@ class WanJoin:
     def __init__(self, local: LocalCluster, membership: Callable[[], Membership]) -> None:
         self._local, self._membership, self._key = local, membership, shared_key(local)
         self.retry_error = ""
-        """Why `retry_join` has never succeeded; empty once it has."""
+        """The last error of `retry_join`; empty once it has succeeded."""
 
     def _require_enabled(self) -> None:
         if not self._local.config.federation.enabled:
@@ -112,7 +112,7 @@ class WanJoin:
         """Add the calling datacenter, and respond with this one's view of the federation. Raises Refused."""
         request = decode(call.body, LinkJoin)
         token, digest = self._token(request.token), hashlib.sha256(request.offer).hexdigest()
-        if not token.proves_host(self._local.certificate_hash(), LINK_JOIN, digest, request.proof):
+        if not token.verify_host_proof(self._local.certificate_hash(), LINK_JOIN, digest, request.proof):
             raise Refused("the join token is invalid", http_status=403)
         offer = decode(request.offer, JoinOffer)
         await self._require_level()
@@ -175,7 +175,7 @@ class WanJoin:
 
     async def _join_at(self, address: tuple[str, int], token: JoinToken, *, explicit: bool) -> str:
         own = self._membership()
-        names_only = tuple(replace(link, servers=(), node_ca="") for link in own.links)  # a join request is small
+        names_only = tuple(replace(link, servers=(), node_ca="") for link in own.links)  # keep the request small
         offer = encode(JoinOffer(Membership(own.own, names_only), explicit))
         async with authenticated_connection(address, token, LINK_HELLO) as server:
             proof = token.host_proof(server.certificate_hash, LINK_JOIN, hashlib.sha256(offer).hexdigest())
@@ -185,7 +185,7 @@ class WanJoin:
         return other.own.name
 
     async def retry_join(self, all_links_up: Callable[[], bool]) -> None:
-        """Join the configured addresses, and again while a link is down or lost, as after restoring a snapshot."""
+        """Join the configured addresses. Rejoin while a link is down or missing, e.g. after a snapshot restore."""
         settings = self._local.config.federation
         loop = asyncio.get_running_loop()
         addresses = JoinAddresses(settings.retry_join, settings.retry_interval_s)

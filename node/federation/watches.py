@@ -24,7 +24,7 @@ from node.rpc.client import ClientConnection
 from node.tasks import Tasks
 
 WATCHES_MAX = 16384
-"""Per datacenter. Reads that do not block may fill only half of it."""
+"""Per datacenter. Non-blocking reads may use only half of them."""
 IDLE_TIMEOUT_S = 60.0
 """A watch ends after being unused for between one and two of these periods."""
 RETRY_S_MIN, RETRY_S_MAX = 0.02, 1.0
@@ -117,7 +117,7 @@ class Watches:
         return iter(self._watches.values())
 
     @property
-    def has_spare_room(self) -> bool:
+    def has_spare_capacity(self) -> bool:
         """Whether a read that does not block may start a watch."""
         return len(self._watches) < WATCHES_MAX // 2
 

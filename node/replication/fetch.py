@@ -33,7 +33,8 @@ async def fetch(
     request: ChangesRequest,
     decode_row: Callable[[ObjectChange], Any],
 ) -> Update:
-    """Return what has changed since ``request.since``, or everything if the primary does not know. Raises NodeError.
+    """Return what has changed since ``request.since``, or everything if the primary's history is too short. Raises
+    NodeError.
 
     Objects may change between two pages. So a pass of several pages is followed by another one that reads what has
     changed meanwhile, until a pass fits in one page.

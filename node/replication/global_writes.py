@@ -44,7 +44,7 @@ def decode_write(data: bytes | msgspec.Raw) -> GlobalWrite:
 
 
 def is_global_write(store: Store, command: Any) -> bool:
-    """Whether a command belongs in the primary. Raises Refused for a batch that does so only in part."""
+    """Whether a command belongs in the primary. Raises Refused for a batch that mixes global and local changes."""
     match command:
         case c.UpsertToken():
             return not command.token.local
@@ -87,7 +87,7 @@ def with_resolved_instances(store: Store, command: Any) -> Any:
 
 
 def fingerprints_of(store: Store, command: Any) -> tuple[bytes, ...]:
-    """In a secondary: return a fingerprint for each of a command's conditions; empty for one that fails here."""
+    """In a secondary: return a fingerprint for each of a command's conditions; empty if it does not hold locally."""
     fingerprints = []
 
     def record(subject: Any, index: int) -> int:

@@ -1,4 +1,4 @@
-"""The local datacenter, as the parts of replication on one server see it."""
+"""Access to the local datacenter, shared by a server's replication components."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ class LocalDatacenter:
         return roles.effective_state(replication_state(self.store), self.name, self.configured_primary)
 
     @property
-    def takes_part(self) -> bool:
+    def is_replication_enabled(self) -> bool:
         """Whether this datacenter is known to share global objects with others."""
         return bool(self.configured_primary) or replication_state(self.store) is not None
 

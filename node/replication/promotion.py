@@ -1,4 +1,4 @@
-"""Promotes a secondary, and spreads the news: leaders regularly tell all linked datacenters who the primary is."""
+"""Promotes a secondary to primary. Leaders periodically announce the current primary to all linked datacenters."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Promotions:
     async def on_announcement(self, caller: str, body: bytes) -> bytes:
         """Follow the announced primary if it is newer, and respond with the current one."""
         request = decode(body, Announcement)
-        if self._is_news(self._local.state, request.primary):
+        if self._should_follow(self._local.state, request.primary):
             await self._require_trusted(caller, request.token)
             await self._follow(request.primary)
         return encode(self._local.state.primary)
@@ -67,7 +67,7 @@ class Promotions:
                 log.warning("replication: this datacenter is now the primary instead of %s", previous)
             responses = await self._announce()
             if local.state.is_secondary:
-                raise _overtaken(local.state)
+                raise _superseded_error(local.state)
             return {
                 "PrimaryDatacenter": local.name,
                 "Epoch": local.state.primary.epoch,
@@ -88,7 +88,7 @@ class Promotions:
             )
         known = {name: primary for name, primary in (await self._announce()).items() if primary is not None}
         if local.state.primary != before.primary:
-            raise _overtaken(local.state)
+            raise _superseded_error(local.state)
         # An earlier, interrupted promotion of this datacenter may have used the next epoch.
         origin = before.primary.origin
         epoch = 1 + max(item.epoch for item in (before.primary, *known.values()) if item.origin == origin)
@@ -112,7 +112,7 @@ class Promotions:
         names, current = self._links.datacenters(), self._local.state.primary
         responses = await asyncio.gather(*(self._send(name, current) for name in names))
         for primary in responses:
-            if primary is not None and self._is_news(self._local.state, primary):
+            if primary is not None and self._should_follow(self._local.state, primary):
                 await self._follow(primary)
         return dict(zip(names, responses, strict=True))
 
@@ -126,19 +126,20 @@ class Promotions:
             log.debug("replication: %s did not respond to an announcement: %s", datacenter, error)
             return None
 
-    def _is_news(self, state: ReplicationState, primary: Primary) -> bool:
-        """Whether to follow a primary. A datacenter never becomes the primary by hearsay: it may lack changes."""
+    def _should_follow(self, state: ReplicationState, primary: Primary) -> bool:
+        """Whether to follow a primary. An announcement never promotes this datacenter, which may be missing
+        changes."""
         is_related = primary.origin == state.primary.origin and primary.datacenter != self._local.name
         return is_related and roles.supersedes(primary, state.primary)
 
     async def _follow(self, primary: Primary) -> None:
         log.warning("replication: %s was promoted to primary (epoch %d)", primary.datacenter, primary.epoch)
         await self._local.update(
-            lambda state: roles.following(state, primary) if self._is_news(state, primary) else None
+            lambda state: roles.following(state, primary) if self._should_follow(state, primary) else None
         )
 
 
-def _overtaken(state: ReplicationState) -> Refused:
+def _superseded_error(state: ReplicationState) -> Refused:
     return Refused(
         f"{state.primary.datacenter} has just been promoted: repeat the command if this datacenter should replace it",
         http_status=409,

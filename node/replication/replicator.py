@@ -30,7 +30,7 @@ POLL_WAIT_S = 2.0
 CALL_TIMEOUT_S = 5.0
 RETRY_S = 0.25
 REJECTED_RETRY_S = 5.0
-"""The pause after an error that needs an operator, if the attempt has read all objects."""
+"""The longer pause after a full sync is rejected, which only an operator can resolve."""
 BATCH_BYTES_MAX = 128 * 1024
 _KEYS_PER_YIELD = 2000
 

@@ -10,8 +10,8 @@ from raftstate.model.replication import Primary, ReplicationState
 def effective_state(stored: ReplicationState | None, datacenter: str, configured: str) -> ReplicationState:
     """Return a datacenter's state, given its ``primary_datacenter`` setting, which may be empty.
 
-    The setting applies only until the first promotion. A server without it goes by the stored state, so that a
-    forgotten setting does not stop replication whenever that server is the leader.
+    The setting applies only until the first promotion. A server without it uses the stored state, so that replication
+    does not stop when that server becomes the leader.
     """
     if stored is not None and (stored.primary.epoch > 0 or configured in ("", stored.primary.datacenter)):
         return stored
@@ -28,7 +28,7 @@ def supersedes(announced: Primary, current: Primary) -> bool:
 def following(state: ReplicationState, primary: Primary) -> ReplicationState:
     """Return the state of a datacenter that has learned of another one's promotion.
 
-    Its global objects may be overwritten without asking if it had been sharing them: as primary, or by replicating.
+    If it was already the primary or a replica, its global objects may be overwritten without confirmation.
     """
     has_shared = not state.is_secondary or state.is_switching or bool(state.source_cluster)
     has_copy = state.has_copy or not state.is_secondary

@@ -1,4 +1,4 @@
-"""Each datacenter has its own cluster key, so secrets are decrypted for the link and encrypted again behind it."""
+"""Each datacenter has its own cluster key, so the sender decrypts secrets and the receiver re-encrypts them."""
 
 from __future__ import annotations
 

@@ -76,7 +76,7 @@ class Replication:
         try:
             while True:
                 self._wake.clear()
-                is_active = local.backend.replica.is_leader and local.takes_part
+                is_active = local.backend.replica.is_leader and local.is_replication_enabled
                 current = (local.state.primary.rank, local.store) if is_active else None
                 if current != self._running_for:
                     self._running_for = current
@@ -100,7 +100,7 @@ class Replication:
             self._leader_tasks.append(self._tasks.spawn(self._detach()))
 
     async def _detach(self) -> None:
-        """Store that a former secondary is now configured as its own primary, so that it accepts writes again."""
+        """Record that a former secondary is now configured as its own primary, so that it accepts writes again."""
         local = self.local
         while True:
             try:

@@ -35,7 +35,7 @@ class Source:
 
     async def require_trusted(self, caller: str, token: str) -> None:
         """Reject a datacenter that is linked, but that this one has not agreed to share its tokens with."""
-        if self._tokens is None or self._local.takes_part:
+        if self._tokens is None or self._local.is_replication_enabled:
             return
         try:
             if token and (await self._tokens.resolve(token)).authorizer.allows("acl", "", WRITE):

@@ -187,7 +187,7 @@ class NodeCertificates:
         """Issue a certificate to a joining host. Raises Refused (403)."""
         request = decode(call.body, JoinRequest)
         token = self._token(request.token)
-        if token.role not in ROLES or not token.proves_host(
+        if token.role not in ROLES or not token.verify_host_proof(
             self.certificate_hash, request.node, request.csr_pem, request.proof
         ):
             raise Refused("the join token is invalid", http_status=403)

@@ -91,7 +91,7 @@ def create_node_ca(directory: Path | str) -> TlsFiles:
 
 
 def load_ca(files: TlsFiles) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
-    """Return the CA of a TLS directory with its key. Raises PkiError."""
+    """Return a TLS directory's CA certificate and key. Raises PkiError."""
     return _load_ca(files.ca, files.ca_key, "lictor tls ca create")
 
 
@@ -251,7 +251,7 @@ def ensure_local_pki(config: ClusterConfig) -> TlsFiles:
 
 
 def create_first_pki(config: ClusterConfig) -> None:
-    """Create the certificates of a new cluster that is confined to this host. Any other cluster is left alone."""
+    """Create the certificates of a new cluster that is confined to this host. Does nothing for any other cluster."""
     if not config.is_local or not config.path.is_file():
         return
     with config.path.open("rb") as file:

@@ -58,7 +58,7 @@ class JoinToken:
         """Return the proof that a host sends with its CSR."""
         return self._proof(b"host", certificate, f"{node}\0{csr_pem}".encode())
 
-    def proves_host(self, certificate: bytes, node: str, csr_pem: str, proof: bytes) -> bool:
+    def verify_host_proof(self, certificate: bytes, node: str, csr_pem: str, proof: bytes) -> bool:
         """Whether this is the proof that `host_proof` returns."""
         return hmac.compare_digest(self.host_proof(certificate, node, csr_pem), proof)
 
@@ -73,7 +73,7 @@ def _code(role: str, *, shared: bool) -> int:
 def create_token(key: bytes, role: str, expires_at: int, *, shared: bool = False) -> JoinToken:
     """Return the token for a role and an expiry. Raises PkiError for an unknown role.
 
-    ``key`` is the cluster key, or with ``shared`` the one that hosts derive from their secret.
+    ``key`` is the cluster key, or with ``shared`` the key derived from the hosts' shared secret.
     """
     if role not in TOKEN_ROLES:
         raise PkiError(f"role must be one of {', '.join(TOKEN_ROLES)}, not {role!r}")

@@ -66,7 +66,7 @@ class NodeCa(msgspec.Struct, frozen=True):
 
     @classmethod
     def from_files(cls, files: TlsFiles) -> NodeCa:
-        """Return the CA of a TLS directory that has its key. Raises PkiError."""
+        """Load the CA from a TLS directory, which must contain the CA's key. Raises PkiError."""
         certificate, key = load_ca(files)
         return cls((certificate_pem(certificate).decode(),), key_pem(key).decode())
 

@@ -32,7 +32,7 @@ def key_problem(certificate: str, key: str) -> str:
     except _UNREADABLE as error:
         return f"Certificate cannot be read: {error}"
     try:
-        # Validating an RSA key takes up to a second; the handshake below proves that it signs.
+        # Validating an RSA key takes up to a second; the handshake below shows that the key works.
         private = load_pem_private_key(key.encode(), None, unsafe_skip_rsa_key_validation=True)
     except TypeError:
         return "PrivateKey has a passphrase: provide the key without one"

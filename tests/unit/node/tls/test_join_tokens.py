@@ -54,9 +54,9 @@ def test_a_token_derived_from_the_shared_secret_is_verified_with_only_that_secre
 
 def test_a_proof_is_valid_for_one_certificate_request_and_side() -> None:
     proof = TOKEN.host_proof(b"certificate", "web", "csr")
-    assert TOKEN.proves_host(b"certificate", "web", "csr", proof)
-    assert not TOKEN.proves_host(b"another", "web", "csr", proof)
-    assert not TOKEN.proves_host(b"certificate", "db", "csr", proof)
-    assert not TOKEN.proves_host(b"certificate", "web", "other", proof)
-    assert not dataclasses.replace(TOKEN, secret=b"x" * 16).proves_host(b"certificate", "web", "csr", proof)
+    assert TOKEN.verify_host_proof(b"certificate", "web", "csr", proof)
+    assert not TOKEN.verify_host_proof(b"another", "web", "csr", proof)
+    assert not TOKEN.verify_host_proof(b"certificate", "db", "csr", proof)
+    assert not TOKEN.verify_host_proof(b"certificate", "web", "other", proof)
+    assert not dataclasses.replace(TOKEN, secret=b"x" * 16).verify_host_proof(b"certificate", "web", "csr", proof)
     assert proof != TOKEN.server_proof(b"certificate", b"web\0csr")
