@@ -61,7 +61,7 @@ class PolicyTemplate:
     rules: Callable[[str], str]
     """Returns the rules for a name."""
     needs_name: bool = False
-    """Whether it needs a name."""
+    """Whether the template requires the variable ``name``."""
 
 
 def _api_gateway(name: str) -> str:

@@ -1,4 +1,4 @@
-"""Finds the services whose plans a change affects, and checks that they still compile. Pure."""
+"""Finds the services whose plans (discovery chains) a change affects, and checks that they still compile. Pure."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from raftstate.model.keyed_changes import with_items
 Entries = Mapping[tuple[str, str], Mapping[str, Any]]
 Changes = Mapping[tuple[str, str], Mapping[str, Any] | None]
 _CHAIN_KINDS = (SERVICE_ROUTER.name, SERVICE_SPLITTER.name, SERVICE_RESOLVER.name)
-"""The kinds that route calls to the service with the entry's name."""
+"""The kinds of entries that define the routing of the service that they are named after."""
 
 
 def apply_changes(changes: Changes, entries: Entries) -> dict[tuple[str, str], Mapping[str, Any]]:

@@ -28,7 +28,7 @@ _ROW_FIELDS = ("Kind", "Name", "CreateIndex", "ModifyIndex")
 
 
 def body_fields(entry: Mapping[str, Any]) -> dict[str, Any]:
-    """Return an entry without its kind, name and indexes, which its row holds."""
+    """Return an entry without its kind, name and indexes, which are stored separately."""
     return {field: value for field, value in entry.items() if field not in _ROW_FIELDS}
 
 
@@ -59,7 +59,7 @@ def check_new_entry(kind: str, name: str, entry: Mapping[str, Any]) -> dict[str,
     _raise_first(kind, name, private_key_problems(kind, submitted))  # first, because other errors quote the value
     normalized = check_entry(kind, name, submitted)
     _raise_first(kind, name, _mode_problems(KINDS[kind], normalized))
-    if not too_costly_to_compile(normalized):  # otherwise the limits reject it, unless it is already stored
+    if not too_costly_to_compile(normalized):  # otherwise `entry_limits` rejects it, unless it is already stored
         _raise_first(kind, name, input_problems_of(read_entry(kind, name, normalized)))
     return normalized
 

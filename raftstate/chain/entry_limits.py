@@ -95,17 +95,17 @@ def _longest(names: Iterator[str]) -> int:
     return max(map(len, names), default=0)
 
 
-def _blocks(entry: Entry) -> list[Mapping[str, Any]]:
+def _objects(entry: Entry) -> list[Mapping[str, Any]]:
     """Return all objects in an entry."""
-    blocks: list[Mapping[str, Any]] = []
+    found: list[Mapping[str, Any]] = []
     pending: list[Any] = [entry]
     while pending:
         value = pending.pop()
         if isinstance(value, dict):
-            blocks.append(value)
+            found.append(value)
             value = value.values()
         pending += [item for item in value if isinstance(item, dict | list | tuple)]
-    return blocks
+    return found
 
 
 def _filters(entry: Entry) -> list[str]:
@@ -118,7 +118,7 @@ def _filter_chars(entry: Entry) -> int:
 
 def _patterns(entry: Entry) -> Iterator[str]:
     """Yield the regular expressions in an entry."""
-    for block in _blocks({key: value for key, value in entry.items() if key not in ("Meta", "Config")}):
+    for block in _objects({key: value for key, value in entry.items() if key not in ("Meta", "Config")}):
         for key, value in block.items():
             is_regex = str(key).lower().endswith("regex") or (key == "Value" and block.get("Match") == "regex")
             if is_regex and value and isinstance(value, str):
@@ -159,7 +159,7 @@ def _program_size(pattern: str) -> int:
 
 def _route_copies(entry: Entry) -> int:
     return len(_values_at(entry, "Parents")) * (
-        len(_values_at(entry, "Hostnames")) + len(_blocks({"": entry.get("Rules")}))
+        len(_values_at(entry, "Hostnames")) + len(_objects({"": entry.get("Rules")}))
     )
 
 
@@ -221,7 +221,7 @@ def _repeated_claims(entry: Entry) -> int:
 
 _COMMON_LIMITS = (
     Limit("bytes", 1024 * KIB, _bytes),
-    Limit("nested objects", 20_000, lambda entry: len(_blocks(entry))),
+    Limit("nested objects", 20_000, lambda entry: len(_objects(entry))),
 )
 _REGEXES = Limit(
     "RE2 instructions in its regular expressions",

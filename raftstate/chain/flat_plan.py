@@ -1,4 +1,4 @@
-"""Flattens a listener's plan into one router, for agents and gateways of release 0.3.0. Pure.
+"""Flattens a listener's plan (discovery chain) into one router, for agents and gateways of release 0.3.0. Pure.
 
 That release does not support `Plan.http_routes`. Each match becomes a route with a regular expression for the
 ``Host`` header, which covers as many of the route's hostnames as it can. Release 0.3.0 follows only one router per

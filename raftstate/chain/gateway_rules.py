@@ -119,14 +119,14 @@ def _backends(rule: Rule) -> tuple[Backend, ...]:
             100 * weight / total,
             _merged_headers(item.filters),
             _merged_headers(item.response_filters),
-            _route_filters(item.filters, item.response_filters, _service_rewrite(item.filters, rule)),
+            _route_filters(item.filters, item.response_filters, _backend_prefix_rewrite(item.filters, rule)),
             item.filters.request_redirect if item.filters is not None else None,
         )
         for item, weight in weighted
     )
 
 
-def _service_rewrite(filters: Filters | None, rule: Rule) -> str:
+def _backend_prefix_rewrite(filters: Filters | None, rule: Rule) -> str:
     """Return a service's Consul-style rewrite, unless the rule's action already applies it.
 
     If a rule has only one service, that service's rewrite is stored in the action, which release 0.3.0 also reads.

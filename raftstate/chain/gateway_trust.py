@@ -1,5 +1,7 @@
 """Determines, from gateway entries and routes, the headers that a service may trust in a gateway's requests. Pure.
 
+A *claim header* passes a verified JWT claim to the application.
+
 If any route of a gateway requires a JWT provider, the gateway strips that provider's claim headers from client
 requests on all of its HTTP listeners. Clients cannot forge those headers, so they are the only claim headers that
 services accept from the gateway. The provider protects every service that such a route reaches, including through

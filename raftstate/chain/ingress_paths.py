@@ -41,7 +41,7 @@ class IngressPath(Wire, frozen=True):
     missing_certificates: tuple[str, ...] = msgspec.field(default=(), name="Missing")
     """Certificates that the listener refers to but that do not exist."""
     auth_service: str = ""
-    """The service that the rule's ``ForwardAuth`` asks, if any."""
+    """The authorization service in the rule's ``ForwardAuth``, if any."""
 
 
 def gateways(entries: Entries) -> list[str]:

@@ -1,7 +1,7 @@
 """Certificates and private keys in configuration entries. Pure.
 
 Only the fields in `SECRET_FIELDS` may hold a private key, and they are sealed (encrypted) before they reach the log.
-A key that is pasted with its certificate is removed from a certificate field; in any other field it is rejected.
+A key that was pasted into a certificate field is removed from it. A key in any other field is rejected.
 """
 
 from __future__ import annotations

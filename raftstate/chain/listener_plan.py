@@ -1,8 +1,8 @@
-"""The plan of a gateway's listener: its routes, and the plans of the services that they route to. Pure.
+"""The plan (discovery chain) of a gateway's listener: its routes, and the plans of their backend services. Pure.
 
-The listener ``web`` of the gateway ``edge`` is the service ``/edge/web``. Its plan holds each hostname, each rule and
-each service's plan once, so its size is the sum of its entries' sizes. Routes and services are compiled separately
-and cached, so a change compiles only the entry that changed.
+The listener ``web`` of the gateway ``edge`` is represented by the synthetic service ``/edge/web``. Its plan holds
+each hostname, each rule and each service's plan once, so its size is the sum of its entries' sizes. Routes and
+services are compiled separately and cached, so a change compiles only the entry that changed.
 """
 
 from __future__ import annotations

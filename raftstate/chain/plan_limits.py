@@ -1,8 +1,8 @@
 """Limits on the combined compiled size of configuration entries. Pure.
 
-Small entries can multiply: splitters nest, each subset has each failover target, each route of a router repeats its
-splitter for Envoy, and each listener of a gateway has its own copy of its routes. Sizes are counted in parts: a
-route, a match, a split, a target, a hostname, or :data:`PART_BYTES` of their text.
+Small entries can compile to a large plan (discovery chain): splitters nest, each subset has each failover target,
+each route of a router repeats its splitter for Envoy, and each listener of a gateway has its own copy of its routes.
+Sizes are counted in parts: a route, a match, a split, a target, a hostname, or :data:`PART_BYTES` of their text.
 
 Like those of `raftstate.chain.entry_limits`, these limits are checked when a write is admitted. Anything that was
 already too large is exempt.
@@ -121,7 +121,7 @@ def _too_large(services: list[str], source: _Source, datacenter: str, total: Bud
     for service in services:
         budget = Budget(PLAN_PARTS_MAX)
         try:
-            # A gateway's plan does not stop at a protocol mismatch, so it is the largest.
+            # Compiling for a gateway does not stop at a protocol mismatch, so it gives the largest plan.
             plan = compile_plan(service, source.lookup, datacenter, at_gateway=True, budget=budget)
             if plan_parts(plan) > PLAN_PARTS_MAX:
                 yield service
@@ -155,7 +155,7 @@ def _node_parts(node: Node) -> int:
         )
     balancing = node.balancing
     text = sum(len(policy.field_value) + len(policy.cookie_path) for policy in balancing.hash_policies) // PART_BYTES
-    # A sidecar builds a ring of at most 65,536 points; Envoy builds a larger one, with smaller points.
+    # A sidecar's hash ring has at most 65,536 points. Envoy's may have more, but each takes less memory.
     points = balancing.ring_size_min if balancing.policy == "ring_hash" else 0
     ring = min(points, 65_536) // 32 + points // 512
     return 1 + FAILOVER_PARTS * len(node.failover) + len(balancing.hash_policies) + text + ring

@@ -1,4 +1,4 @@
-"""Validates a configuration entry by visiting each of its nested parts."""
+"""Validates a configuration entry by visiting each of its *parts*: the entry itself and the structs nested in it."""
 
 from __future__ import annotations
 

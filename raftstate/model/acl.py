@@ -97,7 +97,7 @@ class Token(Wire, frozen=True):
 
 
 class Bootstrap(Row, frozen=True):
-    """Records the last ACL bootstrap. A reset must name its ``modify_index``."""
+    """Records the last ACL bootstrap. Bootstrapping again requires its ``modify_index`` as the reset index."""
 
     accessor_id: str
 

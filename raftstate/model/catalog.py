@@ -14,7 +14,7 @@ STATUSES = (PASSING, WARNING, CRITICAL)
 TOKEN_CHECK_SUFFIX = ":acl-token"  # noqa: S105 - no secret
 """ID suffix of the check that a sidecar has while its ACL token is rejected."""
 ENVOY_NOTE = "Envoy"
-"""The ``Notes`` of the stream check of an Envoy sidecar."""
+"""The ``Notes`` of the health check that tracks an Envoy sidecar's xDS stream."""
 ENVOY_DRAIN_REASON = "Envoy is shutting down"
 """The reason that distinguishes the maintenance mode of a draining Envoy from an operator's."""
 SERF_HEALTH = "serfHealth"

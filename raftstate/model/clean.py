@@ -18,7 +18,7 @@ Name = Annotated[str, NAME]
 Host = Annotated[str, HOST]
 """A bare IP address or hostname."""
 Address = Annotated[str, ADDRESS]
-"""The address of a service or node. Anything but a `Host`, such as a URL, is stored with a warning."""
+"""The address of a service or node. A value that is not a `Host`, such as a URL, is stored with a warning."""
 TaggedAddress = Annotated[str, TAGGED_ADDRESS]
 """An address that only clients interpret. Some clients, such as the Go framework Kratos, store URLs here."""
 

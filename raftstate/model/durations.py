@@ -15,7 +15,10 @@ _PART = re.compile(r"(\d+\.?\d*|\.\d+)(ns|us|µs|μs|ms|s|m|h)", re.ASCII)
 _NUMBER = re.compile(r"[+-]?(?:\d+\.?\d*|\.\d+)", re.ASCII)
 _MAX_TEXT = 64
 _SECONDS_BELOW, _NANOSECONDS_FROM = 1000, 100_000_000
-"""A number without a unit is seconds below the first limit, nanoseconds from the second, and ambiguous in between."""
+"""A bare number below the lower limit is read as seconds, and one at or above the upper limit as nanoseconds.
+
+A number in between is ambiguous.
+"""
 _NANOSECONDS_PER_MS = 1_000_000
 
 

@@ -1,4 +1,4 @@
-"""External services, in the form that a terminating gateway needs to forward calls to them."""
+"""External services, in the form that a terminating gateway needs to forward connections and requests to them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The rows of the query ``gateway.trust``, from which an agent derives the ``CallerTrust`` of each sidecar."""
+"""The rows of the query ``gateway.trust``: which headers a service may trust in requests from ingress gateways.
+
+An agent derives each sidecar's ``CallerTrust`` from them. A *claim header* passes a verified JWT claim to an app.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Header names as applications may read them. Pure."""
+"""Normalizes header names, so that names that some applications cannot tell apart compare equal. Pure."""
 
 from __future__ import annotations
 

@@ -28,7 +28,7 @@ ENFORCE, RECORD, AUDIT = "enforce", "record", "audit"
 """How a service's sidecars apply intentions.
 
 ``record`` enforces them, and records the method and path of requests. ``audit`` records the same, but allows the
-calls that would be denied.
+traffic that would be denied.
 """
 MODES = (ENFORCE, RECORD, AUDIT)
 MODE_KEY = "lictor-intentions"
@@ -83,7 +83,7 @@ class Intention(Wire, frozen=True):
     """If ``source_name`` is an instance, its service; otherwise empty."""
     destination_ns: str = "default"
     destination_service: str = ""
-    """Like ``source_service``, for the destination."""
+    """If ``destination_name`` is an instance, its service; otherwise empty."""
     source_type: str = "consul"
     action: str = ""
     permissions: tuple[Permission, ...] = ()
@@ -123,7 +123,7 @@ def with_jwt(row: Intention, jwt: JwtRequirement | None) -> Intention:
 
 
 def without_jwt(row: Intention) -> Intention:
-    """Return an intention for sidecars of an older release, which deny whatever requires a JWT."""
+    """Strip the JWT requirements for sidecars of an older release, which treat the `ALLOW_JWT` action as a deny."""
     permissions = tuple(msgspec.structs.replace(permission, jwt=None) for permission in row.permissions)
     return msgspec.structs.replace(row, permissions=permissions, jwt=None)
 

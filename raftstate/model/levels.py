@@ -10,7 +10,7 @@ When you add something that the last release cannot apply, declare its level whe
     class SetPeer(Command, frozen=True):                # a command, or a struct within one
         since_level: ClassVar[int] = 1
 
-    class Node(Wire, frozen=True):                      # a field of a command, of a row or of an entry's form
+    class Node(Wire, frozen=True):                      # a field of a command, a row or an entry's schema
         field_levels: ClassVar[Mapping[str, int]] = {"peer": 1}
         peer: str = ""
 
@@ -19,8 +19,9 @@ When you add something that the last release cannot apply, declare its level whe
 
     API_GATEWAY = Kind("api-gateway", …, level=1)       # a kind of configuration entry, in `raftstate.chain.kinds`
 
-An entry is logged with its keys as they were written, and an older server rejects a key that it does not know. A
-field of an entry therefore needs its level whenever its key is present, even with the default value.
+A configuration entry is written to the Raft log with the keys that the user supplied, and an older server rejects a
+key that it does not know. A field of an entry therefore needs its level whenever its key is present, even with the
+default value.
 
 Nothing else is needed: no check in a handler, and none in the state machine. A new table needs no level, as only new
 commands write to it. Nor does a field that the last release stores but ignores.
@@ -87,7 +88,7 @@ def _parts(value: Any) -> Iterator[RequiredLevel]:
 
 
 def level_required_by_keys(value: Any, form: inspect.Type) -> RequiredLevel:
-    """Return the highest level that a key of an undecoded value needs. ``form`` is the type that it decodes to."""
+    """Return the highest level that a key of an undecoded value needs. ``form`` is the value's decoded type."""
     return max(_keys(value, form), default=NO_LEVEL)
 
 

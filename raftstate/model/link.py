@@ -7,7 +7,7 @@ import re
 from raftstate.model.wire import Row, Wire
 
 DATACENTER = "datacenter"
-"""The grade of a link between federated datacenters: a call may do whatever its ACL token allows."""
+"""The `Link.grade` (trust level) of federated datacenters: a request may do whatever its ACL token allows."""
 LINKS_MAX = 256
 SERVERS_MAX = 32
 NODE_CA_CHARS_MAX = 32 * 1024
@@ -38,7 +38,7 @@ class Link(Row, frozen=True):
     acl_default_policy: str = "deny"
     default_intention_policy: str = "deny"
     grade: str = DATACENTER
-    """Selects what the other cluster may do over the link."""
+    """The trust level, which determines what the other cluster may do over the link."""
     generation: int = 0
     """Incremented by each removal and each later join, so that all datacenters agree on which came last."""
     removed: bool = False

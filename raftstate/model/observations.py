@@ -1,4 +1,7 @@
-"""What a proxy and its agent observe about the proxy's own operation, for ``lictor status``."""
+"""What a proxy and its agent observe about the proxy's own operation, for ``lictor status``.
+
+A *call* is an HTTP request or a TCP connection.
+"""
 
 from __future__ import annotations
 
@@ -11,15 +14,15 @@ from raftstate.model.wire import Wire
 INGRESS, OUTBOUND, INBOUND = "ingress", "outbound", "inbound"
 """Where a call failed: at a gateway's listener, at a sidecar's upstream, or on arrival from the mesh."""
 HANDSHAKE, CONNECTION = "handshake", "connection"
-"""The origins of failures that have no HTTP request."""
+"""The values of `FailureStreak.origin` for failures that involve no HTTP request."""
 ABANDONED = "abandoned"
 """The reason code of a request or TCP connection that its client ended before any response."""
 APP_CLIENT_ERROR = "app-client-error"
 """The reason code of a 4xx response, or a gRPC client error, from the application."""
 APP_REGRESSION = "app-regression"
-"""The same, if such requests used to succeed and no longer do."""
+"""The reason code of such a client error if the same requests used to succeed."""
 REGRESSION_S = 900.0
-"""How long after a configuration change the requests that it breaks are attributed to it."""
+"""For how long after a configuration change newly failing requests are attributed to that change."""
 STREAKS_MAX = 64
 """The maximum number of failure streaks that one proxy reports."""
 CLOSED_PORTS_MAX = 64
@@ -32,9 +35,9 @@ class FailureStreak(Wire, frozen=True):
     """Calls that keep failing at one proxy for one reason."""
 
     reason: str
-    """The code of a local reply or of a failed handshake or connection, ``server-error`` or ``abandoned``."""
+    """The reason code: that of a local reply, failed handshake or connection, ``server-error`` or ``abandoned``."""
     origin: str = ""
-    """As in the access log, or ``handshake`` or ``connection``."""
+    """What produced the failure: the access log's ``origin`` field, or ``handshake`` or ``connection``."""
     status: int = 0
     """The HTTP status; 0 if there was none."""
     direction: str = ""
@@ -123,7 +126,7 @@ class Dependencies(Wire, frozen=True):
 
 
 def merged_observations(parts: Iterable[ProxyObservations]) -> ProxyObservations:
-    """Merge the observations of several roles or workers.
+    """Merge the observations of several workers, or of one proxy's inbound and outbound sides.
 
     If there are too many streaks, those that clients cause are dropped first.
     """

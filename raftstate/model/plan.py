@@ -1,8 +1,9 @@
 """The compiled discovery chain of a service: router -> splitter -> resolver -> target.
 
-A :class:`Plan` is an acyclic graph of named nodes, and a call begins at ``start``. A router chooses by the request
-and a splitter at random. A resolver names a target (a service's instances, or a subset of them) and the failover
-targets to use when it has no healthy instance. Splitters are flattened, so none points to another.
+A :class:`Plan` is an acyclic graph of named nodes, and each request or connection begins at ``start``. A router
+chooses the next node by matching the request, and a splitter chooses it at random. A resolver names a target (a
+service's instances, or a subset of them) and the failover targets to use when it has no healthy instance. Splitters
+are flattened, so none points to another.
 
 Times are in seconds, and 0 means unset. Source: Consul's discovery chain.
 """
@@ -300,11 +301,14 @@ class Plan(Wire, frozen=True):
 TABLES: Mapping[str, Any] = {"nodes": Node, "targets": Target, "http_routes": GatewayRoute, "start_nodes": str}
 """The fields of a plan that grow with the configuration, with the types of their values."""
 ROW_PREFIXES = {"nodes": "nodes", "targets": "targets", "http_routes": "http_routes", "start_nodes": "entrances"}
-"""A view sends each item of `TABLES` as a row whose key has this prefix. The prefixes are part of the wire format."""
+"""The key prefix for each of `TABLES`, when a server streams a plan to an agent as one row per item.
+
+The prefixes are part of the wire format.
+"""
 
 
 def without_tables(plan: Plan) -> Plan:
-    """Return the part of a plan whose size is constant."""
+    """Return a plan with the fields in `TABLES` emptied."""
     return msgspec.structs.replace(plan, **{table: {} for table in TABLES})
 
 

@@ -1,4 +1,8 @@
-"""Replication of global objects from the primary datacenter: which datacenter that is, and this one's progress."""
+"""Replication of global objects from the primary datacenter: which datacenter that is, and this one's progress.
+
+Global objects are ACL policies, roles, non-local tokens, configuration entries and intentions. A *promotion* makes a
+secondary datacenter the primary.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +29,7 @@ class Primary(Wire, frozen=True):
 
     @property
     def rank(self) -> tuple[int, str]:
-        """The name decides between concurrent promotions."""
+        """The sort key: the epoch, then the datacenter name as a tie-breaker between concurrent promotions."""
         return self.epoch, self.datacenter
 
 
@@ -44,8 +48,9 @@ class ReplicationState(Row, frozen=True):
     source_index: int = 0
     """The index in that cluster's log that they correspond to; 0 during the first synchronization."""
     unreplicated: tuple[int, int] = (0, 0)
-    """Changes at local indexes after the first of these, up to the second, may be unknown to the primary. The first
-    synchronization records those that it overwrites.
+    """The range (after, until] of local log indexes whose changes the primary may never have seen.
+
+    When the first synchronization overwrites such a change, it records a `DiscardedChange`.
     """
     synced_at: str = ""
     """When ``source_index`` was written, in RFC 3339."""

@@ -55,7 +55,7 @@ class Demand(Wire, frozen=True):
     """One proxy worker's recent demand for one key (a client, caller or value) of a shared limit."""
 
     limit: str
-    """The entry and the limit's index in it."""
+    """The limit's ID: the configuration entry's display name and the limit's position in that entry."""
     key: str
     requested: float = msgspec.field(name="Asked")
     """The request rate as a multiple of the limit."""

@@ -10,7 +10,7 @@ from raftstate.model.wire import Wire
 NO_ROUTE = ""
 """The route name for requests that matched no route, and for the connections of a TCP listener."""
 BY_DESTINATION = ""
-"""The listener name for the requests that a proxy has sent to a service. Their ``route`` is that service."""
+"""The ``listener`` value of per-destination counts. In those, ``route`` holds the destination service."""
 
 
 class RouteCounts(Wire, frozen=True, omit_defaults=True):

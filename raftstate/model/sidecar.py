@@ -5,6 +5,8 @@ The agent serves it as newline-delimited JSON at ``POST /v1/agent/connect/proxy/
 updated incrementally (``changes``). The first line carries every section, and a line without sections is a heartbeat.
 When the stream ends, the sidecar reconnects and keeps its last configuration, so it allows and denies the same
 traffic as before.
+
+A *call* is an HTTP request or a TCP connection.
 """
 
 from __future__ import annotations
@@ -118,12 +120,12 @@ class Key(NamedTuple):
 
     @property
     def next_hop(self) -> NextHop:
-        """Where to connect, and whom to expect there."""
+        """The address to connect to, and the identity that the peer must present."""
         return NextHop(self.address, self.port, self.gateway or self.service, self.instance)
 
     @property
     def destination(self) -> Destination:
-        """What to request from the next hop."""
+        """The service and instance to which the next hop should route the call."""
         return Destination(self.service, "" if self.gateway else self.instance)
 
 
@@ -246,7 +248,7 @@ class SidecarUpstream(Wire, frozen=True):
     deregistered: tuple[Endpoint, ...] = ()
     """Former endpoints that have been deregistered. Calls still in flight to them are closed."""
     denied: str = ""
-    """The service on the upstream's port that intentions deny to the application; ``error`` reports it too."""
+    """For an upstream looked up by port: the service found there, if intentions deny access to it. See ``error``."""
     listener: GatewayListener | None = None
     """Set for the listener of an ingress gateway."""
     mirror_only: bool = msgspec.field(default=False, name="Copies")
@@ -378,7 +380,7 @@ class Watch(Wire, frozen=True, omit_defaults=True):
     taps: tuple[Tap, ...] = ()
     """Calls that are reported as they happen."""
     details: bool = False
-    """Whether the agent accepts fields that older releases lack.
+    """Whether the agent accepts the extra report fields that older agents reject.
 
     These fields report how calls failed, which instances are ejected, and which line was applied.
     """
@@ -401,7 +403,7 @@ class CallerTrust(Wire, frozen=True, omit_defaults=True):
     claim_headers: tuple[str, ...] = ()
     """The claim headers of the JWT providers that protect the service at gateways."""
     external: dict[str, CallerTrust] = {}
-    """For a terminating gateway: per-service settings, by lower-case name, where ``gateways`` is not enough."""
+    """For a terminating gateway: the external services that need settings of their own, by lower-case name."""
 
 
 class SidecarUpdate(Wire, frozen=True, omit_defaults=True):

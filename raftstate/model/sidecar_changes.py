@@ -88,7 +88,7 @@ def _spliced(before: tuple[T, ...], splices: Sequence[Any]) -> tuple[T, ...]:
 
 
 class Accepts(IntEnum):
-    """Which changes the reader of a stream accepts in place of whole sections."""
+    """Which incremental updates the receiving sidecar supports in place of whole sections."""
 
     NONE = 0
     INSTANCES = 1

@@ -1,6 +1,6 @@
 """The traffic that a sidecar reports to its agent: inbound calls, and outbound calls that it rejected itself.
 
-Counters only increase while the sidecar runs.
+A *call* is an HTTP request or a TCP connection. Counters never decrease while the sidecar runs.
 """
 
 from __future__ import annotations

@@ -20,7 +20,8 @@ class RaftConfig:
     clock_drift: float = 0.2
     """The fraction of the minimum election timeout that the lease gives up to allow for clock drift."""
     commit_notice_s: float = 0.004
-    """The longest that a follower waits for a new commit index when no further entries carry it."""
+    """How long the leader waits for an append to carry a new commit index, before it sends the index in a heartbeat.
+    """
     command_bytes_max: int = 576 * 1024
     """The largest KV value (512 KiB, as in Consul) plus its envelope."""
     proposals_max: int = 4096

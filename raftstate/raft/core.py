@@ -51,8 +51,8 @@ class RaftCore(SnapshotTransfer):
     `log` is the journal, and `snapshots` is the snapshot store. The state machine must already have been restored
     from the newest snapshot. `apply(index, data)` is the state machine. `bootstrap` is the first membership of a new
     cluster; it is ignored once there is a log, and empty for a server that joins an existing cluster.
-    `data_dir_locked_at` is the time on `clock` at which this process locked the data directory; a previous process of
-    this server cannot have promised a leader to withhold its vote after that time.
+    `data_dir_locked_at` is the time on `clock` at which this process locked the data directory; any previous process
+    of this server had stopped by then, so the leader stickiness period (see `election.py`) is counted from that time.
     """
 
     def __init__(

@@ -56,7 +56,8 @@ class Election(SyncObjAdapter):
         for command, index, term in self.entries(base.index + 1, len(deps.log)):
             self._apply_cluster_config(index, term, command)
         now = self.activate_clock()
-        # Just before a crash, this server may have promised a leader not to vote, unless the server is new.
+        # Unless it is new, this server may have acknowledged a leader just before a crash, and so promised not to
+        # vote.
         since = now if deps.data_dir_locked_at is None else min(now, deps.data_dir_locked_at)
         self._heard_at = since if self.term or self.first_index else NEVER
         # Campaigning is a vote for this server, so it waits until that promise expires: the old leader may still be

@@ -111,6 +111,6 @@ class Dependencies:
     data_dir_locked_at: float | None = None
     """The time, on `clock`, by which any previous process of this server had stopped sending Raft messages.
 
-    Any promise that it made to a leader not to vote is counted from then. None means the time at which the core is
-    created.
+    The leader stickiness period, during which this server does not vote, is counted from then. None means the time at
+    which the core is created.
     """

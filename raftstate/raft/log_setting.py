@@ -1,4 +1,4 @@
-"""A setting that log entries change: the membership or the cluster ID."""
+"""Cluster configuration that is stored in Raft log entries: the membership or the cluster ID."""
 
 from __future__ import annotations
 

@@ -3,7 +3,7 @@
 These parts of pysyncobj are used: its state (role, term, vote, leader, log, commit and applied index, commit
 callbacks), restoring that from the journal, term and vote persistence, role changes with a new leader's no-op, and
 log access. These parts are unused, and would raise if called: its thread, poller, pipe, sockets, clock, randomness,
-files, fork, pickle, and the message handlers, whose faults `docs/design/raft.md` lists.
+files, fork, pickle, and the message handlers, whose bugs `docs/design/raft.md` lists.
 
 The adapter uses private names (`self._SyncObj__raftLog`), so it is pinned to exactly one version.
 """

@@ -64,7 +64,7 @@ class Replication(FollowerReplication):
         return self._propose(REGULAR + command, done)
 
     def propose_restore(self, payload: bytes, done: ProposeDone) -> int:
-        """Put a step of a restore in the log (`restore.py`). Raises NotLeader."""
+        """Append one entry of a backup restore to the log (see `restore.py`). Raises NotLeader."""
         self.activate_clock()
         self.require_leader()
         return self._propose(RESTORE + payload, done)

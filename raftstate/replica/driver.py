@@ -4,10 +4,10 @@ Every input calls `wake`, which schedules one processing pass (a *pump*) per loo
 inputs together, so many proposals share one append and one disk sync. Messages that promise durability (`after_sync`)
 wait here until the sync that covers them has returned.
 
-Work that no other server waits for is done last. A follower with a fast disk syncs inline, and acknowledges entries
-before it applies them. With a slower disk it starts a background sync and returns to the event loop without applying:
-the kernel runs the sync on the CPU that requested it, so applying would delay the sync. The journal writes its sync
-marker when idle (`Journal.on_idle`).
+Work that no other server is waiting for, such as applying entries, is done last. A follower with a fast disk syncs
+inline, and acknowledges entries before it applies them. With a slower disk it starts a background sync and returns to
+the event loop without applying: the kernel runs the sync on the CPU that requested it, so applying would delay the
+sync. The journal writes its sync marker when idle (`Journal.on_idle`).
 
 The driver does not import asyncio. `Loop` is the part of an event loop that it uses, which the simulation also
 implements.

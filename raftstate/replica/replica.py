@@ -390,8 +390,8 @@ class Replica:
     ) -> None:
         """Replace the state on every server with a backup, keeping the membership. Leader only, one at a time.
 
-        The whole backup is verified before anything changes; `admit` receives it and may raise. Raises
-        SnapshotDamaged, NotLeader, TooBusy, UnknownOutcome.
+        The whole backup is verified before anything changes; `admit` receives the verified state and may raise to
+        reject it. Raises SnapshotDamaged, NotLeader, TooBusy, UnknownOutcome.
         """
         self._running_core().require_leader()
 

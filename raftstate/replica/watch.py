@@ -1,5 +1,8 @@
 """Watches on the state. A waiting watcher is one future in a table, and costs nothing until it is woken.
 
+A *watch key*, such as ``("service", "web")``, names a part of the state. A command *touches* the keys that it
+changes.
+
 Everything here runs on the event loop, so no change is missed between reading the state and starting to wait, as long
 as there is no ``await`` between them.
 """

@@ -129,7 +129,7 @@ def delete(step: Step, command: DeleteToken) -> bool:
 
 
 def bootstrap(step: Step, command: BootstrapACL) -> bool:
-    """Write the first token, and return whether it was written. A reset must name the previous bootstrap's index."""
+    """Write the first token, and return whether it was written. A reset needs the last bootstrap's index."""
     existing = step.store.acl_bootstrap.rows.get("")
     if existing is not None and command.reset_index != existing.modify_index:
         return False

@@ -70,7 +70,8 @@ def delete_method(step: Step, command: DeleteAuthMethod) -> bool:
     for id in [row.id for row in store.of(BindingRules).rows.values() if row.auth_method == name]:
         store.of(BindingRules).remove(id)
     for token in [row for row in store.tokens.rows.values() if row.auth_method == name]:
-        if token.local or not is_secondary(store):  # a global token there is from the primary's method of that name
+        # In a secondary datacenter, global tokens were issued by the primary's method of the same name.
+        if token.local or not is_secondary(store):
             acl.delete(step, DeleteToken(token.accessor_id))
     return True
 

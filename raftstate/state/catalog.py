@@ -1,7 +1,7 @@
 """Catalog commands: registrations and deregistrations.
 
-Source: Consul's ``/v1/catalog/register`` and ``deregister``. A write that changes nothing leaves all
-indexes unchanged and wakes no watcher.
+Source: Consul's ``/v1/catalog/register`` and ``deregister``. A write that changes nothing leaves all indexes
+unchanged and wakes no watcher. To *touch* a watch key is to mark it as changed, which wakes its watchers.
 """
 
 from __future__ import annotations
@@ -40,8 +40,10 @@ from raftstate.state.table import in_order
 from raftstate.state.txn_messages import TOO_MANY_TAGS, InvalidField
 
 HIDDEN_VERSION_LEVEL = 2
-"""From this feature level on, an agent's new version does not change its node's ``ModifyIndex``, because the catalog
-API shows no change. Older servers would raise the index, so below this level all servers raise it.
+"""From this feature level on, upgrading an agent does not change its node's ``ModifyIndex``.
+
+The catalog API does not show the agent's version. Older servers would raise the index, so below this level all
+servers raise it.
 """
 
 OUTPUT_MAX = 64 * 1024

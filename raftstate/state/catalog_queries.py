@@ -26,7 +26,7 @@ from raftstate.state.store import Store
 
 
 def datacenters(store: Store) -> ReadResult:
-    """The name of the only datacenter, taken from its nodes."""
+    """The name of the local datacenter, taken from its nodes."""
     names = sorted({node.datacenter for node in store.nodes.rows.values()})
     return store.result(names or ["dc1"], ("nodes",))
 
@@ -141,7 +141,7 @@ def health_connect(store: Store, service: str, passing: bool = False) -> ReadRes
 
 @dataclass(frozen=True, slots=True)
 class ChangedInstances:
-    """The changes to one service's health query since a mark."""
+    """The changes to one service's health query since a `Mark`, a position in the history of recent changes."""
 
     index: int
     watch: tuple[WatchKey, ...]
@@ -159,10 +159,10 @@ def changed_instances(store: Store, name: str, params: Mapping[str, Any], mark: 
     services, service = store.services, params["service"]
     extra_watch: list[WatchKey] = []
     if name == "health.service":
-        names, groups, families = services.spellings.of(service), services.by_name, ("service", "health")
+        names, groups, key_prefixes = services.spellings.of(service), services.by_name, ("service", "health")
     elif name == "health.connect":
         names, groups = services.destination_spellings.of(service), services.by_destination
-        families = "connect", "connect-health"
+        key_prefixes = "connect", "connect-health"
         gateways, extra_watch = gateways_to(store, service)
         if gateways:
             return None
@@ -179,7 +179,7 @@ def changed_instances(store: Store, name: str, params: Mapping[str, Any], mark: 
     for group in (groups[name] for name in names if name in groups):
         keys = changed_keys & group.keys()
         rows.update(zip(keys, _with_health(store, [group[key] for key in keys]), strict=True))
-    watch = (*_keys(families, names), *extra_watch)
+    watch = (*_keys(key_prefixes, names), *extra_watch)
     return ChangedInstances(store.index_of(watch), watch, rows)
 
 
@@ -200,7 +200,7 @@ def _with_health(store: Store, rows: list[ServiceInstance]) -> list[InstanceHeal
 
 
 def _without_warnings(checks: tuple[Check, ...]) -> tuple[Check, ...]:
-    """Return a node's checks without its warnings."""
+    """Return a node's checks, except those that only carry warnings for operators (`NODE_WARNING`)."""
     if len(checks) < 2:
         return checks  # most nodes have only their liveness check
     return tuple(check for check in checks if not check.check_id.startswith(NODE_WARNING))
@@ -239,8 +239,8 @@ def _node_name(store: Store, name: str) -> str:
     return name if name in store.nodes.rows else store.nodes.spellings.of(name)[0]
 
 
-def _keys(families: tuple[str, ...], names: tuple[str, ...]) -> list[WatchKey]:
-    return [(family, name) for name in names for family in families]
+def _keys(key_prefixes: tuple[str, ...], names: tuple[str, ...]) -> list[WatchKey]:
+    return [(prefix, name) for name in names for prefix in key_prefixes]
 
 
 def _instances_named(

@@ -1,8 +1,8 @@
 """The change index: the log index of each watch key's last change, which never decreases.
 
-When all rows of a key are deleted, its index remains as a *tombstone*. The oldest tombstones are reaped,
-after which such keys report their family's *floor*. An index may therefore be higher than necessary, but never goes
-backwards.
+When all rows of a key are deleted, its index remains as a *tombstone*. The oldest tombstones are reaped, after which
+such a key reports its family's *floor*: the highest index reaped among keys with the same first element. An index may
+therefore be higher than necessary, but never goes backwards.
 """
 
 from __future__ import annotations
@@ -12,7 +12,9 @@ from collections.abc import Mapping
 from raftstate.state.table import UndoLog, ValueTable
 
 WatchKey = tuple[str, ...]
-"""A family and a key within it, such as ``("service", "web")``. ``("kv", key)`` also matches every prefix of the key.
+"""Names a part of the state that can be watched, such as ``("service", "web")``. The first element is its *family*.
+
+``("kv", key)`` also matches every prefix of the key.
 """
 
 TOMBSTONES_MAX = 8192

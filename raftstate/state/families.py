@@ -1,6 +1,7 @@
-"""The registry of the replicated state. To add a table, add its family to `FAMILIES`.
+"""The registry of the replicated state, by *family*: a group of related commands, queries and tables.
 
-Everything else derives from it: which commands and queries exist, who may run them, and what a snapshot contains.
+To add a table, add its family to `FAMILIES`. Everything else derives from that: which commands and queries exist, who
+may run them, and what a snapshot contains.
 """
 
 from __future__ import annotations

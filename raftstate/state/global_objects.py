@@ -27,14 +27,14 @@ from raftstate.state.store import Store
 from raftstate.state.table import Table
 
 LOCAL_KINDS = frozenset({ACME_CERTIFICATE.name, "exported-services"})
-"""The kinds of configuration entries that each datacenter has for itself."""
+"""The kinds of configuration entries that are local to each datacenter, and so are not replicated."""
 
 TABLES: dict[str, type[Table[Any, Any]]] = {
     table.name: table for table in (Bootstraps, Policies, Roles, Tokens, ConfigEntries, EntryJwts, Intentions)
 }
 """The tables that hold global objects, by name."""
 WATCH_KEYS: tuple[WatchKey, ...] = (("acl",), ("config-all",), ("intentions",))
-"""A visible change to a global object touches one of these."""
+"""Every visible change to a global object triggers one of these watch keys."""
 
 
 def table_of(store: Store, name: str) -> Table[Any, Any]:

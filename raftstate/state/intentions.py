@@ -1,4 +1,8 @@
-"""Intention commands and queries. References are resolved when the command is applied, and stored resolved.
+"""Intention commands and queries.
+
+A *reference* is a source or destination as the user wrote it: a service, an instance or ``*``. It is resolved when
+the command is applied, and stored in resolved form. An intention's *entry* is its destination's
+``service-intentions``.
 
 Source of the formats and the sort order: Consul's ``/v1/connect/intentions``. Instance intentions are a Lictor
 extension; see ``docs/design/identity.md``.

@@ -35,7 +35,10 @@ _TABLE_TYPES = frozenset(TABLES.values())
 
 
 def track_changes(step: Step, command: Any) -> None:
-    """Record the global objects that a command has just changed. In a secondary, reject it unless it replicates."""
+    """Record the global objects that a command has just changed.
+
+    In a secondary datacenter, only `ReplicateObjects` may change them; any other command that does is rejected.
+    """
     store = step.store
     for table, key, old in store.undo_log:
         if type(table) in _TABLE_TYPES and (is_global(old) or is_global(table.rows.get(key))):
@@ -102,7 +105,7 @@ def _put(step: Step, state: ReplicationState, key: ObjectKey, row: Any) -> None:
         if other is not None and not is_global(other):
             _discard(step, object_key(key[0], table.key_of(other)), other, "created")
     if (duplicate := _duplicate(step.store, row)) is not None and duplicate is not old:
-        # If the primary still has it, under another name, it arrives later.
+        # If the primary still has the duplicate, under another name, a later change brings it back.
         duplicate_key = object_key(key[0], table.key_of(duplicate))
         if duplicate_key not in step.store.of(DiscardedChanges).rows:
             _record_if_unreplicated(step, state, duplicate_key, None)

@@ -1,4 +1,7 @@
-"""Context of one command while it is applied: the store, the command's index and time, and the keys it touched."""
+"""Context of one command while it is applied: the store, the command's index and time, and what it changed.
+
+A *watch key*, such as ``("service", "web")``, names a part of the state. Touching one wakes its watchers.
+"""
 
 from __future__ import annotations
 

@@ -24,7 +24,7 @@ class Store:
     """The tables, and the index and time of the last command that was applied."""
 
     def __init__(self, family_tables: Iterable[type[Table[Any, Any]]]) -> None:
-        """``family_tables``: the tables that only their family uses; see `raftstate.state.families`."""
+        """``family_tables``: the tables that are private to one group of commands; see `raftstate.state.families`."""
         self.index = 0
         """Index of the last command applied."""
         self.offset = 0
@@ -65,11 +65,11 @@ class Store:
         return tables
 
     def of(self, kind: type[T]) -> T:
-        """Return a table that only its family uses."""
+        """Return one of the ``family_tables`` by its class."""
         return cast(T, self._family_tables[kind])
 
     def result(self, value: Any, *watch: WatchKey) -> ReadResult:
-        """Return a result whose index is the last change to the watch keys. Not for the ``kv`` families."""
+        """Return a result whose index is the last change to the watch keys. Not for KV watch keys."""
         return ReadResult(self.index_of(watch), value, watch)
 
     def index_of(self, watch: Iterable[WatchKey]) -> int:
@@ -84,7 +84,7 @@ class Store:
         return index
 
     def changed_at(self, key: WatchKey) -> int:
-        """Return the index of a watch key's last change, or 0 if it never changed. Not for the ``kv`` families."""
+        """Return the index of a watch key's last change, or 0 if it never changed. Not for KV watch keys."""
         index = self.changes.rows.get(key)
         return self.floors.rows.get(key[0], 0) if index is None else abs(index)
 

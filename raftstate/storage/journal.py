@@ -1,9 +1,9 @@
-"""Journal: the durable Raft log, with pysyncobj's interface and group syncs that run off the event loop.
+"""Journal: the durable Raft log, with pysyncobj's interface and group commit off the event loop.
 
-The event loop changes the log in memory (`add`, `deleteEntriesFrom`, `setCurrentTerm`, …) and calls `take_pending`. A
-thread then calls `Pending.sync`, which writes the whole group and returns once it is durable. Without a thread
-(`journal_sync.py`), the sequence is `Pending.write`, an asynchronous fdatasync, and `Pending.synced`. Nothing that
-depends on a change may leave the server before then.
+The event loop changes the log in memory (`add`, `deleteEntriesFrom`, `setCurrentTerm`, …) and calls `take_pending` to
+collect those changes as a *group*. A thread then calls `Pending.sync`, which writes the whole group and returns once
+it is durable. Without a thread (`journal_sync.py`), the sequence is `Pending.write`, an asynchronous fdatasync, and
+`Pending.synced`. Nothing that depends on a change may leave the server before then.
 """
 
 from __future__ import annotations
@@ -201,7 +201,7 @@ class Journal:
         return pending
 
     def on_idle(self) -> None:
-        """Write the sync marker that the next group would carry, while the journal is idle.
+        """While the journal is idle, write the last group's sync marker instead of leaving it for the next group.
 
         Does nothing while a group is outstanding. Raises JournalFailed.
         """

@@ -122,7 +122,7 @@ def recover(disk: Disk, directory: str) -> Recovered:
     names = disk.listdir(directory)
     numbers = sorted(number for name in names if (number := segment_number(name)) is not None)
     recovery = Recovered(leftovers=[name for name in names if name.endswith(TEMPORARY_SUFFIX)])
-    run = _newest_run(disk, directory, numbers, recovery)
+    run = _consecutive_segments(disk, directory, numbers, recovery)
     if not run:
         return recovery
     _replay(disk, directory, run, recovery)
@@ -135,7 +135,7 @@ def recover(disk: Disk, directory: str) -> Recovered:
     return recovery
 
 
-def _newest_run(disk: Disk, directory: str, numbers: list[int], recovery: Recovered) -> list[int]:
+def _consecutive_segments(disk: Disk, directory: str, numbers: list[int], recovery: Recovered) -> list[int]:
     """Return the consecutive segments that end with the newest, omitting a segment torn during creation."""
     if not numbers:
         return []

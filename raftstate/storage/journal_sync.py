@@ -1,12 +1,12 @@
 """Journal syncs: through the kernel's asynchronous I/O where that is fast, otherwise in a thread.
 
-Neither blocks the event loop. With asynchronous I/O, the loop writes a group to the page cache itself, which takes
-microseconds while the disk keeps up. After a slow write or sync, a thread does both the writes and the syncs for a
-while.
+A *group* is a batch of journal writes that share one sync. Neither method blocks the event loop. With asynchronous
+I/O, the loop writes a group to the page cache itself, which takes microseconds while the disk keeps up. After a slow
+write or sync, a thread does both the writes and the syncs for a while.
 
-There is one exception. A follower without other requests is only waiting for its disk, and a completion notification
-costs as much as a sync on a fast disk. The loop therefore syncs inline if the disk is fast, no request has arrived
-since the last sync, and the caller allows it.
+There is one exception. A follower that is serving no client requests has nothing to do but wait for its disk, and a
+completion notification costs as much as a sync on a fast disk. The loop therefore syncs inline if the disk is fast,
+no request has arrived since the last sync, and the caller allows it.
 """
 
 from __future__ import annotations
@@ -139,7 +139,7 @@ class GroupSync:
 
     def _sync_async(self, group: Group, fd: int, done: SyncDone) -> None:
         aio = self._aio
-        assert aio is not None, "without it a thread syncs"
+        assert aio is not None, "without asynchronous I/O, a thread does the sync"
         self._idle.clear()
         try:
             aio.sync(fd, lambda error: self._synced(group, error, done))

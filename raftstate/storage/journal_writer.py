@@ -1,4 +1,7 @@
-"""Writes the journal's files: appends and syncs groups of records, and creates and removes segments."""
+"""Writes the journal's files: appends and syncs groups of records, and creates and removes segments.
+
+Segments, sync markers and closing marks are described in `raftstate.storage.journal_format`.
+"""
 
 from __future__ import annotations
 
@@ -51,9 +54,9 @@ class Writer:
         self._durable_bytes = self._bytes - (
             SYNC_MARKER_BYTES if self._bytes and recovery.marked_bytes == self._bytes else 0
         )
-        self._unmarked = False
+        self._marker_due = False
         """Whether there is durable data that no sync marker covers yet."""
-        self._to_close: tuple[str, bytes] | None = None
+        self._due_closing_mark: tuple[str, bytes] | None = None
         """The previous segment's path and its closing mark, until the mark has been written."""
         self._oldest = recovery.segments.first_segment
         try:
@@ -115,7 +118,7 @@ class Writer:
                 self._file.sync()
                 if new_segment:
                     self._disk.sync_dir(self._directory)
-                    self._close_previous()
+                    self._write_closing_mark()
                 self._bytes += len(data)
                 self._mark_durable(on_durable)
                 self._write_sync_marker(commit_index)
@@ -164,7 +167,7 @@ class Writer:
 
     def _mark_durable(self, on_durable: Callable[[], None]) -> None:
         self._durable_bytes = self._bytes
-        self._unmarked = True
+        self._marker_due = True
         on_durable()
 
     def _write_sync_marker(self, durable_commit_index: int) -> None:
@@ -181,9 +184,9 @@ class Writer:
         There is at most one marker per sync: a second marker after a torn one would make a torn tail look like
         damage.
         """
-        if not self._unmarked:
+        if not self._marker_due:
             return b""
-        self._unmarked = False
+        self._marker_due = False
         return self._sync_marker(durable_commit_index).encode()
 
     def close(self, durable_commit_index: int = 0) -> None:
@@ -201,11 +204,14 @@ class Writer:
 
     def _begin_segment(self, commit_index: int) -> bytes:
         """Start a segment. Its header seals the previous one, which must be durable up to `_durable_bytes`."""
-        self._unmarked = False
+        self._marker_due = False
         if self._file is not None:
             self._file.close()
         if self._header is not None:
-            self._to_close = self._path(segment_name(self._header.segment)), closing_mark(self._header, self._bytes)
+            self._due_closing_mark = (
+                self._path(segment_name(self._header.segment)),
+                closing_mark(self._header, self._bytes),
+            )
         number = 1 if self._header is None else self._header.segment + 1
         self._header = Header(
             number,
@@ -222,12 +228,12 @@ class Writer:
         self._segments.begin(number)
         return self._header.encode()
 
-    def _close_previous(self) -> None:
+    def _write_closing_mark(self) -> None:
         # The closing mark proves that the new segment is durable, so it must follow that segment's sync. Like a sync
         # marker, it is not synced itself.
-        if self._to_close is not None:
-            path, mark = self._to_close
-            self._to_close = None
+        if self._due_closing_mark is not None:
+            path, mark = self._due_closing_mark
+            self._due_closing_mark = None
             file = self._disk.open_append(path)
             try:
                 file.append(mark)

@@ -11,7 +11,7 @@ from raftstate.chain.schema import NamespacedSchema
 Permission = Literal["anyone", "service", "intentions", "mesh", "operator"]
 """The ACL permission that an entry requires.
 
-``service`` and ``intentions`` apply to the service with the entry's name.
+``service`` and ``intentions`` apply to the service that the entry is named after.
 """
 Entry = Mapping[str, Any]
 
@@ -49,7 +49,7 @@ class Kind:
     declares_service: bool = False
     """Whether an entry defines the service that it is named after, so that references to it are not dangling."""
     needs_http: str = ""
-    """Why the service with the entry's name must use HTTP; empty if it need not."""
+    """Why the service that an entry is named after must use HTTP; empty if any protocol will do."""
     only_name: str = ""
     """The only name that an entry may have; empty allows any."""
     reserved_names: Mapping[str, str] = field(default_factory=dict)

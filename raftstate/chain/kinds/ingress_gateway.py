@@ -17,7 +17,9 @@ ALL = "*"
 _PROTOCOLS = ("tcp", *HTTP_PROTOCOLS)
 _NO_LIMITS = "is not supported: set it in UpstreamConfig of the gateway's service-defaults"
 _PORT = re.compile(r"(?<=.):[0-9]{1,5}\Z")
-_NO_TLS = "to use your own certificates, configure the listeners as an api-gateway: docs/tasks/ingress.md"
+_NO_CUSTOM_CERTIFICATES = (
+    "to use your own certificates, configure the listeners as an api-gateway: docs/tasks/ingress.md"
+)
 
 
 def _without_port(host: str) -> str:
@@ -35,7 +37,7 @@ class IngressTls(Schema, frozen=True):
 
     def input_problems(self) -> Problems:
         if self.sds:
-            yield "SDS", _NO_TLS
+            yield "SDS", _NO_CUSTOM_CERTIFICATES
         for field, version in (("TLSMinVersion", self.tls_min_version), ("TLSMaxVersion", self.tls_max_version)):
             if version not in TLS_VERSIONS:
                 yield field, f"{version!r} is not one of {', '.join(TLS_VERSIONS[1:])}"
@@ -60,7 +62,7 @@ class IngressService(NamespacedSchema, frozen=True):
     passive_health_check: dict[str, Any] | None = None
     meta: dict[str, str] | None = None
 
-    unsupported_fields = {"TLS": (_NO_TLS, ())} | dict.fromkeys(
+    unsupported_fields = {"TLS": (_NO_CUSTOM_CERTIFICATES, ())} | dict.fromkeys(
         ("MaxConnections", "MaxPendingRequests", "MaxConcurrentRequests", "PassiveHealthCheck"), (_NO_LIMITS, ())
     )
 

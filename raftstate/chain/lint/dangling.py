@@ -75,9 +75,9 @@ def _missing_certificate(view: ClusterView, at: str, reference: CertificateRef) 
 
 
 def _misspelled(view: ClusterView, at: str, name: str) -> Problems:
-    """Yield a problem if the service that a policy names is probably misspelled.
+    """Yield a problem if a service name in an intention or a similar per-service entry is probably misspelled.
 
-    Policies are often written before their services are registered, so an unknown name alone is not reported.
+    These are often written before their services are registered, so an unknown name alone is not reported.
     """
     if name == WILDCARD or not view.lacks_service(name) or any((kind, name) in view.entries for kind in _GATEWAYS):
         return

@@ -23,7 +23,7 @@ from raftstate.model.plan import Match, precedence
 Binding = tuple[str, str, str]
 """(gateway, listener, hostname)"""
 Scope = frozenset[Binding]
-"""Where a route is served."""
+"""All the (gateway, listener, hostname) combinations on which a route is served."""
 AFFECTED_MAX = 1000
 """The maximum number of stored routes that are checked again after a write."""
 _ROUTE_KINDS = frozenset(kind.name for kind in ROUTES.values())
@@ -120,7 +120,7 @@ class GatewayRoutes:
     def _unserved_hostnames(self, key: EntryKey) -> Problems:
         parent_listeners = [(parent.name, self._listeners(key[0], parent)) for parent in self._parents(key)]
         if not parent_listeners or not all(listeners for _, listeners in parent_listeners):
-            return  # a parent is missing or hidden, and may serve these hostnames
+            return  # a parent that is missing, or hidden by ACLs, may serve these hostnames
         pairs = [(gateway, listener) for gateway, listeners in parent_listeners for listener in listeners]
         for number, host in enumerate(self._view.parsed(key).hostnames):
             if any(self._hosts_at(gateway, listener, (host,)) for gateway, listener in pairs):

@@ -32,7 +32,7 @@ def unreachable_permissions(permissions: Sequence[Permission | PermissionSchema]
     """Yield the permissions of an intention that no request can reach."""
     conditions = [permission.http or HTTPMatch() for permission in permissions]
 
-    def is_final(earlier: int, later: int) -> bool:
+    def shadows(earlier: int, later: int) -> bool:
         if permissions[earlier].jwt is not None:
             return False  # the next permission may accept other tokens
         if permissions[earlier].action == DENY:
@@ -48,20 +48,20 @@ def unreachable_permissions(permissions: Sequence[Permission | PermissionSchema]
         Match(http.path_exact, http.path_prefix, http.path_regex, header=http.header, methods=http.methods)
         for http in conditions
     ]
-    return _unreachable("Permissions", matches, is_final)
+    return _unreachable("Permissions", matches, shadows)
 
 
 def _unreachable(
-    field: str, rules: Sequence[Match], is_final: Callable[[int, int], bool] = lambda earlier, later: True
+    field: str, rules: Sequence[Match], shadows: Callable[[int, int], bool] = lambda earlier, later: True
 ) -> Problems:
-    """Yield the unreachable rules. ``is_final`` confirms that an earlier, broader rule really shadows a later one."""
+    """Yield the unreachable rules. ``shadows`` confirms that an earlier, broader rule really hides a later one."""
     matches = [with_lower_case_headers(match) for match in rules]
     for later, match in enumerate(matches):
         if reason := contradiction(match):
             yield f"{field}[{later}]", f"can never match: {reason}"
             continue
         for earlier in range(min(later, EARLIER_MAX)):
-            if includes(matches[earlier], match) and is_final(earlier, later):
+            if includes(matches[earlier], match) and shadows(earlier, later):
                 reason = f"{field}[{earlier}] comes first and matches all of its requests"
                 yield f"{field}[{later}]", f"can never match: {reason}; reorder them, or remove one"
                 break
