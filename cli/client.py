@@ -50,8 +50,9 @@ Params = Mapping[str, str] | Sequence[tuple[str, str]]
 """Query parameters; a sequence of pairs if a name can repeat."""
 FILTERED_HEADER = "X-Consul-Results-Filtered-By-ACLs"
 RESTRICTED_HEADER = "X-Lictor-Results-Restricted"
-"""Replaces `FILTERED_HEADER` if the request has no token. Its value, ``all`` or ``some``, is how many of the results
-ACLs would hide.
+"""Replaces `FILTERED_HEADER` if the request has no token.
+
+Its value is ``all`` if ACLs would hide every result, or ``some`` if they may hide a part.
 """
 
 API_FLAGS = (

@@ -132,7 +132,7 @@ def _consul_exit_code(argv: Sequence[str]) -> int:
     word = ALIASES.get(argv[0], argv[0])
     if word not in TOP_LEVEL_COMMANDS and command_reason(argv) is None:
         return CONSUL_UNKNOWN
-    # For `intentions check`, exit code 1 means that the call is denied.
+    # `intentions check` reports errors with 2, because its exit code 1 means "denied".
     return 2 if (word, *argv[1:2]) == ("intentions", "check") else CONSUL_ERROR
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 READY = "is ready"
-DETAIL = "  "
+DETAIL_PREFIX = "  "
 """The prefix of the lines that follow the ready line and list the identity and ports."""
 
 
@@ -11,4 +11,6 @@ def ready_lines(output: str) -> list[str]:
     """Return the ready line and its detail lines from a process's output; empty if it is not ready yet."""
     lines = output.splitlines()
     first = next((number for number, line in enumerate(lines) if READY in line), None)
-    return [] if first is None else [lines[first], *(line for line in lines[first:] if line.startswith(DETAIL))]
+    return (
+        [] if first is None else [lines[first], *(line for line in lines[first:] if line.startswith(DETAIL_PREFIX))]
+    )

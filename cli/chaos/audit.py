@@ -1,4 +1,4 @@
-"""The audit after a chaos run: every server must have its datacenter's acknowledged data, and no other's."""
+"""The audit after a chaos run: every server must have its own datacenter's acknowledged writes, and no others."""
 
 from __future__ import annotations
 

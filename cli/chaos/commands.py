@@ -39,7 +39,7 @@ def _minutes(text: str) -> float:
     Flag("clients", "number of concurrent clients (default 6)", "N", parse=whole_number),
     Flag(
         "faults",
-        f"kinds of faults to inject (default {DEFAULT_FAULTS}, and link with several datacenters; also skew)",
+        f"faults to inject (default {DEFAULT_FAULTS}, plus link in a federation); skew is optional",
         "LIST",
     ),
     Flag("servers", "number of servers in the temporary cluster (default 3)", "N", parse=whole_number),
@@ -111,7 +111,7 @@ def _run_on_new_cluster(args: Args, directory: Path, options: Options, out: Path
 
     layout = Layout(directory)
     if args.given("config"):
-        _adopt_file(layout, Path(args.text("config")), options)
+        _use_config_file(layout, Path(args.text("config")), options)
     else:
         _generate_files(layout, args)
     topology = Topology(layout)
@@ -157,7 +157,7 @@ def _generate_files(layout: Layout, args: Args) -> None:
         write_plan(layout, Plan(servers, 2, free_offset(servers, 2, standard=False)))
 
 
-def _adopt_file(layout: Layout, file: Path, options: Options) -> None:
+def _use_config_file(layout: Layout, file: Path, options: Options) -> None:
     """Use the user's file for a temporary cluster, unless the run would fail or touch existing data."""
     from cli.cluster.layout import load
     from cli.cluster.user_config import adopt

@@ -62,8 +62,9 @@ def _candidates(ops: Sequence[Operation], done: int) -> list[int]:
 def _is_useful(op: Operation, value: str | None, observed: set[str | None], candidates: Iterable[Operation]) -> bool:
     """Return whether to try ``op`` now. One whose outcome is unknown may also happen later, or never.
 
-    If nobody saw its value, it can only explain a failed cas, and it can do so immediately before that. Trying it
-    anywhere else would make the search exponential in the number of writes that fail during an outage.
+    If no client saw the value of such a write, the write matters only as the reason for a failed cas, so it is tried
+    only immediately before that cas. Trying it anywhere else would make the search exponential in the number of
+    writes that fail during an outage.
     """
     if op.completed or op.value in observed:
         return True

@@ -23,7 +23,7 @@ FAULT_KINDS = ("kill", "pause", "partition", "one-way", "kill-all", "disk-full",
 FAULT_INTERVAL_S, FAULT_DURATION_S = (0.8, 2.5), (0.5, 3.5)
 """Bounds of the pause between faults, and of a fault's length."""
 LINK_CUT_FACTOR = 2.0
-"""A cut of the links lasts this much longer, so that some cuts end before they are detected and some after."""
+"""Multiplies the duration of ``link`` faults, so that some end before they are detected and some after."""
 SKEWS_S = (-120.0, -5.0, 5.0, 120.0)
 """The clock skews to inject. Node certificates tolerate a skew of five minutes."""
 

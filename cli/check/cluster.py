@@ -54,7 +54,7 @@ def _versions(rows: Rows) -> Finding:
 
 
 def warnings(checks: Rows) -> Iterator[Finding]:
-    """Evaluate ``/v1/health/state/warning``: the nodes' own warnings."""
+    """Evaluate ``/v1/health/state/warning``: agents' warnings about their clocks, certificates and disks."""
     node_warnings = [row for row in checks if row["CheckID"].startswith(NODE_WARNING)]
     for row in node_warnings:
         # Clock skew already breaks calls; the other problems will only break them later.

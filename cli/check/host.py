@@ -34,7 +34,7 @@ FSYNC_WARNING_MS = 30.0
 """Each Raft write waits for one sync on a majority of the servers."""
 CONNECT_TIMEOUT_S = 3.0
 EXPIRY_WARNING = datetime.timedelta(days=30)
-"""The same threshold as for the nodes' own warnings."""
+"""The same threshold at which an agent warns about its own certificate."""
 _TIMEX_BYTES = 256
 """Larger than ``struct timex`` on any system. Its first field, ``modes``, is 0, so adjtimex(2) changes nothing."""
 _TIME_ERROR = 5

@@ -286,13 +286,13 @@ def status(args: Args) -> int:
     return int(DEAD in states.values())
 
 
-_ON_NODES = (cluster_dir_flag, *TOKEN_FLAGS)
+_DIR_AND_TOKEN_FLAGS = (cluster_dir_flag, *TOKEN_FLAGS)
 
 
 @commands.add(
     "cluster start",
     Flag("no-wait", "do not wait until they are ready", switch=True),
-    *_ON_NODES,
+    *_DIR_AND_TOKEN_FLAGS,
     arguments="NAME…",
     example="leader",
 )
@@ -325,30 +325,30 @@ def _for_each_process(args: Args, action: Callable[[Supervisor, str], None], pas
     """Call ``action`` for each process named in the arguments, and print ``past_tense`` followed by its name."""
     for (supervisor, name), label in _targets(args):
         if label != name and supervisor.config.datacenter in args.positional and supervisor.state(name) == DEAD:
-            continue  # the whole datacenter was named
+            continue  # skip dead nodes when the argument is a whole datacenter
         action(supervisor, name)
         echo(f"{past_tense} {label}")
 
 
-@commands.add("cluster kill", *_ON_NODES, arguments="NAME…", example="leader")
+@commands.add("cluster kill", *_DIR_AND_TOKEN_FLAGS, arguments="NAME…", example="leader")
 def kill(args: Args) -> None:
     """Kill nodes, services or gateways (SIGKILL)."""
     _for_each_process(args, Supervisor.kill, "Killed")
 
 
-@commands.add("cluster pause", *_ON_NODES, arguments="NAME…", example="leader")
+@commands.add("cluster pause", *_DIR_AND_TOKEN_FLAGS, arguments="NAME…", example="leader")
 def pause(args: Args) -> None:
     """Pause nodes, services or gateways (SIGSTOP)."""
     _for_each_process(args, Supervisor.pause, "Paused")
 
 
-@commands.add("cluster resume", *_ON_NODES, arguments="NAME…", example="leader")
+@commands.add("cluster resume", *_DIR_AND_TOKEN_FLAGS, arguments="NAME…", example="leader")
 def resume(args: Args) -> None:
     """Resume paused nodes, services or gateways (SIGCONT)."""
     _for_each_process(args, Supervisor.resume, "Resumed")
 
 
-@commands.add("cluster partition", *_ON_NODES, arguments="NODE…", example="leader")
+@commands.add("cluster partition", *_DIR_AND_TOKEN_FLAGS, arguments="NODE…", example="leader")
 def partition(args: Args) -> None:
     """Partition these nodes, or these datacenters, from all others."""
     if federation := _federation(args):
@@ -421,7 +421,10 @@ def down(args: Args) -> None:
 
 
 def _stop_order(layout: Layout) -> list[list[str]]:
-    """Return the groups to stop, in order: workloads, client agents, servers. Each deregisters through the next."""
+    """Return the groups to stop, in order: workloads, client agents, servers.
+
+    Each group needs the next one to deregister.
+    """
     try:
         servers = Supervisor(layout).servers
     except CliError:

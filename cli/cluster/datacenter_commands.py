@@ -36,12 +36,14 @@ def start(federation: Datacenters, targets: Sequence[Target], *, wait: bool = Tr
     supervisors = federation.supervisors.values()
     try:
         started = {item: item.start(name for owner, name in targets if owner is item) for item in supervisors}
-        is_whole = not federation.partitioned_nodes() and not any(item.missing_servers() for item in supervisors)
+        can_form_cluster = not federation.partitioned_nodes() and not any(
+            item.missing_servers() for item in supervisors
+        )
         for supervisor, names in started.items():
             if names and wait:
                 echo(f"Starting {', '.join(names)} in {supervisor.config.datacenter} …")
-                supervisor.wait_ready(names, lambda text: echo(f"  {text}"), leader=is_whole)
-        if wait and is_whole:
+                supervisor.wait_ready(names, lambda text: echo(f"  {text}"), leader=can_form_cluster)
+        if wait and can_form_cluster:
             federation.wait_for_links()
     finally:
         forget_children()

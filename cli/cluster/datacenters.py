@@ -91,8 +91,8 @@ class Datacenters:
         names: list[str] = []
         for datacenter, supervisor in self.supervisors.items():
             nodes = supervisor.partitioned_nodes()
-            is_whole = len(nodes) == len(supervisor.names)
-            names += [datacenter] if is_whole else [full_name((supervisor, node)) for node in nodes]
+            is_fully_partitioned = len(nodes) == len(supervisor.names)
+            names += [datacenter] if is_fully_partitioned else [full_name((supervisor, node)) for node in nodes]
         return names
 
     def links(self) -> dict[str, list[dict[str, Any]]]:

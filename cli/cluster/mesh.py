@@ -1,4 +1,7 @@
-"""Runs the services and gateways of a local cluster, and applies its mesh files."""
+"""Runs the services and gateways of a local cluster, and applies its mesh files.
+
+A *workload* is a service instance with its sidecar, or a gateway. *Mesh files* are input for ``lictor apply``.
+"""
 
 from __future__ import annotations
 

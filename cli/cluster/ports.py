@@ -76,8 +76,8 @@ def port_offset(text: str) -> int | None:
 def free_offset(servers: int, clients: int, *, standard: bool = True, steps: Sequence[int] = (0,)) -> int:
     """Return the first port offset at which every port of such a cluster is free, and reserve it.
 
-    Without `standard`, the default ports are not considered. ``steps``: the distances of several such clusters from
-    the offset.
+    Without `standard`, the default ports are not considered. For several datacenters, ``steps`` lists what each one
+    adds to the offset.
     """
     for offset in _OFFSETS if standard else _OFFSETS[1:]:
         if all(

@@ -1,4 +1,7 @@
-"""Helpers for the ``lictor acl`` commands: output, links between objects, and lookup by id prefix."""
+"""Helpers for the ``lictor acl`` commands: output, links, and lookup by id prefix.
+
+A *link* is a policy, role, identity or templated policy that is attached to a token or role.
+"""
 
 from __future__ import annotations
 

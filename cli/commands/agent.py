@@ -53,14 +53,14 @@ def run(args: Args) -> int:
     from node.state_ownership import load_config_of
 
     if cluster_files:
-        _require_only(args, ("config", "node"), f"all settings come from {cluster_files[0]}")
+        _reject_other_flags(args, ("config", "node"), f"all settings come from {cluster_files[0]}")
         if len(args.texts("config")) > 1:
             raise UsageError("lictor agent: a cluster.toml cannot be combined with other configuration files")
         if not args.given("node"):
             raise UsageError("lictor agent: -node is missing: specify which node in the file to run")
     else:
         reason = "the other settings come from the cluster, and after joining from cluster.toml in the data directory"
-        _require_only(args, ("join", "token-file", "node", "data-dir", *_PORTS), reason)
+        _reject_other_flags(args, ("join", "token-file", "node", "data-dir", *_PORTS), reason)
     node = args.text("node") or socket.gethostname().partition(".")[0]
     config = load_config_of(cluster_files[0] if cluster_files else _join(args, node), node)
     node_config = config.node(node)
@@ -98,7 +98,7 @@ def _joins_with_token(args: Args) -> bool:
     return args.given("join") and file.is_file() and not file.read_text().startswith(HEADER)
 
 
-def _require_only(args: Args, names: tuple[str, ...], reason: str) -> None:
+def _reject_other_flags(args: Args, names: tuple[str, ...], reason: str) -> None:
     if given_flags := [flag.name for flag in FLAGS if args.given(flag.name) and flag.name not in names]:
         raise UsageError(f"lictor agent: -{given_flags[0]} cannot be used here: {reason}")
 

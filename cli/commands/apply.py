@@ -1,4 +1,7 @@
-"""``lictor apply`` and ``lictor export``: a cluster's intentions, entries, policies, roles and keys as files."""
+"""``lictor apply`` and ``lictor export``: manage a cluster's configuration as files.
+
+A *row* is one object in such a file: an intention, configuration entry, ACL policy, ACL role or KV key.
+"""
 
 from __future__ import annotations
 

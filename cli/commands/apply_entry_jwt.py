@@ -1,7 +1,7 @@
 """The top-level ``JWT`` of ``service-intentions`` entries in ``lictor apply``, ``export`` and ``import``.
 
-These commands write intentions one by one. The entry's JWT is a separate row. In a file it is written as an entry,
-with or without ``Sources``.
+These commands treat each intention as one object (a `Row`), and the entry's JWT as another. In a file, the JWT is
+written in a ``service-intentions`` entry, with or without ``Sources``.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Computes and formats the changes that make a cluster match the mesh files. No I/O."""
+"""Computes and formats the changes that make a cluster match the files given to ``lictor apply``. No I/O.
+
+A *row* is one object: an intention, configuration entry, ACL policy, ACL role or KV key.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""The rows of a mesh file: intentions, configuration entries, policies, roles and keys. No I/O.
+"""The objects (*rows*) that ``lictor apply`` manages: intentions, configuration entries, policies, roles and keys.
 
-Rows come from files or from API responses, and are normalized so that equivalent ones compare equal.
+Rows come from files or from API responses, and are normalized so that equivalent ones compare equal. No I/O.
 """
 
 from __future__ import annotations

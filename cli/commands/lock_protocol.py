@@ -46,7 +46,7 @@ class SessionLock(ABC):
     def __init__(self, api: Api, prefix: str, ttl_s: float, name: str, forwarded: Iterable[signal.Signals]) -> None:
         self.api = replace(api, wait_s=ttl_s / 3, query={})
         self.prefix, self.key, self.ttl_s = prefix, f"{prefix}/.lock", ttl_s
-        self._long_timeout_api = api
+        self._default_timeout_api = api
         self._name = name
         self._blocked_signals = tuple(forwarded)
         self.valid_until = 0.0
@@ -72,7 +72,7 @@ class SessionLock(ABC):
         signal.pthread_sigmask(signal.SIG_BLOCK, self._blocked_signals)
         try:
             self.valid_until = time.monotonic() + self.ttl_s
-            self.session = self._long_timeout_api.put("/v1/session/create", body).json()["ID"]
+            self.session = self._default_timeout_api.put("/v1/session/create", body).json()["ID"]
         finally:
             signal.pthread_sigmask(signal.SIG_UNBLOCK, self._blocked_signals)
 
@@ -122,7 +122,10 @@ class SessionLock(ABC):
         return ""
 
     def release(self) -> None:
-        """Release the lock immediately and end the session. Ending the session alone would release the lock later."""
+        """Release the lock immediately and end the session.
+
+        Ending the session alone would trigger the lock delay.
+        """
         if not self.session:
             return
         try:
@@ -131,7 +134,7 @@ class SessionLock(ABC):
             note(f"the lock {self.key} was not released ({error}); it expires in {self.ttl_s:g} s")
 
     def _put(self, key: str, value: bytes, flags: int, **params: str) -> bool:
-        return bool(self._long_timeout_api.put(key_path(key), value, {**params, "flags": str(flags)}).json())
+        return bool(self._default_timeout_api.put(key_path(key), value, {**params, "flags": str(flags)}).json())
 
     def _read(self, path: str, index: int, wait_s: float, **params: str) -> tuple[list[dict[str, Any]], int]:
         """Return the rows and their index, as soon as that index differs from ``index`` or ``wait_s`` has passed."""
@@ -167,11 +170,11 @@ class Lock(SessionLock):
 
     def _release_keys(self) -> None:
         self._put(self.key, b"", LOCK_FLAGS, release=self.session)
-        self._long_timeout_api.put(f"/v1/session/destroy/{self.session}")
+        self._default_timeout_api.put(f"/v1/session/destroy/{self.session}")
         rows, _ = self._read(key_path(self.key), 0, 0.0)
         if rows and rows[0]["Flags"] == LOCK_FLAGS and not rows[0].get("Session"):
             params = {"cas": str(rows[0]["ModifyIndex"])}
-            self._long_timeout_api.write("DELETE", key_path(self.key), params=params)
+            self._default_timeout_api.write("DELETE", key_path(self.key), params=params)
 
 
 class Semaphore(SessionLock):
@@ -225,9 +228,9 @@ class Semaphore(SessionLock):
             holders, row_index, _ = self._holders(0, 0.0)
             while self.session in holders and not self._write_holders(holders - {self.session}, row_index):
                 holders, row_index, _ = self._holders(0, 0.0)
-        self._long_timeout_api.write("DELETE", key_path(f"{self.prefix}/{self.session}"))
-        self._long_timeout_api.put(f"/v1/session/destroy/{self.session}")
+        self._default_timeout_api.write("DELETE", key_path(f"{self.prefix}/{self.session}"))
+        self._default_timeout_api.put(f"/v1/session/destroy/{self.session}")
         with suppress(LockConflict):
             holders, row_index, _ = self._holders(0, 0.0)
             if row_index and not holders:
-                self._long_timeout_api.write("DELETE", key_path(self.key), params={"cas": str(row_index)})
+                self._default_timeout_api.write("DELETE", key_path(self.key), params={"cas": str(row_index)})

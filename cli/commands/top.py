@@ -75,7 +75,7 @@ def build_view(traffic: dict[str, Any], leader: str) -> View:
 
 
 def _receivers(traffic: dict[str, Any]) -> Iterator[tuple[str, dict[str, Any]]]:
-    """Yield (service, pair) for each pair's destination, and for each gateway that its calls pass through."""
+    """Yield each source-destination pair with every service that it counts for: the destination and any gateway."""
     ingress = {sidecar["Service"] for sidecar in traffic["Sidecars"] if sidecar.get("Kind") in GATEWAYS}
     terminating: dict[str, set[str]] = {}
     for sidecar in traffic["Sidecars"]:

@@ -174,8 +174,8 @@ def upgrade(args: Args) -> int:
     print_table(("", "Node", "Type", "Address", "Version", ""), rows)
     echo(f"Command to run for each node in turn: {' '.join(command)}")
     echo(
-        "The next node starts once all nodes respond, the servers are healthy, and no new check fails on the "
-        "last node."
+        "Each node is upgraded once all nodes respond, the servers are healthy, and no new check fails on the "
+        "previous node."
     )
     if args.boolean("dry-run"):
         return 0

@@ -34,8 +34,8 @@ commands = Commands()
 def file_type(path: str, text: str) -> str:
     """Return a file's type: ``mesh``, ``rules``, ``entry``, ``services`` or ``agent``.
 
-    ``agent`` is Consul agent configuration that contains more than services. Raises :class:`CliError` if the file
-    cannot be parsed as JSON or HCL.
+    ``mesh`` is a file for ``lictor apply``. ``agent`` is Consul agent configuration that contains more than services.
+    Raises :class:`CliError` if the file cannot be parsed as JSON or HCL.
     """
     from node.consul_config.keys import KEYS, OLD_NAMES, TABLES
 

@@ -139,7 +139,7 @@ def _explain_certificate(api: Api, name: str, *, only_failed: bool) -> int | Non
 
 
 def _failing_objects(api: Api, name: str) -> list[dict[str, Any]]:
-    """Return the failing certificates of this name, and the unattached routes to a service of this name."""
+    """Return the failing certificates with this name, and the unattached routes to the service with this name."""
     objects = api.get("/v1/mesh/status", {"objects": ""}).json().get("Objects", ())
     return [
         item

@@ -25,7 +25,7 @@ CHANGE_TIMEOUT_S = 5.0
 """How long to wait for a change to take effect before the step fails."""
 BALANCE_CALLS = 40
 BALANCE_MIN = 10
-WALKTHROUGH_PORT = 8080
+FIRST_APP_PORT = 8080
 CREATE = ("intentions", "create", "-from", "echo-client-1", "-to", "echo-server-1", "-verb", "http")
 
 commands = Commands()
@@ -49,16 +49,16 @@ def run(args: Args) -> int:
     started = time.monotonic()
     keep_running = failed = False
     try:
-        walkthrough = Demo(runner)
-        walkthrough.run_steps()
+        demo = Demo(runner)
+        demo.run_steps()
         echo()
         echo(Styled("All steps passed", "green"), f"after {time.monotonic() - started:.0f} s. Measured:")
-        for what, value in walkthrough.measurements:
+        for what, value in demo.measurements:
             echo(f"   {what:<58} {value}")
         if args.boolean("keep"):
-            walkthrough.keep_calling()
+            demo.keep_calling()
             running = [background for background in runner.backgrounds if background.process.poll() is None]
-            print_instructions(runner.hosts, walkthrough.address, runner.directory, running)
+            print_instructions(runner.hosts, demo.address, runner.directory, running)
             keep_running = True
         return 0
     except CliError as error:
@@ -114,7 +114,7 @@ class Demo:
 
     def __init__(self, runner: DemoRunner) -> None:
         self.runner = runner
-        self.ports = free_ports(WALKTHROUGH_PORT, 2)
+        self.ports = free_ports(FIRST_APP_PORT, 2)
         self.address = ""
         """The client's upstream, as ``connect env`` prints it."""
         self.measurements: list[tuple[str, str]] = []

@@ -103,7 +103,7 @@ def run(args: Args) -> int:
 
 
 def _services_back(args: Args, new: Api) -> int:
-    """Copy services to the old cluster, or remove the copies. Importing too would overwrite newer data."""
+    """Copy services to the old cluster, or remove the copies. Importing is skipped, to keep newer data."""
     removes = args.boolean("remove-services-back")
     flag = "remove-services-back" if removes else "services-back"
     for other in ("dry-run", "prune", "json", *(("watch", "services-back") if removes else ())):

@@ -17,15 +17,15 @@ from raftstate.model.auth_method import TYPES as AUTH_METHOD_TYPES
 
 TOKEN, QUERY, NODE = "token", "prepared query", "external node"
 METHOD, RULE = "auth method", "binding rule"
+"""Row kinds in addition to those of ``lictor apply``."""
 COPY_META = "lictor-node"
 """The node metadata key that marks a copy made by ``-services-back``. Its value is the original's name."""
-"""Row kinds in addition to those of mesh files."""
 HIDDEN = "<hidden>"
 """The placeholder for a secret that the token may not read."""
 AGENT_CHECK = "serfHealth"
 """The check that a node has if and only if it runs an agent."""
 
-_ONE_DATACENTER = "Lictor has one datacenter, and no partitions or peers"
+_NO_TENANCY = "Lictor has no namespaces, partitions or peers"
 _VERBATIM_FIELDS = ("Weights", "Weight", "Config", "Meta")
 """Fields in which 0 and false are significant."""
 _EMPTY: tuple[Any, ...] = (None, "", {}, [])
@@ -108,14 +108,14 @@ def _require_default_scope(row: Mapping[str, Any], *names: str) -> None:
     """Raises :class:`NotImportable` for a row of another namespace, partition or peer."""
     for name in names:
         if row.get(name) not in (None, "", "default"):
-            raise NotImportable(f"{name} is {row[name]!r}: {_ONE_DATACENTER}, and no namespaces")
+            raise NotImportable(f"{name} is {row[name]!r}: {_NO_TENANCY}")
 
 
 def intention_row(row: Mapping[str, Any]) -> Row:
     """Return the row for an intention."""
     _require_default_scope(row, "SourceNS", "DestinationNS", "SourcePartition", "DestinationPartition", "SourcePeer")
     if row.get("SourceSamenessGroup"):
-        raise NotImportable(_ONE_DATACENTER)
+        raise NotImportable(f"it uses a sameness group: {_NO_TENANCY}")
     return imported_intention(row)
 
 

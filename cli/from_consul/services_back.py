@@ -1,7 +1,7 @@
 """``lictor import -services-back``: publishes this cluster's services in the old Consul datacenter.
 
 Datacenters that still run Consul find them there. Each node is registered as an external node under another name,
-because Consul's leader removes or fails a node that has the name of an agent that left.
+because Consul's leader would remove, or mark as failed, a node that has the same name as a departed Consul agent.
 """
 
 from __future__ import annotations

@@ -28,19 +28,24 @@ from raftstate.model.wire import to_json
 
 PID_HEADER = "X-Lictor-Pid"
 ACKS_HEADER = "X-Lictor-Answers"
+"""Indicates that the sidecar acknowledges updates."""
 CHANGES_HEADER = "X-Lictor-Changes"
+"""Indicates that the sidecar accepts incremental updates of instances."""
 ROUTES_HEADER = "X-Lictor-Routes"
+"""Indicates that it also accepts incremental updates of routes, certificates and external services."""
 GATEWAYS_HEADER = "X-Lictor-Gateways"
 """Indicates that the sidecar can call external services through terminating gateways."""
 REPLACES_HEADER = "X-Lictor-Replaces"
+"""In a hot restart, the PID of the process that this one replaces."""
 REPLACED_HEADER = "X-Lictor-Replaced"
+"""Indicates that this process has been replaced, and is draining."""
 STARTING_HEADER = "X-Lictor-Starting"
 """Indicates that the sidecar has no configuration yet, so the agent may send a cached one."""
 RESERVED_WAIT_S = 10.0
 """How long the agent may keep the stream reserved for another process after that process has exited."""
 ACK_TIMEOUT_S = 5.0
 TAP_BATCH_S = 0.2
-"""How long tapped calls are batched before they are sent."""
+"""How long the calls captured for ``lictor tap`` are batched before they are sent."""
 FAILURE_POLL_S = 0.5
 """How often the sidecar checks for new failures while traffic is being watched."""
 REGISTRATION_POLL_S = 0.25

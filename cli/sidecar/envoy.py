@@ -218,7 +218,7 @@ def _upstreams(specs: tuple[UpstreamSpec, ...], app_port: int, reserved: Contain
     rows = []
     for spec in specs:
         calls_itself = not spec.service and spec.port and spec.port == app_port
-        first_port = SELF_UPSTREAM_PORT if calls_itself else UPSTREAM_PORT  # see FIRST_SELF_UPSTREAM_PORT
+        first_port = SELF_UPSTREAM_PORT if calls_itself else UPSTREAM_PORT  # see cli.sidecar.plan
         number = spec.bind_port or free_port(LOOPBACK, first_port, reserved)
         rows.append(spec.registration(number))
     return rows

@@ -1,7 +1,7 @@
 """Tracks the instances that an upstream no longer routes to. No I/O.
 
-Calls in flight continue when routing changes, and the agent reports when their instances are deregistered. A
-restarted agent does not know these instances, so the sidecar sends it the list.
+Calls in flight to such an instance continue after a routing change, until the agent reports that the instance was
+deregistered. A restarted agent does not know these instances, so the sidecar sends it the list.
 """
 
 from __future__ import annotations

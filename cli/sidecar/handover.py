@@ -1,4 +1,4 @@
-"""The first step of a proxy that replaces another process. It runs before anything can fail, even flag parsing."""
+"""The first step of a new proxy process in a hot restart. It runs before anything can fail, even flag parsing."""
 
 from __future__ import annotations
 
@@ -20,5 +20,5 @@ def prepare_handover() -> None:
 
 @cache
 def reload_report() -> ReloadReport:
-    """Return the report of the reload that started this process."""
+    """Return the connection on which this process reports the result of the reload that started it."""
     return ReloadReport()

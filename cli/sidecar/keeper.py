@@ -1,4 +1,4 @@
-"""Supervises the replacement sidecars after a reload.
+"""Supervises the replacement sidecar processes after a hot restart (reload).
 
 The original process stays alive if it is the app's parent, or if a shell is waiting for it. It then acts as the
 service manager of the replacement sidecars, using systemd's protocol (sd_notify(3)).

@@ -16,7 +16,7 @@ from raftstate.model.sidecar import drains_after_deregistration
 
 FIRST_SELF_UPSTREAM_PORT = 22000
 """First port for upstreams that may resolve to the app itself. It leaves 21000 free for the sidecar of a client on
-the same host, where the walkthrough expects it.
+the same host, where the README's walkthrough expects it.
 """
 
 
@@ -42,7 +42,10 @@ class SidecarPlan:
     config: dict[str, Any] = field(default_factory=dict)
     """``Config`` of the registration, without the protocol."""
     preserved_fields: dict[str, Any] | None = None
-    """The preserved fields of an existing registration, which stays registered when the sidecar exits."""
+    """The tags, metadata and similar fields to keep from an existing registration of the sidecar.
+
+    Unless this is None, the sidecar stays registered when it exits.
+    """
     wait_s: float = 10.0
     """How long to wait for the agent, and for a leader of its cluster."""
     command: tuple[str, ...] = ()

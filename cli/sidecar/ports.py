@@ -13,7 +13,7 @@ from proxy.errors import PortUnavailable
 from proxy.listeners.socket_store import SocketStore
 
 PUBLIC, UPSTREAM = "public", "upstream"
-"""Kinds of sockets, as the proxy names them."""
+"""Kinds of sockets, as the proxy names them. ``public`` is the inbound mTLS listener, as in Consul."""
 PORT_RANGE = 1000
 
 

@@ -15,7 +15,7 @@ class Prober:
 
     def __init__(self, config: Configuration) -> None:
         self._config = config
-        self._outcomes: list[ProbeReport] = []
+        self._reports: list[ProbeReport] = []
         self._tasks = Tasks("probes")
         self.on_outcome: Callable[[], None] = lambda: None
         """Called when a result is ready for the agent."""
@@ -33,13 +33,13 @@ class Prober:
             )
         else:
             results = await probe_instances(config.leaf, config.roots, request.callees, config.revoked)
-        self._outcomes.append(ProbeReport(request.id, results))
+        self._reports.append(ProbeReport(request.id, results))
         self.on_outcome()
 
     def take_results(self) -> tuple[ProbeReport, ...]:
         """Return and clear the queued results."""
-        reports = tuple(self._outcomes)
-        self._outcomes.clear()
+        reports = tuple(self._reports)
+        self._reports.clear()
         return reports
 
     async def close(self) -> None:

@@ -95,7 +95,7 @@ class Runner:
         self._stop_child_task: asyncio.Task[None] | None = None
         """Stops the child after SIGTERM, once callers have moved to other instances."""
         self._stream: UpdateStream | None = None
-        self._announced = False
+        self._drain_announced = False
         self._signals: list[signal.Signals] = []
         """Signals received before there was a child process."""
         self._predecessor = predecessor
@@ -135,7 +135,9 @@ class Runner:
         try:
             if not await self._open(stream):
                 return self._signal_exit_code()
-            updates = stream.updates() if self._predecessor is None else self._checked_for_takeover(stream.updates())
+            updates = (
+                stream.updates() if self._predecessor is None else self._updates_during_takeover(stream.updates())
+            )
             proxy_task = asyncio.ensure_future(self.sidecar.run(updates))
             code = await self._wait_for_exit(proxy_task)
             if self._takeover_error:
@@ -163,7 +165,7 @@ class Runner:
             ):
                 await asyncio.to_thread(self._deregister)
 
-    async def _checked_for_takeover(
+    async def _updates_during_takeover(
         self, updates: AsyncGenerator[SidecarUpdate, None]
     ) -> AsyncGenerator[SidecarUpdate, None]:
         """Yield updates during a hot restart, and abort the takeover if this process cannot serve with them."""
@@ -198,7 +200,7 @@ class Runner:
         if predecessor is not None:
             reload_report().finish(SUCCEEDED)
 
-    async def _replace(self, stream: UpdateStream) -> None:
+    async def _hot_restart(self, stream: UpdateStream) -> None:
         """Start a new process, and hand over the sockets and the configuration stream."""
         if not self.ready.is_set() or self.sidecar.draining:
             _log_status("Cannot reload this sidecar: it is not ready, or is shutting down")
@@ -285,7 +287,7 @@ class Runner:
         if self._replaced:
             await self.sidecar.drain(self.plan.drain_s)
             return
-        await self._announce(stream)
+        await self._announce_drain(stream)
         # A service manager stops the app at the same time, and the app may still make calls until it exits. In a
         # terminal, only the sidecar is stopped.
         app_running = bool(self.ports.upstreams) and not self.plan.command and self._signals == [signal.SIGTERM]
@@ -294,10 +296,10 @@ class Runner:
         if app_watcher is not None:
             app_watcher.cancel()
 
-    async def _announce(self, stream: UpdateStream) -> None:
+    async def _announce_drain(self, stream: UpdateStream) -> None:
         """Announce the drain, once, so that callers move to other instances."""
-        if self.sidecar.report().mesh_connections and not self._announced:
-            self._announced = True
+        if self.sidecar.report().mesh_connections and not self._drain_announced:
+            self._drain_announced = True
             stream.announce_drain()
             await asyncio.sleep(DRAIN_ANNOUNCE_S)
 
@@ -334,13 +336,13 @@ class Runner:
         loop = asyncio.get_running_loop()
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             loop.add_signal_handler(number, self._on_signal, number)
-        loop.add_signal_handler(signal.SIGUSR2, self._on_replace)
+        loop.add_signal_handler(signal.SIGUSR2, self._on_reload_signal)
 
-    def _on_replace(self) -> None:
+    def _on_reload_signal(self) -> None:
         if self._keeper is not None:
             self._keeper.send_signal(signal.SIGUSR2)
         elif self._stream is not None and (self._reload_task is None or self._reload_task.done()):
-            self._reload_task = asyncio.get_running_loop().create_task(self._replace(self._stream))
+            self._reload_task = asyncio.get_running_loop().create_task(self._hot_restart(self._stream))
 
     def _on_signal(self, number: signal.Signals) -> None:
         if self._keeper is not None:
@@ -365,7 +367,7 @@ class Runner:
         if self._keeper is not None:
             await asyncio.sleep(DRAIN_ANNOUNCE_S)  # the replacement process announces the drain
         elif self._stream is not None:
-            await self._announce(self._stream)
+            await self._announce_drain(self._stream)
         self._signal_child(signal.SIGTERM)
 
     def _signal_child(self, number: signal.Signals) -> None:

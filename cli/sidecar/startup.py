@@ -72,7 +72,7 @@ class Startup(Wire, frozen=True):
     reserved_ports: frozenset[int] = frozenset()
     """Ports registered for other services and sidecars on the host, which may not have started yet."""
     declared: bool = False
-    """Whether the sidecar was registered by something other than the sidecar process itself."""
+    """Whether the sidecar was registered in advance (as by ``Connect.SidecarService``), not by its own process."""
     gateway_kind: str = ""
     """The gateway's kind in its last run."""
     proxy_defaults: dict[str, Any] | None = None

@@ -1,4 +1,4 @@
-"""The checks that a new process makes before it takes over from one that is serving.
+"""The checks that a new proxy process makes in a hot restart, before it takes over from the old one.
 
 The agent sends the new process nothing until its configuration is complete. This module checks the files that the
 configuration refers to. The old process can keep using what it loaded earlier, but the new one must load them again.
