@@ -51,7 +51,7 @@ class Finding:
     cause: str = ""
     remedy: str = ""
     level: int | None = None
-    """The severity with which it is listed as a problem. None if it is no problem, or is reported elsewhere."""
+    """The severity with which it is listed as a problem. None if it is not a problem, or is reported elsewhere."""
     service: str = ""
     """The service or gateway that is affected."""
     source: str = ""

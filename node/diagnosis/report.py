@@ -111,7 +111,7 @@ def _is_obsolete(problem: Problem, evidence: Evidence, routing: Routing) -> bool
 
 
 def _with_routing(problem: Problem, evidence: Evidence, routing: Routing) -> Problem:
-    """Add the entries that route the failing calls to a problem."""
+    """Annotate a problem with the entries that route its failing calls."""
     if problem.level == INFO:
         return problem
     paths = (routing.path(source, _upstreams(evidence, source), problem.service) for source in _callers(problem))
@@ -210,7 +210,7 @@ def _add_failure(problems: list[Problem], failure: Failure, states: dict[str, Ob
 def _route_problems(
     errors: Iterable[tuple[Problem, set[str]]], declared: dict[str, DeclaredObject], known: Sequence[Problem]
 ) -> list[Problem]:
-    """Mark the routes whose requests fail, and return the problems that no known one explains."""
+    """Mark the routes whose requests fail, and return those problems that ``known`` does not explain."""
     if not (errors := list(errors)):
         return []
     working = {state.id for state in states_of(declared.values()) if state.state == WORKING}

@@ -64,7 +64,7 @@ class Routing:
         return names
 
     def annotate(self, path: Sequence[Key], service: str, text: str, remedy: str) -> tuple[str, str]:
-        """Add the entries of a path to the text and the remedy of a problem with calls to ``service``.
+        """Return a problem's text and remedy, annotated with the entries on the path to ``service``.
 
         An entry that redirects or rewrites the calls may itself be the mistake, so the remedy then starts with it.
         """

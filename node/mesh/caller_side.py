@@ -1,6 +1,6 @@
 """The traffic of services whose sidecars do not report the calls that they allow, as with Envoy. Pure.
 
-The HTTP requests that the callers' proxies count are used instead. Rejections and audited calls still come from the
+The callers' own counts of HTTP requests are used instead. Rejections and audited calls still come from the
 destination.
 """
 
@@ -15,7 +15,7 @@ from raftstate.model.observations import INBOUND
 
 
 def reports_calls(proxy: SidecarState) -> bool:
-    """Whether a proxy reports the calls that it allows. One that is not ready receives none."""
+    """Whether a proxy reports the calls that it allows. Also true if it is not ready, because it then gets none."""
     return proxy.counts_admitted or not proxy.ready
 
 

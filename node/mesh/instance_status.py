@@ -60,7 +60,7 @@ class InstanceStatus(Wire, frozen=True):
     probe: ProbeResult | None = None
     """Callees only: the result of the probe; None if it was not probed."""
     hung: str = ""
-    """Callees only: how its agent has found the application to be stopped or hung."""
+    """Callees only: the agent's evidence that the application is stopped or hung."""
     lacks_gateway: bool = False
     """Whether it is on an external node that no running terminating gateway serves."""
 
@@ -129,7 +129,7 @@ def exited_app(instance: InstanceStatus) -> Reason | None:
 
 
 def hung_app(instance: str, evidence: str) -> Reason:
-    """Return the diagnosis for an application whose port is open, but whose process does not serve it."""
+    """Return the diagnosis for an application whose port is open, but which does not respond."""
     return Reason("app", f"the application {instance} is not responding: {evidence}", "resume or restart it")
 
 

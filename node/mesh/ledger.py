@@ -128,7 +128,7 @@ class _Pair(msgspec.Struct):
     last_audited: float = 0.0
     audited_by: Refusal = Refusal()
     requests: tuple[ObservedRequest, ...] = ()
-    minutes: _RecentCounts = msgspec.field(default_factory=_RecentCounts)
+    recent: _RecentCounts = msgspec.field(default_factory=_RecentCounts)
     """The calls and errors in the last few minutes."""
     last_error: float = 0.0
     failed_by: str = ""
@@ -191,7 +191,7 @@ class Ledger:
         calls, errors = max(0, counts.calls - before.calls), max(0, counts.errors - before.errors)
         pair.calls += calls
         pair.errors += errors
-        pair.minutes.add(calls, errors, self._now)
+        pair.recent.add(calls, errors, self._now)
         if counts.last_error > pair.last_error:
             pair.last_error, pair.failed_by = counts.last_error, counts.failed_by
             pair.failure_reason = counts.failure_reason
@@ -237,7 +237,7 @@ class Ledger:
             if len(requests) > max(request_budget, 1):
                 requests = (ObservedRequest(*UNRECORDED, max(request.last for request in requests)),)
             request_budget -= len(requests)
-            rows.append(_row(key, pair, live.get(key, ()), requests, pair.minutes.total(self._now)))
+            rows.append(_row(key, pair, live.get(key, ()), requests, pair.recent.total(self._now)))
         return tuple(rows)
 
 

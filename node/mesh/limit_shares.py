@@ -78,7 +78,7 @@ class LimitShares:
             key.burst_s, key.at = demand.burst_s, now
 
     def of(self, proxy: str, limits: Iterable[str], now: float) -> tuple[LimitShare, ...]:
-        """Return a proxy's shares of the limits that are exceeded."""
+        """Return a proxy's share of each exceeded limit."""
         shares = []
         for limit in limits:
             proxies = self._proxies.get(limit, {})

@@ -51,7 +51,7 @@ ERRORS_MIN, FAILING_ERROR_RATE = 0.01, 0.2
 UPSTREAM_RATIO_MIN = 0.5
 """A service's errors are attributed to an upstream if at least this many calls to the upstream fail per error."""
 RECENT_S = 900.0
-"""How long a single denied call stays in the report, as long as it would still be denied."""
+"""How long a single denied call stays in the report, provided that it would still be denied."""
 REPORTED_S = 15.0
 """Maximum delay between a call and its sidecar's report."""
 EXPIRY_WARNING_S = 7 * 86400.0
@@ -64,7 +64,7 @@ class Problem(Wire, frozen=True):
 
     cause: str
     """From `node.mesh.why.CAUSES`, or ``quorum``, ``server``, ``left-out``, ``silent``, ``warning``, ``audited``,
-    ``active_tests``, ``older``, ``exposed-key``, ``missing-entry``, ``failures``, ``protocol``,
+    ``tested``, ``older``, ``exposed-key``, ``missing-entry``, ``failures``, ``protocol``,
     ``timeout``, ``unknown``, or one of `node.diagnosis.datacenters`."""
     level: int
     text: str
@@ -79,7 +79,7 @@ class Problem(Wire, frozen=True):
     """Services whose calls fail because of this problem."""
     failing_per_second: float = 0.0
     object: str = ""
-    """The ID of the declared object that has the problem, if it was found from one."""
+    """The ID of the affected declared object, if any."""
 
 
 @dataclass(frozen=True)
@@ -547,7 +547,7 @@ def _active_tests(sidecars: Iterable[Mapping[str, Any]]) -> Iterator[Problem]:
 
 
 def _is_audited(pair: Mapping[str, Any], mesh: Mesh) -> bool:
-    """Whether the latest calls passed only because of audit mode, and still would. Calls are counted with a delay."""
+    """Whether the latest calls were allowed only by audit mode, and the intentions still deny them."""
     if not pair["LastAudited"] or (pair["Source"], pair["Destination"]) in mesh.allowed:
         return False
     last, audited = (datetime.fromisoformat(pair[name]).timestamp() for name in ("LastCall", "LastAudited"))

@@ -77,7 +77,7 @@ class RecentCalls(Wire, frozen=True):
     calls: float = 0.0
     errors: float = 0.0
     is_past: bool = False
-    """Whether there are no calls now, so that the counts cover the last few minutes."""
+    """True if there is no current traffic; the counts then cover the last few minutes."""
     last_error: str = ""
     """A description of the most recent failure, such as ``api-1 answered 500``."""
     limited: str = ""
@@ -105,7 +105,7 @@ class Facts(Wire, frozen=True):
     route_error: str = ""
     """Why the configuration entries produce no route for the calls."""
     routed_to: tuple[str, ...] = ()
-    """The services that the calls are routed to, unless that is only the destination."""
+    """The services that the calls are routed to; empty if they all go to the destination."""
     routed_by: str = ""
     """The entry that routes them there."""
     subset: str = ""

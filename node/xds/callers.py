@@ -59,7 +59,7 @@ class CallerAccess:
         self._named_instances: dict[str, set[str]] = {}
         """Instances named by intentions or revocations, by service."""
         self._decisions = rbac.decisions(snapshot)
-        """Keeps the grants in the cache of :mod:`node.xds.grants`."""
+        """Held so that :mod:`node.xds.grants` keeps these grants cached."""
         for rank, decision in enumerate(self._decisions):
             self._rules[decision.source] = rank, decision.grant.parts
             self._named_instances.setdefault(decision.source[0], set()).add(decision.source[1])
@@ -113,7 +113,7 @@ class CallerAccess:
         return any(self.permissions(*item) for item in self.identities(Caller(service, "")))
 
     def services_removed_since(self, before: CallerAccess) -> list[str]:
-        """Return the services, among those named then or now, that had some access and have none left."""
+        """Return the named services that had some access in ``before`` and have none now."""
         named = {*self._named_instances, *before._named_instances} - {"", WILDCARD}
         return [service for service in named if not self.admits(service) and before.admits(service)]
 

@@ -1,4 +1,4 @@
-"""Resources that are encoded before they are due, so that the event loop only has to send them."""
+"""Resources that are encoded in advance, so that the event loop only has to send them."""
 
 from __future__ import annotations
 

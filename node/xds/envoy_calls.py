@@ -46,7 +46,7 @@ class EnvoyCalls:
         self._connections: OrderedDict[str, None] = OrderedDict()
         self._cached_policy: tuple[Snapshot, Policy] | None = None
         self._verifier = JwtVerifier(unavailable_reason=UNKNOWN_JWT_FAILURE)
-        self._providers_to_refresh = False
+        self._saw_unknown_key = False
 
     def report(self) -> SidecarTraffic:
         """Return all counts so far."""
@@ -59,8 +59,8 @@ class EnvoyCalls:
 
         This is every provider if Envoy has seen a JWT with an unknown key since the last call, and none otherwise.
         """
-        snapshot, saw_unknown_key = self._snapshot(), self._providers_to_refresh
-        self._providers_to_refresh = False
+        snapshot, saw_unknown_key = self._snapshot(), self._saw_unknown_key
+        self._saw_unknown_key = False
         return (
             tuple(provider.name for provider in snapshot.jwt_providers)
             if saw_unknown_key and snapshot is not None
@@ -89,7 +89,7 @@ class EnvoyCalls:
         caller, snapshot = _caller(common), self._snapshot()
         failure = jwt.failure(common.metadata)
         self._verifier.unavailable_reason = failure or UNKNOWN_JWT_FAILURE
-        self._providers_to_refresh |= failure.startswith(jwt.UNKNOWN_KEY)
+        self._saw_unknown_key |= failure.startswith(jwt.UNKNOWN_KEY)
         if caller is None or snapshot is None:
             return
         counts = self._counts.get(caller.service)
