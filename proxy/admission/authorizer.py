@@ -18,7 +18,7 @@ from raftstate.model.plan import HTTP_PROTOCOLS
 log = logging.getLogger("lictor.proxy.inbound")
 
 DECISIONS_MAX: Final = 10_000
-"""The limit of the decision cache, which grows as instances come and go while a policy stays unchanged for weeks."""
+"""Maximum cached decisions. Without a limit, the cache would grow as instances come and go under the same policy."""
 _UNKNOWN: Final = Decision(False, None, "intentions are not known yet")
 _DEREGISTERED: Final = Decision(False, None, "the instance was deregistered, or its ACL token was rejected")
 
@@ -70,7 +70,7 @@ class Authorizer:
     def needs_http(self, decision: Decision) -> bool:
         """Whether a connection must be served as HTTP.
 
-        True if the app speaks HTTP, its requests are authorized individually, or claim headers must be removed.
+        True if the app speaks HTTP, its requests are authorized individually, or JWT claim headers must be stripped.
         """
         me = self._config.self
         if decision.permissions or self._config.claim_headers:
@@ -107,6 +107,7 @@ class Authorizer:
         self._log.warning(f"audit {text}", f"audit mode: allowed a call that would be denied: {text}")
 
     def _apply_mode(self) -> None:
+        """Start or stop recording requests for suggested intentions, as the enforcement mode requires."""
         self._records_requests = self._config.mode != ENFORCE
         if not self._records_requests:
             self._callers.recording_since = None

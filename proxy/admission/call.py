@@ -1,6 +1,7 @@
-"""One call to the local app: a mux stream, or a TLS connection from a non-Lictor peer, joined to the app.
+"""A call: one inbound connection from the mesh, and the connection to the local app that it is relayed to.
 
-:mod:`proxy.admission.calls` decides whether it is admitted, and for how long.
+It arrives as a stream of a multiplexed (mux) session with another Lictor proxy, or as a TLS connection from any
+other peer. :mod:`proxy.admission.calls` decides whether it is admitted, and for how long.
 """
 
 from __future__ import annotations
@@ -62,7 +63,7 @@ class Call:
         self.certificate_sha256 = certificate_sha256
         self.decision = decision
         self.app: SocketChannel | None = None
-        """The connection that the app has accepted."""
+        """The connection to the app, once it is established."""
         self.ended = False
         self.http = False
         """Whether the call is served as HTTP."""

@@ -37,7 +37,7 @@ from raftstate.model.traffic import (
 
 REQUEST_TEXT_MAX = 200
 REJECTION_ORIGINS = frozenset(("denied", RATE_LIMITED))
-"""The origins of responses to rejected requests."""
+"""The values of a response's ``origin`` label that mean that the proxy rejected the request."""
 NO_COUNTS: Mapping[str, int] = {}
 
 
@@ -67,6 +67,7 @@ class _CallerErrors:
     limited_by: Refusal | None = None
     """The rate limit that caused the last rejection, if any."""
     limit_entry: tuple[str, ...] = ()
+    """The kind and name of the configuration entry that defines that limit."""
     request: str = ""
     """Method and path of the last request that permissions denied; empty if a connection was denied."""
     audited: int = 0
@@ -90,21 +91,21 @@ class Callers:
 
     def record_denied_connection(self, source: str, decision: Decision, now: float) -> None:
         """Count a rejected connection. ``now`` is Unix time."""
-        if (errors := self._counts_for(source)) is not None:
+        if (errors := self._errors_for(source)) is not None:
             errors.refusals += 1
             errors.last_refusal, errors.decision, errors.request = now, decision, ""
             errors.limited_by = None
 
     def record_denied_request(self, source: str, decision: Decision, request: Request, now: float) -> None:
         """Record why a request was denied. :class:`HttpCounters` counts it."""
-        if (errors := self._counts_for(source)) is not None:
+        if (errors := self._errors_for(source)) is not None:
             errors.last_refusal, errors.decision, errors.limited_by = now, decision, None
             per_request = decision.permissions or decision.jwt_error
             errors.request = f"{request.method} {request.path}"[:REQUEST_TEXT_MAX] if per_request else ""
 
     def record_limited_request(self, source: str, destination: str, reply: LocalReply, now: float) -> None:
         """Record the rate limit that rejected a request. :class:`HttpCounters` counts it."""
-        if (errors := self._counts_for(source)) is not None:
+        if (errors := self._errors_for(source)) is not None:
             text = f"{source} makes too many requests to {destination}: the limit is {reply.message}."
             errors.last_refusal, errors.limited_by = now, Refusal("limited", "", text)
             errors.limit_entry = reply.entry
@@ -120,18 +121,18 @@ class Callers:
         if request is None and decision.intention is not None and decision.intention.permissions:
             text = f"The intention for {source} has HTTP permissions, but {destination} has no declared protocol."
             refusal = Refusal(refusal.reason, refusal.intention_id, text)
-        if (errors := self._counts_for(source)) is not None:
+        if (errors := self._errors_for(source)) is not None:
             errors.audited += 1
             errors.last_audited, errors.audited_by = now, refusal
         return refusal.text
 
     def record_failed_connection(self, source: str, reason: str = "") -> None:
         """Count a failed connection to the app."""
-        if (errors := self._counts_for(source)) is not None:
+        if (errors := self._errors_for(source)) is not None:
             errors.failures += 1
             errors.failure = reason
 
-    def _counts_for(self, source: str) -> _CallerErrors | None:
+    def _errors_for(self, source: str) -> _CallerErrors | None:
         errors = self._errors.get(source)
         if errors is None and len(self._errors) < CALLERS_MAX:
             errors = self._errors[source] = _CallerErrors()
@@ -160,7 +161,7 @@ class Callers:
             counts = self._count(destination, protocol, source, connections.get(source), requests, abandoned, now)
             if counts.calls or counts.refusals:
                 failures = _failure_counts(requests) if requests is not None else Counter[_Failure]()
-                failures[_INCOMPLETE] += abandoned  # when they end, they move to the regular counters
+                failures[_INCOMPLETE] += abandoned  # HttpCounters counts these only once they have ended
                 failures[_connect_failed(errors.failure)] = errors.failures
                 self._reported[source] = self._with_failures(counts, failures, instance or destination, now)
         self._reported_at = now

@@ -1,5 +1,6 @@
-"""Admission of calls to the local app. Each mux stream, and each connection from a non-Lictor peer, needs an
-intention.
+"""Admission of calls (inbound connections from the mesh) to the local app. Intentions must allow each call.
+
+A call is a stream of a multiplexed (mux) session with another Lictor proxy, or a TLS connection from any other peer.
 
 Whenever intentions or revocations change, active calls are authorized again, and those no longer allowed are closed.
 """
@@ -99,7 +100,7 @@ class InboundCalls:
         if probe_target:
             service.tasks.spawn(self._respond_to_probe(stream, identity, probe_target))
             return
-        if (rejection := self._rejection(identity, stream.service)) is not None:
+        if (rejection := self._check_and_record(identity, stream.service)) is not None:
             code, text = rejection
             stream.refuse(code, text)
             return
@@ -113,9 +114,10 @@ class InboundCalls:
         call.start()
 
     async def _respond_to_probe(self, stream: MuxStream, identity: Identity, probed: str) -> None:
-        """Report whether a call would succeed, without involving the app.
+        """Report whether a call would succeed, without sending any data to the app.
 
-        A probe is not counted or logged, because it does not come from the caller's app.
+        The result is always sent as a refusal of the stream; the code NORMAL means success. A probe is not counted or
+        logged, because it does not come from the caller's app.
         """
         service, rejection = self.service, self._check(identity, probed)
         if rejection is not None and not (rejection[2] is not None and service.authorizer.in_audit_mode):
@@ -131,7 +133,7 @@ class InboundCalls:
 
     def admit_connection(self, channel: SocketChannel, identity: Identity, certificate_sha256: str) -> Call | None:
         """Admit a TLS connection without mux, or close it and return None."""
-        if self._rejection(identity, "") is not None:
+        if self._check_and_record(identity, "") is not None:
             channel.abort()
             return None
         service = self.service
@@ -139,7 +141,7 @@ class InboundCalls:
         call.start()
         return call
 
-    def _rejection(self, identity: Identity, service: str) -> tuple[int, str] | None:
+    def _check_and_record(self, identity: Identity, service: str) -> tuple[int, str] | None:
         """Return the code and message for a call that must be rejected, and record the rejection."""
         rejection = self._check(identity, service)
         if rejection is None:

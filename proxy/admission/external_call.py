@@ -16,7 +16,7 @@ from raftstate.model.identity import Identity
 
 
 class ExternalHttpCall(Call):
-    """A call that has no connection of its own, because its requests use the service's pools.
+    """A connection from the mesh that has no dedicated upstream connection: its requests use the service's pools.
 
     The call is accepted only once the service is known to be reachable. Until then, the caller can still try another
     gateway.

@@ -36,7 +36,7 @@ class AppHttp:
                 _stop_reusing_app(connection)
 
     def serve(self, client: AppClient, app: Channel, app_early: EarlyBuffer) -> None:
-        """Serve a client. ``app`` is an existing connection to the app, and ``app_early`` is its current peer."""
+        """Serve a client. ``app`` is an open connection to the app; ``app_early`` buffers what the app has sent."""
         address = self._app_address
 
         def on_detected(http2: bool) -> None:
@@ -72,7 +72,7 @@ class AppHttp:
         ProtocolDetector(channel, handle_detected, end)
 
     def abandoned(self, since: float) -> Iterator[str]:
-        """Yield the calling service of each request that started before ``since`` whose caller has given up on it."""
+        """Yield the calling service of each abandoned request that started before ``since``."""
         for connection in self.manager.connections:
             if isinstance(connection, Http1Connection) and connection.abandoned(since):
                 yield connection.client.identity.service

@@ -29,7 +29,7 @@ class RequestRecorder:
         self._store(source, key, now)
 
     def record_gap(self, source: str, now: float) -> None:
-        """Record that ``source`` sent requests while recording was off."""
+        """Record that ``source`` sent requests while recording was off. They are stored under ``UNRECORDED``."""
         self._store(source, UNRECORDED, now)
 
     def _store(self, source: str, key: tuple[str, str], now: float) -> None:

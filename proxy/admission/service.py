@@ -56,10 +56,11 @@ class AppService:
         self.apps: set[AppChannel] = set()
         """Open connections to the cluster. Some outlive their calls until the app closes its side."""
         self.memory = MemoryBudget()
-        """Set before the first call, like ``tracer`` and ``mirrors``."""
+        """The owner sets this, ``tracer`` and ``mirrors`` before the first call."""
         self.tracer: Tracer | None = None
         self.mirrors: Mirrors | None = None
         self.existing_http: AppHttp | None = None
+        """The same object as :attr:`http`, but None until that property is first used."""
         self._config = config
         self._metrics = metrics
 

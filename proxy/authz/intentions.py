@@ -59,7 +59,9 @@ class _Rule:
     """The possible decisions of one intention, precomputed at compile time."""
 
     connection: Decision
+    """For a new connection."""
     l4: Decision
+    """For a connection whose requests will not be inspected."""
     permissions: tuple[CompiledPermission, ...]
     allowed: Decision
     """For a request that a permission allows."""
@@ -77,7 +79,7 @@ class _Rule:
     pending: Intention | None = None
     """The intention, until its permissions are compiled.
 
-    That waits for the first request, because compiling those of all sources would block the event loop for seconds.
+    They are compiled on the first request, because compiling them all at once would block the event loop for seconds.
     """
 
     def compile_permissions(self, intention: Intention) -> None:
@@ -174,7 +176,9 @@ class Policy:
             rule.compile_permissions(rule.pending)
         if not rule.permissions:
             return (
-                self._with_token(rule.allowed, rule.requirements, request) if rule.requirements else rule.connection
+                self._decide_by_jwt(rule.allowed, rule.requirements, request)
+                if rule.requirements
+                else rule.connection
             )
         if rule.by_path and request.ambiguity:
             return rule.ambiguous
@@ -186,7 +190,7 @@ class Policy:
         requirements = rule.jwt_for(permission, request)
         if overrides or paths:
             return self._decide_interpretations(rule, requirements, request, overrides, paths)
-        return self._with_token(rule.allowed, requirements, request) if requirements else rule.allowed
+        return self._decide_by_jwt(rule.allowed, requirements, request) if requirements else rule.allowed
 
     def _decide_interpretations(
         self,
@@ -210,9 +214,11 @@ class Policy:
             requirements += tuple(
                 [item for item in rule.jwt_for(permission, interpretation) if item not in requirements]
             )
-        return self._with_token(rule.allowed, requirements, request) if requirements else rule.allowed
+        return self._decide_by_jwt(rule.allowed, requirements, request) if requirements else rule.allowed
 
-    def _with_token(self, allowed: Decision, requirements: tuple[JwtRequirement, ...], request: Request) -> Decision:
+    def _decide_by_jwt(
+        self, allowed: Decision, requirements: tuple[JwtRequirement, ...], request: Request
+    ) -> Decision:
         """Return the decision for a request that is allowed if its JWT meets the requirements."""
         try:
             edit = self._verifier.verify(request, requirements)
@@ -303,19 +309,19 @@ def _compile(intention: Intention) -> _Rule:
     matches = [permission.http for permission in intention.permissions]
     by_path = any(match.path_exact or match.path_prefix or match.path_regex for match in matches)
 
-    def request(allowed: bool, outcome: str, ambiguous: bool = False) -> Decision:
+    def decision(allowed: bool, outcome: str, ambiguous: bool = False) -> Decision:
         reason = f"matched L7 intention: {label}: {outcome}"
         return Decision(allowed, intention, reason, intention.permissions, by_path=by_path, ambiguous=ambiguous)
 
     return _Rule(
         connection=connection,
-        l4=request(False, "denied: its permissions apply only to HTTP requests"),
+        l4=decision(False, "denied: its permissions apply only to HTTP requests"),
         permissions=(),
-        allowed=request(True, "a permission allows the request"),
-        denied=request(False, "a permission denies the request"),
-        unmatched=request(False, "no permission covers the request"),
-        ambiguous=request(False, "denied: the request's path is ambiguous", True),
-        invalid=request(False, "denied: the permission is invalid"),
+        allowed=decision(True, "a permission allows the request"),
+        denied=decision(False, "a permission denies the request"),
+        unmatched=decision(False, "no permission covers the request"),
+        ambiguous=decision(False, "denied: the request's path is ambiguous", True),
+        invalid=decision(False, "denied: the permission is invalid"),
         by_path=by_path,
         by_method=any(match.methods for match in matches),
         pending=intention,

@@ -264,10 +264,10 @@ class JwtVerifier:
         self._assumes_valid = assumes_valid
         self._providers: dict[str, _Provider] = {}
         self.claim_header_names: frozenset[bytes] = frozenset()
-        """The claim headers, which callers must not set."""
+        """The names of the headers that pass verified claims to the app. Callers must not set them."""
         self.on_unknown_key: Callable[[], None] | None = None
         """Called when a provider's keys should be refreshed. :meth:`providers_to_refresh` returns those providers."""
-        self._unknown: set[str] = set()
+        self._providers_to_refresh: set[str] = set()
         self._refreshes = KeyRefreshes(clock)
 
     def set_providers(self, providers: Sequence[SidecarJwtProvider]) -> None:
@@ -289,7 +289,7 @@ class JwtVerifier:
 
     def providers_to_refresh(self) -> tuple[str, ...]:
         """Return the providers that saw a token with an unknown key since the last call."""
-        providers, self._unknown = tuple(self._unknown), set()
+        providers, self._providers_to_refresh = tuple(self._providers_to_refresh), set()
         return providers
 
     def verify(self, request: Request, requirements: Sequence[JwtRequirement]) -> HeadEdit:
@@ -342,8 +342,8 @@ class JwtVerifier:
         return ""
 
     def _request_refresh(self, provider: str) -> None:
-        if provider not in self._unknown:
-            self._unknown.add(provider)
+        if provider not in self._providers_to_refresh:
+            self._providers_to_refresh.add(provider)
             if self.on_unknown_key is not None:
                 self.on_unknown_key()
 

@@ -48,7 +48,7 @@ class KeyRefreshes:
         return KeyWait(self, keys_to_await) if keys_to_await and len(self.listeners) < WAITING_MAX else None
 
     def record_wait_ended(self, key: UnknownKey) -> None:
-        """Record that the wait for a key has ended. If the key is still unknown, it is cached as absent."""
+        """Add a key to the negative cache after a wait. The entry has no effect if the refresh has found the key."""
         self._absent_until.pop(key, None)
         self._absent_until[key] = self._clock() + NEGATIVE_TTL_S
         if len(self._absent_until) > NEGATIVE_CACHE_MAX:

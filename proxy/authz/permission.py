@@ -40,7 +40,7 @@ class CompiledPermission:
     requirements: tuple[JwtRequirement, ...] = ()
     """The JWT requirements for the requests that it allows."""
     loose_conditions: tuple[Condition, ...] = ()
-    """Looser conditions that match if any interpretation of a request does. Set only if a JWT is required."""
+    """Conditions that match if any way of parsing the request would match. Set only if a JWT is required."""
 
     def may_require_jwt(self, request: Request) -> bool:
         """Return whether the permission requires a JWT and matches some interpretation of the request."""
@@ -102,14 +102,14 @@ def _path_condition(http: HTTPMatch, *, match_all: bool) -> Condition | None:
     if len(set_fields) > 1:
         raise InvalidPermission(f"only one of {', '.join(set_fields)} can be set")
     if http.path_exact:
-        exact = http.path_exact if http.path_exact == "*" else _rule_path(http.path_exact)
+        exact = http.path_exact if http.path_exact == "*" else _decode_rule_path(http.path_exact)
         if match_all or ";" in exact:
             return lambda request: request.path == exact
         return lambda request: request.path == exact or request.bare_path == exact
     if http.path_prefix == "/":
         return lambda request: request.path.startswith("/")
     if http.path_prefix:
-        prefix = _rule_path(http.path_prefix)
+        prefix = _decode_rule_path(http.path_prefix)
         if ";" in prefix:
             return lambda request: request.path.startswith(prefix)
         if match_all:
@@ -127,7 +127,7 @@ def _path_condition(http: HTTPMatch, *, match_all: bool) -> Condition | None:
     return None
 
 
-def _rule_path(path: str) -> str:
+def _decode_rule_path(path: str) -> str:
     """Decode a rule's path in the same way as request paths."""
     escaped = "".join(c if " " < c < "\x7f" else "".join(f"%{byte:02X}" for byte in c.encode()) for c in path)
     try:

@@ -14,9 +14,9 @@ A permission can be enforced only if the sidecar and the app agree on what a pat
    path has parameters, an ``allow`` must match it both with and without them, and a ``deny`` need only match one
    form. A rule that contains a ``;`` matches the path literally.
 
-These rules apply only where a permission matches on paths. Otherwise a path is forwarded unchanged. The mesh entry
-relaxes them: ``KEEP_UNCHANGED`` forwards a path with escaped slashes if every interpretation is allowed, and
-``InsecureDisablePathNormalization`` matches and forwards every path as it was sent.
+These rules apply only where a permission matches on paths. Otherwise a path is forwarded unchanged. The ``mesh``
+configuration entry can relax them: ``KEEP_UNCHANGED`` forwards a path with escaped slashes if every interpretation is
+allowed, and ``InsecureDisablePathNormalization`` matches and forwards every path as it was sent.
 """
 
 from __future__ import annotations
@@ -92,7 +92,7 @@ def normalize_path(path: str) -> tuple[str, str]:
         raise AmbiguousPath("path has a character that must be escaped")
     if _BROKEN_ESCAPE.search(path):
         raise AmbiguousPath("path has a broken percent-escape")
-    encoded = _ESCAPE.sub(_reduce_escape, path)
+    encoded = _ESCAPE.sub(_normalize_escape, path)
     if "%2F" in encoded or "%5C" in encoded:
         raise AmbiguousPath(_HAS_ESCAPED_SLASH)
     segments: list[str] = []
@@ -119,7 +119,7 @@ def normalize_path(path: str) -> tuple[str, str]:
     return decoded, encoded
 
 
-def _literal(path: str) -> str:
+def _decode_only(path: str) -> str:
     """Decode a path in the same way as a rule's path, without normalizing its segments."""
     escaped = _ESCAPED_SLASH.sub(_double_escape, path)
     return unquote_to_bytes(escaped.encode("latin-1", "replace")).decode(errors="replace")
@@ -129,7 +129,7 @@ def _double_escape(match: re.Match[str]) -> str:
     return "%25" + str(match[0])[1:].upper()
 
 
-def _reduce_escape(match: re.Match[str]) -> str:
+def _normalize_escape(match: re.Match[str]) -> str:
     character = chr(int(match[1], 16))
     return character if character in _UNRESERVED else match[0].upper()
 
@@ -177,7 +177,7 @@ class Request:
             return
         settings = self.normalization
         if settings is not None and settings.disabled:
-            self._matched = _literal(path)
+            self._matched = _decode_only(path)
             return
         if settings is not None and settings.escaped_slashes == KEEP_UNCHANGED and _ESCAPED_SLASH.search(path):
             self._parse_all_interpretations(path)
@@ -201,7 +201,7 @@ class Request:
         except TooManyInterpretations as error:
             self._ambiguity = str(error)
         else:
-            self._matched = _literal(path)
+            self._matched = _decode_only(path)
 
     def interpreted_as(self, method: str, path: str | None = None) -> Request:
         """Return a copy of the request with another method. ``path``, if given, is used as the decoded path."""

@@ -1,7 +1,7 @@
 """TLS connections to and from other proxies, before it is known what they carry.
 
-A connection carries either a mux session with another Lictor proxy, or a single call with a non-Lictor peer such as
-Envoy or Consul's built-in proxy.
+A connection carries either a multiplexed (mux) session with another Lictor proxy, or a single app connection with a
+non-Lictor peer such as Envoy or Consul's built-in proxy.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class PeerChannel(SocketChannel):
         super().connection_lost(exc)
 
     def start_forwarding(self) -> None:
-        """Forward the buffered data, and all further data, to the channel's peer."""
+        """Forward the buffered data, and all further data, to the channel that this one is joined to (``peer``)."""
         self.joined = True
         if isinstance(self.transport, TlsTransport):
             self.transport.keep_alive()

@@ -1,7 +1,8 @@
 """Relaying bytes between a socket and another channel.
 
 A :class:`SocketChannel` is an asyncio protocol on a TCP or TLS connection. :func:`proxy.net.channel.join` joins it to
-another socket channel or to a mux stream. Together they form a relay: each event goes straight to the other side.
+another socket channel or to a multiplexed (mux) stream, which becomes its ``peer``. Together they form a relay: each
+event goes straight to the other side.
 """
 
 from __future__ import annotations
@@ -41,8 +42,8 @@ class SocketChannel(ChannelProtocol):
 
     def data_received(self, data: bytes) -> None:
         self.received += len(data)
-        # isinstance turns these into direct calls of compiled code. With the type Channel (unlike ChannelProtocol),
-        # they would remain lookups by name.
+        # The branches are identical on purpose: after isinstance, mypyc calls the method directly instead of looking
+        # it up by name. That works only if peer is typed as Any rather than Channel.
         peer: Any = self.peer
         if isinstance(peer, MuxStream):  # noqa: SIM114 - separate tests compile to direct calls
             peer.write(data)
@@ -155,7 +156,7 @@ class _Dialing(TransportProtocol):
 
 
 async def dial_with_poller(poller: Poller, channel: SocketChannel, host: str, port: int) -> None:
-    """Connect ``channel`` with a transport of the data plane. Raises OSError."""
+    """Connect ``channel`` with a :class:`TcpTransport` on ``poller``. Raises OSError."""
     address = numeric_address(host, port)
     addresses = [address] if address is not None else await resolve(host, port)
     outcome: asyncio.Future[None] = asyncio.get_running_loop().create_future()

@@ -32,7 +32,7 @@ SLOW_START_MIN_WEIGHT = 0.1
 
 
 class Instance:
-    """An endpoint and its locally observed health. The caller maintains ``active``."""
+    """An endpoint and its locally observed health. The router keeps ``active`` up to date."""
 
     def __init__(self, endpoint: Endpoint, owner: Balancer, since: float) -> None:
         self.endpoint = endpoint
@@ -121,7 +121,7 @@ class Balancer:
         self._equal_weights = True
         """Whether all instances have the same weight."""
         self._table: Ring[Instance] | Maglev[Instance] | None = None
-        """For the hashing policies: all instances by hash. Created when first needed."""
+        """For the hashing policies: the hash ring or Maglev table of all instances. Created when first needed."""
         self._table_options: tuple[object, ...] = ()
 
     def update(self, endpoints: Sequence[Endpoint], now: float = 0.0) -> list[Instance]:
@@ -228,7 +228,7 @@ class Balancer:
             if not options.passive_health_check:
                 # All instances appear unreachable: use the one whose ejection ends first.
                 return [min(usable, key=lambda i: (i.ejected_until, i.active))]
-            available = usable  # they accept connections: spread the load instead of sending all to one
+            available = usable  # ejected instances may still accept connections, so spread the load
         return [i for i in available if i.avoid_until <= now] or available
 
     def succeeded(self, instance: Instance) -> None:
@@ -329,7 +329,7 @@ class Balancer:
             else:
                 self._table = Maglev(members)
         if len(usable) == len(self.instances):
-            return self._table.find(call_hash, _any)
+            return self._table.find(call_hash, _always_usable)
         usable_ids = set(map(id, usable))
         return self._table.find(call_hash, lambda instance: id(instance) in usable_ids)
 
@@ -407,7 +407,7 @@ class Balancer:
         return best
 
 
-def _any(instance: Instance) -> bool:
+def _always_usable(instance: Instance) -> bool:
     return True
 
 

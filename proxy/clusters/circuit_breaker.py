@@ -35,7 +35,7 @@ class CircuitBreaker:
         self.pending = 0
         """Requests that wait for a slot, or for their connection to be established."""
         self.slots_in_use = 0
-        """The number of connections that serve one request at a time, as in HTTP/1.1."""
+        """Connection slots taken. A request takes one if it needs a connection of its own, as in HTTP/1.1."""
         self.displaceable: dict[DisplaceableRequest, None] = {}
         """Pending requests of half-closed clients, which may be gone. They are evicted when the queue is full."""
         self._queue: dict[QueuedRequest, None] = {}

@@ -1,4 +1,7 @@
-"""The cluster interface used by the router and the connection pools: connections to instances, and their health."""
+"""The cluster interface used by the router and the connection pools: connections to instances, and their health.
+
+Mux is the protocol that multiplexes connections as streams over one TLS session between two Lictor proxies.
+"""
 
 from __future__ import annotations
 
@@ -44,9 +47,9 @@ class Cluster:
         self.balancer = Balancer(random.random)
         """The balancer for calls without a route."""
         self.balancers: dict[str, Balancer] = {}
-        """All balancers, by target id."""
+        """All balancers, by the ID of their discovery chain target."""
         self.keys: Collection[Key] = frozenset()
-        """All instances that calls may go to."""
+        """The keys of all instances that calls may go to."""
         self.retries = RetryBudget()
         self._ejection_reasons: dict[Key, str] = {}
         self._log = LimitedLog(log)
@@ -100,7 +103,7 @@ class Cluster:
         self._log.warning(f"ejected {key}", f"upstream {self.name}: ejected {key.instance}: {reason}")
 
     def ejections(self, now: float, epoch_s: float) -> Iterator[EjectedInstance]:
-        """Yield the ejected instances whose calls go to others. ``epoch_s`` is ``now`` in Unix time."""
+        """Yield the ejected instances, unless their whole target is ejected. ``epoch_s`` is ``now`` in Unix time."""
         reasons = self._ejection_reasons = {
             key: reason for key, reason in self._ejection_reasons.items() if key in self.keys
         }

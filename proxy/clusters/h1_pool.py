@@ -1,4 +1,7 @@
-"""The pool of HTTP/1.1 connections to a cluster's instances. Between Lictor sidecars each is a mux stream."""
+"""The pool of HTTP/1.1 connections to a cluster's instances.
+
+Between Lictor sidecars, each connection is a stream of a multiplexed TLS session (mux).
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,7 @@ ACCEPT_TIMEOUT_S = 10.0
 
 
 def is_retiring(channel: Channel) -> bool:
-    """Whether a channel is not worth keeping: its session accepts no more streams, or it is stale."""
+    """Whether a channel should not be reused: its session accepts no more streams, or its settings are outdated."""
     if isinstance(channel, MuxStream):
         return channel.retiring
     return isinstance(channel, NonMuxChannel) and channel.is_stale()
@@ -165,7 +168,7 @@ class Http1Pool(Http1Source):
 
 
 class _StreamEvents:
-    """StreamOwner of a mux stream that carries HTTP/1.1."""
+    """Handles the acceptance or refusal of a mux stream that carries HTTP/1.1 (a ``StreamOwner``)."""
 
     def __init__(self, pool: Http1Pool, instance: Instance, server: UpstreamConnection) -> None:
         self._pool = pool

@@ -32,7 +32,7 @@ _NOT_FORWARDED: Final = frozenset((b"host", b"connection", b"transfer-encoding",
 
 
 class TranslatedRequest(ExchangeOwner):
-    """One request. It acts as the channel of an HTTP/1.1 upstream connection, and owns an HTTP/2 exchange."""
+    """One request. It receives the HTTP/1.1 bytes in place of a socket, and sends them as an HTTP/2 stream."""
 
     def __init__(self, server: UpstreamConnection, connection: Http2UpstreamConnection, pool: Http2Pool) -> None:
         self.now = monotonic()

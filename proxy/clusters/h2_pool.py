@@ -1,7 +1,7 @@
 """The pool of HTTP/2 connections to a cluster's instances.
 
-All of the app's connections to an upstream share the pool. Each pooled connection runs over a stream of the mux
-session between two Lictor sidecars, or over TLS to another kind of peer.
+All of the app's connections to an upstream share the pool. Each pooled connection runs over a stream of the
+multiplexed (mux) session between two Lictor sidecars, or directly over TLS to a non-Lictor peer.
 """
 
 from __future__ import annotations
@@ -267,7 +267,7 @@ def _resolve(future: asyncio.Future[None]) -> None:
 
 
 class _StreamEvents:
-    """The StreamOwner of a mux stream that carries a connection."""
+    """Handles the acceptance or refusal of a mux stream that carries HTTP/2 (a ``StreamOwner``)."""
 
     def __init__(self, pool: Http2Pool, instance: Instance, connection: Http2UpstreamConnection) -> None:
         self._pool = pool
@@ -282,4 +282,4 @@ class _StreamEvents:
         self._connection.endpoint.abort(StreamRefused(code, f"{self._instance.key.instance}: {text}"))
 
     def stream_closed(self, stream: MuxStream) -> None:
-        pass  # the stream's peer, the connection, handles it
+        pass  # the HTTP/2 connection learns of this through its channel

@@ -191,7 +191,7 @@ class TranslatedRequest(Upstream):
             self._flusher.add(exchange.owner, 0)
 
     def _forward_response(self, head: Http1Response | None, body: bytes, trailers: bytes, *, end: bool) -> None:
-        """Pass on the next part of the final response. Each call to the owner may release this request."""
+        """Pass the next part of the final response to the client's connection, which may release this request."""
         exchange = self._exchange
         if exchange is None or head is None:
             return

@@ -73,7 +73,7 @@ class LocalAppCluster:
         await probe_port(*self._address())
 
     def diagnose(self, responses: Mapping[tuple[str, int, str], int]) -> str:
-        """Return an empty string. Requests reach the app unchanged, so its errors do not point to our settings."""
+        """Return an empty string: the proxy rewrites no host and originates no TLS, so neither can be at fault."""
         return ""
 
 

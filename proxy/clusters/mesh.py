@@ -26,7 +26,7 @@ LOCAL_APP_OPTIONS = BalancerOptions(enforced_share=0.0, server_errors_to_eject=0
 
 
 class MeshCluster(Cluster):
-    """The instances of every target of one upstream."""
+    """The instances of every target in one upstream's routing plan (its compiled discovery chain)."""
 
     def __init__(self, name: str, sessions: SessionPool, metrics: Metrics, tasks: Tasks) -> None:
         super().__init__(name, tasks, sessions.memory, sessions.poller)

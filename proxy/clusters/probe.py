@@ -42,7 +42,7 @@ async def probe_instance(
     address = host_port(callee.address, callee.port)
     try:
         async with asyncio.timeout(TIMEOUT_S):
-            cause, text = await _call(leaf, roots, callee, now_s, revoked)
+            cause, text = await _probe(leaf, roots, callee, now_s, revoked)
     except TimeoutError:
         cause, text = "timeout", f"no response in {TIMEOUT_S:g} s"
     except (ssl.SSLError, BadCertificate) as error:
@@ -58,7 +58,7 @@ async def probe_instance(
     return ProbeResult(cause, text, address)
 
 
-async def _call(
+async def _probe(
     leaf: Leaf, roots: Sequence[str], callee: Endpoint, now_s: float, revoked: Revoked
 ) -> tuple[str, str]:
     """Make the probe call; return the cause of its failure and a message. An empty cause means no failure."""
@@ -83,7 +83,7 @@ async def _call(
         if handshake.alpn != ALPN:
             return "", "it is not a Lictor sidecar, so only a real call shows whether it accepts one"
         writer.write(frames.frame(frames.OPEN, 1, probe_name(callee.service).encode()))
-        code, text = await _rejection(reader)
+        code, text = await _read_result(reader)
     finally:
         writer.transport.abort()
     if code == frames.NORMAL and text:
@@ -93,8 +93,11 @@ async def _call(
     return frames.CODE_NAMES.get(code, "lost"), text
 
 
-async def _rejection(reader: asyncio.StreamReader) -> tuple[int, str]:
-    """Return the code and message with which the stream is rejected. Raises OSError, MuxError."""
+async def _read_result(reader: asyncio.StreamReader) -> tuple[int, str]:
+    """Return the code and message of the probe's result. Raises OSError, MuxError.
+
+    A sidecar always rejects a probe's stream; the code NORMAL means that a real call would be accepted.
+    """
     parser = frames.FrameParser()
     while data := await reader.read(READ_BYTES):
         for kind, _, payload in parser.feed(data):

@@ -1,4 +1,4 @@
-"""Connections to other proxies: a few long-lived mux sessions to Lictor peers, or one TLS connection per call.
+"""Connections to other proxies: long-lived multiplexed (mux) sessions to Lictor peers, or else one per call.
 
 The negotiated application protocol (ALPN) shows which kind a peer needs. A session belongs to the pair (our current
 identity, the endpoint's identity). When our leaf is renewed, sessions made with the old leaf accept no new streams,
@@ -44,7 +44,7 @@ CONNECT_TIMEOUT_S = 5.0
 IDLE_SESSION_S = 300.0
 MAX_PENDING_DIALS = 1024
 RECENTLY_USED_S = 60.0
-"""A session used this recently is replaced proactively when it stops accepting streams."""
+"""When our certificate is renewed, sessions that were used this recently are reopened before they are needed."""
 NO_MUX_TTL_S = 60.0
 """How long to remember that a peer does not support mux. During that time, mux is not offered to it in ALPN."""
 
@@ -146,8 +146,8 @@ class SessionPool:
         """Stop calling an endpoint that has left the catalog. Calls in flight have ``GRACE_PERIOD_S`` to finish."""
         self._peers.pop(key, None)
         self._session_cache.drop(key)
-        sessions = [session for session, (at, _) in self._live.items() if at == key]
-        channels = [channel for channel, (at, _) in self._non_mux.items() if at == key]
+        sessions = [session for session, (peer_key, _) in self._live.items() if peer_key == key]
+        channels = [channel for channel, (peer_key, _) in self._non_mux.items() if peer_key == key]
         for session in sessions:
             session.close(frames.NORMAL, reason)
         if sessions or channels:
@@ -347,7 +347,8 @@ class SessionPool:
         """Verify the peer, and return the validity period of its chain.
 
         Raises :class:`BadCertificate` unless the peer is the expected next hop, not revoked, and currently trusted.
-        Any of this may have changed during the handshake, and a resumed handshake has verified nothing.
+        Revocations and trusted roots may have changed during the handshake, and a resumed handshake verifies no
+        certificate.
         """
         check_peer(handshake.identity, self._trust_domain, self._revoked)
         check_expected(handshake.identity, hop.service, hop.instance)

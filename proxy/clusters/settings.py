@@ -1,6 +1,7 @@
-"""Settings for calls to one upstream. Its registration overrides its routing plan, which overrides the defaults.
+"""Settings for calls to one upstream. Pure.
 
-Pure.
+The upstream's ``config`` in the service registration overrides its routing plan (the compiled discovery chain), which
+overrides the defaults.
 """
 
 from __future__ import annotations
@@ -55,7 +56,7 @@ class UpstreamSettings:
         locality = str(config.get("locality") or "")
         self.balancer = BalancerOptions(
             policy=policy if policy in POLICIES else LEAST_REQUEST,
-            panic_threshold=_share(config.get("panic_threshold")),
+            panic_threshold=_fraction(config.get("panic_threshold")),
             failures_to_eject=max(1, int(number(config.get("failures_to_eject"), 1))),
             prefer_node=me.node if me and locality == "node" else "",
             prefer_zone=me.zone if me and locality in ("node", "zone") else "",
@@ -159,7 +160,7 @@ def _seconds(value: object) -> float:
         return 0.0  # the value comes from a registration, which is not validated
 
 
-def _share(value: object) -> float:
+def _fraction(value: object) -> float:
     """Return a fraction from 0 to 1, or 0 if the value is out of range."""
     fraction = number(value, 0.0)
     # A larger value may be meant as a percentage. Clamping it to 1 would ignore all health checks.

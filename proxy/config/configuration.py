@@ -46,7 +46,9 @@ class Configuration:
         self.registered = True
         """False after our instance is deregistered: new calls are rejected, and those in flight end soon."""
         self.self: SidecarSelf | None = None
+        """This proxy's own registration."""
         self.material: TlsMaterial | None = None
+        """The TLS contexts built from ``leaf`` and ``roots``."""
         self.tls_retry_pending = False
         """Whether creating TLS contexts for a new certificate or bundle failed for lack of descriptors or memory.
 
@@ -59,6 +61,7 @@ class Configuration:
         self.jwt_verifier = JwtVerifier(time.time)
         """Verifies the JWTs that intentions require."""
         self.trust: CallerTrust | None = None
+        """Which callers are ingress gateways, and which JWT claim headers they set."""
         self.claim_headers: frozenset[bytes] = frozenset()
         """Headers that carry verified JWT claims to the app, which callers must not be able to forge."""
         self.revocations: tuple[Revocation, ...] | None = None
@@ -68,7 +71,9 @@ class Configuration:
         self.limiter: RequestLimiter | None = None
         """None if there are no rate limits."""
         self.shares: tuple[LimitShare, ...] = ()
+        """This proxy's shares of the rate limits that several proxies enforce together."""
         self.tests: tuple[RequestTests, ...] = ()
+        """The ``request-tests`` entries, which configure fault injection and mirroring."""
         self.upstreams: tuple[SidecarUpstream, ...] = ()
         self.upstreams_known = False
         self.listeners = ListenerSpecs()

@@ -59,7 +59,7 @@ class CompressionFilter(Filter):
         if settings is None or exchange.local_reply is not None or exchange.response_transform is not None:
             return
         request, headers = exchange.received.headers, response.headers
-        if response.status == 304:  # it must repeat the validator that the client has stored
+        if response.status == 304:  # a 304 must carry the same ETag that the client has cached
             etag = headers.first(b"etag")
             if etag is not None and b"W/" + etag in b",".join(request.values(b"if-none-match")):
                 response.headers = _with_weak_etag(_with_vary(headers))

@@ -53,6 +53,7 @@ class FilterContext:
     service: str
     """The destination, as local replies and the access log name it."""
     me: SidecarSelf | None = None
+    """This proxy's own registration."""
     ingress: IngressSettings | None = None
     """Set if the clients are outside the mesh."""
     authorizer: RequestAuthorizer | None = None

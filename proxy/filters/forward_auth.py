@@ -37,7 +37,11 @@ _AMBIGUOUS_METHOD: Final = LocalReply(400, BAD_REQUEST, "this route does not acc
 
 
 class ForwardAuthFilter(Filter):
-    """Removes identity headers from every request, and authenticates a request if its route requires that."""
+    """Authenticates a request if its route requires that.
+
+    *Identity headers* are those that a route copies from the authentication service's response to the request. They
+    are removed from every incoming request, so that no client can forge them.
+    """
 
     def __init__(self, subrequests: Subrequests, identity_headers: HeaderNames) -> None:
         self._subrequests = subrequests

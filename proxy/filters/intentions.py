@@ -1,6 +1,7 @@
 """Enforces intentions on each request from the mesh, including the JWTs that they require.
 
-Where permissions apply, trailers are dropped. If the permissions match on paths, the normalized path is forwarded.
+If an intention has L7 permissions, request trailers are dropped, because they arrive after the decision.
+ If the permissions match on paths, the normalized path is forwarded.
 """
 
 from __future__ import annotations

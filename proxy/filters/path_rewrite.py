@@ -1,4 +1,4 @@
-"""Rewrites a request's host and path. The rewritten path cannot escape its new prefix."""
+"""Rewrites a request's host and path. A path that would traverse out of its new prefix is rejected."""
 
 from __future__ import annotations
 

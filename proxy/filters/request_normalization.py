@@ -1,4 +1,4 @@
-"""Applies the mesh entry's ``RequestNormalization`` actions, before any rule sees the request.
+"""Applies the ``RequestNormalization`` actions of the ``mesh`` configuration entry, before any rule is matched.
 
 Source: the options of the same names in Envoy's HTTP connection manager, which Consul sets.
 """

@@ -75,7 +75,7 @@ class HttpCounters:
         self._grpc_target = self._grpc_status = b""
         self._grpc_origin = ""
         self._grpc_run = 0
-        """Likewise for gRPC calls."""
+        """Consecutive gRPC calls with this target, status and origin that are not yet in ``_grpc_calls``."""
         self.latency_buckets = [0] * (len(LATENCY_BOUNDS_S) + 1)
         self.latency_sum_s = 0.0
         self.latency_count = 0
@@ -83,11 +83,12 @@ class HttpCounters:
         self.by_destination: dict[str, RouteCounters] = {}
         """The requests that were sent to an instance, by their route's service; ``""`` if they had no route."""
         self.on_success: Callable[[str, RequestHead, float], bool] | None = None
-        """Receives the service, head and start of each request with a status below 400, until it returns False."""
+        """Receives the service, head and start time of each request with a status below 400, until it returns
+        False."""
         self.on_client_error: Callable[[str, RequestHead, int], tuple[str, str]] | None = None
         """Receives the service, head and status of each request that the app rejects.
 
-        Returns the reason code, and the route whose change causes the failure, if any.
+        Returns a reason code and, if a recent route change explains the 4xx, the name of that route.
         """
 
     @property

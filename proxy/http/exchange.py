@@ -55,7 +55,7 @@ class Exchange(RequestView):
         self.client_address = ""
         """The address of the originating ingress client; empty if there is none."""
         self.keep_trailers = True
-        """False if a rule decided on the headers: trailers arrive after the decision, so they are dropped."""
+        """False if the request was authorized by its headers. Trailers arrive too late for that, and are dropped."""
         self.request_complete = False
         self.body_copy: BodyCopy | None = None
         """Set by a filter that needs the request's body."""
@@ -85,6 +85,7 @@ class Exchange(RequestView):
         """The response's status; 0 until it has started, and for a request that was aborted."""
         self.grpc_status = b""
         self.origin = APP
+        """Where the response came from: ``app``, or the category of a local reply or abort. It is a metric label."""
         self.local_reply: LocalReply | None = None
         """The local reply, if there was one, with its full message."""
         self.response_bytes = 0

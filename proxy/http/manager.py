@@ -82,12 +82,12 @@ class ConnectionManager:
         """Manage a connection until it has ended."""
         self.connections.add(connection)
         if self._sweeper is None:
-            self._sweep_by(self.loop.time() + self.options.sweep_s)
+            self._sweep_no_later_than(self.loop.time() + self.options.sweep_s)
 
     def schedule_sweep(self, deadline: float) -> None:
         """Record a connection's new deadline, which may be before the next check."""
         if deadline < self._sweep_at:
-            self._sweep_by(max(deadline, self.loop.time() + self._sweep_interval_s()))
+            self._sweep_no_later_than(max(deadline, self.loop.time() + self._sweep_interval_s()))
 
     def bad_gateway(self, failure: str) -> LocalReply:
         """Log that the server sent no valid response, and return the reply."""
@@ -127,7 +127,7 @@ class ConnectionManager:
             self._sweeper.cancel()
         await self.tasks.close()
 
-    def _sweep_by(self, at: float) -> None:
+    def _sweep_no_later_than(self, at: float) -> None:
         if at < self._sweep_at:
             if self._sweeper is not None:
                 self._sweeper.cancel()
@@ -142,7 +142,7 @@ class ConnectionManager:
             connection.expire()
         if self.connections:
             due = min([item.deadline for item in self.connections])
-            self._sweep_by(min(max(due, now + self._sweep_interval_s()), now + self.options.sweep_s))
+            self._sweep_no_later_than(min(max(due, now + self._sweep_interval_s()), now + self.options.sweep_s))
 
     def _sweep_interval_s(self) -> float:
         return SWEEP_S_MIN + SWEEP_S_PER_CONNECTION * len(self.connections)

@@ -49,7 +49,7 @@ class PassiveHttpCounter:
         self.source = source
         self._counters: HttpCounters | None = None
         """Set once it is known that the connection carries HTTP."""
-        self._frames: PassiveHttp2Counter | None = None
+        self._http2: PassiveHttp2Counter | None = None
         self._method = ""
         """The method of the last request; empty before the first one."""
         self._method_prefix = b""
@@ -60,8 +60,8 @@ class PassiveHttpCounter:
 
     def request(self, data: Data) -> bool:
         """Inspect bytes from the caller."""
-        if self._frames is not None:
-            return self._frames.request(data)
+        if self._http2 is not None:
+            return self._http2.request(data)
         if self._waiting:
             return True  # the rest of the request
         head = data if isinstance(data, bytes) else bytes(data[:METHOD_BYTES])
@@ -82,13 +82,13 @@ class PassiveHttpCounter:
     def _start_http2(self, data: Data) -> bool:
         if bytes(data[: len(PREFACE)]) != PREFACE:
             return False
-        self._frames = PassiveHttp2Counter(self._get_counters())
-        return self._frames.request(data[len(PREFACE) :])
+        self._http2 = PassiveHttp2Counter(self._get_counters())
+        return self._http2.request(data[len(PREFACE) :])
 
     def response(self, data: Data) -> bool:
         """Inspect bytes from the app."""
-        if self._frames is not None:
-            return self._frames.response(data)
+        if self._http2 is not None:
+            return self._http2.response(data)
         if not self._waiting:
             return bool(self._method)  # the rest of a response; an app that speaks first is not HTTP
         if isinstance(data, bytes) and data.startswith(_OK):
@@ -110,14 +110,14 @@ class PassiveHttpCounter:
 
     def waiting(self, since: float) -> int:
         """Count the requests that started before ``since`` (monotonic time) and have no response yet."""
-        if self._frames is not None:
-            return self._frames.waiting(since)
+        if self._http2 is not None:
+            return self._http2.waiting(since)
         return 1 if self._waiting and self._started_at <= since else 0
 
     def ended(self) -> None:
         """Record the end of the connection."""
-        if self._frames is not None:
-            self._frames.ended()
+        if self._http2 is not None:
+            self._http2.ended()
         elif self._waiting:
             self._waiting = False
             self._get_counters().request(self._method, 0, monotonic() - self._started_at, "cut")
@@ -147,7 +147,7 @@ class PassiveHttp2Counter:
         """By stream: the start time of each request that has no response or, for gRPC, no status yet."""
         self._grpc: set[int] = set()
         """gRPC streams whose response has started."""
-        self._last = 0
+        self._last_stream_id = 0
         self._block = b""
         """The incomplete header block. ``_block_info`` holds its stream ID and END_STREAM flag."""
         self._block_info = (0, False)
@@ -159,8 +159,8 @@ class PassiveHttp2Counter:
             return False
         for frame in frames:
             kind, stream = frame[0], frame[2]
-            if kind == HEADERS and stream > self._last:
-                self._last = stream
+            if kind == HEADERS and stream > self._last_stream_id:
+                self._last_stream_id = stream
                 self._started[stream] = monotonic()
             elif kind == RST_STREAM:
                 self._abandoned(stream)
@@ -184,12 +184,12 @@ class PassiveHttp2Counter:
                 return False
             if flags & END_HEADERS:
                 try:
-                    self._head()
+                    self._on_header_block()
                 except Http2Error:
-                    return False  # the caller allows a larger table than we keep
+                    return False  # the caller allows a larger HPACK table than we keep
         return True
 
-    def _head(self) -> None:
+    def _on_header_block(self) -> None:
         """Handle a complete header block: a response's head or trailers."""
         fields = self._decoder.read(self._block)
         stream, ends = self._block_info

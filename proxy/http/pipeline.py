@@ -217,19 +217,19 @@ def _sample_success(exchange: Exchange) -> None:
 
 
 def _count_client_error(exchange: Exchange) -> None:
-    """Record a 4xx from the application, or the gRPC equivalent. Only the caller's proxy does this."""
+    """Record a 4xx from the application, or the gRPC equivalent. Only the client-side proxy records these."""
     counters, route = exchange.client.counters, exchange.route
     on_client_error = counters.on_client_error
     grpc_status = exchange.grpc_status.decode("latin-1")
     if on_client_error is None or exchange.origin != APP or grpc_status in FAILED_GRPC:
         return
     status, calls, service = exchange.status, counters.latency_count, route.service if route is not None else ""
-    reason, former = on_client_error(service, exchange.received, status)
+    reason, changed_route = on_client_error(service, exchange.received, status)
     outcome = str(status) if status >= 400 else f"gRPC status {grpc_status}"
     message = f"{exchange.instance or 'the application'} responded with {outcome}"
     entry: tuple[str, ...] = ()
-    if former:
-        entry = ("http-route", former)
+    if changed_route:
+        entry = ("http-route", changed_route)
     counters.failures.add(reason, APP, message, calls, time.time(), status, service, exchange.received, entry)
 
 

@@ -1,4 +1,4 @@
-"""Replaces the prefix of a request's path. The result cannot escape the new prefix. Pure."""
+"""Replaces the prefix of a request's path. A path that would traverse out of the new prefix is rejected. Pure."""
 
 from __future__ import annotations
 

@@ -78,6 +78,6 @@ class RouteSettings:
         self.retry_grpc: frozenset[bytes] = frozenset()
         """gRPC statuses that are retried if they arrive in a trailers-only response."""
         self.counts_resets = False
-        """Whether the app's resets reach this proxy, so that each one counts as an attempt."""
+        """Whether the app's sidecar passes connection resets on instead of retrying, so that each uses an attempt."""
         self.retry_resets = False
         """Whether a request whose connection was lost is retried whatever its method."""

@@ -38,9 +38,9 @@ class TlsMaterial(NamedTuple):
 
     server: ServerContext
     server_http2: ServerContext
-    """Like ``server``, but also offers HTTP/2 to peers without mux, for an app that speaks it."""
+    """Like ``server``, but for an app that speaks HTTP/2: it also offers ``h2`` to non-Lictor peers."""
     clients: Mapping[tuple[bool, bool], ssl.SSLContext]
-    """Keyed by whether to offer mux (some peers are known not to support it) and whether to offer HTTP/2."""
+    """Keyed by whether to offer Lictor's multiplexing protocol (mux) in ALPN, and whether to offer HTTP/2."""
     bundle: TrustBundle
     identity: Identity
     not_after_s: float
@@ -184,7 +184,7 @@ def _sent_chain(ssl_object: Any) -> list[bytes]:
     return [certificate.public_bytes(ENCODING_DER) for certificate in chain]
 
 
-_CAUSES = (
+_CAUSES_BY_OPENSSL_REASON = (
     ("HTTP_REQUEST", "plain-text", "plain-text HTTP, not TLS"),
     ("WRONG_VERSION_NUMBER", "plain-text", "not TLS"),
     ("RECORD_LAYER_FAILURE", "plain-text", "not TLS"),
@@ -208,7 +208,7 @@ def explain_handshake_failure(error: BaseException) -> tuple[str, str]:
         return label, f"peer's certificate is not acceptable: {error.verify_message}"
     if isinstance(error, ssl.SSLError):
         reason = str(error.reason or error)
-        for part, label, text in _CAUSES:
+        for part, label, text in _CAUSES_BY_OPENSSL_REASON:
             if part in reason:
                 return label, f"{text} ({reason})"
         return "tls", f"TLS error ({reason})"

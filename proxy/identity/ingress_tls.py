@@ -195,7 +195,7 @@ def _request_client_certificates(context: ssl.SSLContext, validation: ClientVali
         raise BadIngressCertificate(
             f"all clients are rejected because the client CAs cannot be loaded: {reason}"
         ) from None
-    # A ticket would substitute for the client certificate, and listeners share their ticket keys.
+    # Disable session tickets: a resumed session presents no client certificate, and ticket keys are shared.
     context.options |= ssl.OP_NO_TICKET
     context.num_tickets = 0
 
@@ -216,8 +216,8 @@ class IngressCertificates:
         previous set, whose unchanged certificates are reused.
         """
         self._tls, self._alpn, self._ticket_keys = tls, tuple(alpn), ticket_keys
-        self._files = self._failed_stamps = self._stamps()
-        """The file stamps when the certificates were loaded, and when a reload last failed."""
+        self._loaded_stamps = self._failed_stamps = self._stamps()
+        """The files' stamps (inode, size, mtime) when the certificates were loaded, and when a reload last failed."""
         self.errors: list[str] = []
         """Why certificates were skipped."""
         self._file_errors: dict[str, str] = {}
@@ -256,7 +256,9 @@ class IngressCertificates:
         settings = [
             (replace(item._tls, certificates=()), item._alpn, item._ticket_keys) for item in (self, successor)
         ]
-        changed_paths = {path for path, stamp in successor._files.items() if self._files.get(path) != stamp}
+        changed_paths = {
+            path for path, stamp in successor._loaded_stamps.items() if self._loaded_stamps.get(path) != stamp
+        }
         if settings[0] != settings[1] or _ca_file(self._tls) in changed_paths:
             return {}
         return {
@@ -330,7 +332,7 @@ class IngressCertificates:
     def reload(self) -> IngressCertificates | None:
         """Reload the certificates; return None if their files have not changed or are not usable yet."""
         stamps = self._stamps()
-        if stamps == self._files:
+        if stamps == self._loaded_stamps:
             self._reload_errors = []
             return None
         if stamps == self._failed_stamps:

@@ -1,4 +1,4 @@
-"""TLS 1.3 session resumption with non-Lictor peers (those without mux, such as Envoy), as client and as server.
+"""TLS 1.3 session resumption with non-Lictor peers (such as Envoy), as client and as server.
 
 A resumed handshake presents no certificate; it only proves that the peer is the same as in the earlier handshake. The
 result of that handshake (identity, revocation, trust, validity) is therefore checked again, exactly as for a full
@@ -108,7 +108,9 @@ class _PeerSessions:
         self.sessions: list[CachedSession] = []
         self.live: dict[SessionSource, Origin] = {}
         self.ticketless = 0
+        """Consecutive connections that provided no ticket."""
         self.failed = 0
+        """Consecutive failures to resume."""
 
 
 CacheKey = tuple[Key, bool]

@@ -51,7 +51,7 @@ class TicketSecret:
 
 def share_tickets(context: ssl.SSLContext, keys: bytes) -> bool:
     """Make a context encrypt its tickets with these keys; return False if that is not supported."""
-    control = _control()
+    control = _ssl_ctx_ctrl()
     if control is None or len(keys) != KEYS_BYTES:
         return False
     # The address of OpenSSL's context directly follows the Python object header.
@@ -62,7 +62,7 @@ def share_tickets(context: ssl.SSLContext, keys: bytes) -> bool:
 
 
 @functools.cache
-def _control() -> Callable[..., int] | None:
+def _ssl_ctx_ctrl() -> Callable[..., int] | None:
     """Return ``SSL_CTX_ctrl`` from the OpenSSL library that Python's ssl module uses."""
     if sys.implementation.name != "cpython" or sys.version_info >= (3, 15):
         return None  # the object layout is only known up to Python 3.14

@@ -40,6 +40,7 @@ class _Listener:
         self, sock: socket.socket, app_port: int, protocol: str, config: Configuration, service: AppService
     ) -> None:
         self.target = app_port, protocol
+        """The app's port and protocol for these paths."""
         self._paths: frozenset[str] = frozenset()
         self._config, self._service = config, service
         self.http = ConnectionManager(HttpOptions(), memory=service.memory)

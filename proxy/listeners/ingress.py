@@ -56,9 +56,9 @@ class IngressListener:
         self._connections = FairShares(CONNECTIONS_MAX)
         self._recounted_at = float("-inf")
         self._handshaking: dict[TlsTransport, tuple[float, str, HandshakeSlots]] = {}
-        """Handshakes in progress, each with its deadline, client and slot; the earliest first."""
+        """Handshakes in progress, each with its deadline, client and its port's slots; the earliest first."""
         self._handshake_counter = "lictor_public_handshakes_total", (("listener", upstream.name),)
-        """The counter of handshakes."""
+        """The name and labels of the metric that counts successful handshakes."""
         self._log = BurstLog(log)
         self._slow_clients = SlowClients(upstream, self.record_rejection)
 

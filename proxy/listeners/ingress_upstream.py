@@ -53,7 +53,7 @@ STREAM_IDLE_TIMEOUT_S = 300.0
 SAMPLED_CONNECTIONS = 32
 """How many connections are inspected to tell whether a listener has traffic."""
 PROBE_BYTES = (0, 33)
-"""What a health check or a probe sends: nothing, or the HTTP/2 preface and an empty SETTINGS frame."""
+"""How many bytes a health check or a probe sends: none, or the HTTP/2 preface and an empty SETTINGS frame."""
 
 
 class IngressUpstream(Upstream):
@@ -76,7 +76,7 @@ class IngressUpstream(Upstream):
         self._listener = GatewayListener()
         self._history = RouteHistory(self._current_match)
         self._arrivals: deque[AppConnection | HttpAppConnection] | None = None
-        """The latest connections, while the listener's port is new and awaits its first client."""
+        """The latest connections. Tracked only after the listener has moved to a new port, until a client uses it."""
         self._requests = RequestHistory(is_ingress=True)
         self._settings = IngressSettings(FairShares(REQUESTS_MAX), route_history=self._history)
         self._mirrors = mirrors

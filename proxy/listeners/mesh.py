@@ -1,6 +1,9 @@
 """The mesh listener: accepts mTLS connections from other proxies.
 
 Each handshake uses the current TLS contexts, so a renewed certificate takes effect at once and drops no connection.
+
+Mux is the protocol that multiplexes connections as streams over one TLS session between two Lictor proxies. With any
+other peer, each TLS connection carries a single connection to the app: a *call*.
 """
 
 from __future__ import annotations

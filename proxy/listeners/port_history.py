@@ -1,6 +1,7 @@
 """Tracks the ports that a gateway closed while they had steady traffic. Pure: the time is passed in.
 
-The kernel refuses the clients of a closed port, so the gateway cannot count them.
+The kernel refuses connections to a closed port, so the gateway cannot count the clients that still use it. It reports
+whether the port had traffic instead.
 """
 
 from __future__ import annotations
@@ -13,9 +14,9 @@ from msgspec.structs import replace
 from raftstate.model.observations import CLOSED_PORTS_MAX, REGRESSION_S, ClosedPort
 
 STEADY_TICKS, STEADY_S = 3, 60.0
-"""Traffic is steady if this many ticks have seen some within this time, and it has not stopped since."""
-GAPS, STOPPED_S_MIN = 3.0, 5.0
-"""Traffic has stopped after this multiple of its usual gap, but no sooner than this."""
+"""Traffic is steady if at least ``STEADY_TICKS`` of the last ``STEADY_S`` seconds had any, and it has not stopped."""
+GAP_FACTOR, STOPPED_S_MIN = 3.0, 5.0
+"""Traffic has stopped after a pause of ``GAP_FACTOR`` times its average gap, and at least ``STOPPED_S_MIN``."""
 
 
 class _Activity:
@@ -37,7 +38,7 @@ class _Activity:
         if len(self._times) < STEADY_TICKS or now - self._times[0] > STEADY_S:
             return False
         gap_s = (self._times[-1] - self._times[0]) / (STEADY_TICKS - 1)
-        return now - self._times[-1] <= max(GAPS * gap_s, STOPPED_S_MIN)
+        return now - self._times[-1] <= max(GAP_FACTOR * gap_s, STOPPED_S_MIN)
 
 
 class PortHistory:
@@ -83,7 +84,7 @@ class PortHistory:
         self._activity = {name: activity for name, activity in self._activity.items() if name in ports}
 
     def closed_ports(self, now: float) -> tuple[ClosedPort, ...]:
-        """Return the recently closed ports. Idle ones are included, as another worker may have had the clients."""
+        """Return the recently closed ports, including idle ones, which may have had traffic in another worker."""
         return tuple(item for item, at in self._closed if now - at < REGRESSION_S)
 
     def awaited_ports(self, now: float) -> set[int]:

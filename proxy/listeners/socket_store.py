@@ -40,7 +40,7 @@ class SocketStore:
         keep: Keep = lambda name, sock: None,
         forget: Callable[[str], None] = lambda name: None,
     ) -> None:
-        """``inherited`` maps names to sockets. ``keep`` and ``forget`` notify a service manager."""
+        """``inherited`` maps names to sockets. ``keep`` and ``forget`` update systemd's file descriptor store."""
         self._inherited = dict(inherited or {})
         self.inherited = bool(inherited)
         """Whether there was a previous process.

@@ -69,7 +69,7 @@ def _listen(host: str, port: int, *, shared: bool = False, ipv6_only: bool = Fal
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, ipv6_only)  # else it includes IPv4
         sock.bind((host, port))
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # inherited by accepted sockets
-        # Inherited as well. Without it a vanished peer looks like one that merely waits for its response.
+        # Also inherited. Without keepalive, a dead peer looks like one that is waiting for its response.
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for option, value in KEEPALIVE:
             sock.setsockopt(socket.IPPROTO_TCP, option, value)

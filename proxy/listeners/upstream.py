@@ -1,6 +1,6 @@
 """One upstream: the connections of its clients, wired to its pipeline, router and mesh cluster.
 
-A TCP connection is one call (:mod:`proxy.router.tcp`). On an HTTP connection each request is a call of its own.
+A *call* is the unit of load balancing: a whole TCP connection (:mod:`proxy.router.tcp`), or one HTTP request.
 """
 
 from __future__ import annotations

@@ -99,17 +99,17 @@ class Conditions:
         return all(test(request) for test in self._tests)
 
     def matches_any(self, spellings: list[DecodedRequest]) -> bool:
-        """Return whether any spelling of a request matches all conditions."""
+        """Return whether any spelling of a request (its percent-encoded variants) matches all conditions."""
         return any(self.matches(spelling) for spelling in spellings)
 
 
 def _path(match: Match) -> _Test:
-    fold = match.case_insensitive
+    ignore_case = match.case_insensitive
     if match.path_regex:
-        matches = full_match(match.path_regex, fold=fold)
+        matches = full_match(match.path_regex, fold=ignore_case)
         return lambda request: matches(request.path)
     expected = match.path_exact or match.path_prefix
-    if fold:
+    if ignore_case:
         expected = expected.lower()
         if match.path_exact:
             return lambda request: request.path.lower() == expected

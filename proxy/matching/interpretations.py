@@ -2,7 +2,8 @@
 
 Apps differ in how they read a path (:mod:`proxy.matching.path_interpretations`); in whether ``_`` in a header
 name means ``-``; and in whether they use the first or the last of several values.
-Conditions compare a path literally, so each interpretation is returned in the common spellings.
+Conditions compare a path literally, so each interpretation is returned in all its *spellings*: the common ways of
+percent-encoding the same path.
 """
 
 from __future__ import annotations

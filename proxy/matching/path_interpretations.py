@@ -21,7 +21,7 @@ INTERPRETATIONS_BYTES_MAX: Final = 1 << 19
 _KEPT_SLASH: Final = "\u0100"
 """Stands for a ``%2F`` that an app leaves inside its segment."""
 _ESCAPED_SLASH: Final = re.compile(r"%2[Ff]")
-_STRUCTURE: Final = re.compile(r"%(?:2[EeFf]|5[Cc])")
+_ESCAPED_DOT_OR_SLASH: Final = re.compile(r"%(?:2[EeFf]|5[Cc])")
 _MICROSOFT_ESCAPE: Final = re.compile(r"%[Uu]00([0-9A-Fa-f]{2})")
 _OVERLONG: Final = re.compile(
     r"(?:\xc0|\xe0\x80|\xf0\x80\x80)([\x80-\xbf])|(?:\xc1|\xe0\x81|\xf0\x80\x81)([\x80-\xbf])"
@@ -44,7 +44,7 @@ class TooManyInterpretations(ValueError):
 
 
 def path_interpretations(path: str) -> list[set[str]]:
-    """Return the common spellings of each interpretation of a path. Raises :class:`TooManyInterpretations`."""
+    """Return each interpretation of a path in its common encodings. Raises :class:`TooManyInterpretations`."""
     encoded_paths = _closure({path}, _BEFORE_DECODING)
     encoded_by_decoded: dict[str, set[str]] = {}
     for item in encoded_paths:
@@ -154,7 +154,7 @@ _BEFORE_DECODING: Final[tuple[_Step, ...]] = (
 _AFTER_DECODING: Final[tuple[_Step, ...]] = (
     *_AT_ANY_TIME,
     lambda path: path.replace(_KEPT_SLASH, "/"),
-    partial(_STRUCTURE.sub, lambda escape: unquote(escape[0])),
+    partial(_ESCAPED_DOT_OR_SLASH.sub, lambda escape: unquote(escape[0])),
     lambda path: path.partition("\0")[0],
     _decode_leniently,
 )

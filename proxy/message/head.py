@@ -8,7 +8,7 @@ from proxy.message.headers import NO_HEADERS, Headers
 
 CLIENT_CERT: Final = b"x-forwarded-client-cert"
 CALLER_RETRIES: Final = b"x-lictor-caller-retries"
-"""Asks the destination's sidecar to pass on the app's resets, because the caller counts and retries them."""
+"""Asks the destination's sidecar to pass on the app's resets, so that the calling proxy can retry the request."""
 ONLY_WITH_HYPHENS: Final = frozenset((b"content-length", b"transfer-encoding", CLIENT_CERT))
 """Header names that are accepted only when spelled with hyphens.
 

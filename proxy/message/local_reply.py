@@ -1,4 +1,8 @@
-"""Local replies: responses that the proxy generates itself instead of forwarding the request."""
+"""Local replies: responses that the proxy generates itself instead of forwarding the request.
+
+Each response has an *origin*, a label in metrics and the access log that tells where it came from: the app, or one of
+the categories of local replies below.
+"""
 
 from __future__ import annotations
 

@@ -1,10 +1,11 @@
-"""The state of a mux session, without I/O or clock.
+"""The state of a multiplexed (mux) session between two Lictor proxies, without I/O or clock.
 
 :mod:`proxy.mux.session` passes received bytes to :meth:`MuxCore.receive`, sends what :meth:`MuxCore.take_output`
 returns, sets ``blocked`` while the transport is full, and calls :meth:`MuxCore.pump` when it has room again.
 
-A stream is a :class:`~proxy.net.channel.Channel`. It pauses its peer as soon as it cannot send everything, so at most
-one read is buffered here. Waiting streams are served round robin.
+A stream is a :class:`~proxy.net.channel.Channel`. Its ``peer`` is the local channel that it is joined to, such as
+an app's connection. A stream pauses that channel as soon as it cannot send everything, so at most one read is
+buffered here. Waiting streams are served round robin.
 """
 
 from __future__ import annotations
@@ -77,8 +78,7 @@ class MuxStream:
         self.fin_requested = False
         self.fin_out = False
         self.pending: deque[Data] | None = None
-        """Data from the peer that has not been sent yet; while there is any, the peer is paused. Created when first
-        needed."""
+        """Data from the local channel that has not been sent yet. While there is any, that channel is paused."""
 
     # Channel
 

@@ -1,4 +1,4 @@
-"""Flow control of one direction of a stream. Pure.
+"""Flow control for one direction of a multiplexed (mux) stream. Pure.
 
 The receiver grants credit and the sender spends it. Both begin with :data:`INITIAL_WINDOW_BYTES`, so data can follow
 OPEN at once. The receiver renews the credit that its app has consumed, and doubles the window while the app keeps up,
@@ -51,10 +51,10 @@ class MemoryBudget:
         return self.used > self.limit
 
     def recount(self, before: int, now: int) -> bool:
-        """Change one holder's usage from ``before`` to ``now`` bytes; return False if it must be dropped.
+        """Change one buffer's usage from ``before`` to ``now`` bytes; return False if its owner must be dropped.
 
-        A holder must be dropped if its growth exceeds the limit, or if it starts to buffer while memory is low. This
-        increments ``overruns``. The holder's bytes stay in ``used`` until it is dropped.
+        That is the case if the buffer's growth exceeds the limit, or if it was empty and memory is already low.
+        ``overruns`` is then incremented, and the bytes stay in ``used`` until the owner releases them.
         """
         was_low = self.is_low
         self.used += now - before

@@ -1,4 +1,4 @@
-"""A mux session: :class:`~proxy.mux.core.MuxCore` on a transport.
+"""A multiplexed (mux) session between two Lictor proxies: runs :class:`~proxy.mux.core.MuxCore` on a transport.
 
 Frames produced in one event loop iteration are sent in one write, so many small streams share TLS records and system
 calls. This is what makes multiplexing cheaper than a TLS connection for each app connection.
@@ -233,8 +233,8 @@ class MuxSession(TransportProtocol):
     def _end(self, transport: Transport) -> None:
         """Close a finished session.
 
-        The accepting side briefly waits for the dialing side to close it. An OPEN that crosses our GOAWAY must be
-        refused rather than lost, or its call could not be retried elsewhere.
+        The accepting side briefly waits for the dialing side to close it. An OPEN that the peer sent before it saw
+        our GOAWAY must be refused rather than lost, or its call could not be retried elsewhere.
         """
         if self.core.going_away or not self.core.accepts:
             transport.close()
@@ -244,7 +244,7 @@ class MuxSession(TransportProtocol):
 
     def _close_if_idle(self) -> None:
         self._ending = False
-        if self._transport is not None and not self.core.streams:  # else an OPEN has crossed our GOAWAY
+        if self._transport is not None and not self.core.streams:  # else a stream was opened meanwhile
             self._transport.close()
 
     def _ping(self) -> None:

@@ -107,7 +107,7 @@ class EarlyBuffer:
         """Never called: nothing was sent yet."""
 
     def resume_reading(self) -> None:
-        """Never called, as above."""
+        """Never called: nothing was sent yet."""
 
     def release(self, to: Channel) -> None:
         """Forward the buffered data to the channel's real peer, even if the peer pauses: the amount is bounded."""

@@ -20,7 +20,7 @@ MESSAGE_BYTES_MAX, RECORDS_MAX = 16 * 1024, 64
 """The largest ClientHello whose SNI is read, and the most records that it may be split into."""
 
 _HANDSHAKE, _CLIENT_HELLO, _SERVER_NAME, _ALPN = 22, 1, 0, 16
-_HEAD_BYTES = 5
+_RECORD_HEADER_BYTES = 5
 """The size of a record header: type, version and length."""
 
 
@@ -63,9 +63,9 @@ def bytes_needed(data: bytes) -> int:
     """
     if not data.startswith(bytes((_HANDSHAKE,))):
         return 1
-    if len(data) < _HEAD_BYTES:
-        return _HEAD_BYTES
-    return min(_HEAD_BYTES + int.from_bytes(data[3:_HEAD_BYTES]), HELLO_BYTES_MAX)
+    if len(data) < _RECORD_HEADER_BYTES:
+        return _RECORD_HEADER_BYTES
+    return min(_RECORD_HEADER_BYTES + int.from_bytes(data[3:_RECORD_HEADER_BYTES]), HELLO_BYTES_MAX)
 
 
 def alpn_offered(data: bytes) -> tuple[str, ...]:
@@ -79,7 +79,7 @@ def alpn_offered(data: bytes) -> tuple[str, ...]:
         if handshake.number(1) != _CLIENT_HELLO:
             return ()
         body = _extension(handshake.field(3), _ALPN)
-        return _names(body) if body else ()
+        return _protocol_names(body) if body else ()
     except _Truncated:
         return ()
 
@@ -142,7 +142,7 @@ def _extension(body: bytes, wanted: int) -> bytes:
     return b""
 
 
-def _names(body: bytes) -> tuple[str, ...]:
+def _protocol_names(body: bytes) -> tuple[str, ...]:
     reader, names = _Reader(_Reader(body).field(2)), []
     while reader.has_more:
         names.append(reader.field(1).decode("ascii", "replace"))

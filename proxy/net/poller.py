@@ -28,12 +28,12 @@ READ: Final = select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLPRI | select.EPOL
 READ_WRITE: Final = READ | select.EPOLLOUT
 ACCEPT: Final = select.EPOLLIN
 """Events watched on listening sockets. Level-triggered: connections that are not accepted now are reported again."""
-BATCH: Final = 42
-"""Maximum events per wait. CPython allocates room for that many in each wait, 12 bytes each, and its own allocator is
-fast up to 512 bytes."""
-BATCHES: Final = 256
-"""After this many batches in a row the loop gets a turn even if it has nothing to do, since it discards cancelled
-timers only then."""
+EVENTS_MAX: Final = 42
+"""Maximum events per wait. CPython allocates 12 bytes per event on every wait, and its fast small-object allocator
+handles at most 512 bytes."""
+BATCHES_MAX: Final = 256
+"""After this many batches in a row, control returns to the event loop even if it has nothing to do, so that it can
+discard cancelled timers."""
 WAIT_MAX_S: Final = 3600.0
 PEER_CHECKS: Final = 30
 """Each peer is checked once per this many calls of :meth:`Poller.check_peers`, which runs every second."""
@@ -71,7 +71,7 @@ class WaitState:
     def __init__(self) -> None:
         self.epoll = select.epoll()
         self.poll: Callable[[float, int], list[Ready]] = self.epoll.poll
-        """The bound method, made once."""
+        """``epoll.poll``, cached to save an attribute lookup."""
         self.has_callbacks = False
         """Whether something was scheduled since the wait began: the loop needs a turn."""
         self.next_timer_at = 0.0
@@ -85,7 +85,7 @@ class WaitState:
         primary = self.primary
         if primary is not None:
             return primary.run_batches(self)
-        return self.epoll.poll(max(0.0, self.next_timer_at - monotonic()), BATCH)
+        return self.epoll.poll(max(0.0, self.next_timer_at - monotonic()), EVENTS_MAX)
 
     def close(self) -> None:
         """Release everything: the loop is closed."""
@@ -169,17 +169,17 @@ class Poller:
     def mark_readable(self, handler: Handler) -> None:
         """Report ``handler`` as readable in the next turn, without an event."""
         self._readable[handler] = None
-        self._call_later()
+        self._schedule_turn()
 
     def flush_later(self, receiver: TransportProtocol) -> None:
         """Flush ``receiver`` after the current batch of events."""
         self.flushes.append(receiver)
-        self._call_later()
+        self._schedule_turn()
 
     def close_later(self, end: Callable[[], None]) -> None:
         """Call ``end`` after all flushes. ``end`` closes a descriptor, whose number may then be reused."""
         self._closers.append(end)
-        self._call_later()
+        self._schedule_turn()
 
     def close(self) -> None:
         """Finish deferred work, and stop watching all descriptors. Idempotent."""
@@ -222,10 +222,10 @@ class Poller:
         loop.add_reader(epoll.fileno(), self._turn)
         if self._readable or self.flushes or self._closers:
             self._turn_scheduled = False
-            self._call_later()
+            self._schedule_turn()
         return epoll
 
-    def _call_later(self) -> None:
+    def _schedule_turn(self) -> None:
         # A primary poller handles these before each wait.
         if not self.in_batch and not self._turn_scheduled and self._wait_state is None:
             self._turn_scheduled = True
@@ -244,14 +244,14 @@ class Poller:
             self._end_batch()
         batching = False
         now = _monotonic()
-        for _ in range(BATCHES):
+        for _ in range(BATCHES_MAX):
             wait_s = wait_state.next_timer_at - now
             if wait_s < 0.0 or self._readable or wait_state.has_callbacks:
                 wait_s = 0.0
-            ready = poll(wait_s, BATCH)
+            ready = poll(wait_s, EVENTS_MAX)
             if batching and wait_s > 0.0 and ready:
                 # Usually more events have arrived meanwhile, and handling them now batches their output.
-                ready += poll(0.0, BATCH)
+                ready += poll(0.0, EVENTS_MAX)
             self.in_batch = True
             try:
                 if self._readable:
@@ -288,7 +288,7 @@ class Poller:
             if self._readable:
                 self._handle_readable()
             if self._epoll is not None:
-                for fd, events in self._epoll.poll(0, BATCH):
+                for fd, events in self._epoll.poll(0, EVENTS_MAX):
                     handler = handlers[fd] if fd < len(handlers) else None
                     if handler is not None:
                         try:
@@ -300,7 +300,7 @@ class Poller:
         finally:
             self.in_batch = False
         if self._readable:
-            self._call_later()
+            self._schedule_turn()
 
     def _handle_readable(self) -> None:
         readable, self._readable = self._readable, {}

@@ -70,13 +70,13 @@ class ChannelProtocol(TransportProtocol):
     __slots__ = ()
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        """See Channel."""
+        """See :class:`~proxy.net.channel.Channel`."""
 
     def pause_reading(self) -> None:
-        """See Channel."""
+        """See :class:`~proxy.net.channel.Channel`."""
 
     def resume_reading(self) -> None:
-        """See Channel."""
+        """See :class:`~proxy.net.channel.Channel`."""
 
 
 NO_PROTOCOL = TransportProtocol()

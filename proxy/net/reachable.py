@@ -1,6 +1,6 @@
 """Checks whether a port accepts TCP connections, without the listening program seeing a connection.
 
-The TCP handshake is abandoned before its last step. Programs that speak first treat a connection that closes without
+The TCP handshake is abandoned before its last step. Servers that speak first treat a connection that closes without
 any data as a client error: MariaDB and MySQL block the host after 100 of them (``max_connect_errors``), and others
 log each one.
 """

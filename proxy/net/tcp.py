@@ -36,6 +36,7 @@ on every read.
 SMALL_READS: Final = 16
 """After this many small reads in a row, the read size drops to :data:`READ_SMALL_BYTES`."""
 HIGH_BYTES: Final = 64 * 1024
+"""The default high-water mark of the write buffer."""
 _WRITEV_PIECES: Final = 16
 LINGER_RESET: Final = struct.pack("ii", 1, 0)
 """Value of SO_LINGER that makes closing a connection reset it."""
@@ -77,7 +78,7 @@ _UNACKNOWLEDGED_AT: Final = 24
 """Offset of ``tcpi_unacked`` in Linux's ``struct tcp_info``: segments that were sent and not acknowledged."""
 _LAST_ACK_AT: Final = 56
 """Offset of ``tcpi_last_ack_recv``: milliseconds since the last acknowledgement."""
-_number_at: Final = struct.Struct("=I").unpack_from
+_uint32_at: Final = struct.Struct("=I").unpack_from
 
 Address = tuple[int, tuple[Any, ...]]
 """Address family, and the address in that family's form."""
@@ -224,7 +225,7 @@ class TcpTransport(Handler):
 
     def on_ready(self, events: int) -> None:
         state = self._state
-        # Every event of a dialed connection reports it writable as well.
+        # On an outgoing connection, every event also has the writable bit set.
         if (
             events | _OUT == _IN_OUT
             and state == _OPEN
@@ -293,7 +294,7 @@ class TcpTransport(Handler):
         except OSError as error:
             self.end(error)
             return
-        if not _number_at(info, _UNACKNOWLEDGED_AT)[0] or _number_at(info, _LAST_ACK_AT)[0] < silence_ms:
+        if not _uint32_at(info, _UNACKNOWLEDGED_AT)[0] or _uint32_at(info, _LAST_ACK_AT)[0] < silence_ms:
             self._unacked_checks = 0
             return
         self._unacked_checks += 1
@@ -419,7 +420,7 @@ class TcpTransport(Handler):
         if self._sends < 2:
             self._sends += 1
             if self._sends == 2:
-                self._no_delay()
+                self._set_nodelay()
         try:
             sent = _write(self._fd, data)
         except BlockingIOError:
@@ -437,7 +438,7 @@ class TcpTransport(Handler):
         if sent < len(data):
             self._enqueue(memoryview(data)[sent:])
 
-    def _no_delay(self) -> None:
+    def _set_nodelay(self) -> None:
         if self._sock is not None:
             try:
                 self._sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

@@ -98,7 +98,7 @@ class TlsTransport(TransportProtocol):
         self._done: asyncio.Future[None] | None = (
             asyncio.get_running_loop().create_future() if on_handshake_done is None else None
         )
-        """The result for :meth:`handshake`, which may be called later; None once that method has raised."""
+        """The future that :meth:`handshake` awaits; None with ``on_handshake_done``, or after it has raised."""
         self._closing = False
         self._record_bytes_missing = _UNKNOWN
         """Bytes needed to complete the partial record that OpenSSL holds; 0 if it holds none."""
@@ -335,29 +335,29 @@ class TlsTransport(TransportProtocol):
         """
         if self._closing or self._in_handshake:
             return
-        head: list[bytes | bytearray | memoryview] = []
-        room = RECORD_BYTES  # bytes left in the record that is being assembled in `head`
+        record: list[bytes | bytearray | memoryview] = []
+        room = RECORD_BYTES  # bytes left in the record that is being assembled
         try:
             for piece in pieces:
                 size = len(piece)
                 if size < room:
-                    head.append(piece)
+                    record.append(piece)
                     room -= size
                     continue
                 view = memoryview(piece)
                 offset = 0
-                if head:
-                    head.append(view[:room])
-                    self._encrypt(b"".join(head))
-                    head = []
+                if record:
+                    record.append(view[:room])
+                    self._encrypt(b"".join(record))
+                    record = []
                     offset, room = room, RECORD_BYTES
                 while size - offset >= RECORD_BYTES:
                     offset += self._encrypt(view[offset : offset + RECORD_BYTES])
                 if offset < size:
-                    head.append(view[offset:])
+                    record.append(view[offset:])
                     room -= size - offset
-            if head:
-                self._encrypt(b"".join(head))
+            if record:
+                self._encrypt(b"".join(record))
         except ssl.SSLError as error:
             self._fail(error)
             return

@@ -1,7 +1,9 @@
-"""Trusted load balancers in front of a gateway, which report the client (``X-Forwarded-For``, RFC 7239 section 5.2).
+"""Trusted load balancers in front of a gateway, which report the client's address in ``X-Forwarded-For``.
 
 Each proxy appends the address from which it received the request, so only entries appended by a trusted proxy are
 reliable. The list is read from the end, up to the first address that is not a trusted proxy.
+
+Source: RFC 7239, section 5.2.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The resources that all roles of one process share."""
+"""The resources that the roles (sidecar, ingress gateway, terminating gateway) of one process share."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from proxy.telemetry.metrics import Metrics
 
 
 class ProxyContext:
-    """Configuration, I/O resources, telemetry, and the ports and upstreams that roles connect."""
+    """Configuration, I/O resources, telemetry, ports and upstreams."""
 
     def __init__(self, options: SidecarOptions, sockets: SocketStore) -> None:
         """Raises :class:`ProxyError` if the access log cannot be opened."""

@@ -1,4 +1,4 @@
-"""The interface between a running proxy and its roles."""
+"""The interface between a running proxy and its roles: sidecar, ingress gateway and terminating gateway."""
 
 from __future__ import annotations
 

@@ -59,7 +59,7 @@ class TerminatingGatewayRole(Role):
         self._services: dict[str, _ExternalService] = {}
         self._specs: dict[str, ExternalService] = {}
         self._mirroring: dict[str, _ExternalService] = {}
-        """The services that have had a ``request-tests`` entry."""
+        """The services that may have mirrored requests, because they have had a ``request-tests`` entry."""
         self._limiters: dict[str, RequestLimiter] = {}
         self._states: dict[str, ExternalState] = {}
         self._config_errors: dict[str, str] = {}

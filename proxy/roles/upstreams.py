@@ -59,7 +59,7 @@ class Upstreams:
         return upstream
 
     def observe_ingress(self) -> None:
-        """Apply the current taps to the ingress listeners."""
+        """Apply the current ``lictor tap`` subscriptions to the ingress listeners."""
         for upstream in self.by_name.values():
             if isinstance(upstream, IngressUpstream):
                 upstream.router.telemetry.observer = self._telemetry.inbound

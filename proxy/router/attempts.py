@@ -39,7 +39,7 @@ _NONE_TRIED: Final[frozenset[Key]] = frozenset()
 
 
 class Attempts:
-    """The attempts of one request, and its share of the cluster's limits until :meth:`close`."""
+    """The attempts of one request. The request counts against the circuit breaker until :meth:`close`."""
 
     def __init__(self, router: Router, exchange: Exchange) -> None:
         """The router must have admitted the request (:meth:`Router.admit`)."""
@@ -49,7 +49,7 @@ class Attempts:
         self._hash = exchange.hash
         self._idempotent = exchange.idempotent
         self._picker: InstancePicker = route.destination if isinstance(route, PlanRoute) else cluster.balancer
-        self._limit = (route.attempts_max if route is not None else 0) or cluster.options.attempts_max
+        self._attempts_max = (route.attempts_max if route is not None else 0) or cluster.options.attempts_max
         self._timeouts = exchange.timeouts = router.timeouts(route)
         self.instance: Instance | None = None
         """The instance of the current attempt."""
@@ -72,8 +72,8 @@ class Attempts:
         self._reject: Callable[[LocalReply], None] | None = None
         """Set while a new request may displace this one."""
         self._closed = False
-        self._limits: CircuitBreaker = router.limits_of(route)
-        self._limits.in_flight += 1
+        self._breaker: CircuitBreaker = router.limits_of(route)
+        self._breaker.in_flight += 1
 
     # Starting an attempt
 
@@ -82,15 +82,15 @@ class Attempts:
 
         If no slot is free, the request is either :attr:`queued` or rejected with the returned reply.
         """
-        limits = self._limits
-        if self._has_slot or limits.acquire_slot():
+        breaker = self._breaker
+        if self._has_slot or breaker.acquire_slot():
             self._has_slot = True
-        elif limits.make_room() and limits.options.connections_max:
+        elif breaker.make_room() and breaker.options.connections_max:
             self.queued = waiter
-            limits.enqueue(waiter)
+            breaker.enqueue(waiter)
         else:
             return self._router.overflow(
-                f"has {limits.slots_in_use} connections in use and {limits.pending} requests waiting for one",
+                f"has {breaker.slots_in_use} connections in use and {breaker.pending} requests waiting for one",
                 self._route,
             )
         return None
@@ -107,7 +107,7 @@ class Attempts:
         """
         if (self.queued is not None or self._connecting) and self._reject is None:
             self._reject = reject
-            self._limits.displaceable[self] = None
+            self._breaker.displaceable[self] = None
 
     def displace(self) -> None:
         """Reject the request, to make room for another."""
@@ -119,7 +119,7 @@ class Attempts:
     def _forbid_displacement(self) -> None:
         if self._reject is not None:
             self._reject = None
-            del self._limits.displaceable[self]
+            del self._breaker.displaceable[self]
 
     def backoff_s(self) -> float:
         """Return the pause before the next attempt: at least the route's backoff, with exponential jitter."""
@@ -145,7 +145,7 @@ class Attempts:
 
     def _start(self, instance: Instance | None) -> Instance | None:
         if not self.number:
-            self._limits.retries.record_first_attempt()
+            self._breaker.retries.record_first_attempt()
         if instance is not None:
             if self.number:
                 self._cluster.count("lictor_retries_total")
@@ -164,10 +164,10 @@ class Attempts:
 
         If too many requests are pending, return the reply that rejects this one.
         """
-        limits = self._limits
-        if not limits.make_room():
-            return self._router.overflow(f"has {limits.pending} requests waiting for a connection", self._route)
-        limits.pending += 1
+        breaker = self._breaker
+        if not breaker.make_room():
+            return self._router.overflow(f"has {breaker.pending} requests waiting for a connection", self._route)
+        breaker.pending += 1
         self._connecting = True
         return None
 
@@ -182,7 +182,7 @@ class Attempts:
     def _stop_waiting(self) -> None:
         self._connecting = False
         self._forbid_displacement()
-        self._limits.pending -= 1
+        self._breaker.pending -= 1
         dial, self.dial = self.dial, None
         if dial is not None:
             dial.cancel()
@@ -266,7 +266,7 @@ class Attempts:
             self._cluster.report_no_response(self.instance, failure)
 
     def retry_lost(self, failure: str, *, may_repeat_instance: bool) -> LocalReply | None:
-        """Handle the lost connection of a replayable request that is :attr:`repeatable`, or was not sent."""
+        """Handle a lost connection. The request must be fully buffered, and either :attr:`repeatable` or unsent."""
         route = self._route
         repeat = may_repeat_instance or (route is not None and (route.counts_resets or route.retry_resets))
         return self._retry(failure, replayable=True, budget_exempt=False, may_repeat_instance=repeat)
@@ -288,10 +288,10 @@ class Attempts:
 
     def _may_retry(self, replayable: bool) -> bool:
         in_time = self._timeouts is None or self._timeouts.finish_by > monotonic()
-        return replayable and in_time and self._attempts_used < self._limit
+        return replayable and in_time and self._attempts_used < self._attempts_max
 
     def _acquire_retry(self) -> bool:
-        return self._limits.retries.try_acquire(monotonic())
+        return self._breaker.retries.try_acquire(monotonic())
 
     def _fail(self, failure: str, *, may_repeat_instance: bool) -> None:
         """End the current attempt; the next one prefers other instances."""
@@ -305,7 +305,7 @@ class Attempts:
     def _unavailable(self, failure: str) -> LocalReply:
         return self._router.unavailable_reply(failure, self._route, reached=self.was_sent)
 
-    # The end
+    # Cleanup
 
     def _release_instance(self) -> None:
         if self._connecting:
@@ -315,7 +315,7 @@ class Attempts:
             instance.active -= 1
 
     def close(self) -> None:
-        """Release the instance and the request's share of the limits. Idempotent."""
+        """Release the instance, and stop counting the request against the circuit breaker. Idempotent."""
         if self._closed:
             return
         self._closed = True
@@ -323,11 +323,11 @@ class Attempts:
         if backoff is not None:
             backoff.cancel()
         self._release_instance()
-        limits = self._limits
-        limits.in_flight -= 1
+        breaker = self._breaker
+        breaker.in_flight -= 1
         if self.queued is not None:
             self._forbid_displacement()
-            limits.dequeue(self.queued)
+            breaker.dequeue(self.queued)
             self.queued = None
         elif self._has_slot:
-            limits.release_slot()
+            breaker.release_slot()

@@ -1,7 +1,7 @@
 """Forwards requests from the mesh to an external service, through the same kind of router as any other cluster.
 
-Each attempt gets the ``Host`` of its endpoint. If no endpoint can be reached, the request is refused rather than
-given a response, so that the caller's sidecar can try another gateway.
+Each attempt gets the ``Host`` of its endpoint. If no endpoint can be reached, the request's stream is reset
+instead of getting a 503, so that the caller's sidecar can try another gateway.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ class EgressHttp1Connection(RoutedHttp1Connection):
 
     def _connect(self, message: Message) -> None:
         if self._server is not None and is_retiring(self._server.channel):
-            self._drop_server()  # pinned by authentication, and so not checked by the pool
+            self._drop_server()  # a connection pinned by NTLM or similar bypasses the pool's own check
         super()._connect(message)
 
     def _send(self, message: Message, server: UpstreamConnection) -> None:

@@ -29,6 +29,7 @@ class IngressClient(Client):
         """The cache key of the forwarded-headers filter: (authority, client address, scheme)."""
         self.host = b""
         self.forwarding_headers: Headers = NO_HEADERS
+        """With ``host``, the result that the filter has cached for that key."""
 
     @property
     def name(self) -> str:

@@ -64,10 +64,10 @@ class Mirrors:
         """Return the outcomes, by service."""
         return tuple(self._counts.values())
 
-    def count(self, extra: MirrorCounts) -> None:
-        """Add ``extra`` to its service's counters, unless that service is no longer a mirror target."""
-        if (before := self._counts.get(extra.service)) is not None:
-            self._counts[extra.service] = before + extra
+    def count(self, outcome: MirrorCounts) -> None:
+        """Add ``outcome`` to its service's counters, unless that service is no longer a mirror target."""
+        if (before := self._counts.get(outcome.service)) is not None:
+            self._counts[outcome.service] = before + outcome
 
     def send(
         self, request: MirroredRequest, body: bytes | None, status: int, grpc_status: bytes, seconds: float

@@ -1,4 +1,4 @@
-"""The routers, splitters and resolvers of a plan, compiled for requests. Pure.
+"""The routers, splitters and resolvers of a plan (an upstream's discovery chain), compiled for matching. Pure.
 
 Each node is compiled once, when it is first needed, however many routes lead to it.
 """
@@ -43,7 +43,7 @@ class Splitter:
 
     def __init__(self, destinations: list[WeightedDestination]) -> None:
         self.destinations = destinations
-        self._weights = Weights([share.split.weight if share.split is not None else 100.0 for share in destinations])
+        self._weights = Weights([item.split.weight if item.split is not None else 100.0 for item in destinations])
 
     def pick(self, random: Callable[[], float]) -> WeightedDestination:
         """Return the destination for the next call."""
@@ -74,7 +74,7 @@ class CompiledRouter:
         return self._routes[-1]
 
     def match_any(self, spellings: list[DecodedRequest]) -> Route:
-        """Return the first route that any of a request's spellings matches."""
+        """Return the first route that matches any of a request's spellings (its percent-encoded variants)."""
         for position, conditions in enumerate(self._conditions):
             if conditions.matches_any(spellings):
                 return self._routes[position]
@@ -88,25 +88,25 @@ class PlanNodes:
         """``before``: the previous plan's nodes. Unchanged routers keep their compiled expressions."""
         self._plan = plan
         self._balancers = balancers
-        self._shares: dict[str, Splitter] = {}
+        self._splitters: dict[str, Splitter] = {}
         self._destinations: dict[str, Destination] = {}
-        previous = before._rules if before is not None else {}
-        self._rules: dict[str, CompiledRouter] = {
+        previous = before._routers if before is not None else {}
+        self._routers: dict[str, CompiledRouter] = {
             name: item for name, item in previous.items() if item.node == plan.nodes.get(name)
         }
 
-    def rules(self, name: str) -> CompiledRouter | None:
+    def router(self, name: str) -> CompiledRouter | None:
         """Return the compiled router of that name; None if the node is not a router."""
-        rules = self._rules.get(name)
-        if rules is None and name not in self._shares:
+        router = self._routers.get(name)
+        if router is None and name not in self._splitters:
             node = self._plan.nodes.get(name)
             if isinstance(node, RouterNode):
-                rules = self._rules[name] = CompiledRouter(node)
-        return rules
+                router = self._routers[name] = CompiledRouter(node)
+        return router
 
     def splitter(self, name: str) -> Splitter:
         """Return the compiled splitter or resolver of that name."""
-        splitter = self._shares.get(name)
+        splitter = self._splitters.get(name)
         if splitter is None:
             node = self._plan.nodes.get(name)
             if isinstance(node, SplitterNode):
@@ -115,7 +115,7 @@ class PlanNodes:
                 )
             else:
                 splitter = Splitter([WeightedDestination(self._destination(name), None)])
-            self._shares[name] = splitter
+            self._splitters[name] = splitter
         return splitter
 
     def _destination(self, name: str) -> Destination:

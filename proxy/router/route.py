@@ -1,4 +1,4 @@
-"""A route of a plan, compiled: its settings and its destination. Pure.
+"""A compiled route, with its settings and destination, from a plan (an upstream's discovery chain). Pure.
 
 Sources: Consul's service-router, service-splitter and service-resolver; for anything they leave unspecified,
 Envoy's behavior as Consul configures it.
@@ -119,7 +119,7 @@ class PlanRoute(RouteSettings):
         if self.attempts_max:
             self.counts_resets = True
             self.request_edits = (*self.request_edits, _CALLER_RETRIES)
-            self.retry_resets = self.retry_resets or 502 in self.retry_statuses  # a sidecar's reply to a reset
+            self.retry_resets = self.retry_resets or 502 in self.retry_statuses  # sidecars report a reset as 502
         if filters is not None:
             self.cors = CorsPolicy(filters.cors) if filters.cors is not None else None
             self.attempt_timeout_s, self.retry_backoff_s = filters.attempt_timeout_s, filters.retry_backoff_s

@@ -47,7 +47,7 @@ class RouteHistory:
         self._samples_max = SAMPLES_MAX
         self._successful_forwarding: dict[tuple[str, str, bytes], object] = {}
         """The forwarding settings with which requests succeed, by (retired version, current route, first segment)."""
-        self._pairs: dict[tuple[str, str], RouteIndex] = {}
+        self._pair_indexes: dict[tuple[str, str], RouteIndex] = {}
         """An index for each pair of a retired version and a current route, built on demand."""
 
     def record_success(self, service: str, request: RequestView, started: float) -> bool:
@@ -55,7 +55,7 @@ class RouteHistory:
         if (
             self._retired
             and started >= self._changed_at
-            and (rerouting := self._displaced(request, started)) is not None
+            and (rerouting := self._rerouting(request, started)) is not None
         ):
             self._successful_forwarding[rerouting[0]] = rerouting[1]
             if len(self._successful_forwarding) > PATHS_MAX:
@@ -69,7 +69,7 @@ class RouteHistory:
         return self._samples < self._samples_max
 
     def resume_sampling(self) -> None:
-        """Accept another batch of samples."""
+        """Start sampling another batch of successful requests. Called every second."""
         self._samples_max = FAILING_SAMPLES_MAX if self._is_failing else SAMPLES_MAX
         self._samples, self._is_failing = 0, False
 
@@ -78,7 +78,7 @@ class RouteHistory:
         before, self._routes = self._routes, routes
         if not self._successful_paths or not (changed := before.keys() & changed_items(before, routes).keys()):
             return
-        self._changed_at, self._pairs = now, {}
+        self._changed_at, self._pair_indexes = now, {}
         services = {service for service, _ in self._successful_paths}
         for name in sorted(changed):
             if any(backend.service in services for rule in before[name].rules for backend in rule.backends):
@@ -93,13 +93,13 @@ class RouteHistory:
 
     def changed_route_for(self, request: RequestView, now: float) -> str:
         """Return the route whose change explains an application's 4xx response; empty if there is none."""
-        rerouting = self._displaced(request, now) if self._retired else None
+        rerouting = self._rerouting(request, now) if self._retired else None
         if rerouting is None or self._successful_forwarding.get(rerouting[0]) == rerouting[1]:
             return ""
         self._is_failing = True
         return self._retired[rerouting[0][0]][0]
 
-    def _displaced(self, request: RequestView, now: float) -> tuple[tuple[str, str, bytes], object] | None:
+    def _rerouting(self, request: RequestView, now: float) -> tuple[tuple[str, str, bytes], object] | None:
         """If a change altered how a request is forwarded, return its history key and the current forwarding."""
         if (former := self._former_match(request, now)) is None:
             return None
@@ -116,10 +116,10 @@ class RouteHistory:
         name, retired, _ = self._retired[version]
         if name == route or route not in self._routes:
             return name == route
-        if (index := self._pairs.get((version, route))) is None:
-            if len(self._pairs) >= VERSIONS_MAX:
-                self._pairs.clear()
-            index = self._pairs[version, route] = RouteIndex()
+        if (index := self._pair_indexes.get((version, route))) is None:
+            if len(self._pair_indexes) >= VERSIONS_MAX:
+                self._pair_indexes.clear()
+            index = self._pair_indexes[version, route] = RouteIndex()
             index.update({"": retired, route: self._routes[route]})  # the empty name wins a tie
         match = index.find(request)
         return match is not None and not match.route

@@ -27,7 +27,7 @@ _rank: Final = attrgetter("rank")
 
 
 class IndexedMatch:
-    """One match of a rule."""
+    """One entry in the ``Matches`` of an HTTP route's rule. A lower ``rank`` takes precedence."""
 
     def __init__(self, route: str, position: int, rule: GatewayRule, match: Match, weights: Weights) -> None:
         """``weights``: the weights of the rule's backends."""
@@ -212,7 +212,7 @@ class RouteIndex:
         return self._find_at_host(ANY_HOST, request)
 
     def find_any(self, spellings: list[DecodedRequest]) -> IndexedMatch | None:
-        """Return the most specific match of any of a request's spellings."""
+        """Return the most specific match of any of a request's spellings (its percent-encoded variants)."""
         best: IndexedMatch | None = None
         for request in spellings:
             match = self.find(request)

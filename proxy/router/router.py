@@ -1,4 +1,4 @@
-"""The router of one upstream: its routes, and the cluster with its pools and limits behind them."""
+"""The router of one upstream: its routes, cluster, connection pools and circuit breakers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Routing: from a plan to the route of a connection or request. Pure.
+"""Selects the route of a connection or request from a plan, which is an upstream's compiled discovery chain. Pure.
 
 At a gateway a request first matches a rule of the listener's routes, which picks a service. From there it is routed
 as any call to that service is: by its router, its splitter and its resolver.
@@ -58,18 +58,18 @@ class Routing:
         self._nodes = PlanNodes(plan, balancers)
         self._edits = HeaderEdits()
         self._routes: dict[object, PlanRoute] = {}
-        self._only: PlanRoute | None = None
+        self._fixed_route: PlanRoute | None = None
         """The route of every request, if routing depends on neither the request nor a weighted split."""
-        self._start()
+        self._compile()
 
     def update(self, plan: Plan, balancers: Mapping[str, Balancer]) -> None:
         """Apply the current plan. A target that stays in the plan must keep its balancer. Raises ValueError."""
         if plan != self._plan:
             self._plan, self._nodes = plan, PlanNodes(plan, balancers, self._nodes)
-            self._edits, self._routes, self._only = HeaderEdits(), {}, None
+            self._edits, self._routes, self._fixed_route = HeaderEdits(), {}, None
             for name in [name for name in self.counters if name != NO_ROUTE and name not in plan.http_routes]:
                 del self.counters[name]
-            self._start()
+            self._compile()
 
     @property
     def uses_cors(self) -> bool:
@@ -87,8 +87,8 @@ class Routing:
 
     def request(self, view: RequestView) -> PlanRoute:
         """Return the route of a request."""
-        if self._only is not None:
-            return self._only
+        if self._fixed_route is not None:
+            return self._fixed_route
         match = self._index.find(DecodedRequest(view)) if self._plan.http_routes else None
         backend = match.backend(self._random) if match is not None else None
         return self._route_from(self._start_node(backend), view, match, backend)
@@ -107,9 +107,13 @@ class Routing:
         return frozenset([item for filters in self._index.optional_filters.values() for item in filters])
 
     def selects_one_rule(self, view: RequestView) -> bool:
-        """Whether all interpretations of a path select the same rule and router route, within their prefixes."""
+        """Whether an app's path parsing cannot affect routing.
+
+        Every interpretation of the path must select the same gateway rule and service-router route, and stay within
+        the prefixes that they match.
+        """
         request = DecodedRequest(view)
-        if self._only is not None:
+        if self._fixed_route is not None:
             return stays_in_prefix(None, request.path)
         match = self._index.find(request)
         backends: tuple[Backend | None, ...] = match.rule.backends if match is not None else ()
@@ -117,10 +121,10 @@ class Routing:
             if not selects_one_gateway_rule(self._index, request, match):
                 return False
             for backend in backends or (None,):
-                rules = self._nodes.rules(self._start_node(backend))
-                if rules is not None and not rules.unconditional:
+                router = self._nodes.router(self._start_node(backend))
+                if router is not None and not router.unconditional:
                     forwarded = view if match is None else self._as_forwarded(view, match, backend)
-                    if not selects_one_router_rule(rules, forwarded):
+                    if not selects_one_router_rule(router, forwarded):
                         return False
         except TooManyInterpretations:
             return False
@@ -128,7 +132,7 @@ class Routing:
 
     def bypasses_restriction(self, view: RequestView, route: PlanRoute) -> bool:
         """Whether an app could interpret a request as matching a rule with a restriction that ``route`` lacks."""
-        if self._only is not None:
+        if self._fixed_route is not None:
             return False
         try:
             interpretations = other_interpretations(
@@ -188,31 +192,31 @@ class Routing:
             for interpretation in interpretations_as(
                 "HEAD", request, by_headers_or_query=self.matches_headers_or_query
             ):
-                if not self._names_method(interpretation):
+                if not self._has_method_condition(interpretation):
                     return [*methods, "GET"]
         return methods
 
-    def _names_method(self, interpretation: Interpretation) -> bool:
+    def _has_method_condition(self, interpretation: Interpretation) -> bool:
         if (match := self._index.find_any(interpretation)) is not None:
             return bool(match.match.methods)
-        rules = self._nodes.rules(self._plan.start)
-        return rules is not None and bool(rules.match_any(interpretation).match.methods)
+        router = self._nodes.router(self._plan.start)
+        return router is not None and bool(router.match_any(interpretation).match.methods)
 
     def _jwt_for(self, interpretation: Interpretation) -> JwtRequirement | None:
         if (match := self._index.find_any(interpretation)) is not None:
             return self._jwt_of(match)
-        rules = self._nodes.rules(self._plan.start)
-        return rules.match_any(interpretation).jwt if rules is not None else None
+        router = self._nodes.router(self._plan.start)
+        return router.match_any(interpretation).jwt if router is not None else None
 
     def _jwt_of(self, match: IndexedMatch) -> JwtRequirement | None:
         return self._plan.jwt if match.rule.listener_jwt else match.rule.action.jwt
 
-    def _start(self) -> None:
+    def _compile(self) -> None:
         """Index the routes of a gateway, and validate the nodes that follow the start node."""
         plan = self._plan
         self._index.update(plan.http_routes)
-        rules = self._nodes.rules(plan.start)
-        routes = rules.node.routes if rules is not None else ()
+        router = self._nodes.router(plan.start)
+        routes = router.node.routes if router is not None else ()
         for name in [route.next_node for route in routes] or [plan.start]:
             self._nodes.splitter(name)
         self.requires_jwt = self._index.requires_jwt or any(route.jwt is not None for route in routes)
@@ -221,18 +225,18 @@ class Routing:
         self.matches_headers_or_query = self._index.matches_headers_or_query or any(
             route.match.uses_headers_or_query for route in routes
         )
-        self._only = self._only_route()
+        self._fixed_route = self._find_fixed_route()
 
-    def _only_route(self) -> PlanRoute | None:
+    def _find_fixed_route(self) -> PlanRoute | None:
         match = self._index.only_match
         if self._plan.http_routes and (match is None or len(match.rule.backends) > 1):
             return None
         backend = match.backend(self._random) if match is not None else None
         name = self._start_node(backend)
-        rules = self._nodes.rules(name)
-        if rules is not None and not rules.unconditional:
+        router = self._nodes.router(name)
+        if router is not None and not router.unconditional:
             return None
-        rule = rules.node.routes[0] if rules is not None else None
+        rule = router.node.routes[0] if router is not None else None
         destinations = self._nodes.splitter(rule.next_node if rule is not None else name).destinations
         return self._route(match, backend, rule, destinations[0]) if len(destinations) == 1 else None
 
@@ -245,16 +249,16 @@ class Routing:
     ) -> PlanRoute:
         """Return the route starting at a node. At a gateway, ``match`` and ``backend`` selected that node."""
         rule = None
-        if (rules := self._nodes.rules(name)) is not None:
-            if view is not None and match is not None and not rules.unconditional:
+        if (router := self._nodes.router(name)) is not None:
+            if view is not None and match is not None and not router.unconditional:
                 view = self._as_forwarded(view, match, backend)
-            rule = rules.match(view)
+            rule = router.match(view)
             name = rule.next_node
         return self._route(match, backend, rule, self._nodes.splitter(name).pick(self._random))
 
     def _as_forwarded(self, view: RequestView, match: IndexedMatch, backend: Backend | None) -> RequestView:
         """Return a request after the filters of a gateway's rule, as the service's router sees it."""
-        route = self._route(match, backend, None, self._nodes.splitter(self._no_route()).destinations[0])
+        route = self._route(match, backend, None, self._nodes.splitter(self._catch_all_node()).destinations[0])
         headers = view.headers.with_host(route.host_rewrite) if route.host_rewrite else view.headers
         for edit in route.request_edits:
             headers = edit.apply(headers)
@@ -263,28 +267,28 @@ class Routing:
         except BadRequest:
             return view  # on any route, the rewrite filter will reject this request
 
-    def _no_route(self) -> str:
+    def _catch_all_node(self) -> str:
         start = self._plan.nodes[self._plan.start]
         return start.routes[-1].next_node if isinstance(start, RouterNode) else self._plan.start
 
     def _route(
-        self, match: IndexedMatch | None, backend: Backend | None, rule: Route | None, share: WeightedDestination
+        self, match: IndexedMatch | None, backend: Backend | None, rule: Route | None, weighted: WeightedDestination
     ) -> PlanRoute:
-        key = (match, id(backend), id(rule), share)
+        key = (match, id(backend), id(rule), weighted)
         route = self._routes.get(key)
         if route is None:
             if len(self._routes) >= ROUTE_CACHE_SIZE:
                 self._routes.clear()
-            route = self._routes[key] = PlanRoute(share.destination, self._edits)
-            if match is not None or is_listener(share.destination.service):  # excludes a gateway's subrequests
+            route = self._routes[key] = PlanRoute(weighted.destination, self._edits)
+            if match is not None or is_listener(weighted.destination.service):  # excludes a gateway's subrequests
                 route.counters = self.counters.setdefault(NO_ROUTE if match is None else match.route, RouteCounters())
             if match is not None:
                 action = replace(match.rule.action, match=match.match, jwt=self._jwt_of(match))
                 route.add_gateway_rule(action, match.rule.filters, backend)
             if rule is not None and (backend is None or backend.redirect is None):
                 route.add_rule(rule)
-            if share.split is not None:
-                route.add_header_changes(share.split.request_headers, share.split.response_headers)
+            if weighted.split is not None:
+                route.add_header_changes(weighted.split.request_headers, weighted.split.response_headers)
         return route
 
 

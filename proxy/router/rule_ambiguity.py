@@ -27,11 +27,11 @@ def selects_one_gateway_rule(index: RouteIndex, request: DecodedRequest, match: 
     return stays_in_prefix(match.match if match is not None else None, request.path)
 
 
-def selects_one_router_rule(rules: CompiledRouter, view: RequestView) -> bool:
+def selects_one_router_rule(router: CompiledRouter, view: RequestView) -> bool:
     """Whether all interpretations of the path select the same route. Raises ``TooManyInterpretations``."""
-    request, rule = DecodedRequest(view), rules.match(view)
+    request, rule = DecodedRequest(view), router.match(view)
     for interpretation in _interpretations(request):
-        if rules.match_any(interpretation) is not rule:
+        if router.match_any(interpretation) is not rule:
             return False
     return stays_in_prefix(rule.match, request.path)
 

@@ -1,4 +1,4 @@
-"""Requests that a filter makes itself, to a service in its listener's plan.
+"""Requests that a filter makes itself, to a service in its listener's routing plan.
 
 A subrequest skips the filters, but is routed like a client's request: the service's router, load balancing, retries,
 connection pools and intentions all apply to it.
@@ -31,7 +31,7 @@ class SubrequestFailed(ProxyError):
 
 
 class Subrequest:
-    """One request and its buffered response: the channel of an in-memory HTTP/1.1 connection."""
+    """One request and its buffered response. It takes the place of the client's socket on an HTTP/1.1 connection."""
 
     def __init__(self, service: str) -> None:
         self.peer: Channel = NO_PEER

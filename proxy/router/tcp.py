@@ -2,6 +2,9 @@
 
 Until an instance has accepted, the client's data is buffered, so that it can be replayed to the next instance if one
 refuses or is unreachable.
+
+A *call* is one TCP connection from a client. To another Lictor proxy, it is carried as a stream of a multiplexed
+(mux) session, which starts with an OPEN frame that the instance's sidecar accepts or refuses.
 """
 
 from __future__ import annotations
@@ -197,15 +200,16 @@ class TcpCall:
     # Attempts
 
     def _attempt(self, *, budget_exempt: bool = True) -> None:
-        """``budget_exempt``: the last attempt reached no app, so this one does not use the retry budget.
+        """Pick an instance, and start an attempt.
 
-        Hundreds of calls may be waiting for one connection to an instance that goes away.
+        ``budget_exempt``: the last attempt reached no app, so this one does not use the retry budget. Hundreds of
+        calls may be waiting for one connection to an instance that goes away.
         """
         cluster = self._cluster
         now = time.monotonic()
         self._release_instance()
         if self._stream_full:
-            self.stream_flow(full=False)  # the next attempt's stream starts out empty
+            self.set_stream_full(full=False)  # the next attempt's stream starts out empty
         instance = self._picker.pick(now, self._tried, self._hash)
         if instance is None:
             self._fail(
@@ -430,7 +434,7 @@ class TcpCall:
     def resume_reading(self) -> None:
         pass
 
-    def stream_flow(self, *, full: bool) -> None:
+    def set_stream_full(self, *, full: bool) -> None:
         """Pause the app while the stream is full."""
         self._stream_full = full
         if full:
@@ -475,7 +479,7 @@ class _UnacceptedStream:
             call.stream_lost(stream, str(error) if error else "stream was lost")
 
     def pause_reading(self) -> None:
-        self._call.stream_flow(full=True)
+        self._call.set_stream_full(full=True)
 
     def resume_reading(self) -> None:
-        self._call.stream_flow(full=False)
+        self._call.set_stream_full(full=False)

@@ -68,7 +68,7 @@ class IngressHttp1Connection(RoutedHttp1Connection):
             return self._manager.pipeline
         host = self._hosts.select(exchange)
         if host.router is not self._router:
-            self._drop_server()  # a connection pinned by authentication belongs to the previous listener
+            self._drop_server()  # a connection pinned by NTLM or similar belongs to the previous listener
             self._router = host.router
         return host.manager().pipeline
 

@@ -60,7 +60,7 @@ class Drain:
                 log.warning("%d calls were still in flight at the drain timeout", calls)
 
     def _hand_over(self) -> None:
-        """Leave new connections to the next process. Idle ones close later, when no request can be in transit."""
+        """Leave new connections to the next process. Idle connections are closed after :data:`HANDOVER_IDLE_S`."""
         self._context.ports.close()
         self._context.upstreams.retire()
         self._context.tasks.spawn(self._close_idle())

@@ -189,8 +189,8 @@ class Proxy:
         await context.telemetry.flush_spans()
         self._closed.set()
         await context.tasks.close()
-        for calls in self.roles.inbound_handlers():  # after the tasks, one of which may just have connected
-            calls.close()
+        for handler in self.roles.inbound_handlers():  # last, because a task may just have connected to the app
+            handler.close()
         context.telemetry.close_log()
         await asyncio.sleep(0)  # sockets are closed on the loop's next turn
         context.poller.close()
@@ -222,7 +222,7 @@ class Proxy:
         return msgspec.structs.replace(report, error=error, mesh_connections=mesh.connection_count)
 
     def take_demands(self) -> tuple[Demand, ...]:
-        """Return the demand for shared rate limits since the last call."""
+        """Return the request rates since the last call, from which shares of shared rate limits are computed."""
         return self.roles.take_demands(asyncio.get_running_loop().time())
 
     def providers_to_refresh(self) -> tuple[str, ...]:
@@ -236,8 +236,8 @@ class Proxy:
     def tap(self, taps: Sequence[Tap], on_call: OnCall) -> None:
         """Pass the inbound and ingress calls that match one of ``taps`` to ``on_call``, replacing earlier taps."""
         self.context.telemetry.tap(taps, on_call)
-        for calls in self.roles.inbound_handlers():
-            calls.service.observe(self.context.telemetry.inbound)
+        for handler in self.roles.inbound_handlers():
+            handler.service.observe(self.context.telemetry.inbound)
         self.upstreams.observe_ingress()
 
     def reopen_log(self) -> None:

@@ -1,4 +1,4 @@
-"""The roles of one process, and the order in which a configuration change reaches them."""
+"""The roles of one process (sidecar, ingress gateway, terminating gateway), and the order of updating them."""
 
 from __future__ import annotations
 
@@ -50,8 +50,8 @@ class Roles:
 
     def tick(self, now: float, *, sweep: bool) -> None:
         """Run timers, once a second. ``sweep``: also clean up, and retry the ports that could not be opened."""
-        for calls in self._active_inbound_handlers():
-            calls.tick(now)
+        for handler in self._active_inbound_handlers():
+            handler.tick(now)
         for role in self._all:
             role.tick(now, sweep=sweep)
         self._context.upstreams.tick(now, sweep=sweep)
@@ -67,13 +67,13 @@ class Roles:
         return list(chain.from_iterable(role.inbound_handlers() for role in self._all))
 
     def _active_inbound_handlers(self) -> Iterator[InboundCalls]:
-        """Yield the admission control of the app, and of each external service that has been called."""
+        """Yield the inbound handler of the app, and of each external service that has been called."""
         yield from self.sidecar.inbound_handlers()
         yield from filter(attrgetter("was_called"), self.terminating.inbound_handlers())
 
     def inbound_call_count(self) -> int:
         """Return the number of calls from the mesh that are in flight."""
-        return sum(len(calls.live.all) for calls in self._active_inbound_handlers())
+        return sum(len(handler.live.all) for handler in self._active_inbound_handlers())
 
     def live_calls(self) -> int:
         """Return the number of calls in flight, in both directions."""
@@ -83,7 +83,7 @@ class Roles:
         """Return the merged report of all roles."""
         ports = self._context.ports
         inbound_failures = tuple(
-            failure for calls in self._active_inbound_handlers() for failure in calls.service.traffic.failures()
+            failure for handler in self._active_inbound_handlers() for failure in handler.service.traffic.failures()
         )
         own_report = ProxyReport(
             error="; ".join(ports.errors),
@@ -93,7 +93,7 @@ class Roles:
         return merged([own_report, *(role.report() for role in self._all), self._context.upstreams.report()])
 
     def status(self) -> ProxyReport:
-        """Return the errors, mirrors and states of :meth:`report`, without counting external services' calls."""
+        """Return a cheaper form of :meth:`report`, for errors and states. It omits calls to external services."""
         context = self._context
         own_report = ProxyReport(error="; ".join(context.ports.errors))
         role_reports = self.sidecar.report(), self.terminating.status(), self.ingress.report()
@@ -112,8 +112,8 @@ class Roles:
 
     def drain(self) -> None:
         """Admit no more calls from the mesh."""
-        for calls in self.inbound_handlers():
-            calls.drain()
+        for handler in self.inbound_handlers():
+            handler.drain()
         for role in self._all:
             role.drain()
 

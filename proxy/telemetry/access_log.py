@@ -1,7 +1,7 @@
-"""Access log: one line of JSON for each finished call.
+"""Access log: one line of JSON for each finished call (a TCP connection or an HTTP request).
 
-It is off by default, like spans (:mod:`proxy.telemetry.span_export`). Neither may delay a call: lines and spans are
-buffered in bounded queues, and any overflow is dropped and counted.
+It is off by default. Logging must not delay a call, so lines are buffered in a bounded queue, and any overflow is
+dropped and counted.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Where a finished call is reported: the access log, the span exporter and taps."""
+"""Reports each finished connection or request to the access log, the span exporter and ``lictor tap``."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Counts failed calls by reason code, and tracks ongoing streaks of failures. Pure: the time is passed in.
 
-A successful call costs nothing here. The caller passes the running total of its calls, from which the failure rate is
-derived.
+Successful calls are not recorded, so they cost nothing. Instead, each method is given the total number of calls so
+far, from which the failure rate is derived.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class _Streak:
     origin: str
     since: float
     calls_before: int
-    """The running total before the first failure."""
+    """The total number of calls before the first failure."""
     count: int = 0
     last: float = 0.0
     calls_at_last: int = 0

@@ -3,8 +3,8 @@
 Requests are grouped by host, method, first path segment, and whether they have credentials. A group has *regressed*
 if it used to succeed, and its current run of 4xx responses is too long to be chance, given its earlier outcomes.
 
-Clients of a gateway can send anything. There, a 4xx counts only if the identical ``GET`` or ``HEAD`` has succeeded,
-and never if it is the response to one client's expired session or request rate.
+At a gateway, clients can send anything, so a 4xx counts only if the identical ``GET`` or ``HEAD`` has succeeded
+before. A 429, or a 401 to a request with credentials, never counts there, because it concerns only one client.
 
 Pure: the time is passed in.
 """
@@ -22,13 +22,16 @@ SAMPLES_MAX = 50
 """How many successful requests are sampled per tick, unless a group is failing."""
 OUTCOMES = 32
 SUCCESSES_MIN, SUCCESS_SHARE_MIN = 3, 0.25
-"""A group used to succeed if this many of its last `OUTCOMES` requests did, and at least this share of them."""
+"""The minimum number and fraction of successes among its last `OUTCOMES` requests for a group to count as working."""
 CHANCE_MAX = 1e-6
+"""A run of failures is a regression if it is less likely than this, given the group's earlier success rate."""
 RUN_S_MIN = 2.0
+"""A run of failures must last this long to be a regression."""
 IDLE_S = 60.0
 """A run of failures starts over after a pause of this length."""
 
 _Key = tuple[bytes, bytes, bytes, bool]
+"""Host, method, first path segment, and whether the request has credentials."""
 
 
 @dataclass(slots=True)
@@ -36,6 +39,7 @@ class _Group:
     outcomes: int = 0
     """One bit for each request before the current run, set if it succeeded. The lowest is the most recent."""
     size: int = 0
+    """The number of requests in ``outcomes``."""
     run: int = 0
     """The number of failures since the last success."""
     since: float = 0.0
@@ -68,7 +72,7 @@ class RequestHistory:
         self._never_served: dict[tuple[str, _Key], None] = {}
         """Groups that a service has only ever rejected. Successes at another service do not change that."""
         self._succeeded_at: dict[str, float] = {}
-        """By service."""
+        """The time of each service's last successful request."""
         self._samples = 0
 
     def record_success(self, service: str, request: RequestHead, now: float) -> bool:
@@ -93,7 +97,8 @@ class RequestHistory:
     def record_failure(self, service: str, request: RequestHead, status: int, now: float) -> bool:
         """Record a 4xx from the application. Return whether the request's group has regressed.
 
-        A path that is removed from an otherwise working service counts for `REGRESSION_S`.
+        If the service still serves other requests, the path was probably removed on purpose, and its group counts as
+        regressed for only `REGRESSION_S`.
         """
         key = _key(request)
         if (group := self._groups.get(key)) is None or (service, key) in self._never_served:

@@ -1,4 +1,4 @@
-"""The observer behind ``lictor tap``. It is installed only while someone is watching."""
+"""Streams finished connections and requests to ``lictor tap``. It is installed only while that command runs."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class CallTap:
     def __init__(self, taps: Sequence[Tap], on_call: OnCall, own_name: str = "") -> None:
         self._taps, self._on_call, self._own_name = taps, on_call, own_name
         self._clock = LineClock()
-        self._second = self._passed = self._missed = 0
+        self._second = self._reported = self._missed = 0
 
     def observe(self, entry: Entry) -> None:
         """Report a finished call if it matches."""
@@ -61,10 +61,10 @@ class CallTap:
 
     def _report(self, call: TappedCall, second: int) -> None:
         if second != self._second:
-            self._second, self._passed = second, 0
-        if self._passed >= CALLS_PER_S:
+            self._second, self._reported = second, 0
+        if self._reported >= CALLS_PER_S:
             self._missed += 1
             return
-        self._passed += 1
+        self._reported += 1
         missed, self._missed = self._missed, 0
         self._on_call(replace(call, missed=missed) if missed else call)

@@ -164,20 +164,20 @@ class Tracer:
             return RequestTrace(
                 parent.trace_id,
                 parent.parent_id,
-                self._id(8),
+                self._random_id(8),
                 parent.flags & _KNOWN_FLAGS,
                 began_ns=self._clock(),
                 state=state,
                 host=host,
             )
         if self._starts_traces:
-            trace_id = self._id(16)
+            trace_id = self._random_id(16)
             sampled = int(trace_id[-_THRESHOLD_BITS // 4 :], 16) >= self._threshold
             flags = _RANDOM | (SAMPLED if sampled else 0)
-            return RequestTrace(trace_id, "", self._id(8), flags, began_ns=self._clock(), host=host)
+            return RequestTrace(trace_id, "", self._random_id(8), flags, began_ns=self._clock(), host=host)
         return RequestTrace() if parents or states else None
 
-    def _id(self, size: int) -> str:
+    def _random_id(self, size: int) -> str:
         while True:
             id_bytes = self._random(size)
             if any(id_bytes):

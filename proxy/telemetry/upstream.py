@@ -29,7 +29,7 @@ class UpstreamTelemetry:
         self.observer = observer
         self.stats: PairStats = metrics.pair("outbound", "", name)
         self.refusals = LocalRejections()
-        self._connections, self._handshakes = FailureLog(), FailureLog()
+        self._connection_failures, self._handshake_failures = FailureLog(), FailureLog()
         self._abandoned = FailureLog()
         self.responded_count = 0
         """The number of finished TCP connections that got a response."""
@@ -48,7 +48,7 @@ class UpstreamTelemetry:
         """Count and log a client's connection that no instance accepted."""
         self._metrics.count("lictor_refused_total", direction="outbound", reason=cause)
         self._log.warning(f"{cause} {text}", f"upstream {self._name}: closed the app's connection: {text}")
-        self._connections.add(cause, observations.CONNECTION, text, self.stats.total, time.time())
+        self._connection_failures.add(cause, observations.CONNECTION, text, self.stats.total, time.time())
 
     def connection_abandoned(self, service: str, instance: str, seconds: float) -> None:
         """Record that a client sent data, and closed its TCP connection before any response."""
@@ -68,15 +68,17 @@ class UpstreamTelemetry:
     def handshake_failed(self, cause: str, text: str) -> None:
         """Record a failed TLS handshake with an ingress client."""
         if cause not in ("closed", "timeout"):  # typical of a load balancer's TCP health check
-            self._handshakes.add(cause, observations.HANDSHAKE, text, self._handshake_count() + 1, time.time())
+            self._handshake_failures.add(
+                cause, observations.HANDSHAKE, text, self._handshake_count() + 1, time.time()
+            )
 
     @property
     def failed_connections(self) -> int:
         """The number of client connections that no instance accepted."""
-        return self._connections.by_reason.total()
+        return self._connection_failures.by_reason.total()
 
     def _handshake_count(self) -> int:
-        return self.stats.total + self._handshakes.by_reason.total()
+        return self.stats.total + self._handshake_failures.by_reason.total()
 
     def failures(self, requests: FailureLog, request_count: int) -> Iterator[observations.FailureStreak]:
         """Yield the current failures of handshakes, connections and ``requests``."""
@@ -86,8 +88,8 @@ class UpstreamTelemetry:
         labels = (
             (observations.INGRESS, source, "") if is_listener(service) else (observations.OUTBOUND, source, service)
         )
-        yield from self._handshakes.streaks(self._handshake_count(), now, *labels, self._name)
-        yield from self._connections.streaks(self.stats.total, now, *labels, self._name)
+        yield from self._handshake_failures.streaks(self._handshake_count(), now, *labels, self._name)
+        yield from self._connection_failures.streaks(self.stats.total, now, *labels, self._name)
         yield from self._abandoned.streaks(self._finished_count(), now, *labels, self._name)
         yield from requests.streaks(request_count, now, *labels, self._name)
 

@@ -70,7 +70,7 @@ class Reopen(msgspec.Struct, tag="reopen"):
 
 
 class Observe(msgspec.Struct, tag="observe"):
-    """Replace the worker's taps. It sends each matching call as :class:`Observed`."""
+    """Replace the worker's ``lictor tap`` filters. The worker sends each matching call as :class:`Observed`."""
 
     taps: tuple[Tap, ...]
 

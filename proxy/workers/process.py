@@ -42,7 +42,7 @@ class WorkerProcess:
         self.reports: dict[int, asyncio.Future[Report]] = {}
         """Pending report requests, by number."""
         self.demands: tuple[Demand, ...] = ()
-        """Demand for shared rate limits that has not been passed on yet."""
+        """The worker's request rates for shared rate limits, until they are reported to the agent."""
         self.on_call: OnCall = lambda call: None
         """Called with the calls that a tap matches."""
         self.on_unknown_keys: Callable[[Sequence[str]], None] = lambda providers: None

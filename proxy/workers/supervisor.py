@@ -111,7 +111,7 @@ class WorkerGroup:
     def _configure(self, worker: WorkerProcess) -> None:
         """Bring a new worker up to date."""
         worker.link.send(Configure(self._sequence, self._full_config))
-        self._observe(worker)
+        self._attach_observers(worker)
 
     # Configuration
 
@@ -231,9 +231,9 @@ class WorkerGroup:
         """Pass the inbound calls that match one of ``taps`` to ``on_call``, replacing earlier taps."""
         self._taps, self._on_call = tuple(taps), on_call
         for worker in self.pool.workers.values():
-            self._observe(worker)
+            self._attach_observers(worker)
 
-    def _observe(self, worker: WorkerProcess) -> None:
+    def _attach_observers(self, worker: WorkerProcess) -> None:
         worker.on_call, worker.on_unknown_keys = self._on_call, self._note_unknown_keys
         worker.link.send(Observe(self._taps))
 

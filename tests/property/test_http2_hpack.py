@@ -194,7 +194,7 @@ def test_the_encoder_table_stays_within_our_limit_whatever_the_peer_offers() -> 
     assert theirs.header_table_size == TABLE_BYTES
     assert len(ours._fields) <= TABLE_BYTES // 132
     assert len(ours._order) <= 256
-    assert len(ours._seen) <= 64
+    assert len(ours._sent_once) <= 64
 
 
 def test_entries_too_large_for_the_table_are_not_indexed() -> None:
@@ -202,7 +202,7 @@ def test_entries_too_large_for_the_table_are_not_indexed() -> None:
     for n in range(100):
         fields = [(b"x-large", b"%d" % n + b"v" * 30_000), (b"x-limit", b"%3d" % n + b"v" * 1000)]
         assert theirs.decode(ours.encode(fields), raw=True) == fields
-    assert sum(len(name) + len(value) for name, value in ours._seen) <= 64 * TABLE_BYTES // 4
+    assert sum(len(name) + len(value) for name, value in ours._sent_once) <= 64 * TABLE_BYTES // 4
 
 
 def test_constantly_changing_values_evict_nothing() -> None:

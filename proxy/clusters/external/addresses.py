@@ -84,7 +84,8 @@ class HostAddresses:
     def staleness_check(self, connected: ConnectedSocket) -> Callable[[], bool]:
         """Return a function that tells whether DNS no longer lists the address of a new connection.
 
-        Only a later answer counts, because some names resolve differently on every query.
+        The connection is compared only with DNS answers received after it was made, because some names resolve
+        differently on every query.
         """
         answer, address = self.cached, connected.address
         return lambda: self.cached is not answer and address not in self.cached
@@ -95,7 +96,7 @@ class HostAddresses:
         return self._query
 
     async def _look_up(self) -> OSError | None:
-        """Query DNS, and return the error if there is one. Cached addresses are kept only if DNS is unreachable."""
+        """Query DNS, and return the error, if any. If DNS is unreachable, the cached addresses stay in use."""
         ttl_s = 0.0
         try:
             addresses, ttl_s = await resolve_with_ttl(self.host, self.port)

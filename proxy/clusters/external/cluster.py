@@ -81,8 +81,8 @@ class ExternalCluster(Cluster):
         connector, channel = self._connector, ExternalChannel(self._channels)
         try:
             async with asyncio.timeout(self.options.http.dial_timeout_s):
-                instance, origin = await connector.open(channel, first)
-            channel.stale_check = partial(connector.is_stale, origin)
+                instance, settings = await connector.open(channel, first)
+            channel.stale_check = partial(connector.is_stale, settings)
         except TimeoutError:
             connector.status.failed("timed out", monotonic())
             raise ConnectFailed("app-down", "connection timed out") from None

@@ -1,4 +1,4 @@
-"""A call's connection to an external service, until a server has accepted it."""
+"""A connection to an external service that is still being established."""
 
 from __future__ import annotations
 

@@ -108,7 +108,7 @@ class ExternalConnector:
                 await self.tls.context()
             if not self.endpoints.hosts:
                 raise OSError(self.endpoints.unavailable_reason(""))
-            sessions = self._sessions
+            sessions = self._tls_sessions
             dialed = await self._connect_to(pending, None, first)
         except OSError as error:
             self._log.warning("call", f"{self.spec.name} cannot be reached: {error}")
@@ -116,19 +116,19 @@ class ExternalConnector:
         finally:
             pending.release()
         assert dialed.instance is not None
-        origin = ConnectionSettings(
+        settings = ConnectionSettings(
             dialed.instance.key, dialed.host, dialed.host.staleness_check(dialed.connected), sessions
         )
-        return dialed.instance, origin
+        return dialed.instance, settings
 
-    def is_stale(self, origin: ConnectionSettings) -> bool:
+    def is_stale(self, settings: ConnectionSettings) -> bool:
         """Whether a connection's endpoint, address or TLS settings are no longer in use."""
-        if self.endpoints.hosts.get(origin.key) is not origin.host or origin.sessions is not self._sessions:
+        if self.endpoints.hosts.get(settings.key) is not settings.host or settings.sessions is not self._tls_sessions:
             return True
-        return origin.has_moved()
+        return settings.has_moved()
 
     @property
-    def _sessions(self) -> TlsSessions | None:
+    def _tls_sessions(self) -> TlsSessions | None:
         return self.tls.sessions if self.tls is not None else None
 
     async def _connect_to(
@@ -280,4 +280,4 @@ class ConnectionSettings(NamedTuple):
     host: Host
     has_moved: Callable[[], bool]
     sessions: TlsSessions | None
-    """Identifies the TLS context that verified the server."""
+    """The session cache at the time. It is replaced with the TLS context, so it identifies that context."""

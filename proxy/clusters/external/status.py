@@ -59,7 +59,7 @@ class ExternalStatus:
         self.state = replace(self.state, names=names, expires=expires)
 
     def set_config_error(self, error: str) -> None:
-        """Record the outcome of loading the TLS files, and probe with them soon."""
+        """Record the outcome of loading the TLS files, and make the next probe due immediately."""
         self.config_error, self._probe_at = error, 0.0
         self._set_connect_error("")
 

@@ -36,8 +36,10 @@ def file_stamps(tls: ExternalTls) -> tuple[object, ...]:
 
 
 def client_context(tls: ExternalTls, protocols: tuple[str, ...]) -> ssl.SSLContext:
-    """Return the context for connections. Blocks while it reads files, perhaps all system CAs. Raises
-    :class:`TlsConfigError`."""
+    """Return a client context with these settings. Raises :class:`TlsConfigError`.
+
+    It blocks while it reads the certificate files, which may include the system's whole trust store.
+    """
     context = context_without_cas() if tls.ca_file else tls_client_context()
     if tls.ca_file:
         try:

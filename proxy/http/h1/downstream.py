@@ -50,7 +50,7 @@ class Http1Connection(RequestReader):
         If so, its upstream connection is never shared, and the two connections close together.
         """
         self._stalled = False
-        """Whether the response has paused since the client half-closed."""
+        """Whether the client has half-closed, and no response data has arrived since."""
         manager.add(self)
 
     # Hooks for the router

@@ -33,7 +33,7 @@ KINDS: Final = {
     b"proxy-connection": DROP, b"te": DROP, b"http2-settings": DROP, CLIENT_CERT: DROP, b"date": DATE,
     b"authorization": AUTHORIZATION, b"proxy-authorization": AUTHORIZATION,
 }  # fmt: skip
-"""The headers that affect the proxy, or that it does not forward."""
+"""The kind of each header that the proxy interprets or drops. All other headers are PLAIN."""
 _NEVER_HOP_BY_HOP: Final = frozenset(
     (b"host", b"content-length", b"transfer-encoding", b"authorization", b"cookie", b"te", b"close", b"keep-alive")
 )
@@ -179,7 +179,7 @@ def read_request_head(
     if connection and connection not in _COMMON_CONNECTION_OPTIONS:
         head.headers = _without_listed(head.headers, connection)
         if upgrade is not None and b"upgrade" in (word.strip() for word in connection.split(b",")):
-            head.upgrade = upgrade if _may_switch(upgrade) else b""
+            head.upgrade = upgrade if _is_allowed_upgrade(upgrade) else b""
     return head
 
 
@@ -195,7 +195,7 @@ def protocols(upgrade: bytes) -> list[bytes]:
     return [word.strip() for word in upgrade.lower().split(b",")]
 
 
-def _may_switch(upgrade: bytes) -> bool:
+def _is_allowed_upgrade(upgrade: bytes) -> bool:
     """Whether a connection may switch to each of these protocols."""
     for name in protocols(upgrade):
         if not _UPGRADE.fullmatch(name) or name.partition(b"/")[0] in _CARRIES_REQUESTS:

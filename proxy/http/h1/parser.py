@@ -34,7 +34,7 @@ FIELD_BYTES: Final = 128
 _SPLITS_MAX: Final = 64
 """How many possible ends of a chunked body are tried in one read."""
 _CHUNKED_HEAD: Final = b"PUT / HTTP/1.1\r\ntransfer-encoding: chunked\r\n\r\n"
-"""What llhttp gets in place of a scanned head, so that it parses the chunks that follow."""
+"""A placeholder that llhttp gets for a head that the fast path has parsed, so that it parses the chunked body."""
 
 
 class Message:
@@ -91,7 +91,7 @@ class RequestParser:
         """The request's real target, if it was replaced in the rewritten head."""
         self._scanner = HeadScanner(options.head_bytes_max, options.header_count_max)
         self._scanned: Http1Request | None = None
-        """The head that :data:`_CHUNKED_HEAD` stands for."""
+        """The real head, while llhttp parses the placeholder :data:`_CHUNKED_HEAD`."""
         self._bypasses_llhttp = False
         """Whether the body has a known length and follows a scanned head, so that llhttp sees none of it."""
         self._restart()
@@ -103,7 +103,7 @@ class RequestParser:
         self._head_text: bytes | None = b""
         """The bytes received for an incomplete head; None if they are unknown or too long to keep.
 
-        They start with the :attr:`_complete_before` complete requests that arrived together with the head.
+        They may begin with complete requests from the same read; :attr:`_complete_before` is the number of those.
         """
         self._complete_before = 0
         self._url = b""

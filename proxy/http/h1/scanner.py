@@ -4,8 +4,8 @@ A head is *simple* if it is complete, is printable ASCII, has each header exactl
 uses no feature beyond keep-alive and the two kinds of body framing. Nearly all heads are simple.
 
 The scanner rejects nothing. It returns None for a head that is not simple, and llhttp parses that head. For a simple
-head both give the same result, which ``tests/property/test_http_scanner.py`` checks. When it is not compiled, the
-scanner is slower than llhttp, so it returns None for every head.
+head both give the same result, which ``tests/property/test_http_scanner.py`` checks. Unless mypyc has compiled it,
+the scanner is slower than llhttp, so it then returns None for every head.
 """
 
 from __future__ import annotations

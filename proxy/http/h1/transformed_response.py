@@ -23,7 +23,7 @@ class ResponseReceiver(ResponseHandler, Protocol):
 class TransformedResponse:
     """Sits between the upstream and client connections for one response, and frames the transformed body.
 
-    The server is paused while input waits for a later turn of the event loop.
+    At most ``TURN_BYTES`` are transformed per event loop iteration. While more is queued, the server is not read.
     """
 
     def __init__(self, client: ResponseReceiver, transform: BodyTransform) -> None:

@@ -28,7 +28,7 @@ SLICE_BYTES: Final = 64 * 1024
 _JOIN_BYTES: Final = 64 * 1024
 _MALFORMED: Final = "the app's response is malformed"
 _CHUNKED_HEAD: Final = b"HTTP/1.1 200 \r\ntransfer-encoding: chunked\r\n\r\n"
-"""What llhttp gets in place of a scanned head, so that it parses the chunks that follow."""
+"""A placeholder that llhttp gets for a head that the scanner has parsed, so that it parses the chunked body."""
 
 
 def _was_requested(switched: bytes, requested: bytes) -> bool:
@@ -36,7 +36,7 @@ def _was_requested(switched: bytes, requested: bytes) -> bool:
     return set(protocols(switched)) <= set(protocols(requested))
 
 
-def _other_protocol(before: bytes, data: Data) -> str:
+def _wrong_protocol_error(before: bytes, data: Data) -> str:
     """Return an error message if the app's first bytes are TLS or HTTP/2, which is a common misconfiguration."""
     first = (before + bytes(data[:4]))[:4]
     if first[:2] == b"\x15\x03":
@@ -121,7 +121,7 @@ class UpstreamConnection(ChannelProtocol):
         self._linger_timer: asyncio.TimerHandle | None = None
         self._scanner = HeadScanner(options.response_head_bytes_max, options.response_header_count_max)
         self._scanned: Http1Response | None = None
-        """The head that :data:`_CHUNKED_HEAD` stands for."""
+        """The real head, while llhttp parses the placeholder :data:`_CHUNKED_HEAD`."""
         self._body_remaining = 0
         """Bytes left of a body that has a known length and follows a scanned head. llhttp sees none of it."""
         self._parser: HttpResponseParser | None = None
@@ -134,7 +134,8 @@ class UpstreamConnection(ChannelProtocol):
     def begin(self, request: Http1Request, *, keep_client: bool, translated: bool = False) -> None:
         """Expect the response to ``request``. With ``keep_client``, the client connection may stay open after it.
 
-        A ``translated`` response is output as its body only, without framing. An empty piece signals a new head.
+        Set ``translated`` if the handler does its own framing, as for an HTTP/2 client. It then receives only the
+        body, and an empty piece tells it that a new head has been parsed.
         """
         self._translated = translated
         self.trailers = b""
@@ -166,14 +167,14 @@ class UpstreamConnection(ChannelProtocol):
         """End the connection gracefully; a request in flight is aborted."""
         if self.lost:
             return
-        self._close_quietly()
+        self._mark_closed()
         if self.busy:
             self.channel.abort()
         elif self.channel is not NO_PEER:
             self.channel.write_eof()
             self._linger_timer = asyncio.get_running_loop().call_later(self._options.linger_s, self.channel.abort)
 
-    def _close_quietly(self) -> None:
+    def _mark_closed(self) -> None:
         self.lost = True
         self.reusable = False
         self._parser = None
@@ -291,7 +292,7 @@ class UpstreamConnection(ChannelProtocol):
             ):
                 self._head_text = None
                 return self._rewrite(HeadRewriter(is_request=False), text + bytes(data), remaining)
-            problem = self._error or BadResponse(_other_protocol(text or b"", data) or f"{_MALFORMED}: {error}")
+            problem = self._error or BadResponse(_wrong_protocol_error(text or b"", data) or f"{_MALFORMED}: {error}")
         if self._tunnel is not None:
             tunnel, self._tunnel = self._tunnel, None
             if problem is None:
@@ -384,7 +385,7 @@ class UpstreamConnection(ChannelProtocol):
     def _fail(self, error: Exception | None) -> None:
         if self.lost:
             return
-        self._close_quietly()
+        self._mark_closed()
         if error is None and not self.busy:
             self.channel.write_eof()
         else:

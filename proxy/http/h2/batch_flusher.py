@@ -21,7 +21,7 @@ class BatchFlusher(TransportProtocol):
 
     def __init__(self, poller: Poller | None) -> None:
         self._poller = poller
-        self._owners: set[ExchangeOwner] = set()
+        self._connections: set[ExchangeOwner] = set()
         self._buffered = 0
 
     def add(self, owner: ExchangeOwner, size: int) -> None:
@@ -30,14 +30,14 @@ class BatchFlusher(TransportProtocol):
         if poller is None or not poller.in_batch:
             owner.flush()
             return
-        if not self._owners:
+        if not self._connections:
             poller.flush_later(self)
-        self._owners.add(owner)
+        self._connections.add(owner)
         self._buffered += size
         if self._buffered > BUFFERED_BYTES_MAX:
             self.flush()
 
     def flush(self) -> None:
-        owners, self._owners, self._buffered = self._owners, set(), 0
+        owners, self._connections, self._buffered = self._connections, set(), 0
         for owner in owners:
             owner.flush()

@@ -76,7 +76,7 @@ REFUSED_STREAMS_MAX: Final = 1000
 INFORMATIONAL_MAX: Final = 100
 """Informational responses allowed for one request; no flow-control window limits them."""
 _WAKE_UP_PAYLOAD: Final = b"finished"
-"""Payload of PINGs whose acknowledgement is ignored."""
+"""Payload of the PING that wakes up curl after an upload. Its acknowledgement is ignored."""
 
 
 class Http2Core(FrameSender):
@@ -244,7 +244,7 @@ class Http2Core(FrameSender):
         events.append(DataReceived(stream_id, data, flow_bytes, end=end))
 
     def _reset_closed_stream(self, stream_id: int, events: list[Event]) -> None:
-        """Reset a stream that received frames after its end, unless they crossed our own reset (section 5.1)."""
+        """Reset a stream that received frames after its end, unless we have already reset it (section 5.1)."""
         if stream_id in self._streams:
             events.append(StreamReset(stream_id, ErrorCodes.STREAM_CLOSED, "a frame on a half-closed stream"))
         elif self._resets.by_us(stream_id):

@@ -42,8 +42,8 @@ log = logging.getLogger("lictor.proxy.http")
 GOAWAY_RETRIES_MAX: Final = 8
 """How many times a request may be sent to a server that responds with GOAWAY.
 
-A server that closes its connections after a few requests rejects everything in flight at that moment, so under load
-some requests hit several such closes.
+Some servers close each connection after a few requests, and reject everything in flight at that moment. Under load,
+that can happen to the same request several times.
 """
 
 
@@ -66,7 +66,7 @@ class Http2Connection(StreamRelay):
         super().__init__(manager, client, endpoint)
         self._guard = FloodGuard(options, self.now)
         self._windows_grew = False
-        """The connection's window or the initial window changed, so all streams try to send after the batch."""
+        """Whether a window that affects all streams has changed, so that each tries to send after this batch."""
         self._draining = False
         """The client was asked to open no more streams; the connection closes when its last stream ends."""
         self._drain_acknowledged = False

@@ -1,4 +1,4 @@
-"""An HTTP/2 endpoint: a core on a channel, with the channel's backpressure."""
+"""One end of an HTTP/2 connection: runs the I/O-free :class:`Http2Core` on a channel, and handles backpressure."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def _ignore_writable(endpoint: Http2Endpoint) -> None:
 
 
 class Http2Endpoint(StreamPeer):
-    """The peer of a channel that speaks HTTP/2.
+    """Reads and writes HTTP/2 on a channel (a socket or a multiplexed stream), as that channel's ``peer``.
 
     Its callbacks report received events, the end of the connection, and the end of backpressure.
     """

@@ -1,4 +1,7 @@
-"""An exchange on HTTP/2 streams, and the interfaces of its two sides. Data moves at the pace of its receiver."""
+"""An exchange (one request and its response) on HTTP/2 streams, and the interfaces of its client and server sides.
+
+Data is forwarded only as fast as its receiver's flow control allows.
+"""
 
 from __future__ import annotations
 
@@ -183,7 +186,7 @@ class StreamExchange(Exchange):
             self.replay.rewind(self.to_server)
 
     def admit_trailers(self, trailers: FieldList) -> FieldList | None:
-        """Return the request's trailers that the filters allow, if any, and count them as waiting."""
+        """Return the request's trailers that the filters allow, if any, and add their size to ``waiting_bytes``."""
         fields = self.pipeline.request_trailers(self, trailers.fields)
         if not fields:
             return None

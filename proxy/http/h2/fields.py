@@ -23,12 +23,12 @@ Compiled code would copy a ``Field``, which is slow and loses the never-indexed 
 FIELD_BYTES: Final = 32
 """Overhead of a field in addition to its bytes (RFC 9113, section 6.5.2; RFC 7541, section 4.1)."""
 UNKNOWN: Final = -1
-"""Stands for a length that is not declared or not computed yet."""
+"""Marks a length that is not declared or not computed yet."""
 _TAB: Final = 0x09
 _LENGTH_DIGITS_MAX: Final = 18
 _GRPC: Final = b"application/grpc"
 
-# Kinds of regular fields. Those before DROPPED are forwarded in responses.
+# Kinds of regular fields. Kinds with a lower number than DROPPED are forwarded in responses.
 PLAIN: Final = 0
 CONTENT_TYPE: Final = 1
 CONTENT_LENGTH: Final = 2
@@ -67,12 +67,12 @@ class _NeverIndexed(NamedTuple):
 
 
 def never_indexed(name: bytes, value: bytes) -> Pair:
-    """Return a field that must never enter a table (RFC 7541, section 6.2.3). It is forwarded with this flag."""
+    """Return a field that HPACK must never index (RFC 7541, section 6.2.3). It is forwarded with this flag."""
     return _NeverIndexed(name, value)
 
 
 def is_never_indexed(field: object) -> bool:
-    """Whether a field must never enter a table."""
+    """Whether HPACK must never index a field."""
     return type(field) is not tuple
 
 

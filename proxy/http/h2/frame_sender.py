@@ -24,8 +24,8 @@ from proxy.http.h2.frames import (
     WINDOW_UPDATE,
     frame,
     frame_header,
-    number,
     setting,
+    uint32,
 )
 from proxy.http.h2.hpack import Encoder
 from proxy.http.h2.streams import WINDOW_MAX, Resets, Stream, Window
@@ -208,7 +208,7 @@ class FrameSender:
     def _send_reset(self, stream_id: int, code: int) -> None:
         self._streams.pop(stream_id, None)
         self._resets.add(stream_id, by_us=True)
-        self._frame(RST_STREAM, 0, stream_id, number(code))
+        self._frame(RST_STREAM, 0, stream_id, uint32(code))
 
     def _frame(self, kind: int, flags: int, stream_id: int, payload: bytes) -> None:
         size = len(payload)
@@ -217,7 +217,7 @@ class FrameSender:
             self._out.append(payload)
 
     def _update_window(self, stream_id: int, size: int) -> None:
-        self._frame(WINDOW_UPDATE, 0, stream_id, number(size))
+        self._frame(WINDOW_UPDATE, 0, stream_id, uint32(size))
 
     def _end_sent(self, stream: Stream) -> None:
         stream.end_sent = True

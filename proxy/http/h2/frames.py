@@ -16,6 +16,7 @@ STREAM_ID_MAX: Final = (1 << 31) - 1
 FRAME_BYTES_MAX: Final = 16 * 1024
 """Longest payload that we accept, which is the smallest limit allowed (section 4.2)."""
 
+# Frame types.
 DATA: Final = 0
 HEADERS: Final = 1
 PRIORITY: Final = 2
@@ -27,12 +28,14 @@ GOAWAY: Final = 7
 WINDOW_UPDATE: Final = 8
 CONTINUATION: Final = 9
 
+# Frame flags.
 END_STREAM: Final = 0x01
 ACK: Final = 0x01
 END_HEADERS: Final = 0x04
 PADDED: Final = 0x08
 PRIORITIZED: Final = 0x20
 
+# Identifiers of settings (section 6.5.2).
 TABLE_SIZE: Final = 1
 ENABLE_PUSH: Final = 2
 STREAMS_MAX: Final = 3
@@ -41,6 +44,7 @@ FRAME_SIZE: Final = 5
 LIST_SIZE: Final = 6
 CONNECT_PROTOCOL: Final = 8
 FRAME_SIZE_MAX: Final = (1 << 24) - 1
+"""The largest valid value of SETTINGS_MAX_FRAME_SIZE."""
 
 _pack_setting: Final = struct.Struct(">HL").pack
 _pack_u32: Final = struct.Struct(">L").pack
@@ -76,7 +80,7 @@ def setting(code: int, value: int) -> bytes:
     return encoded
 
 
-def number(value: int) -> bytes:
+def uint32(value: int) -> bytes:
     """Encode a 32-bit error code or window increment."""
     encoded: bytes = _pack_u32(value)
     return encoded

@@ -85,8 +85,8 @@ class Decoder:
     def read(self, block: bytes) -> FieldList:
         """Return the field list of a complete header block. Raises :class:`Http2Error`.
 
-        The gRPC messages of a connection have few distinct heads. Identical blocks share a list, unless they refer to
-        the dynamic table and the table has changed.
+        gRPC calls on a connection mostly repeat the same headers. Identical blocks therefore share one cached list,
+        unless they refer to the dynamic table and the table has changed.
         """
         cached = self._lists.get(block) if self._lists else None
         if cached is not None and (cached.table_version < 0 or cached.table_version == self._version):
@@ -287,8 +287,8 @@ for _field in STATIC_TABLE:
     _STATIC_NAMES.setdefault(_field[0], len(_STATIC_FIELDS))
 _SENSITIVE: Final = frozenset((b"authorization", b"proxy-authorization"))
 _SENSITIVE_COOKIE_BYTES: Final = 20
-"""The value of a shorter cookie could be guessed from its compressed size."""
-_SEEN_MAX: Final = 64
+"""Shorter cookies are never indexed, because their value could be guessed from the compressed size."""
+_SENT_ONCE_MAX: Final = 64
 
 
 class Encoder:
@@ -315,7 +315,7 @@ class Encoder:
         self._smallest_size = TABLE_BYTES
         """The smallest size limit since the last block."""
         self._resized = False
-        self._seen: dict[Pair, bool] = {}
+        self._sent_once: dict[Pair, bool] = {}
         """Fields sent recently that are in no table."""
         self._blocks: dict[FieldList, bytes] = {}
         """Cached header blocks of recent field lists, valid until the table changes."""
@@ -376,15 +376,15 @@ class Encoder:
             _write_integer(out, index, 0x0F, 0x10)
         elif len(name) + len(value) + FIELD_BYTES > self._size_max // 4:
             _write_integer(out, index, 0x0F, 0x00)  # too large for the table and for the recent fields
-        elif field in self._seen:
+        elif field in self._sent_once:
             _write_integer(out, index, 0x3F, 0x40)
-            del self._seen[field]
+            del self._sent_once[field]
             self._add((name, value))
         else:
             _write_integer(out, index, 0x0F, 0x00)
-            if len(self._seen) >= _SEEN_MAX:
-                self._seen.clear()
-            self._seen[field] = True
+            if len(self._sent_once) >= _SENT_ONCE_MAX:
+                self._sent_once.clear()
+            self._sent_once[field] = True
             self._is_repeatable = False
         if index == 0:
             _write_integer(out, len(name), 0x7F, 0x00)

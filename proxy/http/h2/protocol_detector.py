@@ -32,7 +32,7 @@ class ProtocolDetector:
         channel.peer = self
 
     def write(self, data: Data) -> None:
-        """Buffer the next bytes, or forward them if the caller still has this object as its peer."""
+        """Buffer the next bytes. Once the version is known, forward them to the codec instead."""
         if self._decided:
             self.peer.peer.write(data)
             return

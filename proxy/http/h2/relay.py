@@ -1,4 +1,4 @@
-"""Relays the exchanges of one HTTP/2 client: bodies, responses, local replies, timeouts and memory accounting.
+"""Relays the exchanges (requests and their responses) of one HTTP/2 client, within timeouts and a memory budget.
 
 Received bytes are acknowledged to their sender only once they have been forwarded, so an exchange holds at most one
 flow-control window in each direction.
@@ -303,9 +303,8 @@ class StreamRelay(ExchangeOwner):
 
     def server_reset(self, exchange: StreamExchange, code: ErrorCodes | int) -> None:
         if exchange.response_received:
-            exchange.request_forwarded = (
-                True  # the rest of the request is not wanted; the response goes to the client
-            )
+            # The server does not want the rest of the request, but its response still goes to the client.
+            exchange.request_forwarded = True
             return
         self._record_abort(exchange)
         self._endpoint.reset(exchange.client_stream_id, code)

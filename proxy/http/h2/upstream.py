@@ -72,7 +72,7 @@ class Http2UpstreamConnection(Upstream):
         self._stream_refused = False
         """The server refused a stream, so no new stream is opened until an existing one ends."""
         self._windows_grew = False
-        """The connection's window or the initial window changed: after the batch, every exchange tries to send."""
+        """Whether a window that affects all streams has changed, so that each tries to send after this batch."""
         self._streams_before_settings = streams_before_settings
         self._on_end = on_end
         self._on_settings = on_settings

@@ -21,7 +21,7 @@ CONNECTION_GROWTH_BYTES_MAX: Final = 8 * 1024 * 1024
 
 
 class WindowGrowth:
-    """The bytes by which the windows of one connection's streams have grown."""
+    """Grows the stream windows of one connection, and tracks by how much."""
 
     def __init__(self, core: Http2Core, memory: MemoryBudget, round_trip_s: float) -> None:
         self._core = core

@@ -13,7 +13,7 @@ import time
 import weakref
 
 from proxy.net.event_loop import SidecarLoop
-from proxy.net.poller import BATCHES
+from proxy.net.poller import BATCHES_MAX
 from proxy.net.protocol import TransportProtocol
 from tests.unit.proxy.net.support_event_loop import (
     PROMPT_S,
@@ -142,15 +142,15 @@ async def test_a_busy_data_plane_does_not_starve_timers_descriptors_or_threads(p
     pair.told = again
     pair.poller.mark_readable(pair)
     assert await loop.sock_recv(ours, 100) == b"there"
-    assert 5 <= batches < BATCHES / 4
+    assert 5 <= batches < BATCHES_MAX / 4
     batches = 5
     while batches == 5:  # noqa: ASYNC110 - the sleep is what is tested
         await asyncio.sleep(0.01)  # of which each batch takes a part
-    assert 5 < batches < BATCHES / 4
+    assert 5 < batches < BATCHES_MAX / 4
     batches = 5
     loop.call_later(LONG_S, lambda: None)
     assert await asyncio.to_thread(lambda: 7) == 7
-    assert 5 <= batches < BATCHES / 4
+    assert 5 <= batches < BATCHES_MAX / 4
     busy = False
     ours.close()
     theirs.close()
@@ -183,7 +183,7 @@ async def test_cancelled_timers_are_forgotten_while_the_data_plane_is_busy(pair:
         timer = loop.call_later(LONG_S, lambda: None)
         timer.cancel()
         timers.append(weakref.ref(timer))
-        if len(timers) < 20 * BATCHES:
+        if len(timers) < 20 * BATCHES_MAX:
             pair.poller.mark_readable(pair)
         else:
             done.set()
@@ -191,7 +191,7 @@ async def test_cancelled_timers_are_forgotten_while_the_data_plane_is_busy(pair:
     pair.told = again
     pair.poller.mark_readable(pair)
     await done.wait()
-    assert sum(timer() is not None for timer in timers) < 4 * BATCHES
+    assert sum(timer() is not None for timer in timers) < 4 * BATCHES_MAX
 
 
 @on_own_loop
