@@ -141,7 +141,7 @@ class LocalAgent:
         await self.views.close()
 
     def reload(self, node: NodeConfig) -> None:
-        """Change settings while the agent runs."""
+        """Apply reloaded settings."""
         options = self.options
         options.address, options.zone, options.meta = node.advertise_address, node.zone, node.meta
         options.external_checks = node.external_checks

@@ -38,7 +38,8 @@ class _Port:
 
 
 async def probe_apps(addresses: Sequence[tuple[str, int]]) -> tuple[ProbeResult, ...]:
-    """Return a result for each host and port. Those not listening in this network namespace have no cause."""
+    """Return a result for each host and port. Addresses not listening in this network namespace are reported as
+    fine."""
     ports = await asyncio.to_thread(_ports, addresses)
     stopped = await asyncio.to_thread(_stopped_processes) if ports else {}
     texts = {
@@ -89,7 +90,7 @@ def _rows(table: str) -> Iterator[list[str]]:
 
 
 def _stopped_processes() -> dict[str, int]:
-    """Return, by the inode of each of their sockets, the stopped processes whose files this user may list."""
+    """Map socket inodes to the PIDs of stopped processes. Skips processes that this user cannot inspect."""
     owners: dict[str, int] = {}
     for process in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):  # it has exited, or belongs to another user

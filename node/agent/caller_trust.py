@@ -1,7 +1,7 @@
 """Which callers a sidecar can trust with claim headers and ``X-Forwarded-For``.
 
-The servers compile this from all gateways and routes, and an agent's sidecars share one view of the result. The view
-is the agent's own, so it does not depend on what a sidecar's ACL token may read.
+The servers compile this from all gateways and routes, and an agent's sidecars share one view of the result. The agent
+reads that view itself, so it does not depend on a sidecar's ACL token.
 """
 
 from __future__ import annotations

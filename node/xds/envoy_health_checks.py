@@ -77,7 +77,7 @@ class HealthChecks:
                 connection.end_hold()
 
     def acknowledged(self, envoy: str) -> set[str]:
-        """Return the instances that Envoy checked again after a failure, which shows it closed their connections."""
+        """Return the instances that Envoy has rechecked after a failure, and so has disconnected from."""
         return set(self._acknowledged.get(envoy, ()))
 
     def expect(self, envoy: str, labels: Collection[str]) -> None:

@@ -6,7 +6,7 @@ RBAC reads metadata that earlier filters store, but Envoy updates each filter, a
   The previous ones are removed only after the previous chain has drained, because Envoy responds with 500 while a
   filter has no configuration.
 - Otherwise the earlier filters first get the union of their old and new configurations. RBAC is updated next, and
-  then they get the new configuration alone. That includes a replaced configuration that is needed again, because
+  then they get the new configuration alone. The same applies when a replaced configuration is needed again, because
   its previous chain may still be serving.
 """
 
@@ -56,7 +56,7 @@ class FilterUpdates:
     def retained(self, subscribed: Iterable[str], now: float) -> Collection[str]:
         """Return the replaced configurations that must not be removed yet.
 
-        Those of a service without a filter chain are removed at once, because it has lost all access.
+        If a service no longer has a filter chain, it has lost all access, so its configurations are removed at once.
         """
         services = {types.service_of(name) for name in self._latest}
         replaced = [name for name in subscribed if name not in self._latest and types.service_of(name) in services]

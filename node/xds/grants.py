@@ -35,7 +35,8 @@ def _single(rule: EnvoyConfig) -> Grant:
 
 NOTHING, EVERYTHING = Grant([], frozenset()), _single(ANY)
 _in_use: WeakValueDictionary[tuple[tuple[Permission, ...], JwtRequirement | None], Grant] = WeakValueDictionary()
-"""A grant stays here while some Envoy's configuration has it, so a change compiles only the sources that changed."""
+"""A grant stays cached while any Envoy's configuration uses it, so a change compiles only the sources that
+changed."""
 
 
 def grant_of(permissions: tuple[Permission, ...], jwt: JwtRequirement | None) -> Grant:

@@ -126,7 +126,7 @@ def header_key(provider: str) -> str:
 
 
 def has_valid_jwt(required: JwtRequirement) -> EnvoyConfig:
-    """Return the permission for requests whose JWT meets the requirement."""
+    """Return the RBAC permission that matches requests whose JWT meets the requirement."""
     verified = [_metadata_is([header_key(ref.name), "alg"], PRESENT) for ref in required.providers]
     alternatives = [
         all_of([item, *_claim_rules(ref)]) for item, ref in zip(verified, required.providers, strict=True)

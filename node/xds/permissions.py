@@ -91,7 +91,7 @@ def _methods(permission: Permission) -> set[str]:
 
 
 def _unambiguous_method(methods: set[str]) -> EnvoyConfig:
-    """Return the condition that a request does not specify a method in a form that apps accept but the rules miss.
+    """Return the condition that rejects method spellings which apps accept but the rules would not match.
 
     CGI-like apps read ``_`` and ``.`` in a header name as ``-``, and some frameworks ignore the case of the method.
     """
@@ -109,7 +109,7 @@ def other_spellings(name: str) -> list[str]:
 
 
 def _head_as_get(permissions: tuple[Permission, ...]) -> list[EnvoyConfig]:
-    """Return the condition, if one is needed, that a HEAD request has the JWT that it would need as a GET request.
+    """Return the condition, if needed, that makes HEAD requests meet the JWT requirements of GET.
 
     Most apps run their GET handler for HEAD. A request is exempt if the permission that allows it names HEAD.
     """
@@ -171,7 +171,7 @@ def _first_match(steps: list[_Step]) -> list[EnvoyConfig]:
 
 
 def _excluded(steps: list[_Step]) -> list[EnvoyConfig]:
-    """Return the condition, if any, that no denying step matches. An alternative that they share is listed once."""
+    """Return the condition, if any, that no denying step matches. Shared alternatives are deduplicated."""
     denials = [all_of(step.conditions) for step in steps if not step.allows]
     alternatives = {
         id(rule): rule for denial in denials for rule in denial.get("or_rules", {"rules": [denial]})["rules"]

@@ -1,7 +1,7 @@
 """Tracks the resources that one Envoy has rejected (NACKed), and fails closed if they revoke access. Pure.
 
 An Envoy that rejects a resource keeps the previous version, with all the access that it granted. This module
-therefore remembers the permissions behind each accepted resource that admits callers. If Envoy rejects an update that
+therefore remembers what each accepted resource permits. If Envoy rejects an update that
 revokes access, it is sent a filter that denies the affected callers, or its mesh listener is removed.
 """
 
@@ -50,7 +50,8 @@ class Rejections:
         self.count = 0
         """How many resources Envoy has rejected."""
         self.resumed_access: CallerAccess | None = None
-        """The permissions behind the resources that Envoy kept from an earlier stream; None if they are unknown."""
+        """The permissions granted by the resources that Envoy kept from an earlier stream; None if they are
+        unknown."""
         self._unacknowledged: dict[Key, dict[str, _SentResource]] = {}
         """By type and nonce: resources that are awaiting an ACK or NACK."""
         self._accepted: dict[Key, _SentResource] = {}

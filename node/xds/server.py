@@ -229,7 +229,7 @@ class XdsServer:
         return messages.LogResponse()
 
     async def _authorized_calls(self, identifier: Any, context: Any) -> EnvoyCalls:
-        """Return the counts that a log stream adds to, if its sender is authorized for the sidecar."""
+        """Authorize a log stream, and return the call counts of its sidecar."""
         calls = self._calls.get(identifier.node.id)
         if calls is None:
             await _abort(context, grpc.StatusCode.NOT_FOUND, "no Envoy is connected for this sidecar")
@@ -295,7 +295,7 @@ class _Stream:
         token_rejected: TokenRejected | None = None,
         on_unapplied: Callable[[str], None] = lambda text: None,
     ) -> None:
-        """``on_unapplied`` is called with the configuration that Envoy rejects, initially and on each change."""
+        """``on_unapplied`` is called with a summary of the unapplied configuration, initially and on each change."""
         self._first, self._requests, self._context, self._feed = first, requests, context, feed
         self._deregistered = deregistered
         self._token_rejected = token_rejected

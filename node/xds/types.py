@@ -14,7 +14,7 @@ class SharedRules(list[EnvoyConfig]):
 
     digest = ""
     encoded: bytes | None = None
-    """A ``Policy`` with only these permissions, once it has been needed."""
+    """An encoded ``Policy`` with only these permissions; set on first use."""
 
 
 _PREFIX = "type.googleapis.com/"
@@ -82,28 +82,28 @@ DENIED: EnvoyConfig = {
 }
 """The filter that matches 403 responses."""
 ANY: EnvoyConfig = {"any": True}
-"""The permission for every request."""
+"""The RBAC permission that matches every request."""
 
 
 def all_of(rules: list[EnvoyConfig]) -> EnvoyConfig:
-    """Return the permission for requests that all of these allow."""
+    """Return an RBAC permission that matches if all of these do."""
     if not rules:
         return ANY
     return rules[0] if len(rules) == 1 else {"and_rules": {"rules": rules}}
 
 
 def any_of(rules: list[EnvoyConfig]) -> EnvoyConfig:
-    """Return the permission for requests that one of these allows."""
+    """Return an RBAC permission that matches if any of these does."""
     return rules[0] if len(rules) == 1 else {"or_rules": {"rules": rules}}
 
 
 def negated(rule: EnvoyConfig) -> EnvoyConfig:
-    """Return the permission for requests that this one does not allow."""
+    """Return an RBAC permission that matches if this one does not."""
     return {"not_rule": rule}
 
 
 def in_metadata(filter: str, path: Sequence[str], value: EnvoyConfig) -> EnvoyConfig:
-    """Return the permission for requests in whose metadata a filter has stored a matching value."""
+    """Return an RBAC permission that matches a value in a filter's dynamic metadata."""
     return {"sourced_metadata": {"metadata_matcher": metadata_matcher(filter, path, value)}}
 
 

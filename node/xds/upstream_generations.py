@@ -44,8 +44,8 @@ class UpstreamGenerations:
     def __init__(self) -> None:
         self.generations: dict[str, int] = {}
         self.untracked: set[str] = set()
-        """Upstreams with calls that no health check would close: those that predate a cluster change, or that go to
-        an instance that has left the cluster.
+        """Upstreams with connections that a failed health check would not close, because they predate a cluster
+        change or go to an instance that has left the cluster.
         """
         self._revocations: dict[str, Revocations] = {}
         self._digests: dict[str, str] = {}

@@ -168,7 +168,7 @@ class WithdrawnEndpoints:
     def remove_finished(self, acknowledged: set[str], now: float) -> tuple[bool, set[str]]:
         """Remove the withdrawn instances whose calls have ended or whose timeout has passed.
 
-        Returns whether there were any, and the upstreams that may still have calls in flight to one.
+        Returns whether any were removed, and the upstreams whose removal timed out and may still have open calls.
         """
         removed_any, timed_out = False, set()
         for name, cluster, key in list(self._entries()):

@@ -40,7 +40,7 @@ class SidecarFile(msgspec.Struct, frozen=True):
     gateway: str = ""
     """The gateway kind; empty for a sidecar."""
     views: frozenset[str] = frozenset()
-    """Ids of the views that its last complete configuration was built from."""
+    """IDs of the views that its last complete configuration was built from."""
 
 
 @dataclass(slots=True)
