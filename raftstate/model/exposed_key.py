@@ -13,6 +13,6 @@ class ExposedKey(Wire, frozen=True):
     kind: str
     """The kind of the configuration entry, or `INTENTION`."""
     name: str
-    """The name of the entry, or the ID of the intention."""
+    """The name of the entry, or the ID of the intention. Queries add the intention's source and destination."""
     public_keys: tuple[str, ...] = ()
     """Fingerprints of the entry's certificates that match the key."""

@@ -29,8 +29,15 @@ def list_all(store: Store) -> ReadResult:
         record = store.kv.rows[key]
         exposed = msgspec.json.decode(record.value or b"", type=ExposedKey)
         if exposed.public_keys or _modify_index(store, exposed) == record.modify_index:
-            exposed_keys.append(exposed)
+            exposed_keys.append(_with_display_name(store, exposed))
     return store.result(exposed_keys, ("config-all",), ("intentions",))
+
+
+def _with_display_name(store: Store, exposed: ExposedKey) -> ExposedKey:
+    row = store.intentions.by_id.get(exposed.name) if exposed.kind == INTENTION else None
+    if row is None:
+        return exposed
+    return msgspec.structs.replace(exposed, name=f"{row.source_name} => {row.destination_name} ({row.id})")
 
 
 def _modify_index(store: Store, exposed: ExposedKey) -> int:

@@ -136,6 +136,7 @@ async def test_keys_in_other_fields_are_repaired_too() -> None:
     assert pair.secret not in str((store.config_entries.rows, store.intentions.rows))
     assert HMAC.encode() not in state.snapshot()
     assert len(await state.advice()) == 3
+    assert any("intention 'a => b (id)'" in text for text in await state.advice())
     await state.write(c.SetConfigEntry("service-defaults", "web", {}))
     assert len(await state.advice()) == 2
 
