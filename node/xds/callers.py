@@ -163,7 +163,7 @@ class FilterChains:
         ``instances`` holds the known instances by service. ``services`` lists all services, for wildcard intentions.
         """
         before, self._access = self._access, access
-        if before is not None:
+        if before is not None and before is not access:
             self._drain(chain for chain in self._chains if access.revokes_from(before, chain))
         self._drain_changed_since_resume()
         wanted = self._callers_with_chains(access, instances, services)

@@ -1,9 +1,9 @@
 """Small filter updates that deny a removed caller before Envoy loads a large one. Pure.
 
 The default filter chain accepts any caller, so its RBAC filter has the permissions of all of them. Envoy needs
-seconds to load thousands of permissions, and applies no later update meanwhile. When a service loses all access, two
-temporary configurations are therefore sent first: its own chain denies all requests, and the default chain closes its
-new connections.
+seconds to load thousands of sources or permissions, and applies no later update meanwhile. When a service loses all
+access, two temporary configurations are therefore sent before the rest is even compiled: its own chain denies all
+calls, and the default chain closes its new connections.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from node.xds.rejections import deny_all
 from node.xds.snapshot import Snapshot
 from node.xds.types import ANY, EnvoyConfig
 
-QUICK_PERMISSIONS_MAX = 500
-"""Envoy loads this many permissions in about 0.1 s, so no early denial is needed up to this size."""
+QUICK_RULES_MAX = 500
+"""Envoy loads this many sources and permissions in about 0.1 s, so they need no early denial."""
 
 
 class EarlyDenials:
@@ -25,25 +25,28 @@ class EarlyDenials:
 
     def __init__(self) -> None:
         self._own_filters: dict[str, dict[str, EnvoyConfig]] = {}
-        """By service: the HTTP RBAC filters of its chains, denying everything."""
+        """By service: the RBAC filters of its chains, denying everything."""
 
     def record(
         self, before: CallerAccess, now: CallerAccess, snapshot: Snapshot, filters: Mapping[str, EnvoyConfig]
     ) -> None:
         """Record a change of access. ``filters`` are the filter configurations from before the change."""
         self._own_filters = {service: own for service, own in self._own_filters.items() if not now.admits(service)}
-        if sum(len(intention.permissions) for intention in snapshot.intentions) <= QUICK_PERMISSIONS_MAX:
+        if sum(len(intention.permissions) or 1 for intention in snapshot.intentions) <= QUICK_RULES_MAX:
             return
         removed = set(now.services_removed_since(before))
         self._own_filters |= {service: {} for service in removed}
         for name, config in filters.items():
-            if types.service_of(name) in removed and config["typed_config"]["@type"] == types.HTTP_RBAC_TYPE:
+            if types.service_of(name) in removed and name.startswith((types.HTTP_RBAC, types.NETWORK_RBAC)):
                 self._own_filters[types.service_of(name)][name] = deny_all(config)
 
-    def take(self, snapshot: Snapshot) -> dict[str, EnvoyConfig]:
-        """Return the temporary filter configurations by name, and forget the services."""
-        own_filters, self._own_filters = self._own_filters, {}
-        if not own_filters:
+    def clear(self) -> None:
+        """Forget the services, because the regular filters are being sent."""
+        self._own_filters = {}
+
+    def filters(self, snapshot: Snapshot) -> dict[str, EnvoyConfig]:
+        """Return the temporary filter configurations by name."""
+        if not (own_filters := self._own_filters):
             return {}
         principals = [rbac.principal((service, ""), snapshot) for service in sorted(own_filters)]
         policies = rbac.revoked(snapshot) | {"removed": {"permissions": [ANY], "principals": principals}}

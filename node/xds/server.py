@@ -12,6 +12,7 @@ import functools
 import ipaddress
 import logging
 import time
+from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, NoReturn
 
@@ -309,6 +310,8 @@ class _Stream:
         """The latest call in the compiler thread."""
         self._sending: asyncio.Future[None] | None = None
         """The message that gRPC is sending."""
+        self._outbox: deque[Any] = deque()
+        self._send_lock = asyncio.Lock()
 
     def wake(self) -> None:
         """Wake the writer, because the known callers or the acknowledged endpoint removals have changed."""
@@ -370,6 +373,15 @@ class _Stream:
         self._sending = asyncio.ensure_future(self._context.write(response))
         await asyncio.shield(self._sending)
 
+    async def _send_in_order(self, responses: list[Any]) -> None:
+        """Send responses, after those from earlier calls."""
+        if not responses:
+            return
+        self._outbox += responses
+        async with self._send_lock:
+            while self._outbox:
+                await self._send(self._outbox.popleft())
+
     async def _until_rejected(self, token_rejected: TokenRejected) -> None:
         log.warning("Envoy of %s gets no more configuration: %s", self._first.node.id, await token_rejected())
 
@@ -390,7 +402,9 @@ class _Stream:
     async def _apply_updates(self) -> None:
         async for update in self._feed.updates():
             async with self._session_lock:
-                changed = await self._compile(self._session.update, update)
+                if changed := await self._compile(self._session.receive, update):
+                    await self._send_in_order(self._session.early_denials())
+                    changed = await self._compile(self._session.compile)
             if changed or update.mode is not None or update.limits is not None or update.tests:
                 self._wake.set()
 
@@ -408,8 +422,7 @@ class _Stream:
                     await self._compile(self._session.update_callers, *callers)
                 responses = self._session.responses()
                 deadline = self._session.next_deadline
-            for response in responses:
-                await self._send(response)
+            await self._send_in_order(responses)
             self._report()
 
 

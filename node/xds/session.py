@@ -35,8 +35,8 @@ STATE_SEPARATOR = "|"
 class Session:
     """The resources that one Envoy has, and those that it should have.
 
-    :meth:`request`, :meth:`update` and :meth:`update_callers` compile and encode resources. They use nothing that
-    belongs to the event loop, so they can be called in another thread, one at a time.
+    :meth:`request`, :meth:`receive`, :meth:`compile` and :meth:`update_callers` do the expensive work. They use
+    nothing that belongs to the event loop, so they can be called in another thread, one at a time.
     """
 
     def __init__(
@@ -69,6 +69,8 @@ class Session:
         self._rejections = Rejections(sidecar_id)
         self._filter_updates = FilterUpdates()
         self._early_denials = EarlyDenials()
+        self._denied_early = False
+        """Whether early denials were sent, which the regular filters have yet to replace."""
         self._encoded = EncodedResources()
         self._withdrawals_changed = False
         """Whether the health checks have yet to be told which instances are withdrawn."""
@@ -128,7 +130,7 @@ class Session:
                 self._chains.resume(state)
             elif state:
                 self._generations.resume(name, state)
-        self._compile()
+        self.compile()
 
     @property
     def reports_denials(self) -> bool:
@@ -157,10 +159,21 @@ class Session:
 
     def update(self, update: SidecarUpdate) -> bool:
         """Apply a configuration update. Return whether there may be something to send."""
+        return self.receive(update) and self.compile()
+
+    def receive(self, update: SidecarUpdate) -> bool:
+        """Do the first, quick part of :meth:`update`, after which :meth:`early_denials` can be sent.
+
+        Returns whether anything changed. If so, :meth:`compile` must be called before any other method.
+        """
         if not self._builder.apply(update):
             return False
-        self._compile()
-        return bool(self._resources)
+        snapshot = self._snapshot = self._builder.snapshot()
+        if snapshot is not None:
+            previous, self._access = self._access, CallerAccess(snapshot.enforced())
+            if previous is not None:
+                self._early_denials.record(previous, self._access, snapshot, self._resources[types.EXTENSION])
+        return True
 
     def callers_unchanged(self, instances: Mapping[str, Sequence[str]], services: Sequence[str]) -> bool:
         """Whether :meth:`update_callers` would change nothing."""
@@ -174,21 +187,18 @@ class Session:
         if self.callers_unchanged(instances, services):
             return False
         self._instances, self._services = instances, services
-        self._compile()
-        return bool(self._resources)
+        return self.compile()
 
     @property
     def callers(self) -> tuple[list[str], bool]:
         """Services that intentions allow by name, and whether others are allowed too."""
         return self._callers
 
-    def _compile(self) -> None:
-        snapshot = self._snapshot = self._builder.snapshot()
-        if snapshot is None:
-            return
-        previous, self._access = self._access, CallerAccess(snapshot.enforced())
-        if previous is not None:
-            self._early_denials.record(previous, self._access, snapshot, self._resources[types.EXTENSION])
+    def compile(self) -> bool:
+        """Compile and encode the resources. Return whether there may be something to send."""
+        snapshot = self._snapshot
+        if snapshot is None or self._access is None:
+            return False
         self._callers = self._access.services(), self._access.allows_unnamed
         self._chains.update(self._access, self._instances, self._services)
         if self._chains.access_unchanged:
@@ -206,6 +216,7 @@ class Session:
         self._compare_initial_versions()
         self._encoded.replace(self._resources, self._versions)
         self._withdrawals_changed = True
+        return True
 
     def _compare_initial_versions(self) -> None:
         """Compare the versions that Envoy has from an earlier stream with the current ones."""
@@ -294,7 +305,13 @@ class Session:
     def responses(self) -> list[Any]:
         """Return the ``DeltaDiscoveryResponse`` messages to send now, in order."""
         self.publish_withdrawals()
-        responses = self._deny_early() + self._responses()
+        responses = self.early_denials()
+        self._early_denials.clear()
+        if self._denied_early:
+            self._denied_early = False
+            versions = self._versions[types.EXTENSION]
+            versions[types.REVOKED_RBAC] = versions.pop(types.REVOKED_RBAC)  # restore it after the large filter
+        responses += self._responses()
         if self._filter_updates.mark_sent():
             self._build_resources()
             responses += self._responses()
@@ -303,9 +320,9 @@ class Session:
             responses += self._responses()
         return responses
 
-    def _deny_early(self) -> list[Any]:
+    def early_denials(self) -> list[Any]:
         """Return the responses that push temporary deny filters (:mod:`node.xds.early_denials`) before the rest."""
-        if self._snapshot is None or not (filters := self._early_denials.take(self._snapshot)):
+        if self._snapshot is None or not (filters := self._early_denials.filters(self._snapshot)):
             return []
         url = types.EXTENSION
         regular, versions = self._resources[url], self._versions[url]
@@ -316,7 +333,7 @@ class Session:
             url, self._versions[url], hold=others, keep=self._subscriber.subscribed(url), removing=False
         )
         responses = [] if push is None else self._responses_for(push)
-        versions[types.REVOKED_RBAC] = versions.pop(types.REVOKED_RBAC)  # restore it last, after the large filter
+        self._denied_early = True
         self._resources[url], self._versions[url] = regular, versions
         return responses
 

@@ -107,6 +107,23 @@ def test_a_caller_that_regains_access_before_anything_is_sent_is_not_denied() ->
     assert {response.type_url for response in envoy.session.responses()} <= {types.LISTENER}
 
 
+def test_callers_removed_from_many_plain_sources_are_denied_before_anything_is_compiled(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    intentions = tuple(Intention(f"s{number:03}", "backend", action="allow") for number in range(600))
+    session = connected(*intentions).session
+    compiled = calls_of(monkeypatch, rbac, "access")
+    for removed in (1, 2):
+        assert session.receive(SidecarUpdate(version=1 + removed, intentions=intentions[removed:]))
+        sent = {row.name: row.resource.value for item in session.early_denials() for row in item.resources}
+        assert len(compiled) == removed - 1
+        assert sent.keys() == {types.REVOKED_RBAC, f"{types.HTTP_RBAC}:s00{removed - 1}"}
+        assert sent[types.REVOKED_RBAC].count(b"/svc/") == removed, "an earlier denial stays in effect"
+        session.compile()
+    filters = [row.name for item in session.responses() for row in item.resources if item.type_url == types.EXTENSION]
+    assert filters.index(types.REVOKED_RBAC) > filters.index(types.HTTP_RBAC)
+
+
 class Feed:
     active_rule_names, mode = "", ENFORCE
 
