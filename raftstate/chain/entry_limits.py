@@ -59,7 +59,7 @@ def limits_of(kind: str) -> tuple[Limit, ...]:
     if kind not in KINDS:
         return ()
     names = Limit("characters in a service name", 512, lambda entry: _longest(KINDS[kind].references(entry)))
-    return (*_COMMON_LIMITS, names, *_BY_KIND.get(kind, ()), _REGEXES)
+    return (*_COMMON_LIMITS, names, *_BY_KIND.get(kind, ()), _REGEX_COUNT, _REGEXES)
 
 
 def intention_entry(intention: Intention) -> Entry:
@@ -163,8 +163,12 @@ def _route_copies(entry: Entry) -> int:
     )
 
 
+def _distinct_services(kind: str) -> Callable[[Entry], int]:
+    return lambda entry: len(set(KINDS[kind].references(entry)))
+
+
 def _hosts_by_services(entry: Entry) -> int:
-    return len(_values_at(entry, "Hostnames")) * len(set(KINDS["http-route"].references(entry)))
+    return len(_values_at(entry, "Hostnames")) * _distinct_services("http-route")(entry)
 
 
 def _client_cas(entry: Entry) -> int:
@@ -229,20 +233,28 @@ _REGEXES = Limit(
     _regex_instructions,
     "use fewer or simpler expressions; counted repetitions such as {1000} are the largest",
 )
+_REGEX_COUNT = Limit(
+    "regular expressions", 1024, lambda entry: len(list(_patterns(entry))), "use exact or prefix matches"
+)
+_LISTENERS = Limit("Listeners", 128, _count("Listeners"), "use more gateways")
 _PARENTS = Limit("Parents", 512, _count("Parents"), SPLIT_ADVICE)
 _BY_KIND: Mapping[str, tuple[Limit, ...]] = {
     "http-route": (
         _PARENTS,
         Limit("Hostnames", 10_000, _count("Hostnames"), "use wildcards, or " + SPLIT_ADVICE),
         Limit("Parents x (Hostnames + objects in Rules)", 200_000, _route_copies, SPLIT_ADVICE),
+        Limit("distinct services", 512, _distinct_services("http-route"), SPLIT_ADVICE),
         Limit("Hostnames times services", 1_000_000, _hosts_by_services, SPLIT_ADVICE),
     ),
     "tcp-route": (_PARENTS,),
     "api-gateway": (
+        _LISTENERS,
         Limit("certificates", 10_000, _count("Listeners", "TLS", "Certificates"), "use more gateways"),
         Limit("bytes in ClientValidation x certificates", 16_384 * KIB, _client_cas, "trust fewer CAs"),
     ),
     "ingress-gateway": (
+        _LISTENERS,
+        Limit("distinct services", 1024, _distinct_services("ingress-gateway"), "use more gateways"),
         Limit("Hosts", 10_000, _count("Listeners", "Services", "Hosts"), "use wildcards, or more gateways"),
         Limit("characters in the Hosts of listeners with TLS", 64 * KIB, _certificate_host_chars, "use wildcards"),
         Limit("bytes in the settings of the service '*'", 16 * KIB, _wildcard_bytes("Listeners", "Services")),
@@ -252,9 +264,13 @@ _BY_KIND: Mapping[str, tuple[Limit, ...]] = {
     ),
     "inline-certificate": (Limit("bytes", 256 * KIB, _bytes, "include only the certificate's own chain"),),
     "proxy-defaults": (Limit("bytes in Config", 128 * KIB, lambda entry: _bytes(entry.get("Config"))),),
+    "service-defaults": (
+        Limit("Overrides", 1000, _count("UpstreamConfig", "Overrides"), "use UpstreamConfig.Defaults"),
+    ),
     "service-resolver": (Limit("characters in the filters of Subsets", FILTER_CHARS_MAX, _filter_chars),),
     "service-intentions": (
-        Limit("Sources", 5_000, _count("Sources"), "use the source '*' for the most common action"),
+        Limit("Sources", 1000, _count("Sources"), "use the source '*' for the most common action"),
+        Limit("Permissions of all sources", 2000, _count("Sources", "Permissions"), "use fewer, broader permissions"),
         Limit("bytes of Meta and JWT, counted for each source and permission", 2048 * KIB, _repeated_bytes),
         Limit("JWT providers and claims, counted for each source and permission", 25_000, _repeated_claims),
     ),

@@ -144,6 +144,9 @@ SHAPES: dict[str, dict[str, Shape]] = {
             9900,
             lambda n: [HTTP, gateway(), route(Rules=[{**rules(1, n)[0], "Filters": {"Headers": [headers(4000)]}}])],
         ),
+        "distinct services": Shape(
+            64, lambda n: [HTTP, gateway(), route(Rules=rules(n, 1, lambda k: [f"s{k}-{j}" for j in range(8)]))]
+        ),
         "parents times rules": Shape(97, lambda n: [HTTP, gateway(), route(Parents=[PARENT] * n, Rules=rules(512))]),
         "listeners times rules": Shape(95, lambda n: [HTTP, gateway(n), route(Rules=rules(512))]),
         "rules times splits": Shape(
@@ -160,10 +163,10 @@ SHAPES: dict[str, dict[str, Shape]] = {
         "parents": Shape(
             512,
             lambda n: [
-                gateway(512, Protocol="tcp"),
+                gateway(128, Protocol="tcp"),
                 entry(
                     "tcp-route",
-                    Parents=[{**PARENT, "SectionName": f"l{k}"} for k in range(n)],
+                    Parents=[{**PARENT, "SectionName": f"l{k % 128}"} for k in range(n)],
                     Services=[{"Name": "web"}],
                 ),
             ],
@@ -171,6 +174,7 @@ SHAPES: dict[str, dict[str, Shape]] = {
     },
     "api-gateway": {
         "certificates": Shape(10_000, lambda n: [HTTP, route(Rules=rules(512)), gateway(TLS=_certificates(n))]),
+        "listeners": Shape(128, lambda n: [HTTP, route(Rules=rules(1)), gateway(n)]),
         "rules times claims": Shape(
             512,
             lambda n: [HTTP, *(route(f"r{k}", Rules=rules(512)) for k in range(4)), gateway(Default={"JWT": jwt(n)})],
@@ -235,11 +239,15 @@ SHAPES: dict[str, dict[str, Shape]] = {
         ),
     },
     "service-intentions": {
-        "sources": Shape(5000, lambda n: intentions(n, _ALLOW)),
-        "denials times permissions": Shape(77, lambda n: intentions(n, {"Permissions": permissions(128)})),
-        "sources times permissions": Shape(950, lambda n: intentions(n, {"Permissions": permissions(10)})),
+        "sources": Shape(1000, lambda n: intentions(n, _ALLOW)),
+        "denials times permissions": Shape(15, lambda n: intentions(n, {"Permissions": permissions(128)})),
+        "sources times permissions": Shape(200, lambda n: intentions(n, {"Permissions": permissions(10)})),
         "sources times metadata": Shape(
             1000, lambda n: intentions(n, _ALLOW, Meta={f"k{k}": "v" * 400 for k in range(5)})
+        ),
+        "short regular expressions": Shape(
+            512,
+            lambda n: intentions(n, {"Permissions": [{**_ALLOW, "HTTP": {"PathRegex": f"/{k}.+"}} for k in "ab"]}),
         ),
         "sources times claims": Shape(48, lambda n: intentions(n, _ALLOW, JWT=jwt(512))),
         "regular expressions": Shape(
@@ -248,7 +256,7 @@ SHAPES: dict[str, dict[str, Shape]] = {
     },
     "service-defaults": {
         "overrides": Shape(
-            19_000,
+            1000,
             lambda n: [entry("service-defaults", UpstreamConfig={"Overrides": [{"Name": one} for one in _many(n)]})],
         ),
     },
