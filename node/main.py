@@ -164,6 +164,8 @@ class NodeProcess:
         _set_reported_options(
             services.agent.options, config, self._consul.agent if self._consul is not None else None
         )
+        if not node.is_server:
+            client.backend.subscriptions.on_exhausted = services.agent.on_subscriptions_exhausted
         self._cleanups.append(services.stop)
         await services.start()
         self._services = services

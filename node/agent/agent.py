@@ -183,6 +183,11 @@ class LocalAgent:
         elif check_id in self.local.checks:
             self.local.drop_check(check_id)
 
+    def on_subscriptions_exhausted(self, problem: str) -> None:
+        """Report that the server rejects subscriptions, and give up unused ones. An empty text means recovery."""
+        self.views.keep_idle(not problem)
+        self.set_node_warning("subscriptions", problem)
+
     def _new_feed(self, sidecar: ServiceDefinition) -> SidecarFeed:
         proxy = sidecar.proxy
         assert proxy is not None, "a sidecar's registration has a Proxy"

@@ -14,6 +14,8 @@ import msgspec
 from node.agent.departures import Departures
 from node.agent.listed_instances import endpoints_in, instances_by_key, registered_protocol
 from node.agent.views import View, ViewSet
+from node.backend import ViewEvent
+from raftstate.chain.listener_name import is_listener
 from raftstate.model.filter import BadFilter
 from raftstate.model.keyed_changes import changed_items, with_items
 from raftstate.model.plan import Target
@@ -141,7 +143,11 @@ class PlanInstances:
 
     def _acquire(self, service: str) -> None:
         if service not in self._views:
-            view = self._view_set.acquire("health.connect", {"service": service})
+            if is_listener(service):  # a synthetic service, which never has instances
+                view = View("health.connect", {"service": service})
+                view.apply(ViewEvent(0, True, {}))
+            else:
+                view = self._view_set.acquire("health.connect", {"service": service})
             self._views[service] = view, view.listen(partial(self._stale.add, service))
         self._stale.add(service)
 

@@ -127,6 +127,7 @@ class SidecarFeed:
         self._suspended = asyncio.Event()
         self._takes_over = False
         self._version = 0
+        self._updated_at = time.monotonic()
         self._config_version = 0
         """Version of the last update that changed the configuration."""
         self._sent: dict[str, Any] = {}
@@ -363,7 +364,9 @@ class SidecarFeed:
                     delay_s = min(delay_s, self.watch.every_s)  # reports arrive with the acknowledgements
                     if any(limit.shared for limit in self.limits):
                         delay_s = min(delay_s, DEMAND_REPORT_INTERVAL_S)
-                if not await wait_for_event(self._wake, delay_s) and not self._closed:
+                # Count from the last update: changes that send nothing must not postpone the heartbeat.
+                delay_s -= time.monotonic() - self._updated_at
+                if (delay_s <= 0 or not await wait_for_event(self._wake, delay_s)) and not self._closed:
                     yield self._update({})
             if not self._is_registered:
                 yield self._update({"registered": False, "token_error": self.token_error or None})
@@ -380,6 +383,7 @@ class SidecarFeed:
 
     def _update(self, sections: dict[str, Any]) -> SidecarUpdate:
         self._version += 1
+        self._updated_at = time.monotonic()
         if sections.keys() - {"watch", "probes", "shares"}:
             self._config_version = self._version
         return SidecarUpdate(version=self._version, **sections)

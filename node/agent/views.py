@@ -139,6 +139,7 @@ class Views:
         self._backend, self._idle_s = backend, idle_s
         self._views: dict[str, tuple[View, asyncio.Task[Any]]] = {}
         self._expiry: dict[str, asyncio.TimerHandle] = {}
+        self._keeps_idle = True
         self._tasks = Tasks("agent views")
 
     def __len__(self) -> int:
@@ -167,7 +168,15 @@ class Views:
         key = canonical(view.name, view.params)
         existing = self._views.get(key)
         if view.refcount == 0 and existing is not None and existing[0] is view:
-            self._expiry[key] = asyncio.get_running_loop().call_later(self._idle_s, self._expire, key)
+            idle_s = self._idle_s if self._keeps_idle else 0.0
+            self._expiry[key] = asyncio.get_running_loop().call_later(idle_s, self._expire, key)
+
+    def keep_idle(self, keep: bool) -> None:
+        """Set whether unused views are kept for a while. If not, they end now, which frees their subscriptions."""
+        self._keeps_idle = keep
+        for key, timer in () if keep else tuple(self._expiry.items()):
+            timer.cancel()
+            self._expire(key)
 
     @asynccontextmanager
     async def acquired(

@@ -29,6 +29,7 @@ from node.backend import (
 )
 from node.client.query_cache import CachedQuery, QueryCache
 from node.client.server_link import ServerLink
+from node.client.subscriptions import Subscriptions
 from node.errors import BadRequest, Busy, NodeError, NoLeader, Refused, Stopped, TimedOut, UnknownOutcome, Unreachable
 from node.levels import check_leader, level_error, needed_by_encoded
 from node.mesh.reports import PROBE, REPORT
@@ -76,6 +77,8 @@ QUORUM_LOST_AFTER_S = 3.0
 """If no server has known a leader for this long, the quorum is assumed to be lost."""
 RETRY_S_MIN, RETRY_S_MAX = 0.02, 0.25
 BUSY_ATTEMPTS_MAX = 4
+UNPACED_QUERIES = frozenset({"connect.revocations", "connect.roots", "intentions.match"})
+"""Subscriptions that revoke access. After a reconnect they do not wait for the others."""
 
 
 class RpcBackend:
@@ -88,6 +91,7 @@ class RpcBackend:
         self._faults = faults
         self._seen_index = 0
         self.cache = QueryCache(self._query_stale)
+        self.subscriptions = Subscriptions()
 
     def at(self, datacenter: str) -> Backend:
         """See Backend.at."""
@@ -278,8 +282,11 @@ class RpcBackend:
         rows: Rows | None = None
         index = failures = 0
         while True:
+            rejection: Busy | None = None
             try:
                 connection = await self.link.connection(3600.0)
+                if name not in UNPACED_QUERIES:
+                    await self.subscriptions.take_turn(connection)
                 body = encode(
                     SubscribeRequest(name, dict(params or {}), index, "" if self.link.sends_tokens() else None)
                 )
@@ -294,14 +301,23 @@ class RpcBackend:
                             yield delta
             except BadRequest:
                 raise
+            except Busy as error:
+                rejection = error
             except (NodeError, msgspec.ValidationError) as error:
                 log.debug("rpc: stream of %s broke: %s", name, error)
+            finally:
+                if rejection is None:
+                    self.subscriptions.ended()
+            if rejection is not None:
+                await self.subscriptions.wait_for_room(rejection)
+                continue
             failures += 1
             backoff_s = min(RETRY_S_MAX, RETRY_S_MIN * 2 ** min(failures, 5))
             await asyncio.sleep(backoff_s * random.uniform(0.2, 1.0))
 
     async def close(self) -> None:
         """Stop all cached queries."""
+        await self.subscriptions.close()
         await self.cache.close()
         if self._remote is not None:
             await self._remote.close()

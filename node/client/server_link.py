@@ -65,7 +65,7 @@ class ServerLink:
         self._foreign_server = ""
         """The most recently dialled server that belongs to another cluster."""
         self._failures: list[str] = []
-        """Each server's error from the last round of dialling."""
+        """Why there is no connection: each server's last dialling error, or why the last one ended."""
         self._context, self._datacenter, self._liveness = context, datacenter, liveness
         self._node_id = node_id
         self._blocked = blocked
@@ -147,6 +147,7 @@ class ServerLink:
         if connection is self._connection and not connection.closed:
             log.info("rpc: leaving server %s: %s", connection.peer.node, reason)
             self._avoid = connection.peer.node
+            self._failures = [f"left server {connection.peer.node}: {reason}"]
             connection.abort()
 
     def move(self, connection: ClientConnection, reason: str) -> None:
@@ -190,6 +191,7 @@ class ServerLink:
                 await asyncio.sleep(ceiling * random.uniform(0.5, 1.0))
                 continue
             failures = 0
+            self._failures = [f"lost the connection to server {connection.peer.node}"]
             self._lost.clear()
             self._connection = connection
             self._connected.set()

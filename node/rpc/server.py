@@ -23,6 +23,7 @@ from node.rpc.frames import (
     Request,
     Response,
 )
+from node.rpc.subscription_queue import SubscriptionQueue
 from node.tasks import Tasks
 from node.tls.contexts import Peer
 from raftstate.loop_load import LOOP
@@ -34,6 +35,8 @@ UPLOAD_BYTES_HIGH, UPLOAD_BYTES_LOW = 8 * 1024 * 1024, 2 * 1024 * 1024
 """Watermarks for an upload's buffer: reading pauses above the first and resumes below the second."""
 CHUNK_OVERHEAD_BYTES = 128
 FAILURE_TEXT_MAX = 4096
+SUBSCRIPTIONS_FACTOR = 4
+"""A connection may have this many times more subscriptions than calls, and as many again that are essential."""
 
 _REQUESTS = counter(
     "lictor_rpc_requests_total", "RPC requests to this server, by method.", "method", consul="consul.rpc.request"
@@ -172,6 +175,8 @@ class Methods:
         self.streaming: dict[str, Streaming] = {}
         self.feeding: dict[str, Feeding] = {}
         self.direct: dict[str, Direct] = {}
+        self.is_essential: dict[str, Callable[[bytes], bool]] = {}
+        self.subscription_queue = SubscriptionQueue()
 
     def add(self, name: str, method: Unary) -> None:
         """Add a unary method."""
@@ -185,9 +190,12 @@ class Methods:
         """Add the version of a unary method that needs no task."""
         self.direct[name] = method
 
-    def add_feed(self, name: str, method: Feeding) -> None:
-        """Add the version of a streaming method that needs no task."""
-        self.feeding[name] = method
+    def add_feed(self, name: str, method: Feeding, is_essential: Callable[[bytes], bool] = lambda _: False) -> None:
+        """Add the version of a streaming method that needs no task. Its calls count as subscriptions.
+
+        ``is_essential`` tells from a request's body whether it may use the reserved subscriptions.
+        """
+        self.feeding[name], self.is_essential[name] = method, is_essential
 
     def add_stream(self, name: str, method: Streaming) -> None:
         """Add a streaming method."""
@@ -215,10 +223,18 @@ class ServerConnection(FrameConnection):
         self._feeds: dict[int, Feed] = {}
         self._direct: set[int] = set()
         """Calls without a task that have no response yet."""
+        self._queued: dict[int, Request] = {}
+        """Subscriptions that have not been started."""
+        self._is_in_queue = False
+        self._subscription_tasks: dict[int, asyncio.Task[Any]] = {}
 
     def __len__(self) -> int:
-        """The number of calls in progress."""
-        return len(self._calls) + len(self._feeds) + len(self._direct)
+        """The number of calls and subscriptions in progress."""
+        return len(self._calls) + len(self._direct) + self._subscription_count
+
+    @property
+    def _subscription_count(self) -> int:
+        return len(self._queued) + len(self._feeds) + len(self._subscription_tasks)
 
     def frame_received(self, frame: Frame) -> None:
         """Start or cancel a call, or add a chunk to its upload."""
@@ -226,11 +242,12 @@ class ServerConnection(FrameConnection):
         if isinstance(frame, Request):
             self._start_call(frame)
         elif isinstance(frame, Cancel):
-            if (task := self._calls.get(frame.call)) is not None:
+            if (task := self._calls.get(frame.call) or self._subscription_tasks.get(frame.call)) is not None:
                 task.cancel()
             elif (feed := self._feeds.pop(frame.call, None)) is not None:
                 feed.closed()
             else:
+                self._queued.pop(frame.call, None)
                 self._direct.discard(frame.call)  # its work continues; the response is dropped
         elif isinstance(frame, (Item, End)):
             self._on_chunk(frame)
@@ -238,14 +255,18 @@ class ServerConnection(FrameConnection):
             raise BadFrame(f"a client may not send {type(frame).__name__}")
 
     def _start_call(self, request: Request) -> None:
-        if request.call in self._calls or request.call in self._feeds or request.call in self._direct:
+        call_id = request.call
+        if call_id in self._calls or call_id in self._direct or self._is_subscription(call_id):
             raise BadFrame(f"call {request.call} is already in progress")
         _REQUESTS.labels(request.method).add()
         if (immediate := self._methods.immediate.get(request.method)) is not None:
             # Not subject to the limit of calls: a busy agent must still be able to send its heartbeat.
             self._run_immediate(request, immediate)
             return
-        if len(self) >= self._inflight_max:
+        if request.method in self._methods.feeding:
+            self._queue_subscription(request)
+            return
+        if len(self._calls) + len(self._direct) >= self._inflight_max:
             self._fail(request.call, Busy(f"{self._inflight_max} calls are in progress: try again in a moment"))
             return
         now = asyncio.get_running_loop().time()
@@ -253,10 +274,6 @@ class ServerConnection(FrameConnection):
         call = Call(self.peer, request.body, deadline)
         if request.upload:
             call.chunks = self._uploads[request.call] = Upload(self.pause_reading, self.resume_reading)
-        if (feeding := self._methods.feeding.get(request.method)) is not None and self._start_feed(
-            feeding, call, request
-        ):
-            return
         direct = None if request.upload else self._methods.direct.get(request.method)
         if direct is not None and self._start_direct(direct, call, request):
             return
@@ -270,6 +287,32 @@ class ServerConnection(FrameConnection):
             self._fail(request.call, BadRequest(f"unknown method {request.method!r}: upgrade this server"))
             return
         self._calls[request.call] = self._tasks.spawn(self._guard(request.call, work))
+
+    def _is_subscription(self, call_id: int) -> bool:
+        return call_id in self._queued or call_id in self._feeds or call_id in self._subscription_tasks
+
+    def _queue_subscription(self, request: Request) -> None:
+        """Queue a subscription. Subscriptions have their own limit, so that they never use up the calls."""
+        count, limit = self._subscription_count, SUBSCRIPTIONS_FACTOR * self._inflight_max
+        if count >= limit and (count >= 2 * limit or not self._methods.is_essential[request.method](request.body)):
+            advice = "move proxies to other nodes, or raise limits.rpc_inflight_max on the servers"
+            self._fail(request.call, Busy(f"this node has reached its limit of {limit:,} subscriptions; {advice}"))
+            return
+        self._queued[request.call] = request
+        if not self._is_in_queue:
+            self._is_in_queue = True
+            self._methods.subscription_queue.add(self._start_next_subscription)
+
+    def _start_next_subscription(self) -> bool:
+        if self._queued:
+            request = self._queued.pop(next(iter(self._queued)))
+            call = Call(self.peer, request.body, float("inf"))
+            if not self._start_feed(self._methods.feeding[request.method], call, request):
+                work = partial(self._stream, request.call, self._methods.streaming[request.method], call)
+                task = self._subscription_tasks[request.call] = self._tasks.spawn(self._guard(request.call, work))
+                task.add_done_callback(lambda _: self._subscription_tasks.pop(request.call))
+        self._is_in_queue = bool(self._queued)
+        return self._is_in_queue
 
     def _run_immediate(self, request: Request, method: Immediate) -> None:
         try:
@@ -371,7 +414,8 @@ class ServerConnection(FrameConnection):
 
     def connection_ended(self, error: BaseException | None) -> None:
         """Cancel all calls."""
-        for task in self._calls.values():
+        self._queued.clear()
+        for task in (*self._calls.values(), *self._subscription_tasks.values()):
             task.cancel()
         feeds, self._feeds = self._feeds, {}
         for feed in feeds.values():

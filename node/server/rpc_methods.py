@@ -52,8 +52,19 @@ BATCH_INTERVAL_S = 0.1
 """How long heartbeats are batched before they are forwarded to the leader."""
 REPLY_CACHE_TTL_S = 0.02
 """How long one encoded heartbeat response is reused; there may be thousands of heartbeats per second."""
+UPSTREAM_QUERIES = frozenset({"catalog.service", "catalog.services_by_port", "discovery.chain", "health.connect"})
+"""Queries that proxies subscribe to for each upstream. They cannot displace those for authorization and DNS."""
+
 T = TypeVar("T")
 _commands = msgspec.msgpack.Decoder(any_command())
+
+
+def is_essential(body: bytes) -> bool:
+    """Whether a subscription may use a connection's reserve."""
+    try:
+        return decode(body, SubscribeRequest).name not in UPSTREAM_QUERIES
+    except BadRequest:
+        return False
 
 
 class ServerRpc:
@@ -99,7 +110,7 @@ class ServerRpc:
         self.methods.add_immediate(protocol.AGENTS, self.agents_report)
         self.methods.add_direct(protocol.APPLY, self.apply_directly)
         self.methods.add_stream(protocol.SUBSCRIBE, self.subscribe)
-        self.methods.add_feed(protocol.SUBSCRIBE, self.feed)
+        self.methods.add_feed(protocol.SUBSCRIBE, self.feed, is_essential)
         self.methods.add_stream(protocol.SNAPSHOT_SAVE, self.snapshot_save)
 
     def start(self) -> None:

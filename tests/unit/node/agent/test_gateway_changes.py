@@ -220,3 +220,14 @@ async def test_an_agent_follows_servers_of_the_last_release_until_they_are_upgra
                 await stream.until(lambda: routed_hosts(stream.plan) == 1)
             await stream.until(lambda: stream.plan.http_routes)
             assert routed_hosts(stream.plan) == 0
+
+
+async def test_changes_that_send_nothing_do_not_postpone_the_heartbeat(tmp_path: Path) -> None:
+    async with serving(tmp_path, heartbeat_s=0.2) as node, streaming(node, "api-gateway") as stream:
+        await stream.until(lambda: stream.known.upstreams is not None)
+        version = stream.known.version
+        heartbeats = asyncio.ensure_future(stream.until(lambda: stream.known.version >= version + 5))
+        while not heartbeats.done():
+            node.agent.streams.refresh()
+            await asyncio.sleep(0)
+        await heartbeats

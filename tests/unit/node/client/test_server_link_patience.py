@@ -6,6 +6,8 @@ import asyncio
 import itertools
 import ssl
 from collections.abc import Callable
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 
@@ -140,5 +142,25 @@ async def test_failing_to_find_a_server_reports_the_reason(caplog: pytest.LogCap
             await asyncio.sleep(0.01)
     assert all(f"server-{n} cannot be reached: certificate is not yet valid" in caplog.text for n in (1, 2, 3))
     with pytest.raises(Unreachable, match=r"no server can be reached: server-\d cannot .* not yet valid"):
+        await link.connection(0.01)
+    await link.stop()
+
+
+async def test_an_error_from_before_the_last_connection_is_not_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    link, lost = SlowToAccept(), asyncio.Event()
+    outcomes: list[Any] = [SimpleNamespace(peer=SimpleNamespace(node="server-2"), closed=True), None]
+
+    async def dial_any(timeout_factor: float) -> Any:
+        if not outcomes:
+            lost.set()
+            await asyncio.Event().wait()
+        if (outcome := outcomes.pop()) is None:
+            link._failures = ["Connection refused"]
+        return outcome
+
+    monkeypatch.setattr(link, "_dial_any", dial_any)
+    link.start()
+    await asyncio.wait_for(lost.wait(), PATIENCE_S)
+    with pytest.raises(Unreachable, match="lost the connection to server server-2"):
         await link.connection(0.01)
     await link.stop()
