@@ -17,7 +17,7 @@ from node.xds.snapshot import Snapshot
 from node.xds.types import ANY, EnvoyConfig
 
 QUICK_RULES_MAX = 500
-"""Envoy loads this many sources and permissions in about 0.1 s, so they need no early denial."""
+"""Envoy loads this many sources and permissions in about 0.1 s, so no early denial is needed up to this size."""
 
 
 class EarlyDenials:

@@ -236,6 +236,7 @@ _REGEXES = Limit(
 _REGEX_COUNT = Limit(
     "regular expressions", 1024, lambda entry: len(list(_patterns(entry))), "use exact or prefix matches"
 )
+_UPSTREAMS_ADVICE = "each is a cluster in every caller's proxy, so divide them among several upstreams"
 _LISTENERS = Limit("Listeners", 128, _count("Listeners"), "use more gateways")
 _PARENTS = Limit("Parents", 512, _count("Parents"), SPLIT_ADVICE)
 _BY_KIND: Mapping[str, tuple[Limit, ...]] = {
@@ -267,6 +268,8 @@ _BY_KIND: Mapping[str, tuple[Limit, ...]] = {
     "service-defaults": (
         Limit("Overrides", 1000, _count("UpstreamConfig", "Overrides"), "use UpstreamConfig.Defaults"),
     ),
+    "service-router": (Limit("distinct services", 128, _distinct_services("service-router"), _UPSTREAMS_ADVICE),),
+    "service-splitter": (Limit("distinct services", 128, _distinct_services("service-splitter"), _UPSTREAMS_ADVICE),),
     "service-resolver": (Limit("characters in the filters of Subsets", FILTER_CHARS_MAX, _filter_chars),),
     "service-intentions": (
         Limit("Sources", 1000, _count("Sources"), "use the source '*' for the most common action"),

@@ -154,7 +154,7 @@ SHAPES: dict[str, dict[str, Shape]] = {
             lambda n: [
                 HTTP,
                 gateway(),
-                splitter("web", _many(512)),
+                splitter("web", _many(128)),
                 route(Rules=rules(n, 1, lambda _: ["web", "api"])),
             ],
         ),
@@ -207,6 +207,7 @@ SHAPES: dict[str, dict[str, Shape]] = {
         ),
     },
     "service-router": {
+        "distinct services": Shape(128, lambda n: [HTTP, router([{"Service": name} for name in _many(n)])]),
         "routes times splits": Shape(
             92, lambda n: [HTTP, splitter("api", _many(n)), router([{"Service": "api"}] * 512)]
         ),
@@ -220,7 +221,7 @@ SHAPES: dict[str, dict[str, Shape]] = {
             63, lambda n: [HTTP, *(splitter(f"s{k}", [f"s{k + 1}"]) for k in range(n)), splitter("web", ["s0"])]
         ),
         "splits times headers": Shape(
-            68, lambda n: [HTTP, splitter("api", _many(500)), splitter("web", ["api"], RequestHeaders=headers(n))]
+            275, lambda n: [HTTP, splitter("api", _many(125)), splitter("web", ["api"], RequestHeaders=headers(n))]
         ),
     },
     "service-resolver": {
