@@ -111,7 +111,7 @@ class CheckDefinition(Wire, frozen=True):
         return ("TCP", self.tcp), ("UDP", self.udp), ("H2PING", self.h2ping), ("GRPC", self.grpc)
 
     def _malformed_address(self) -> str:
-        """Return why no probe can be made for the check's address, or an empty string."""
+        """Return why the check's address cannot be parsed, or an empty string."""
         for kind, target in self._addresses():
             address = target.partition("/")[0] if kind == "GRPC" else target
             if kind == "GRPC" and address and ":" not in address:
@@ -261,7 +261,7 @@ class ServiceDefinition(Wire, frozen=True):
         return ((self.check,) if self.check not in (None, CheckDefinition()) else ()) + self.checks
 
     def all_checks(self) -> tuple[CheckDefinition, ...]:
-        """Return the checks with Consul's ids: ``service:<id>``, or ``service:<id>:1`` … if there are several."""
+        """Return the checks with Consul's IDs: ``service:<id>``, or ``service:<id>:1`` … if there are several."""
         checks = self.given_checks()
         result = []
         for number, check in enumerate(checks, 1):

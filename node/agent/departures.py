@@ -18,7 +18,7 @@ from raftstate.model.sidecar import (
 )
 
 DEPARTED_SERVICES_MAX = 50
-"""Maximum number of services that are watched only for such instances."""
+"""Maximum number of services that are watched only because of former endpoints."""
 DEREGISTERED_MAX = 256
 """How many of the most recently deregistered instances are sent to the sidecar with each upstream update."""
 

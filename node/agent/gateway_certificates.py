@@ -155,7 +155,7 @@ class GatewayCertificates:
         return self._fetched.get(certificate) or cached_key
 
     def _cache_key(self, view: View, certificate: ListenerCertificate) -> bool:
-        """Cache a key for the gateway's next start; return False if that must be tried again."""
+        """Cache a key for the gateway's next start. Return False if it could not be cached yet."""
         if self._cache is None:
             return True
         self._cache.save_private_key(view, certificate.certificate, certificate.private_key)

@@ -1,6 +1,6 @@
 """Connects to the listeners of a gateway on this host. Only addresses in the gateway's configuration are dialled.
 
-A probe never sends a request, and performs a handshake only if the gateway itself terminates that handshake.
+A probe never sends a request, and performs a handshake only with the gateway itself, never with a backend.
 """
 
 from __future__ import annotations

@@ -27,7 +27,7 @@ class AgentOptions:
     bootstrap: bool = False
     """Whether this server is configured to bootstrap a cluster alone."""
     log_level: str = "INFO"
-    """As it is written in the configuration."""
+    """The log level as spelled in the configuration."""
     rpc_port: int = 0
     http_port: int = 8500
     dns_port: int = 8600

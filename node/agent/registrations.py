@@ -249,7 +249,7 @@ class Registrations:
         if definition.proxy is not None and (other_dc := definition.proxy.foreign_datacenter(local_dc)):
             raise BadDefinition(
                 f"an upstream's Datacenter is {other_dc[:80]!r}, "
-                f"but this cluster has only one datacenter, {local_dc!r}"
+                f"but upstreams must be in the local datacenter, {local_dc!r}"
             )
         for check in definition.all_checks():
             self._require_valid_check(check)

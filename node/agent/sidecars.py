@@ -53,7 +53,7 @@ from raftstate.model.sidecar import (
 from raftstate.model.sidecar_changes import Accepts, DeltaEncoder
 
 ENVOY_PID = "of Envoy"
-"""Stands in for the process ID in messages about an Envoy's stream."""
+"""A placeholder for an Envoy's unknown process ID. Messages then read "pid of Envoy"."""
 FIRST_UPDATE_WAIT_S = 3.0
 """How long the first update waits for all sections; after that it is sent with the known sections."""
 PROVIDERS_WAIT_S = 0.25
@@ -123,7 +123,7 @@ class SidecarFeed:
         self._closed = False
         self._is_registered = True
         self.token_error = ""
-        """Why the sidecar's ACL token was rejected; empty while it is valid."""
+        """Why the sidecar's ACL token was rejected; empty while the token is valid."""
         self._suspended = asyncio.Event()
         self._takes_over = False
         self._version = 0

@@ -87,7 +87,7 @@ class AntiEntropy:
         self._owns_name = False
         """Whether the catalog has no other host under this node's name. False until the first comparison."""
         self.conflicting_host_id = ""
-        """Id of the other host that has this node's name."""
+        """The node ID of the other host that has this node's name."""
         self._pushed_at = float("-inf")
         """Loop time of our latest write."""
         self._recompare_timer: asyncio.TimerHandle | None = None
@@ -426,7 +426,7 @@ class AntiEntropy:
             items.append(NODE_ITEM)
         for check_id, check in self._local.checks.items():
             row = checks.get(check_id)
-            # A new output alone is not worth a write: it is pushed with the next change or periodic comparison.
+            # An output-only change is not written at once: it is pushed with the next change or periodic comparison.
             normalize = without_indexes if with_output else without_output
             if row is None or normalize(row) != normalize(check.row):
                 items.append(("check", check_id))

@@ -152,7 +152,7 @@ def exposed_paths(
 
 
 def upstream_protocol(config: Mapping[str, Any], registered_protocol: str, plan: Plan) -> str:
-    """Return an upstream's protocol. ``registered_protocol``: the one that all its instances share, or ``""``.
+    """Return an upstream's protocol. ``registered_protocol``: the protocol that all its instances share, or ``""``.
 
     A plan that routes by request determines the protocol itself.
     """

@@ -2,7 +2,7 @@
 
 A sidecar forwards every connection that it accepts, so a probe never completes the TCP handshake. With
 ``TCP_QUICKACK`` off, Linux holds back the final ACK for 200 ms, and the probe resets the connection before that.
-The listening process sees nothing, whichever proxy it is.
+The listening proxy never sees the connection.
 """
 
 from __future__ import annotations

@@ -42,7 +42,7 @@ def resolve(
     name, port = upstream.destination_name, upstream.destination_port
     label = upstream.upstream_name or name
     if name and (name in services or not port):
-        # A named service that is not registered yet resolves too: it has no instances so far.
+        # A named service also resolves if it is not registered yet; it just has no instances.
         return Resolution(service=name)
     if not name and upstream.upstream_name in services:
         return Resolution(service=upstream.upstream_name)

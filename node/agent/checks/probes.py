@@ -80,7 +80,7 @@ UDP_WAIT_S = 1.0
 """A closed port triggers an ICMP error.
 
 As in Consul, a port that stays silent for this long counts as open. The wait is at most half the check's timeout, so
-that a busy host does not report silence as a timeout.
+that the check does not time out on a busy host.
 """
 
 

@@ -13,7 +13,7 @@ from raftstate.metrics import counter
 from raftstate.model.catalog import CRITICAL, WARNING
 
 OUTPUT_BYTES_MAX = 4096
-"""Limit on the output of a script or an app."""
+"""Limit on a script's output or an HTTP response body."""
 RESULT_BYTES_MAX = 2 * OUTPUT_BYTES_MAX
 """Limit on the whole result, including details such as the URL."""
 DEFAULT_TIMEOUT_S, SCRIPT_TIMEOUT_S = 10.0, 30.0

@@ -65,7 +65,7 @@ class StreamHealth:
         self._publish(sidecar_id)
 
     async def await_exit(self, sidecar_id: str, pid: str) -> None:
-        """Report when a sidecar whose token was rejected exits. It has no stream whose end would show this.
+        """Report when a sidecar whose token was rejected exits. It has no stream, so its process is polled.
 
         Does nothing if the process is not visible to the agent.
         """

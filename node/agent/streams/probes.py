@@ -45,8 +45,8 @@ class SidecarProbes:
     async def probe_listeners(self, instance: str, names: Sequence[str], host: str = "") -> tuple[ProbeResult, ...]:
         """Connect to the listeners of a gateway on this host. The result is empty if any name is unknown.
 
-        With ``host``, also perform a handshake, unless the gateway's configuration is out of date: its port could
-        then still relay bytes to an app.
+        With ``host``, also perform a handshake, unless the gateway's configuration is out of date: the port might
+        still be a TCP listener, which would forward the handshake to an app.
         """
         gateway = for_instance(self._connected, instance)
         listeners = gateway.feed.listeners() if gateway is not None else {}

@@ -22,7 +22,7 @@ class UnknownTarget(NodeError):
 
 
 class SidecarDefinitions:
-    """Derives a sidecar's registration from what it sends, what is registered already, and its instance."""
+    """Builds a sidecar's registration from its own definition, the existing registration and its app's."""
 
     def __init__(self, local: LocalState, connected: ConnectedSidecars) -> None:
         self._local, self._connected = local, connected

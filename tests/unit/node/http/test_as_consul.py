@@ -225,7 +225,7 @@ async def test_an_upstream_may_name_the_agents_own_datacenter(tmp_path: Path) ->
         (shown,) = (await node.get("/v1/agent/service/web-sidecar-proxy"))["Proxy"]["Upstreams"]
         assert shown["Datacenter"] == "dc1"
         said = await node.put("/v1/agent/service/register", web("dc2"), status=400)
-        assert "'dc2', but this cluster has only one datacenter, 'dc1'" in str(said)
+        assert "'dc2', but upstreams must be in the local datacenter, 'dc1'" in str(said)
 
 
 async def test_an_upstream_is_a_service(tmp_path: Path) -> None:
