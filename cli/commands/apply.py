@@ -51,7 +51,7 @@ def apply(args: Args) -> int:
     existing = current_rows(api, desired, prune=args.boolean("prune"))
     desired.changed_secrets = changed_secrets(api, desired, existing)
     changes = plan_with_entry_jwts(api, desired, existing, prune=args.boolean("prune"))
-    _reject_conflicts(changes, existing)
+    _reject_conflicts(api, changes, existing)
     if not args.boolean("json"):
         print_changes(changes)
     _warn(api, desired, changes)
@@ -160,7 +160,7 @@ def _json(change: Change) -> dict[str, Any]:
     }  # fmt: skip
 
 
-def _reject_conflicts(changes: list[Change], existing: list[Row]) -> None:
+def _reject_conflicts(api: Api, changes: list[Change], existing: list[Row]) -> None:
     """Reject conflicting entries. This runs on the client, so that it covers dry runs with read-only tokens."""
     from raftstate.chain import combined_problem, stored_kinds
     from raftstate.chain.plan_limits import size_problem
@@ -172,7 +172,8 @@ def _reject_conflicts(changes: list[Change], existing: list[Row]) -> None:
     }
     if after:
         before = {(row.kind, row.name): row.fields for row in existing if row.kind in stored_kinds()}
-        if problem := size_problem(after, before, "dc1") or combined_problem(after, before, "dc1"):
+        datacenter = api.datacenter or api.get("/v1/catalog/datacenters").json()[0]  # the agent's own comes first
+        if problem := size_problem(after, before, datacenter) or combined_problem(after, before, datacenter):
             raise CliError(problem)
 
 

@@ -44,6 +44,9 @@ def test_cluster_up_runs_two_datacenters(tmp_path: Path, capsys: pytest.CaptureF
         first, second = (row["http"] for row in json.loads(cluster("status", "-json")) if row["role"] == "server")
         assert main(["kv", "put", "-http-addr", first, "-datacenter", "dc2", "greeting", "hello"]) == 0
         assert Api(second).get("/v1/kv/greeting").json()[0]["Value"] == "aGVsbG8="
+        resolver = tmp_path / "resolver.hcl"
+        resolver.write_text('Kind = "service-resolver"\nName = "a"\nRedirect { Service = "b", Datacenter = "dc2" }')
+        assert main(["apply", "-http-addr", second, "-dry-run", "-f", str(resolver)]) == 0
 
         assert "Partitioned: dc2" in cluster("partition", "dc2")
         assert wait_until(lambda: links() == ["down", "down"], PATIENCE_S)
