@@ -19,7 +19,7 @@ BATCH_SIZE = 64
 """How many subscriptions are sent per round trip to the server."""
 RETRY_S_MIN = 0.25
 RETRIES_PER_S = 100
-"""Rejected subscriptions are retried at about this rate in total, besides when another subscription ends."""
+"""The total retry rate of rejected subscriptions. One is also retried whenever another subscription ends."""
 RECOVERED_AFTER_S = 1.0
 """The server does not acknowledge a subscription. If none is rejected for this long, all have been accepted."""
 
@@ -29,7 +29,7 @@ class Subscriptions:
 
     def __init__(self) -> None:
         self.on_exhausted: Callable[[str], None] = lambda problem: None
-        """Called when the server starts rejecting subscriptions, and with an empty text once it has accepted all."""
+        """Called when the server starts rejecting subscriptions, and with an empty string once it has recovered."""
         self._connection: ClientConnection | None = None
         self._waiting: deque[asyncio.Future[None]] = deque()
         self._tasks = Tasks("subscriptions")
