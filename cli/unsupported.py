@@ -17,7 +17,7 @@ COMMANDS = {
     "keyring": "there is no gossip. To control which hosts may join, change `encrypt` in the agent configuration",
     "license": "Lictor needs no license",
     "namespace": _NO_TENANCY,
-    "operator area": _NO_TENANCY,
+    "operator area": "there are no network areas. Use WAN federation: lictor join -wan",
     "operator audit": "there is no audit log. The agent logs requests at -log-level debug",
     "operator license": "Lictor needs no license",
     "operator utilization": "there is no such report. See lictor operator usage",

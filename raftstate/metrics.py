@@ -5,9 +5,9 @@ A module declares its metrics once, at import, and updates them as events happen
     _QUERIES = counter("lictor_dns_queries_total", "DNS queries that were answered, by type.", "type")
     _QUERIES.labels("SRV").add()
 
-Names and units follow Prometheus conventions: counters end in ``_total``, timings in ``_seconds``. `consul` is the
-name that Consul's agent has for the same metric, so that Consul dashboards work. ``GET /v1/agent/metrics`` returns
-them all.
+Names and units follow Prometheus conventions: counters end in ``_total``, timings in ``_seconds``. The optional
+``consul`` argument gives the name of the equivalent Consul metric, so that Consul dashboards work.
+``GET /v1/agent/metrics`` returns all metrics.
 """
 
 from __future__ import annotations

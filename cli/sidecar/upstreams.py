@@ -17,7 +17,10 @@ _SHELL_VARIABLE = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 
 @dataclass(frozen=True)
 class UpstreamSpec:
-    """One upstream as given by the user. Without a ``service``, it is resolved by NAME, then by port."""
+    """One upstream as given by the user.
+
+    If ``service`` is empty, the agent looks for a service called ``name``, and then for one registered on ``port``.
+    """
 
     name: str
     service: str = ""
@@ -25,7 +28,7 @@ class UpstreamSpec:
     bind_port: int = 0
     """Port of the local listener; 0 for the first free one."""
     config: dict[str, Any] = field(default_factory=dict, hash=False)
-    """Settings of its calls: see :mod:`proxy.clusters.settings`."""
+    """Settings for calls to this upstream; see :mod:`proxy.clusters.settings`."""
     bind_address: str = LOOPBACK
     """Address of the local listener."""
 

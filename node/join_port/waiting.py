@@ -16,8 +16,8 @@ log = logging.getLogger("lictor.join")
 
 NO_CLUSTER = "No known Consul servers: this agent is waiting for `lictor join ADDRESS`"
 NO_DEV_SERVER = (
-    "no -dev server without `encrypt` responds at {}: an agent without that key can join only such a server, on "
-    "loopback. Otherwise set the same `encrypt` key on all agents"
+    "cannot join {}: this agent has no `encrypt` key, so it can only join a -dev server on loopback that has none "
+    "either, and no such server responded. To join any other cluster, set the same `encrypt` key on all agents"
 )
 ALIVE = 1
 WAITING_TAG = "waiting"

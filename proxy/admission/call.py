@@ -79,7 +79,7 @@ class Call:
         """Connect to the app, then relay the call or serve it as HTTP."""
         service = self._service
         self.http = service.authorizer.needs_http(self.decision)
-        app = self._connecting = AppChannel(self.stats, service.apps, self)
+        app = self._connecting = AppChannel(self.stats, service.app_connections, self)
         if self.http:
             app.peer, self.downstream.peer = EarlyBuffer(app), EarlyBuffer(self.downstream)
         else:

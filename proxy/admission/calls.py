@@ -74,7 +74,7 @@ class InboundCalls:
         if self._grace_timer is not None:
             self._grace_timer.cancel()
         self.close_pools()
-        for app in list(self.service.apps):
+        for app in list(self.service.app_connections):
             app.abort()
             app.transport.abort()  # a graceful close could wait forever for an app that does not read
 

@@ -53,10 +53,10 @@ class AppService:
         self.authorizer = Authorizer(config, self.traffic.callers, metrics)
         self.cluster = cluster
         self.is_external = not cluster.in_mesh
-        self.apps: set[AppChannel] = set()
+        self.app_connections: set[AppChannel] = set()
         """Open connections to the cluster. Some outlive their calls until the app closes its side."""
         self.memory = MemoryBudget()
-        """The owner sets this, ``tracer`` and ``mirrors`` before the first call."""
+        """Whoever creates this object sets ``memory``, ``tracer`` and ``mirrors`` before the first call."""
         self.tracer: Tracer | None = None
         self.mirrors: Mirrors | None = None
         self.existing_http: AppHttp | None = None
@@ -85,7 +85,7 @@ class AppService:
     async def connect(self, cluster: ServiceCluster, stats: PairStats, peer: Channel) -> AppChannel:
         """Return a connection to ``cluster`` whose data goes to ``peer``, without a time limit. Raises OSError."""
         waiter = asyncio.get_running_loop().create_future()
-        app = AppChannel(stats, self.apps, waiter=waiter)
+        app = AppChannel(stats, self.app_connections, waiter=waiter)
         app.peer = peer
         cluster.connect(app)
         try:
@@ -161,7 +161,7 @@ class AppService:
         return f"rate limits are not applied: {me.service_id} has protocol {me.protocol}; set http, http2 or grpc"
 
     def diagnose(self, source: str) -> str:
-        """Describe the problem with the responses that the service ``source`` gets; empty if there is none."""
+        """Return the likely cause of the error responses sent to the caller ``source``; empty if none is known."""
         counters = self.traffic.requests.get(source)
         problem = self.cluster.diagnose(counters.requests) if counters is not None else ""
         return problem or self.traffic.last_bad_response(source)
@@ -174,7 +174,7 @@ class AppService:
         """Return the counts of calls by calling service."""
         abandoned: dict[str, int] = {}
         since = time.monotonic() - ABANDONED_S  # some callers half-close right after sending a request
-        for app in self.apps:
+        for app in self.app_connections:
             if app.http_counter is not None and (count := app.unanswered(since)):
                 abandoned[app.http_counter.source] = abandoned.get(app.http_counter.source, 0) + count
         if self.existing_http is not None:

@@ -75,7 +75,7 @@ class IngressUpstream(Upstream):
         """The load balancers in front of the listener."""
         self._listener = GatewayListener()
         self._history = RouteHistory(self._current_match)
-        self._arrivals: deque[AppConnection | HttpAppConnection] | None = None
+        self._new_connections: deque[AppConnection | HttpAppConnection] | None = None
         """The latest connections. Tracked only after the listener has moved to a new port, until a client uses it."""
         self._requests = RequestHistory(is_ingress=True)
         self._settings = IngressSettings(FairShares(REQUESTS_MAX), route_history=self._history)
@@ -87,7 +87,7 @@ class IngressUpstream(Upstream):
     def update(self, spec: SidecarUpstream | None) -> list[Key]:
         listener = spec.listener if spec is not None else None
         if spec is not None and self.spec is not None and spec.bind_port != self.spec.bind_port:
-            self._arrivals = None
+            self._new_connections = None
         if listener is not None and listener is not self._listener:
             if listener.trusted_proxies != self._listener.trusted_proxies:
                 self.trusted = TrustedProxies(listener.trusted_proxies)
@@ -127,16 +127,16 @@ class IngressUpstream(Upstream):
         received = sum(call.app.received for call in calls if isinstance(call, TcpCall))
         return self.router.telemetry.stats.bytes_in + received
 
-    def watch_arrivals(self, enabled: bool) -> None:
+    def track_new_connections(self, enabled: bool) -> None:
         """Start or stop tracking new connections for :meth:`has_new_client`."""
         if not enabled:
-            self._arrivals = None
-        elif self._arrivals is None:
-            self._arrivals = deque(maxlen=SAMPLED_CONNECTIONS)
+            self._new_connections = None
+        elif self._new_connections is None:
+            self._new_connections = deque(maxlen=SAMPLED_CONNECTIONS)
 
     def has_new_client(self) -> bool:
         """Whether a tracked connection has sent data, other than that of a probe."""
-        return any(connection.received not in PROBE_BYTES for connection in self._arrivals or ())
+        return any(connection.received not in PROBE_BYTES for connection in self._new_connections or ())
 
     def _restrict_clients(self, lists: ClientAddresses | None) -> None:
         """Apply the listener's address lists to new and open TCP connections. For HTTP, a filter applies them."""
@@ -167,8 +167,8 @@ class IngressUpstream(Upstream):
         """Return the protocol for a client's connection."""
         version = self._listener.send_proxy_protocol
         connection = ProxiedConnection(self._tcp, version, accepted) if version else self.new_connection()
-        if self._arrivals is not None:
-            self._arrivals.append(connection)
+        if self._new_connections is not None:
+            self._new_connections.append(connection)
         return connection
 
     def serve_http(self, channel: Channel, http2: bool) -> DownstreamConnection:

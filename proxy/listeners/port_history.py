@@ -48,14 +48,14 @@ class PortHistory:
         self._ports: Mapping[str, int] = {}
         self._activity: dict[str, _Activity] = {}
         self._closed: list[tuple[ClosedPort, float]] = []
-        """Each with the time at which it was closed, the oldest first."""
+        """Closed ports and when they were closed, oldest first."""
 
     def record_traffic(self, listener: str, total: int, now: float) -> None:
         """Record a running total that grows with a listener's traffic. Call once a second."""
         self._activity.setdefault(listener, _Activity()).record(total, now)
 
     def record_client(self, port: int) -> None:
-        """Record that a client has connected to one of the :meth:`awaited_ports` and sent data."""
+        """Record that a client has connected to one of the :meth:`unused_new_ports` and sent data."""
         self._closed = [
             (replace(item, new_port_used=True) if item.new_port == port else item, at) for item, at in self._closed
         ]
@@ -72,7 +72,7 @@ class PortHistory:
             if port in still_open:
                 continue
             # Until a new port has a client, its listener's traffic is on connections to the previous port.
-            was_used = port not in self.awaited_ports(now)
+            was_used = port not in self.unused_new_ports(now)
             self._closed = [
                 (replace(item, new_port=new_port) if item.new_port == port and not item.new_port_used else item, at)
                 for item, at in self._closed
@@ -87,6 +87,6 @@ class PortHistory:
         """Return the recently closed ports, including idle ones, which may have had traffic in another worker."""
         return tuple(item for item, at in self._closed if now - at < REGRESSION_S)
 
-    def awaited_ports(self, now: float) -> set[int]:
+    def unused_new_ports(self, now: float) -> set[int]:
         """Return the new ports that no client has used yet."""
         return {item.new_port for item in self.closed_ports(now) if item.new_port and not item.new_port_used}

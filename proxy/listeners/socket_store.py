@@ -56,22 +56,24 @@ class SocketStore:
         """By kind and name."""
 
     def bind(
-        self, kind: str, name: str, host: str, port: int, first: int = 0, *, shared: bool = False
+        self, kind: str, name: str, host: str, port: int, first_free_from: int = 0, *, shared: bool = False
     ) -> socket.socket:
         """Return the inherited socket for this purpose, or bind a new one. Raises :class:`PortUnavailable`."""
         if (inherited := self.take_inherited(kind, name, host, port)) is not None:
             return inherited
         while True:
             try:
-                return bind(host, port, first, shared=shared)
+                return bind(host, port, first_free_from, shared=shared)
             except PortUnavailable:
                 if time.monotonic() > self._retry_bind_until:
                     raise
                 time.sleep(0.01)  # only at startup, while the service manager closes a socket on this port
 
-    def bind_shared(self, kind: str, name: str, host: str, port: int, first: int, count: int) -> list[socket.socket]:
+    def bind_shared(
+        self, kind: str, name: str, host: str, port: int, first_free_from: int, count: int
+    ) -> list[socket.socket]:
         """Return ``count`` sockets at one address (SO_REUSEPORT), reusing inherited ones."""
-        sockets = [self.bind(kind, name, host, port, first)]
+        sockets = [self.bind(kind, name, host, port, first_free_from)]
         while (
             len(sockets) < count
             and (inherited := self.take_inherited(kind, f"{name} {len(sockets)}", host, port)) is not None

@@ -75,11 +75,11 @@ class IngressGatewayRole(Role):
         self._watch_new_ports(now)
 
     def _watch_new_ports(self, now: float) -> None:
-        """Look for the first client of each port to which a listener has moved."""
-        awaited_ports = self._history.awaited_ports(now)
+        """After a listener's port has changed, record whether clients have started to use the new port."""
+        unused_new_ports = self._history.unused_new_ports(now)
         for spec in self._context.config.listeners.ingress:
             if (listener := self.listeners.get(spec.name)) is not None:
-                listener.upstream.watch_arrivals(spec.port in awaited_ports)
+                listener.upstream.track_new_connections(spec.port in unused_new_ports)
                 if listener.upstream.has_new_client():
                     self._history.record_client(spec.port)
 

@@ -38,7 +38,7 @@ class AppHttp2Connection(Http2Connection):
 
     def __init__(self, manager: ConnectionManager, client: AppClient) -> None:
         self._caller = client
-        self._apps: list[Http2UpstreamConnection] = []
+        self._app_connections: list[Http2UpstreamConnection] = []
         """Connections to the app that may accept requests, oldest first."""
         self._waiting: dict[int, StreamExchange] = {}
         """Exchanges that wait for a connection to the app, by the client's stream id."""
@@ -50,7 +50,7 @@ class AppHttp2Connection(Http2Connection):
     def adopt(self, channel: Channel) -> None:
         """Use an existing connection to the app. Call before any bytes arrive."""
         app = self._new_app()
-        self._apps.append(app)
+        self._app_connections.append(app)
         app.attach(channel)
 
     def _route(self, exchange: StreamExchange) -> None:
@@ -74,8 +74,8 @@ class AppHttp2Connection(Http2Connection):
 
     def _dispatch(self, exchange: StreamExchange) -> None:
         """Send a request to the app, or queue it until a connection has room or learns its stream limit."""
-        connection_expected = self._connecting or (self.now < self._connect_after and len(self._apps) > 0)
-        for app in self._apps:
+        connection_expected = self._connecting or (self.now < self._connect_after and len(self._app_connections) > 0)
+        for app in self._app_connections:
             if app.accepts_requests:
                 if self._send(exchange, app):
                     return
@@ -126,12 +126,12 @@ class AppHttp2Connection(Http2Connection):
         if problem or self._done:
             app.endpoint.close()
         else:
-            self._apps.append(app)
+            self._app_connections.append(app)
             self._unflushed.add(app)
             self._dispatch_waiting()
             self.flush()
             return
-        if any(item.exchanges for item in self._apps):
+        if any(item.exchanges for item in self._app_connections):
             self._connect_after = self.now + _CONNECT_PAUSE_S  # the requests wait for a stream of another connection
             return
         waiting, self._waiting = self._waiting, {}
@@ -170,8 +170,8 @@ class AppHttp2Connection(Http2Connection):
         self._caller.report_bad_response(failure)
 
     def _app_ended(self, app: Http2UpstreamConnection, error: Exception | None) -> None:
-        if app in self._apps:
-            self._apps.remove(app)
+        if app in self._app_connections:
+            self._app_connections.remove(app)
         if error is not None:
             self._manager.burst_log.warning(f"app of {self._options.service!r}: {error}")
         if self._waiting and not self._done:
@@ -180,12 +180,12 @@ class AppHttp2Connection(Http2Connection):
     def _finish(self) -> None:
         if self._done:
             return
-        busy = {app for app in self._apps if app.exchanges}
+        busy = {app for app in self._app_connections if app.exchanges}
         super()._finish()
-        for app in self._apps:  # they refer to this object
+        for app in self._app_connections:  # they refer to this object
             if app in busy:
                 app.endpoint.terminate()
             else:
                 app.endpoint.close()
-        self._apps = []
+        self._app_connections = []
         self._waiting.clear()

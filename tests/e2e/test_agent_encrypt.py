@@ -133,7 +133,7 @@ def test_an_agent_without_a_secret_joins_only_a_development_server(tmp_path: Pat
         for one, name in ((api, "dev"), (other_api, "other"), (client, "client")):
             assert wait_until(partial(has_members, one, name), 2 * PATIENCE_S), name
         assert client.get("/v1/agent/self").json()["Config"]["NodeName"] == "client"
-        with pytest.raises(CliError, match="no -dev server without `encrypt` responds"):
+        with pytest.raises(CliError, match="has no `encrypt` key, so it can only join a -dev server"):
             client.put(f"/v1/agent/join/127.0.0.1:{other_join}")
         assert main(["join", "-http-addr", f"127.0.0.1:{client_http}", f"127.0.0.1:{join}"]) == 0
         assert wait_until(lambda: has_members(client, "dev", "client"), 2 * PATIENCE_S)

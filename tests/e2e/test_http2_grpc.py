@@ -158,7 +158,7 @@ async def test_a_connection_that_the_app_closed_is_reopened() -> None:
     async with setting() as (_, server, _, channel), asyncio.timeout(30):
         assert await channel.unary_unary("/test.Echo/Unary")(b"x") == b"x"
         for connection in list(server.sidecar._inbound.http.manager.connections):
-            for app in list(connection._apps):  # type: ignore[attr-defined]
+            for app in list(connection._app_connections):  # type: ignore[attr-defined]
                 app.endpoint.channel.abort()
                 app.endpoint.abort(None)  # as if the app had cut it
         assert await channel.unary_unary("/test.Echo/Unary")(b"y") == b"y", "dialled again"

@@ -256,7 +256,7 @@ async def members_(ctx: Context, request: web.Request) -> web.StreamResponse:
             replace(server, name=f"{server.name}.{ctx.agent.options.datacenter}") for server in servers
         ]
         if (federated := await try_operator(ctx, GetFederation())) is None:
-            warn("no server has reported its links, so other datacenters are not listed")
+            warn("cannot get the federation status from the servers, so other datacenters are not listed")
         others = [item for link in (federated["Links"] if federated else ()) for item in wan_members(link)]
         visible_members += [member for node, member in others if ctx.may_read("node", node)]
         hidden = hidden or not all(ctx.may_read("node", node) for node, _ in others)
@@ -303,7 +303,8 @@ def _is_wan(request: web.Request) -> bool:
 async def join(ctx: Context, request: web.Request) -> web.StreamResponse:
     """With ``?wan=1``, federate with the datacenter of a server.
 
-    Otherwise it is accepted for compatibility: nodes find each other through the cluster configuration.
+    Without ``?wan=1``, the request succeeds for compatibility but has no effect: nodes find each other through the
+    cluster configuration.
     """
     address = path_part(request, "address", "address")
     body = await body_as(ctx, request, JoinBody, optional=True)

@@ -67,7 +67,7 @@ def test_connections_that_outlive_a_move_are_not_traffic_of_the_new_port() -> No
 def test_a_closed_port_expires() -> None:
     history = history_with_traffic()
     history.update({"web": 8444}, 100)
-    assert history.awaited_ports(99 + REGRESSION_S) == {8444}
+    assert history.unused_new_ports(99 + REGRESSION_S) == {8444}
     assert history.closed_ports(100 + REGRESSION_S) == ()
 
 
@@ -76,6 +76,6 @@ def test_a_client_of_any_worker_counts_for_the_new_port() -> None:
     for history in (busy, idle):
         history.update({"web": 8444}, 100)
     idle.record_client(8444)
-    assert idle.awaited_ports(101) == set()
+    assert idle.unused_new_ports(101) == set()
     merged = merged_closed_ports([*busy.closed_ports(101), *idle.closed_ports(101)])
     assert merged == (ClosedPort("web", 8443, 8444, had_traffic=True, new_port_used=True),)

@@ -173,7 +173,7 @@ async def test_an_app_connection_that_runs_out_of_stream_ids_is_replaced() -> No
         (first,) = s.apps
         first.conn.send_headers(1, [(":status", "200")], end_stream=True)
         await s.step()
-        s.connection._apps[0].endpoint.core._next_id = STREAM_ID_MAX + 2
+        s.connection._app_connections[0].endpoint.core._next_id = STREAM_ID_MAX + 2
         s.request("/b")
         await s.step()
         _, second = s.apps
