@@ -247,7 +247,7 @@ class LeafManager:
         return leaf if (service, instance) == key else None
 
     def _is_current(self, leaf: Leaf) -> bool:
-        """Whether the leaf is valid now and signed by the active root, if that is known."""
+        """Whether the leaf is valid now and signed by the active root (unless the roots are not known yet)."""
         if utc_now() >= _parse_time(leaf.valid_before) or self._valid_in_s(leaf) > 0:
             return False
         roots = self.roots()

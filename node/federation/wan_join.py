@@ -1,4 +1,4 @@
-"""Joining a federation: two servers prove to each other that they know a secret, and exchange their descriptions.
+"""Joining a federation: two servers prove that they share a secret, and exchange their datacenters' details.
 
 The handshake is the same as for a joining host (`node.rpc.join`), with a ``datacenter`` token. The token is
 created by an operator, or derived from the key that both datacenters share.
@@ -174,9 +174,9 @@ class WanJoin:
         return create_token(self._key, DATACENTER, int(time.time()) + TOKEN_TTL_S, shared=True)
 
     async def _join_at(self, address: tuple[str, int], token: JoinToken, *, explicit: bool) -> str:
-        own = self._membership()
-        names_only = tuple(replace(link, servers=(), node_ca="") for link in own.links)  # keep the request small
-        offer = encode(JoinOffer(Membership(own.own, names_only), explicit))
+        membership = self._membership()
+        names_only = tuple(replace(link, servers=(), node_ca="") for link in membership.links)  # to save space
+        offer = encode(JoinOffer(Membership(membership.own, names_only), explicit))
         async with authenticated_connection(address, token, LINK_HELLO) as server:
             proof = token.host_proof(server.certificate_hash, LINK_JOIN, hashlib.sha256(offer).hexdigest())
             request = LinkJoin(token.public_part, offer, proof)

@@ -19,9 +19,9 @@ class ChangesRequest(msgspec.Struct, frozen=True):
     token: str = ""
     """The caller's ``replication`` token."""
     cluster: str = ""
-    """The ID of the cluster that ``since`` is an index of."""
+    """The ID of the cluster that the caller last replicated from. ``since`` is an index in that cluster's log."""
     since: int = 0
-    """Return only the objects that changed after this index, if that is known."""
+    """Return only the objects that changed after this index, or all objects if the history is too short."""
     after: ObjectKey = ()
     """The last key of the previous page."""
     wait_s: float = 0.0

@@ -37,20 +37,24 @@ class DecodedRequest:
         self.method = view.method.decode("latin-1")
         self.headers = view.headers
         self._query: dict[str, str] | None = None
-        self._choice = EVERY_VALUE
+        self._repeated_headers = EVERY_VALUE
 
-    def interpreted_as(self, path: str, choice: int, query: dict[str, str] | None) -> DecodedRequest:
-        """Return a copy with another path, header value selection and, unless None, query parameters."""
+    def interpreted_as(self, path: str, repeated_headers: int, query: dict[str, str] | None) -> DecodedRequest:
+        """Return a copy of the request as an app might interpret it.
+
+        ``repeated_headers`` is ``EVERY_VALUE``, ``FIRST_VALUE`` or ``LAST_VALUE``. If ``query`` is None, the original
+        query parameters are used.
+        """
         other = DecodedRequest(RequestView(self.method.encode("latin-1"), b"?" + self.query, self.headers))
-        other.path, other._choice, other._query = path, choice, query
+        other.path, other._repeated_headers, other._query = path, repeated_headers, query
         return other
 
     def values(self, name: bytes) -> list[bytes]:
         """Return the values of a header that conditions are matched against."""
-        if self._choice == EVERY_VALUE:
+        if self._repeated_headers == EVERY_VALUE:
             return self.headers.values(name)
         values = self.headers.values_folded(folded(name))
-        return values[:1] if self._choice == FIRST_VALUE else values[-1:]
+        return values[:1] if self._repeated_headers == FIRST_VALUE else values[-1:]
 
     def parameter(self, name: str) -> str | None:
         """Return the first value of a query parameter."""

@@ -85,7 +85,7 @@ class LocalReply:
         self.headers = headers
         self.body = body
         self.entry: tuple[str, ...] = ()
-        """The kind and name of the configuration entry that caused the reply, if that is known."""
+        """The kind and name of the configuration entry that caused the reply, if known."""
 
     def __repr__(self) -> str:
         return f"LocalReply({self.status}, {self.reason.code}, {self.message!r})"

@@ -1,8 +1,8 @@
 """TCP transports on a :class:`~proxy.net.poller.Poller`, with the interface of asyncio's.
 
-They are cheaper than the event loop's. One system call watches a connection for its whole life, and a read or write
-is one system call. Socket options are skipped if they are inherited from the listening socket (``TCP_NODELAY``), or
-if a single-request connection does not need them.
+They are cheaper than the event loop's. A connection is registered with epoll only once, and each read or write
+takes one system call. Socket options are skipped if they are inherited from the listening socket (``TCP_NODELAY``),
+or if a single-request connection does not need them.
 """
 
 from __future__ import annotations
