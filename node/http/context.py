@@ -138,7 +138,7 @@ class Context:
 
     @property
     def default_allow(self) -> bool:
-        """Whether that datacenter allows a call that no intention matches."""
+        """Whether the request's datacenter allows calls that match no intention."""
         return (
             self.agent.options.default_allow if self.link is None else self.link.default_intention_policy == "allow"
         )
@@ -148,7 +148,7 @@ class Context:
         return None if FORWARDED_HEADER in request.headers else self.options.consul_fallback
 
     def is_own_node(self, node: str) -> bool:
-        """Whether a node of that datacenter is this agent. Other datacenters may use the same node names."""
+        """Whether ``node`` is this agent's own node. Other datacenters may use the same node names."""
         return self.link is None and node == self.agent.options.node
 
     def may_read(self, resource: str, name: str) -> bool:

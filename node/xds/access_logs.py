@@ -10,7 +10,7 @@ from node.xds.types import EnvoyConfig, typed
 from raftstate.model.sidecar import SidecarSelf
 
 SETTING = "access_logs"
-"""The entry's field in a sidecar's configuration."""
+"""The key under which ``AccessLogs`` is stored in a sidecar's ``config``."""
 _DEFAULT_FORMAT = {
     "start_time": "%START_TIME%",
     "route_name": "%ROUTE_NAME%",

@@ -31,7 +31,10 @@ def tcp_log() -> dict[str, Any]:
 
 
 def handshake_log() -> dict[str, Any]:
-    """Return the access log fields for a listener, which rejects callers without an intention in the handshake."""
+    """Return the access log fields for a listener, to log failed TLS handshakes.
+
+    The handshake fails for a caller that no intention allows.
+    """
     failed = extension(
         "failed",
         "envoy.extensions.access_loggers.filters.cel.v3.ExpressionFilter",
