@@ -44,7 +44,7 @@ def _federation(args: Args) -> Datacenters | None:
 
 
 def _targets(args: Args) -> list[tuple[Target, str]]:
-    """Return the processes that the arguments name, each with the name to print."""
+    """Return the processes selected by the arguments, each with its display name."""
     if federation := _federation(args):
         return [(target, full_name(target)) for target in federation.find_all(args.positional)]
     supervisor = _supervisor(args)

@@ -32,7 +32,7 @@ READY = "Consul agent running!"
 
 
 def config_files(args: Args) -> Iterator[Path]:
-    """Yield the configuration files that the flags name; a directory may be empty."""
+    """Yield the configuration files specified by the flags; a directory may be empty."""
     suffixes = () if args.given("config-format") else SUFFIXES
     for path in map(Path, args.texts("config")):
         yield from files_in(path, suffixes) if os.path.isdir(path) else (path,)

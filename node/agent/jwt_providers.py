@@ -53,7 +53,7 @@ class JwtProviders:
         self._keys: dict[str, Subscription] = {}
 
     def for_requirements(self, requirements: Iterable[JwtRequirement]) -> tuple[SidecarJwtProvider, ...] | None:
-        """Return the providers that these requirements name; None until all their entries are known."""
+        """Return the providers referenced by these requirements; None until all their entries are known."""
         names = provider_names(tuple(requirements))
         for name in self._entries.keys() - set(names):
             self._views.release(self._entries.pop(name))

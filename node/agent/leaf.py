@@ -162,7 +162,7 @@ class LeafManager:
         return not entry.refcount and asyncio.get_running_loop().time() - entry.used_at > IDLE_TIMEOUT_S
 
     async def _renewal_loop(self, entry: LeafEntry) -> None:
-        """Request the leaf and renew it, until it has not been used for a long time."""
+        """Request the leaf and keep renewing it. Stop once it has been unused for a long time."""
         delay_s = RETRY_MIN_S
         while not self._is_idle(entry):
             entry.due.clear()

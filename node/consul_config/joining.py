@@ -17,11 +17,11 @@ from node.join_port.port import is_loopback_target
 KEY_BYTES = (16, 24, 32)
 
 
-def read_joining(parsed: ParsedConfig, host: Interfaces, *, dev: bool, complete: bool, local: bool) -> Joining:
+def read_joining(parsed: ParsedConfig, host: Interfaces, *, dev: bool, is_final: bool, local: bool) -> Joining:
     """Return how the agent joins or bootstraps a cluster, recording any errors in the `ParsedConfig`.
 
     An agent that has the shared secret but no server address waits for an ``agent/join`` request. ``local`` is
-    whether all of the agent's own addresses are on loopback.
+    whether all of the agent's own addresses are on loopback. ``is_final`` is False if flags may still add settings.
     """
     server = parsed.boolean("server")
     addresses = read_join_entries(parsed, ("retry_join", "start_join"), host)
@@ -33,7 +33,7 @@ def read_joining(parsed: ParsedConfig, host: Interfaces, *, dev: bool, complete:
         parsed.add_error("encrypt", "must be a key from `lictor keygen`: 32 bytes in base64, the same on all hosts")
     port = max(parsed.integer("ports.serf_lan", 8301), 0)
     keyless = not secret and local and port > 0 and (dev if server else all(map(is_loopback_target, addresses)))
-    if not secret and not keyless and initial_servers != 1 and (complete or addresses or initial_servers):
+    if not secret and not keyless and initial_servers != 1 and (is_final or addresses or initial_servers):
         is_standalone = server and not (addresses or initial_servers)
         hint = ". For a single-server cluster, set bootstrap_expect = 1" if is_standalone else ""
         if not server:

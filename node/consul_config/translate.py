@@ -108,7 +108,7 @@ class _Translation:
         if not parsed.is_set("data_dir") and not self._dev:
             parsed.add_error("data_dir", "is missing: set it to the directory for this agent's data")
         joining = read_joining(
-            parsed, self._host.interfaces, dev=self._dev, complete=self._complete, local=self._is_local()
+            parsed, self._host.interfaces, dev=self._dev, is_final=self._complete, local=self._is_local()
         )
         if joining.keyless and not self._server:
             self._warnings.append("encrypt is not set, so this agent can join only a -dev server on this host")

@@ -1,4 +1,4 @@
-"""The client for the Consul agent that ``consul_fallback`` names."""
+"""The client for the Consul agent configured in ``consul_fallback``."""
 
 from __future__ import annotations
 

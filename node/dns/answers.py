@@ -205,7 +205,7 @@ class Zone:
         return True
 
     def _datacenter_in(self, suffix: list[str]) -> str | None:
-        """Return the datacenter that the labels after the lookup type name; None if they are invalid.
+        """Parse the labels that follow the lookup type, and return their datacenter; None if they are invalid.
 
         They have the form ``dc1`` or ``default.ns.default.ap.dc1.dc``, or are absent.
         """

@@ -141,7 +141,7 @@ async def _handle(request: web.Request, handler: Next) -> web.StreamResponse:
 
 
 async def _in_datacenter(ctx: Context, request: web.Request, handler: Next) -> web.StreamResponse:
-    """Run a request in the datacenter that its ``?dc=`` or its body names; by default in this one."""
+    """Run a request in the datacenter specified by its ``?dc=`` or its body; by default in this one."""
     datacenter = request.query.get("dc", "")
     if not datacenter:
         try:

@@ -48,7 +48,7 @@ def path_part(request: web.Request, name: str, what: str) -> str:
 
 
 def subject_params(request: web.Request, part: str) -> dict[str, Any]:
-    """Return the parameters of a query about the ``node`` or ``service`` that the path names. Raises BadRequest."""
+    """Return the parameters of a query about the ``node`` or ``service`` in the path. Raises BadRequest."""
     return {part: path_part(request, part, f"{part} name")}
 
 

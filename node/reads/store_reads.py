@@ -18,7 +18,8 @@ if TYPE_CHECKING:
     from raftstate.state.machine import StateMachine
     from raftstate.state.recent import Mark
 
-PUBLIC_INTERNAL = frozenset({"internal.digest"})
+ALLOWED_INTERNAL_QUERIES = frozenset({"internal.digest"})
+"""The only ``internal.*`` queries that clients may run."""
 
 
 def outcome(applied: MachineApplied) -> Applied:
@@ -40,7 +41,7 @@ class StoreReads:
 
     def query(self, name: str, params: Mapping[str, Any]) -> ReadResult:
         """Run a query for a client. Raises BadRequest."""
-        if name.startswith("internal.") and name not in PUBLIC_INTERNAL:
+        if name.startswith("internal.") and name not in ALLOWED_INTERNAL_QUERIES:
             raise BadRequest(f"query {name!r} is internal to the servers")
         return self.run_any_query(name, params)
 

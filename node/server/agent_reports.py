@@ -16,7 +16,7 @@ REPORT_INTERVAL_S = 1.0
 class LaggingNodes:
     """The nodes that lag behind one change, according to all servers. Pure: the time is passed in.
 
-    A node counts as lagging until it has not been reported for ``quiet_s``, the quiet period.
+    A node counts as lagging for ``quiet_s`` (the quiet period) after the last report that listed it.
     """
 
     def __init__(self, quiet_s: float) -> None:

@@ -258,7 +258,7 @@ class XdsServer:
         return lambda: sidecar_id not in self._agent.local.services or bool(feed.token_error)
 
     def _definition(self, first: Any) -> ServiceDefinition:
-        """Return the registration of the sidecar that a first request names. Raises NodeError."""
+        """Return the registration of the sidecar identified in a stream's first request. Raises NodeError."""
         sidecar_id = first.node.id
         if not sidecar_id:
             raise BadDefinition("the Envoy's node.id must be the id of its sidecar: lictor connect envoy -bootstrap")

@@ -133,7 +133,7 @@ def _services_with_protocol(protocol: str, names: Iterable[str], lookup: Lookup)
 def services_behind_ingress(
     entry: Entry, lookup: Lookup, services: Services
 ) -> Iterator[tuple[str, Listener, list[str]]]:
-    """Yield the services behind an ``ingress-gateway``, each with the listener and the hosts that the entry names."""
+    """Yield the services behind an ``ingress-gateway``, each with its listener and its configured hosts."""
     for listener in msgspec.convert(entry, IngressEntry).listeners:
         api_listener = Listener(str(listener.port), listener.port, protocol=listener.protocol.lower() or "tcp")
         for service in exposed_services(listener, lookup, services):

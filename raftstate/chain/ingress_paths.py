@@ -29,7 +29,7 @@ class IngressPath(Wire, frozen=True):
     protocol: str
     """``http``, ``https``, ``tcp``, or ``tls`` for TCP over TLS."""
     service: str
-    """The service that the route names. Its own entries may route the request further."""
+    """The route's destination service. Its own entries may route the request further."""
     route: str
     """The entry, such as ``http-route shop``."""
     host: str = ""

@@ -69,7 +69,7 @@ class ConfigEntries(Table[tuple[str, str], ConfigEntry]):
         super().__init__(undo_log)
         self.by_kind: dict[str, dict[tuple[str, str], ConfigEntry]] = {}
         self.by_external: dict[str, dict[tuple[str, str], ConfigEntry]] = {}
-        """``terminating-gateway`` entries by each service that they name, in lower case, ``*`` included."""
+        """``terminating-gateway`` entries, indexed by the lower-case names of their services, including ``*``."""
         self.listeners = ListenerCompiler()
         """Caches the parts of gateway plans. It is not replicated state: only queries use it."""
         self.trust = TrustCompiler()

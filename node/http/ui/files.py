@@ -111,5 +111,5 @@ async def asset(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 @routes.add("GET", "/ui/{view:.*}", response=bytes)
 async def view(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """The web UI's page. Its script renders the view that the path names."""
+    """The web UI's page. Its script renders the view for the path."""
     return await _send(request, INDEX)
