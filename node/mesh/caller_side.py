@@ -20,7 +20,7 @@ def reports_calls(proxy: SidecarState) -> bool:
 
 
 def pairs_by_key(reports: Sequence[AgentTraffic]) -> dict[tuple[str, str], list[PairTraffic]]:
-    """Return the rows of each source and destination, in which every call is counted once."""
+    """Group the traffic rows by (source, destination), without counting any call twice."""
     proxies = [proxy for report in reports for proxy in report.sidecars]
     unreported = {proxy.service for proxy in proxies if not reports_calls(proxy)}
     pairs: dict[tuple[str, str], list[PairTraffic]] = {}
@@ -56,7 +56,8 @@ def _outbound_pairs(proxy: SidecarState, destinations: set[str]) -> Iterator[Pai
                 latency=row.latency,
                 last_call=row.last_call,
                 last_error=row.last_error,
-                failed_by=f"{streak.status} {streak.reason}" if streak else "",  # its sample would reveal a path
+                # Not streak.sample, which would reveal the path of a request.
+                failed_by=f"{streak.status} {streak.reason}" if streak else "",
                 failure_reason=streak.reason if streak else "",
             )
 

@@ -32,7 +32,7 @@ REMOVE_TIMEOUT_S = 4.0
 VOTE_WAIT_S = 30.0
 RETRY_INTERVAL_S = 1.0
 STUCK_AFTER_S, LOG_INTERVAL_S = 5.0, 60.0
-"""When a server that cannot rejoin first logs advice, and how often it repeats it."""
+"""For a server that cannot rejoin: the delay before the first warning, and the interval between warnings."""
 
 
 async def leave_before_rejoin(node: NodeConfig, others: Sequence[NodeConfig], peers: PeerConnections) -> None:

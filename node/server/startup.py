@@ -40,7 +40,7 @@ FAST_POLL_INTERVAL_S, SLOW_POLL_INTERVAL_S = 0.05, 0.5
 """The status polling interval during the first seconds, and afterwards."""
 FAST_POLL_PERIOD_S = 5.0
 LOG_AFTER_S, LOG_INTERVAL_S = 2.0, 30.0
-"""When a waiting server first logs the reason, and how often it repeats it."""
+"""For a waiting server: the delay before the reason is logged, and the interval between repeats."""
 OTHERS_WAIT_S = 3.0
 """Servers with ``join = true`` may have cluster state too; the initial servers wait this long for them."""
 

@@ -34,10 +34,10 @@ class LocalRejections:
         if not destination:
             return
         if upstream.denied and not self.revocation:
-            message = f"The port of the upstream {upstream.name} routes to {upstream.denied}, which no intention lets"
-            reason, cause = Refusal("denied", "", f"{message} {me.service} call."), NO_CAUSE
+            message = f"The upstream {upstream.name} resolves by port to {upstream.denied}, but no intention allows"
+            reason, cause = Refusal("denied", "", f"{message} {me.service} to call it."), NO_CAUSE
         else:
-            # Agents before 0.4.0 read the detail from this sentence.
+            # Keep this wording: agents before 0.4.0 parse the sentence for the detail.
             message = f"The sidecar of {me.service} sent the call to no instance: {text[:TEXT_MAX]}."
             reason = Refusal("revoked" if self.revocation else "unavailable", "", message)
             cause = RefusalCause((self.revocation or text)[:TEXT_MAX])

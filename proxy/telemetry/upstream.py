@@ -94,7 +94,7 @@ class UpstreamTelemetry:
         yield from requests.streaks(request_count, now, *labels, self._name)
 
     def not_forwarded(self, text: str, routed_to: str = "") -> None:
-        """Count a call that was sent to no instance, for the mesh's topology. ``routed_to``: its route's service."""
+        """Count a call that was not forwarded, for the mesh's topology. ``routed_to``: its route's service."""
         if self._own_config is not None and self._spec is not None and not self._spec.loopback_port:
             self.refusals.add(self._own_config, self._spec, routed_to, text, time.time())
 

@@ -43,7 +43,7 @@ async def test_calls_that_no_intention_allows_are_reported(mesh: Mesh, protocol:
     assert (found.source, found.destination, found.refusals, found.calls) == ("web", "api", 2, 0)
     assert found.last_refusal > 0
     assert found.refused_by.reason == "denied"
-    assert found.refused_by.text.endswith("upstream backend routes to api, which no intention lets web call.")
+    assert found.refused_by.text.endswith("backend resolves by port to api, but no intention allows web to call it.")
 
 
 @pytest.mark.parametrize("protocol", ["tcp", "http", "http2"])
