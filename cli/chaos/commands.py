@@ -43,9 +43,7 @@ def _minutes(text: str) -> float:
         "LIST",
     ),
     Flag("servers", "number of servers in the temporary cluster (default 3)", "N", parse=whole_number),
-    Flag(
-        "datacenters", "number of federated datacenters, each with these servers (default 1)", "N", parse=whole_number
-    ),
+    Flag("datacenters", "number of identical datacenters to start and federate (default 1)", "N", parse=whole_number),
     Flag("dir", "use the running cluster in this directory instead of a temporary one", "DIR"),
     Flag("config", "start the temporary cluster from this cluster.toml, with its services and gateways", "FILE"),
     Flag("out", "directory for the report, history and timeline (default ./chaos-SEED)", "DIR"),

@@ -61,9 +61,7 @@ def _dir_argument(layout: Layout) -> str:
     Flag("config", "start the nodes, services and gateways of this cluster.toml, and apply its mesh files", "FILE"),
     Flag("servers", f"number of servers (default {DEFAULT_SERVERS})", "N", parse=whole_number),
     Flag("clients", f"number of client agents (default {DEFAULT_CLIENTS})", "N", parse=whole_number),
-    Flag(
-        "datacenters", "number of federated datacenters, each with these nodes (default 1)", "N", parse=whole_number
-    ),
+    Flag("datacenters", "number of identical datacenters to start and federate (default 1)", "N", parse=whole_number),
     Flag(
         "port-offset",
         "add this to every port; auto finds free ports other than the standard ones",

@@ -113,8 +113,8 @@ def recover(args: Args) -> None:
     backup_dir = prepare(config, node)
     if backup_dir is not None:
         echo(f"Kept the old Raft data in {backup_dir}: delete it when you no longer need it")
-    echo(f"{node.name} rejoins when it starts: its peers remove it, then add it again as a non-voter until it has")
-    echo("caught up. Start it, and see: lictor operator raft list-peers")
+    echo(f"Start {node.name}. The other servers will remove it from Raft, then add it again as a non-voter")
+    echo("until it has caught up. See: lictor operator raft list-peers")
 
 
 def _force_members(config: ClusterConfig, node: NodeConfig, peers: str) -> None:

@@ -14,8 +14,8 @@ _PATH = "/v1/operator/federation"
 _FLAGS = (Flag("json", "print the API response as JSON", switch=True), *API_FLAGS)
 PROMOTE_DETAILS = """
 Run this against an agent of the secondary that is to become the primary. If the current primary is reachable, it
-hands over, and no write is lost. Otherwise this datacenter's copy becomes the source. The previous primary follows
-it when it returns, and lists what it had accepted meanwhile in `lictor operator federation discarded`.
+hands over, and no write is lost. Otherwise this datacenter's copy becomes the source. When the previous primary
+returns, it becomes a secondary, and `lictor operator federation discarded` lists its overwritten changes.
 """
 REPLICATE_DETAILS = """
 A new secondary does not replicate while it has policies, roles, global tokens, configuration entries or intentions

@@ -42,7 +42,7 @@ def _wan_rtt(api: Api, names: list[str]) -> None:
 
 @commands.add(
     "rtt",
-    Flag("wan", "measure to a server of another datacenter, NODE.DATACENTER", switch=True),
+    Flag("wan", "measure the round trip to a server of another datacenter (NODE.DATACENTER)", switch=True),
     *QUERY_FLAGS,
     arguments="NODE [NODE]",
     example="web-1 db-1",

@@ -94,7 +94,7 @@ def _consul_member_row(member: dict[str, Any]) -> tuple[str, ...]:
     example="-json",
 )
 def status(args: Args) -> int:
-    """Show the Raft leader, its peers, the cluster's problems, worst first, and its links to other datacenters."""
+    """Show the Raft leader and peers, the cluster's problems (worst first), and the links to other datacenters."""
     api = Api.of(args)
     leader, peers = api.get("/v1/status/leader").json(), api.get("/v1/status/peers").json()
     wants_mesh = args.boolean("check") or args.boolean("all") or not called_as_consul()

@@ -477,8 +477,8 @@ def _token_line(plan: SidecarPlan, error: str) -> str:
     """Return the message for a rejected ACL token."""
     effect = "keeps serving its last routes" if plan.gateway in GATEWAYS else "rejects incoming calls"
     return (
-        f"{plan.service_id} gets no more configuration and {effect}: {error}. Restart it with a valid token, or put"
-        " one in its -token-file and reload it (SIGUSR2)"
+        f"{plan.service_id} gets no more configuration and {effect}: {error}. Restart it with a valid token, or"
+        " update its -token-file and send SIGUSR2 to reload"
     )
 
 

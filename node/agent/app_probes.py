@@ -54,7 +54,7 @@ async def probe_apps(addresses: Sequence[tuple[str, int]]) -> tuple[ProbeResult,
             ports = await asyncio.to_thread(_ports, list(stuck))
             stuck = {key: peers for key, peers in stuck.items() if key in ports and peers <= ports[key].waiting}
     for address, peers in stuck.items():
-        texts[address] = f"it has accepted no connection for {sum(WAITS_S):g} s, with {len(peers)} waiting"
+        texts[address] = f"it has accepted no connection for {sum(WAITS_S):g} s, with {len(peers)} in its queue"
     return tuple(
         ProbeResult(HUNG, texts[address], host_port(*address)) if address in texts else ProbeResult()
         for address in addresses

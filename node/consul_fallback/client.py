@@ -112,7 +112,7 @@ class ConsulFallback:
                 return name
         if self._list_error:
             raise NoPath.unreachable(datacenter[:80], self._list_error)
-        raise NoPath.unknown(datacenter, f"neither this federation nor Consul at {self._address} has it")
+        raise NoPath.unknown(datacenter, f"it is not federated, and Consul at {self._address} does not list it")
 
     async def request(
         self, datacenter: str, method: str, target: str, headers: Mapping[str, str], body: bytes, timeout_s: float

@@ -95,7 +95,7 @@ def _link_down(own: str, link: LinkStatus, *, is_primary: bool) -> Problem:
     addresses = join_names([server["Address"] for server in link["Servers"]]) if link["Servers"] else "them"
     remedy = f"check that the servers of {name} are running, and that those of {own} can connect to {addresses}. "
     if is_primary:
-        text += ", and so do replication and writes of ACLs, configuration entries and intentions: it is the primary"
+        text += ". Because it is the primary, replication and writes of ACLs, entries and intentions fail too"
         remedy += f"If it will not come back, make {own} the primary: lictor operator federation promote {flags}"
     else:
         remedy += f"If it will not come back, run in {own}: lictor force-leave -wan {shlex.quote(name)}"
@@ -147,7 +147,7 @@ def _replication(name: str, status: ReplicationStatus) -> Iterator[Problem]:
             f"{flags}",
         )
     elif lag_ms is None or lag_ms > LAG_MS_MAX:
-        progress = "has not finished its first copy" if lag_ms is None else f"is {_duration(lag_ms)} behind"
+        progress = "has not finished its initial sync" if lag_ms is None else f"is {_duration(lag_ms)} behind"
         yield Problem(
             "replication-lag",
             DEGRADED,

@@ -208,7 +208,7 @@ class Gateways:
             if names is not None and (missing := [host for host in hosts if not covers(names, host)]):
                 text = (
                     f"{key[0]} {key[1]} serves {join_names(missing)}, but no certificate of listener {listener.name} "
-                    f"of the gateway {gateway} is valid for that: the certificate "
+                    f"of the gateway {gateway} covers that name: the certificate "
                     f"{join_names(self._certificates[id].name for id in ids)} is for "
                     f"{join_names(sorted(names) or ['no host'])}"
                 )

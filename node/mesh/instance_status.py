@@ -122,7 +122,7 @@ def exited_app(instance: InstanceStatus) -> Reason | None:
     return Reason(
         "app",
         f"the application {instance.display_name} is down: it is failing health check {instance.failing}. Its "
-        "sidecar is not running either, and exits with the application if it started it",
+        "sidecar is not running either (a sidecar that starts the application also exits with it)",
         f"check the application's log on {instance.node}, then start it again with its sidecar; in a local cluster: "
         f"lictor cluster start {shlex.quote(instance.id)}",
     )

@@ -374,7 +374,7 @@ class _Attribution:
         if reason == CONNECT_FAILED and service in self._external:
             remedy = f"lictor why {shlex.quote(last['Source'])} {shlex.quote(service)}"
         elif service in self._unreported:  # Envoy cannot be tapped
-            remedy = "check that the application listens on its registered port, and check its log and its Envoy's"
+            remedy = "check that the application listens on its registered port, and check its log and Envoy's log"
         elif reason == INJECTED_FAULT:
             remedy = tests_remedy(service)
         elif reason == CONNECT_FAILED:

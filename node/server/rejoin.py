@@ -34,7 +34,7 @@ class MarkerDamaged(NodeError):
     def __init__(self, path: str, reason: str) -> None:
         super().__init__(
             f"{path} is damaged ({reason}); this server cannot start, because it may have lost its record of votes: "
-            "run `lictor operator raft recover` for it again"
+            "run `lictor operator raft recover` on this server again"
         )
 
 

@@ -34,7 +34,7 @@ from proxy.message.octets import ALPHANUMERIC, octet_set
 from raftstate.model.normalization import KEEP_UNCHANGED, RequestNormalization, setting
 
 AMBIGUITY_ADVICE: Final = (
-    "and rules may match its interpretations differently: to match and forward it as it is, set "
+    "and each interpretation may match different rules: to match and forward the path unchanged, set "
     + setting("InsecureDisablePathNormalization")
 )
 _SLASH_ADVICE: Final = "which permissions on paths reject: to allow it, set KEEP_UNCHANGED as " + setting(

@@ -49,7 +49,7 @@ async def replace(ctx: Context, request: web.Request, what: str, command: AclCom
     Raises HttpError if the row has changed since it was read.
     """
     if not await write(ctx, request, command, secret):
-        raise HttpError(409, f"{what}: it has changed since you read it: read it again, and repeat the change")
+        raise HttpError(409, f"{what}: it has changed since you read it. Read it again, and repeat the change")
 
 
 async def decrypt_secrets(ctx: Context, request: web.Request, sealed: Mapping[str, bytes]) -> dict[str, str]:
