@@ -126,7 +126,9 @@ def session_violations(operations: Iterable[Operation]) -> list[str]:
         if op.value is not None and (write is None or write.invoked_s > op.returned_s):
             violations.append(f"{op.client} read {op.value!r} from {op.register}, which no client had written")
         elif op.value is not None and write is not None and write.datacenter != op.datacenter:
-            violations.append(f"{op.client} read {op.value!r} from {op.register}, but it was for {write.datacenter}")
+            violations.append(
+                f"{op.client} read {op.value!r} from {op.register}, but that value was written to {write.datacenter}"
+            )
         if op.mode == "stale" and op.is_remote:
             continue
         reader = (op.client, op.node, op.register)

@@ -18,7 +18,7 @@ HELP: Final = {
     "lictor_audit_mode": "Whether audit mode is on, which allows calls that intentions deny: 1 or 0.",
     "lictor_audited_total": "Calls that only audit mode allowed, by source.",
     "lictor_buffer_overruns_total": "Streams and requests dropped because the buffer limit was exceeded.",
-    "lictor_buffered_bytes": "Bytes buffered for slow readers and for incomplete HTTP heads.",
+    "lictor_buffered_bytes": "Bytes buffered for slow readers and for incomplete HTTP headers.",
     "lictor_certificate_expiry_seconds": "Unix time at which the sidecar's certificate expires.",
     "lictor_certificate_issued_seconds": "Unix time from which the sidecar's certificate is valid.",
     "lictor_connections_active": "Open connections between two services.",

@@ -92,7 +92,7 @@ def _decode(store: Store, change: ObjectChange) -> Any:
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise Refused(INVALID, f"the global object {change.key!r} is malformed: {error}") from None
     if object_key(change.key[0], key) != change.key or not is_global(row):
-        raise Refused(INVALID, f"the row is not the global object {change.key!r}")
+        raise Refused(INVALID, f"the replicated data does not match its key {change.key!r}")
     if isinstance(row, ConfigEntry):
         config_entries.require_valid_name(row.kind, row.name)
     return row

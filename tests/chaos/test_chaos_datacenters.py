@@ -52,5 +52,5 @@ def test_remote_writes_that_are_applied_locally_are_caught(tmp_path: Path) -> No
     assert not report.passed
     assert any(text.startswith("service ") for text in report.lost)
     assert report.misplaced
-    assert any("but it was for dc" in text for text in report.session_violations)
+    assert any("but that value was written to dc" in text for text in report.session_violations)
     assert any(not verdict.linearizable and not verdict.undecided for verdict in report.verdicts)

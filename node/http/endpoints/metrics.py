@@ -61,7 +61,7 @@ HELP_TEXTS = {
     "lictor.autopilot.failure_tolerance": "Servers that may fail before writes stop (leader only).",
     "lictor.acme.failures": "Failed ACME orders for a certificate since it was last issued (leader only).",
     "lictor.acme.expires_seconds": "Time until an ACME certificate expires (leader only).",
-    "lictor.federation.link_up": "Whether this server reaches any server, by remote_datacenter: 1 or 0.",
+    "lictor.federation.link_up": "Whether the link to a datacenter is up, by remote_datacenter: 1 or 0.",
     "lictor.federation.link_rtt_seconds": "Round-trip time of a link that is up, by remote_datacenter.",
     "lictor.federation.unreachable_servers": "Servers that this server cannot reach, by remote_datacenter.",
     "lictor.federation.join_failing": "1 while retry_join_wan has not succeeded and there is no link; else absent.",

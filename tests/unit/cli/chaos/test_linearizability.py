@@ -96,7 +96,7 @@ def test_each_datacenter_has_its_own_registers() -> None:
     swapped = [write, op(READ, 2, 3, "a", datacenter="dc1"), op(READ, 2, 3, None, datacenter="dc2")]
     assert [verdict.linearizable for verdict in check(swapped)] == [False, False]
     (violation,) = session_violations(swapped)
-    assert violation.endswith("from k in dc1, but it was for dc2")
+    assert violation.endswith("from k in dc1, but that value was written to dc2")
 
 
 def test_many_writes_that_failed_during_an_outage_do_not_exhaust_the_search() -> None:
