@@ -21,7 +21,7 @@ OnCall = Callable[[TappedCall], None]
 
 
 class CallTap:
-    """Passes the calls that one of ``taps`` matches to ``on_call``. ``own_name``: the proxy's service or gateway."""
+    """Reports calls that match any of ``taps`` through ``on_call``. ``own_name``: the proxy's service or gateway."""
 
     def __init__(self, taps: Sequence[Tap], on_call: OnCall, own_name: str = "") -> None:
         self._taps, self._on_call, self._own_name = taps, on_call, own_name
@@ -50,7 +50,7 @@ class CallTap:
                 self._report(view, now_ns // 1_000_000_000)
 
     def _views(self, call: TappedCall, ingress: IngressInfo | None) -> tuple[TappedCall, ...]:
-        """Return the call as a tap on its destination sees it, and as a tap on the gateway does."""
+        """Return the records to match against taps: one for the call's destination, one for its gateway, or both."""
         if ingress is not None:  # the destination's own sidecar reports the call too
             destination = "" if is_listener(call.destination) else call.destination
             client = {"source": ingress.client, "source_instance": "", "host": ingress.host}

@@ -4,9 +4,9 @@ Those steps cost more than the write itself. The leader, and servers connected t
 commands that depend only on the request's path and body. With ACLs, the token must also be known on this node and
 have the permissions that the command declares.
 
-All other writes go through the middleware and handler, which build the command with the same function: requests with
-a query string, with headers that affect the write, or with a body that causes an error or a warning, and all requests
-on client agents.
+A write takes the normal path, through the middleware and handler, if it has a query string, a header that affects the
+write, or a body that causes an error or a warning. So do all writes on client agents. Both paths build the command
+with the same function.
 """
 
 from __future__ import annotations
