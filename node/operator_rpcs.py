@@ -546,7 +546,7 @@ class LimitAllocation(TypedDict):
 
 
 class ShareLimits(OperatorRpc[LimitAllocation], frozen=True):
-    """Report the demand at an agent's sidecars, and return each sidecar's share of the shared limits."""
+    """Report the demand at an agent's sidecars, and return each sidecar's part of the shared limits."""
 
     rpc_name = "mesh.limits"
     node: str

@@ -116,7 +116,7 @@ class SidecarFeed:
         """Which incremental updates the sidecar accepts instead of whole sections."""
         self._delta_encoder = DeltaEncoder()
         self._shares: tuple[LimitShare, ...] = ()
-        """The sidecar's shares of shared rate limits."""
+        """The sidecar's part of each shared rate limit."""
         self._probe_requests: list[ProbeRequest] = []
         """Probe requests that have yet to be sent to the sidecar."""
         self._wake = asyncio.Event()
@@ -239,7 +239,7 @@ class SidecarFeed:
         self._wake.set()
 
     def set_shares(self, shares: tuple[LimitShare, ...]) -> None:
-        """Send the sidecar its shares of shared rate limits."""
+        """Send the sidecar its part of each shared rate limit."""
         if shares != self._shares:
             self._shares = shares
             self._wake.set()

@@ -83,7 +83,8 @@ async def route_traffic(ctx: Context, gateway: str = "") -> dict[str, list[Route
 async def _probe_path(ctx: Context, caller: ProxyState, callees: Sequence[ProxyState]) -> list[PathProbe]:
     """Probe the callees' sidecars from a caller.
 
-    Skip this if a plain TCP connection, which never reaches the app, shows that they are reachable from its host.
+    The caller's agent first tries plain TCP connections, which never reach an app. If none of them times out, the
+    probes are skipped.
     """
     targets = tuple((callee.service, callee.node, callee.instance) for callee in callees)
     connect_results = await run_probes(ctx, AgentProbeRequest(caller.node, "", "", targets), PLAIN_CONNECT_S)

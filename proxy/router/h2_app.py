@@ -139,8 +139,8 @@ class AppHttp2Connection(Http2Connection):
             if exchange.finished:
                 continue
             if isinstance(self._endpoint.channel, MuxStream):
-                # The app of another instance may be reachable; the caller learns that ours is not when it opens its
-                # next connection.
+                # Let the caller retry, because another instance may be reachable. Its next connection to this
+                # instance will report that the app is down.
                 self._refuse(exchange)
             else:
                 self._reply(exchange, LocalReply(503, UPSTREAM_UNAVAILABLE, f"{self._options.service!r} {problem}"))

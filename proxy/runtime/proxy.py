@@ -207,11 +207,11 @@ class Proxy:
         return self.roles.live_calls()
 
     def report(self) -> ProxyReport:
-        """Return the current status."""
+        """Return the full report: errors, states and call counts."""
         return self._with_mesh_port(self.roles.report())
 
     def status(self) -> ProxyReport:
-        """Return the current status, in which the counts of calls may be incomplete."""
+        """Return a cheaper form of :meth:`report` that omits the calls to external services."""
         return self._with_mesh_port(self.roles.status())
 
     def _with_mesh_port(self, report: ProxyReport) -> ProxyReport:
@@ -222,7 +222,7 @@ class Proxy:
         return msgspec.structs.replace(report, error=error, mesh_connections=mesh.connection_count)
 
     def take_demands(self) -> tuple[Demand, ...]:
-        """Return the request rates since the last call, from which shares of shared rate limits are computed."""
+        """Return the request rates since the last call. They determine this proxy's part of shared rate limits."""
         return self.roles.take_demands(asyncio.get_running_loop().time())
 
     def providers_to_refresh(self) -> tuple[str, ...]:
@@ -234,7 +234,7 @@ class Proxy:
         self.config.jwt_verifier.on_unknown_key = call
 
     def tap(self, taps: Sequence[Tap], on_call: OnCall) -> None:
-        """Pass the inbound and ingress calls that match one of ``taps`` to ``on_call``, replacing earlier taps."""
+        """Replace the active taps. ``on_call`` receives each inbound or ingress call that matches one of them."""
         self.context.telemetry.tap(taps, on_call)
         for handler in self.roles.inbound_handlers():
             handler.service.observe(self.context.telemetry.inbound)
