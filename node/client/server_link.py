@@ -65,7 +65,7 @@ class ServerLink:
         self._foreign_server = ""
         """The most recently dialled server that belongs to another cluster."""
         self._failures: list[str] = []
-        """Why there is no connection: each server's last dialling error, or why the last one ended."""
+        """Why there is no connection: each server's last dial error, or why the previous connection ended."""
         self._context, self._datacenter, self._liveness = context, datacenter, liveness
         self._node_id = node_id
         self._blocked = blocked
@@ -101,7 +101,7 @@ class ServerLink:
         return asyncio.get_running_loop().time() - self._leader_known_at
 
     def last_contact_ms(self) -> int:
-        """The age of the state behind the server's last response, in milliseconds."""
+        """Return how stale the server's data may be, in milliseconds: Consul's ``X-Consul-LastContact``."""
         since_ms = int((asyncio.get_running_loop().time() - self._last_response_at) * 1000)
         return self._reported_contact_ms + (since_ms if self._connection is None else 0)
 
@@ -162,7 +162,7 @@ class ServerLink:
             connection.drain()
 
     def reconnect(self, reason: str) -> None:
-        """Replace the connection, if there is one."""
+        """Drain the current connection, if there is one, and connect again."""
         if self._connection is not None:
             self.move(self._connection, reason)
 

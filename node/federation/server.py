@@ -152,7 +152,10 @@ class Federation:
         return self._started_links.endpoint(origin)
 
     def use_cluster_id(self) -> None:
-        """Present the cluster ID on new connections. After loading a snapshot, the links are known before the ID."""
+        """Send the cluster ID on new connections, now that it is known.
+
+        The links may already exist: a snapshot restores them before the server learns its cluster ID.
+        """
         if self._started_links is not None:
             self._sync()
 

@@ -45,7 +45,7 @@ from raftstate.model.sidecar import SidecarAck
 
 log = logging.getLogger("lictor.xds")
 
-METHOD_SERVICE = "envoy.service.discovery.v3.AggregatedDiscoveryService"
+ADS_SERVICE = "envoy.service.discovery.v3.AggregatedDiscoveryService"
 LOG_SERVICE = "envoy.service.accesslog.v3.AccessLogService"
 LOG_STREAMS_MAX = 256
 """Maximum access log streams; each thread of an Envoy that denies calls has one or two."""
@@ -123,7 +123,7 @@ class XdsServer:
         )
         self._server.add_generic_rpc_handlers(
             (
-                grpc.method_handlers_generic_handler(METHOD_SERVICE, {"DeltaAggregatedResources": handler}),
+                grpc.method_handlers_generic_handler(ADS_SERVICE, {"DeltaAggregatedResources": handler}),
                 grpc.method_handlers_generic_handler(LOG_SERVICE, {"StreamAccessLogs": logs}),
             )
         )
@@ -193,7 +193,7 @@ class XdsServer:
     async def _suspend(self, first: Any, context: Any, error: Refused) -> None:
         """Suspend an Envoy whose token is no longer valid: close its mesh listener, and end the stream.
 
-        The error names the token, which may have been revoked while this agent was down.
+        This covers a token that was revoked while the agent was down. The error sent to Envoy identifies the token.
         """
         token_hash = self._access.hash_for(_acl_token(context)) if self._access is not None else ""
         if token_error := self._agent.sidecar_tokens.error(first.node.id, token_hash):

@@ -13,8 +13,10 @@ from proxy.net.channel import Channel
 from raftstate.model.identity import Identity
 
 Dial = Callable[[Channel], Awaitable[Channel]]
-"""Opens a connection to the app with the given channel as its peer from the first byte. Raises ProxyError or
-OSError."""
+"""Opens a connection to the app. Everything that the app sends goes to the given channel.
+
+Raises ProxyError or OSError.
+"""
 
 
 class AppClient(Client):

@@ -125,7 +125,8 @@ class PlanRoute(RouteSettings):
             self.attempt_timeout_s, self.retry_backoff_s = filters.attempt_timeout_s, filters.retry_backoff_s
             self._add_filters(filters, rule.match.path_prefix)
         if backend is not None:
-            if backend.redirect is not None:  # the rule's rewrite is for forwarded requests, and may be internal
+            # A redirect must not use the rule's rewrite, which could reveal an internal path or host.
+            if backend.redirect is not None:
                 self.rewrites, self.host_rewrite = (), b""
             self.add_header_changes(backend.request_headers, backend.response_headers, backend.filters)
             self._add_filters(backend.filters or _NO_FILTERS, rule.match.path_prefix)

@@ -12,7 +12,7 @@ import grpc
 
 from cli.sidecar.envoy import find_binary
 from cli.sidecar.envoy_bootstrap import Admin, bootstrap
-from node.xds.server import METHOD_SERVICE
+from node.xds.server import ADS_SERVICE
 from tests.e2e.support_envoy import need_envoy
 from tests.support.promises import PATIENCE_S
 from tests.support.sidecars import until
@@ -33,7 +33,7 @@ async def test_the_envoy_admin_endpoint_does_not_expose_the_token(tmp_path: Path
     server = grpc.aio.server()
     handler = grpc.stream_stream_rpc_method_handler(stream)
     server.add_generic_rpc_handlers(
-        (grpc.method_handlers_generic_handler(METHOD_SERVICE, {"DeltaAggregatedResources": handler}),)
+        (grpc.method_handlers_generic_handler(ADS_SERVICE, {"DeltaAggregatedResources": handler}),)
     )
     port = server.add_insecure_port("127.0.0.1:0")
     await server.start()

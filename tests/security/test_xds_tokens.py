@@ -16,12 +16,12 @@ from node.config_file import parse_config
 from node.main import NodeProcess
 from node.tls import certificates as pki
 from node.xds import messages, types
-from node.xds.server import METHOD_SERVICE
+from node.xds.server import ADS_SERVICE
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 
 SECRET = "0123456789abcdef0123456789abcdef"
-METHOD = f"/{METHOD_SERVICE}/DeltaAggregatedResources"
+METHOD = f"/{ADS_SERVICE}/DeltaAggregatedResources"
 SIDECAR = {"ID": "web-1", "Name": "web", "Port": 80, "Connect": {"SidecarService": {"Port": 21999}}}
 
 

@@ -9,7 +9,7 @@ from h2.config import H2Configuration
 from h2.connection import H2Connection
 from h2.events import ConnectionTerminated, PingAckReceived
 
-from node.xds.server import METHOD_SERVICE, XdsServer
+from node.xds.server import ADS_SERVICE, XdsServer
 from tests.support.promises import PATIENCE_S
 
 PINGS = 10
@@ -30,7 +30,7 @@ async def test_pings_without_data_do_not_end_the_connection() -> None:
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     envoy = H2Connection(H2Configuration(client_side=True))
     envoy.initiate_connection()
-    path = f"/{METHOD_SERVICE}/DeltaAggregatedResources"
+    path = f"/{ADS_SERVICE}/DeltaAggregatedResources"
     head = {":method": "POST", ":scheme": "http", ":authority": "agent", ":path": path}
     envoy.send_headers(1, [*head.items(), ("content-type", "application/grpc"), ("te", "trailers")])
     answered = 0

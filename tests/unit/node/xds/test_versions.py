@@ -9,7 +9,7 @@ import pytest
 
 from node.version import ENVOY_VERSION_MIN, ENVOY_VERSIONS, unsupported_envoy
 from node.xds import messages, types
-from node.xds.server import METHOD_SERVICE, XdsServer
+from node.xds.server import ADS_SERVICE, XdsServer
 from tests.support.http_api import eventually, serving
 from tests.support.promises import PATIENCE_S
 
@@ -30,7 +30,7 @@ async def test_the_sidecars_check_names_an_old_version(tmp_path: Path, caplog: p
         try:
             async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
                 call = channel.stream_stream(
-                    f"/{METHOD_SERVICE}/DeltaAggregatedResources",
+                    f"/{ADS_SERVICE}/DeltaAggregatedResources",
                     request_serializer=messages.DeltaRequest.SerializeToString,
                     response_deserializer=messages.DeltaResponse.FromString,
                 )(timeout=PATIENCE_S)
