@@ -93,7 +93,7 @@ class RpcAuthorizer:
         if not (node and _is_own_registration(command, node)):
             permissions = await _required_permissions(command, self._run_query)
         else:
-            permissions = await _required_permissions(command, self._query_own_registration)
+            permissions = await _required_permissions(command, self._run_query_without_checks)
             registered_names = _registered_names(await self._run_query("catalog.node", {"node": node}), command)
             permissions = [
                 permission
@@ -104,8 +104,8 @@ class RpcAuthorizer:
             permissions = [*permissions, *(need for op in command.ops for need in list_permissions(op))]
         await self._require(node, token, permissions)
 
-    async def _query_own_registration(self, query: str, params: dict[str, Any]) -> Any:
-        """Run a query to authorize a node's own registration, which may replace any of the node's checks."""
+    async def _run_query_without_checks(self, query: str, params: dict[str, Any]) -> Any:
+        """Run a query as if the node had no checks, so that an agent needs no permission to replace its own."""
         return [] if query == "health.node" else await self._run_query(query, params)
 
     async def read(self, node: str, token: str | None, name: str, params: Mapping[str, Any]) -> ResultFilter | None:

@@ -87,9 +87,8 @@ class Gateways:
             has_proxy = any(
                 (endpoint.node.node, proxied_id(endpoint)) == (instance.node, instance.id) for endpoint in endpoints
             )
-            statuses.append(
-                instance if has_proxy else msgspec.structs.replace(instance, sidecar="")
-            )  # it is its own proxy
+            # A gateway is itself a proxy, so a missing sidecar is not a problem.
+            statuses.append(instance if has_proxy else msgspec.structs.replace(instance, sidecar=""))
         instances = [{"ID": item.id, "Node": item.node, "Healthy": not _is_down(item)} for item in statuses]
         return DeclaredObject(kind, name, _instances_finding(name, statuses), details={"Instances": instances})
 
@@ -175,7 +174,9 @@ class Gateways:
                 yield failing("port", f"{subject} is not listening: {error}", remedy, STOPPED, **location)
             for item in proxy.dependencies.upstreams if proxy.dependencies is not None else ():
                 if item.name == name and item.error:
-                    remedy = f"correct the entries that it names: {read_command(gateway.kind, gateway.name)}"
+                    remedy = (
+                        f"correct the entries that the error mentions: {read_command(gateway.kind, gateway.name)}"
+                    )
                     if item.error.endswith(UPGRADE):
                         remedy = f"{UPGRADE} on {proxy.node}: docs/tasks/rolling-upgrade.md"
                     yield failing(

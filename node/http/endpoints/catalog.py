@@ -37,7 +37,7 @@ routes = Routes("catalog", read=FILTER, write=COMMAND)
 
 @routes.add("GET", "/v1/catalog/datacenters", access=OPEN, response=list[str])
 async def datacenters(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """The datacenters of the federation: this one first, then the others by round-trip time, then Consul's."""
+    """This datacenter, then the federated ones by round-trip time, then those known to the Consul fallback."""
     headers = {"X-Cache": "MISS", "Age": "0"} if "cached" in request.query else None
     names = await federation.datacenters(ctx.unfiltered, ctx.datacenter)
     if (fallback := ctx.fallback_for(request)) is not None:
