@@ -304,7 +304,10 @@ class Runner:
             await asyncio.sleep(DRAIN_ANNOUNCE_S)
 
     async def _watch_app(self) -> None:
-        """Detect that the app has exited or is not shutting down, if its processes are visible."""
+        """Let the drain finish once the app has exited, or once it is clear that the app is not shutting down.
+
+        This works only if the sidecar can see the app's processes.
+        """
         from cli.sidecar.app_process import wait_for_app_exit  # psutil is slow to import
 
         if self.plan.app_port and await wait_for_app_exit(self.plan.app_port, self.sidecar.live_calls):

@@ -1,4 +1,4 @@
-"""Small filter updates that deny a removed caller before Envoy loads a large one. Pure.
+"""Denies a caller that has lost access with a small, fast update, ahead of Envoy's full RBAC update. Pure.
 
 The default filter chain accepts any caller, so its RBAC filter has the permissions of all of them. Envoy needs
 seconds to load thousands of sources or permissions, and applies no later update meanwhile. When a service loses all
