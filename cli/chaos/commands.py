@@ -35,7 +35,7 @@ def _minutes(text: str) -> float:
 @commands.add(
     "chaos run",
     Flag("seed", "random seed for faults and clients (default 1)", "N", parse=whole_number),
-    Flag("minutes", "duration of the run (default 1)", "M", parse=_minutes),
+    Flag("minutes", "duration of the run in minutes (default 1)", "M", parse=_minutes),
     Flag("clients", "number of concurrent clients (default 6)", "N", parse=whole_number),
     Flag(
         "faults",

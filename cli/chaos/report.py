@@ -85,7 +85,7 @@ def lines(report: Report) -> list[str]:
         f"Seed {history.seed}, {history.duration_s:.0f} s, {len(history.operations)} operations on "
         f"{len(report.verdicts)} keys, {report.acknowledged} acknowledged registrations",
         "  faults     " + (", ".join(f"{count} {kind}" for kind, count in sorted(kinds.items())) or "none"),
-        f"  leaders    {len(terms)} terms seen with a leader",
+        f"  leaders    {len(terms)} terms had a leader",
         "  reads      " + ", ".join(f"{count} {mode}" for mode, count in sorted(reads.items())),
         f"  writes     {len(writes) - unknown_count} acknowledged, {unknown_count} of unknown outcome, longest gap "
         f"{gaps[0].length_s:.2f} s",

@@ -235,7 +235,9 @@ class Mesh:
                     problem = "fails its health checks"
             elif not problem and workload.command:
                 running_since = running_since or time.monotonic()
-                problem = "has only just started" if time.monotonic() - running_since < READY_AFTER_S else ""
+                problem = (
+                    "has not been running long enough" if time.monotonic() - running_since < READY_AFTER_S else ""
+                )
             if not problem and workload.role != SERVICE and not self._becomes_healthy(workload):
                 self._report(f"{name} is running, but fails its health check. To see why: lictor status")
                 return

@@ -31,7 +31,7 @@ def _format_value(row: dict[str, Any], args: Args) -> bytes:
     "kv get",
     Flag("recurse", "all keys with this prefix", switch=True),
     Flag("keys", "only the names of the keys with this prefix", switch=True),
-    Flag("separator", "with -keys, list up to this character only", "CHAR"),
+    Flag("separator", "with -keys, cut each key name after this separator", "CHAR"),
     Flag("detailed", "print indexes and flags too", switch=True),
     Flag("base64", "print values in base64", switch=True),
     *READ_FLAGS,

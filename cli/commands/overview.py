@@ -74,7 +74,7 @@ def _datacenter_cells(row: dict[str, Any]) -> tuple[str, ...]:
 def print_datacenter_note(api: Api) -> None:
     """If ``-datacenter`` was given, remind the user that the advised commands need it too."""
     if name := api.datacenter:
-        echo(f"Note: this is datacenter {name}. Run these commands there, or with -datacenter {name}.")
+        echo(f"Note: this report is for {name}. Run the suggested commands there, or add -datacenter {name}.")
 
 
 def problem_lines(rows: Sequence[dict[str, Any]]) -> Iterator[tuple[str, str]]:

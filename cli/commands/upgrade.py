@@ -195,7 +195,13 @@ def upgrade(args: Args) -> int:
 
 
 def _state(target: Member, progress: Progress) -> str:
-    return "done" if target.name in progress.done else "leader: last of the servers" if target.is_leader else ""
+    return (
+        "done"
+        if target.name in progress.done
+        else "leader: upgraded after the other servers"
+        if target.is_leader
+        else ""
+    )
 
 
 def _upgrade_one(api: Api, target: Member, command: Sequence[str], timeout_s: float) -> None:

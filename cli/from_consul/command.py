@@ -160,7 +160,7 @@ def compare(source: Content, destination: Content, *, prune: bool) -> tuple[list
     conflicts = [(row, _conflict(row, destination, secrets)) for row in source.rows]
     importable = [row for row, conflict in conflicts if row.kind in destination.kinds and not conflict]
     unlistable_counts = Counter(row.kind for row in source.rows if row.kind not in destination.kinds)
-    reason = "cannot list them in this cluster: ACLs are disabled, or -token lacks permission"
+    reason = "cannot list these objects in this cluster: ACLs are disabled, or -token lacks permission"
     skipped_rows = [
         Skipped(kind, f"{count} of them", reason, failed=True) for kind, count in unlistable_counts.items()
     ]

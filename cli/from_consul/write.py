@@ -51,7 +51,7 @@ def _rejection(change: Change, error: Rejected) -> Skipped:
     if error.status == _CONFLICT:
         text = f"it has changed here since it was read: import again ({text})"
     if error.status == _TOO_LARGE:
-        text += "; see limits in the servers' configuration"
+        text += "; see [limits] in the servers' cluster.toml"
     return Skipped(change.row.kind, change.row.name, text, failed=True)
 
 

@@ -66,7 +66,7 @@ async def addresses(client: CloudClient, settings: Mapping[str, str]) -> list[st
             break
         following = URL(page.next_link, encoded=True)
         if (following.scheme, following.host, following.port) != (url.scheme, url.host, url.port):
-            raise AutoJoinError(f"the next page is not at {api}, so the access token is not sent to it")
+            raise AutoJoinError(f"the link to the next page leads outside {api}, so it is not followed")
         url = following
     return found
 

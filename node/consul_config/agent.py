@@ -9,7 +9,7 @@ from typing import Any
 from node.consul_config.definitions import ConfiguredCheck, ConfiguredService
 from node.host.log_files import LogFile
 
-HEADER = "# Written at each start from the Consul configuration of this agent. Change that one."
+HEADER = "# Written at each start from the Consul configuration of this agent. Edit that configuration instead."
 
 
 @dataclass(frozen=True)

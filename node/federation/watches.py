@@ -133,7 +133,9 @@ class Watches:
         if (watch := self.find(request)) is not None:
             return watch
         if len(self._watches) >= WATCHES_MAX:
-            raise Busy(f"{WATCHES_MAX} different queries are watching datacenter {self._datacenter}: try again later")
+            raise Busy(
+                f"{WATCHES_MAX} distinct queries are already watching datacenter {self._datacenter}: try again later"
+            )
         watch = Watch(QueryRequest(request.name, request.params, "stale", token=request.token))
         self._watches[_key(request)] = watch
         self._tasks.spawn(self._run(watch))

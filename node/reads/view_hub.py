@@ -276,7 +276,9 @@ class ViewHub:
                 while view.index < index:
                     await view.changed()
         except TimeoutError:
-            raise Unreachable("this server is behind the index that the client holds: try another server") from None
+            raise Unreachable(
+                "this server has not reached the index that the client has seen: try another server"
+            ) from None
 
     # -- processing of changes -------------------------------------------------------------------------------------
 

@@ -52,7 +52,7 @@ async def fetch(
         while page.has_more:
             page = await get_page(replace(request, after=page.changes[-1].key))
             if (page.cluster, page.is_full) != (first.cluster, first.is_full):
-                raise Busy("the primary lost track of the changes while they were being read")
+                raise Busy("the primary's change history expired during the synchronization")
             objects.update((change.key, decode_row(change)) for change in page.changes)
         request = replace(request, cluster=first.cluster, since=first.index)
     raise Busy("the primary's global objects change faster than they can be read")

@@ -49,7 +49,7 @@ class WriteForwarder:
                 http_status=403,
             )
         if not _has_started(state):
-            raise _unavailable(primary, "replication from it has not started")
+            raise _unavailable(primary, "replication has not started yet")
         command = global_writes.with_resolved_instances(local.store, command)
         fingerprints = global_writes.fingerprints_of(local.store, command)
         unsealed = encode(global_writes.map_changes(command, self._sealing.unseal))

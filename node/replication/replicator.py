@@ -141,7 +141,9 @@ class Replicator:
     def _decode_row(self, change: ObjectChange) -> Any:
         table = global_objects.TABLES.get(change.key[0]) if len(change.key) > 1 else None
         if table is None:
-            raise BadRequest(f"the primary has the unknown global object {change.key!r}: upgrade this datacenter")
+            raise BadRequest(
+                f"the primary has a global object of an unknown type, {change.key!r}: upgrade this datacenter"
+            )
         return self._sealing.seal(decode(change.row, table.row_type)) if change.row else None
 
     async def _differences(self, update: Update) -> dict[ObjectKey, Any]:
@@ -181,7 +183,7 @@ class Replicator:
         await self._apply(ReplicateObjects(batch, state.modify_index, source_index))
         if len(discarded) > discarded_before:
             log.warning(
-                "replication: %d change(s) that this datacenter had accepted were replaced by the versions of %s; "
+                "replication: %d change(s) that this datacenter had accepted were overwritten by data from %s; "
                 "run `lictor operator federation discarded` to see them",
                 len(discarded) - discarded_before,
                 state.primary.datacenter,

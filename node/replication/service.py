@@ -106,7 +106,7 @@ class Replication:
             try:
                 await local.update(lambda state: None if state.is_secondary else state)
             except NodeError as error:
-                log.warning("replication: cannot make this datacenter its own primary yet: %s", error)
+                log.warning("replication: cannot make this datacenter independent yet: %s", error)
                 await asyncio.sleep(RETRY_S)
             else:
                 return
@@ -154,7 +154,7 @@ class Replication:
     async def start(self, request: rpcs.StartReplication) -> rpcs.ReplicationStatus:
         """Handle ``replication.start``."""
         if not self.local.state.is_secondary:
-            raise Refused("this datacenter is the primary, so it replicates from no other", http_status=409)
+            raise Refused("this datacenter is the primary, so there is nothing to replicate", http_status=409)
         self._restart(replace=request.replace)
         await wait_for_event(self._progress.attempted, START_TIMEOUT_S)
         return self.status()

@@ -45,7 +45,7 @@ class Source:
         name = self._local.name
         raise Refused(
             f'{name} does not share its ACLs with {caller}: set primary_datacenter = "{name}" on the servers of '
-            f"{name}, or give those of {caller} a replication token that has acl:write in {name}",
+            f"{name}, or give the servers of {caller} a replication token that has acl:write in {name}",
             http_status=403,
         )
 

@@ -243,7 +243,7 @@ class Listener:
         if len(self._idle) >= IDLE_MAX:
             oldest = next(iter(self._idle))
             self._untrack_idle(oldest)
-            self._reject(oldest, f"it has sent nothing, and {IDLE_MAX} newer connections are idle too")
+            self._reject(oldest, f"it has sent nothing, and the limit of {IDLE_MAX} idle connections is reached")
         self._idle[pending] = loop.call_later(timeout_s, self._timed_out, pending)
         loop.add_reader(sock, self._readable, pending)
 

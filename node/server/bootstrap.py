@@ -97,7 +97,7 @@ def decide(
             return Step("rejoin", f"{server} has the cluster's state and knows {name} as a voter", server)
     if servers_with_state:
         server = next(iter(servers_with_state))
-        return Step("join", f"{server} has the cluster's state, where {name} is new", server)
+        return Step("join", f"{server} has the cluster's state, which does not list {name}", server)
     if name not in initial_servers:
         return Step(
             "wait", f"no server with cluster state responds ({_format_failures(failures) or 'all are empty'})"

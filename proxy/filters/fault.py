@@ -24,7 +24,7 @@ class InjectedFault:
         self.fault = fault
         self.conditions = Conditions(fault.match)
         self.until = entry.until
-        message = f"an injected fault, by {entry.display_name}"
+        message = f"a fault injected by {entry.display_name}"
         self.reply = LocalReply(fault.status, INJECTED_FAULT, message) if fault.status else None
         """None if the request continues after the delay."""
 

@@ -81,7 +81,7 @@ def _status(row: AcmeCertificate, now: float, *, referenced: bool) -> Certificat
         next_attempt = (
             f"the next attempt is at {_format_time(row.retry_at)}"
             if row.retry_at
-            else "the order waits up to two minutes for this to change"
+            else "the order waits up to two minutes for this check to pass"
         )
         until = f"; the current certificate expires on {_format_time(row.expires_at)}" if is_served else ""
         return CertificateStatus(row.name, is_served, row.problem, f"{row.problem}; {next_attempt}{until}")

@@ -72,6 +72,6 @@ def _precedence(routes: Routes) -> Iterator[str]:
                 regex, prefix = conflict
                 yield (
                     f"requests that match both the regex {regex[:80]!r} of http-route {name} and the prefix "
-                    f"{prefix[:80]!r} of http-route {other_name} take the regex; Consul would choose the longer one"
+                    f"{prefix[:80]!r} of http-route {other_name} follow the regex; Consul would choose the longer one"
                 )
                 break

@@ -231,12 +231,12 @@ _REGEXES = Limit(
     "RE2 instructions in its regular expressions",
     REGEX_INSTRUCTIONS_MAX,
     _regex_instructions,
-    "use fewer or simpler expressions; counted repetitions such as {1000} are the largest",
+    "use fewer or simpler expressions; counted repetitions such as {1000} cost the most",
 )
 _REGEX_COUNT = Limit(
     "regular expressions", 1024, lambda entry: len(list(_patterns(entry))), "use exact or prefix matches"
 )
-_UPSTREAMS_ADVICE = "each is a cluster in every caller's proxy, so divide them among several upstreams"
+_UPSTREAMS_ADVICE = "each service adds a cluster to every caller's proxy, so use several upstreams"
 _LISTENERS = Limit("Listeners", 128, _count("Listeners"), "use more gateways")
 _PARENTS = Limit("Parents", 512, _count("Parents"), SPLIT_ADVICE)
 _BY_KIND: Mapping[str, tuple[Limit, ...]] = {

@@ -244,7 +244,7 @@ class Http2Connection(StreamRelay):
             exchange.pipeline = self._manager.pipeline
             self._record_abort(exchange, MALFORMED)
         if self._guard.record_reset():
-            self._terminate_abusive("resets streams faster than it uses them")
+            self._terminate_abusive("resets too many of its streams")
 
     def _start_request(self, event: RequestReceived) -> None:
         self._guard.stream_opened()

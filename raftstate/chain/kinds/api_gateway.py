@@ -206,7 +206,7 @@ def _port_conflicts(listener: Listener, other: Listener) -> Problems:
     if listener.uses_tls != other.uses_tls:
         yield "Port", f"{conflict}: either all listeners on a port use TLS, or none does"
     if not listener.uses_tls and "tcp" in (listener.protocol, other.protocol):
-        yield "Port", f"{conflict}: a tcp listener without TLS has no hostname to be selected by, so use another port"
+        yield "Port", f"{conflict}: a tcp listener without TLS cannot be selected by hostname, so use another port"
     mismatch = f"must be the same as that of {other.name!r}, which has the same port"
     if set(listener.trusted_proxies) != set(other.trusted_proxies):
         yield "TrustedProxies", mismatch

@@ -101,7 +101,10 @@ class IngressListener(Schema, frozen=True):
             without_port = set(service.hosts)
             for host in (item for item in service.hostnames if item not in without_port) if service.hosts else ():
                 if owners.setdefault(host.lower(), service.name) != service.name:
-                    yield f"Services[{number}].Hosts", f"{host!r} is listed twice: ports do not tell hosts apart"
+                    yield (
+                        f"Services[{number}].Hosts",
+                        f"{host!r} is listed twice: hosts are matched without their ports",
+                    )
         is_tcp = self.protocol.lower() in ("", "tcp")
         if is_tcp and len(self.services) > 1:
             yield "Services", "a tcp listener can have only one service"

@@ -359,5 +359,5 @@ async def test_azure_scale_set_with_a_managed_identity(cloud: Cloud) -> None:
     assert (cloud.requests[0].headers["Metadata"], cloud.requests[0].query["client_id"]) == ("true", "app")
 
     cloud.routes[INTERFACES] = {"value": [], "nextLink": cloud.url.replace("127.0.0.1", "localhost")}
-    with pytest.raises(AutoJoinError, match="the access token is not sent"):
+    with pytest.raises(AutoJoinError, match="so it is not followed"):
         await cloud.look_up(TAGGED)

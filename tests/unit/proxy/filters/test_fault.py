@@ -54,7 +54,7 @@ async def test_http1_requests_are_aborted_or_delayed() -> None:
         r.http.configure(tests=entries(Fault(100, status=503)))
         got = await r.exchange(GET * 2)
         assert re.findall(rb"HTTP/1.1 (\d+)", got) == [b"503", b"503"]
-        assert b"an injected fault, by request-tests 'db'" in got
+        assert b"a fault injected by request-tests 'db'" in got
         assert r.app.seen == []
         assert r.stats.requests == {("GET", 503, "fault"): 2}
         r.http.configure(tests=entries(Fault(100, 0.2)))

@@ -12,7 +12,7 @@ import { toast } from "../parts/toast.js";
 const REPORT_DELAY_MS = 15000;
 const allowed = new Map();
 
-const granted = () => h("p", { class: "granted" }, badge("Allowed from the next call", "good"));
+const granted = () => h("p", { class: "granted" }, badge("Allowed, starting with the next call", "good"));
 
 /** Return a button "Allow web to call api", or null where no intention would help. */
 export function allowButton({ Source, Destination, RefusedBy }) {

@@ -81,7 +81,7 @@ export function entryForm({ known, stored, changed, showJson }) {
     const options = choices && [...choices, ...unlisted.map((one) => [one, one])];
     const isIgnored = !applies(control, object);
     const hint = isIgnored ? "Has no effect with the current choices." : control.hint;
-    const check = (typed) => (isIgnored && isSet(control, object) ? `${label} has no effect with the current choices. Clear it, or change them.` : (control.check?.(typed) ?? ""));
+    const check = (typed) => (isIgnored && isSet(control, object) ? `${label} has no effect with the current choices. Clear it, or change the choices.` : (control.check?.(typed) ?? ""));
     const required = control.required && !keepsSecret && !isIgnored;
     const one = field("control", label, { value, options, lines, checkbox, hint, check, code: Boolean(lines), required, suggestions: suggest && [] });
     const { input } = one;
