@@ -75,7 +75,7 @@ def build_view(traffic: dict[str, Any], leader: str) -> View:
 
 
 def _receivers(traffic: dict[str, Any]) -> Iterator[tuple[str, dict[str, Any]]]:
-    """Yield each source-destination pair with every service that it counts for: the destination and any gateway."""
+    """Yield (service, pair) for each service that receives a pair's calls: the destination and any gateway."""
     ingress = {sidecar["Service"] for sidecar in traffic["Sidecars"] if sidecar.get("Kind") in GATEWAYS}
     terminating: dict[str, set[str]] = {}
     for sidecar in traffic["Sidecars"]:

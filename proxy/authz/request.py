@@ -37,8 +37,9 @@ AMBIGUITY_ADVICE: Final = (
     "and each interpretation may match different rules: to match and forward the path unchanged, set "
     + setting("InsecureDisablePathNormalization")
 )
-_SLASH_ADVICE: Final = "which permissions on paths reject: to allow it, set KEEP_UNCHANGED as " + setting(
-    "PathWithEscapedSlashesAction"
+_SLASH_ADVICE: Final = (
+    f"which path-based permissions reject: to allow it, set {setting('PathWithEscapedSlashesAction')} "
+    "to KEEP_UNCHANGED"
 )
 _HAS_ESCAPED_SLASH: Final = "path has an escaped slash or backslash"
 

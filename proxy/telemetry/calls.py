@@ -58,7 +58,7 @@ class CallTelemetry:
         """The observer of calls from the mesh and from ingress clients: :attr:`outbound` plus the current taps."""
 
     def tap(self, taps: Sequence[Tap], on_call: OnCall) -> None:
-        """Make :attr:`inbound` pass the calls that match one of ``taps`` to ``on_call``."""
+        """Report inbound calls to ``on_call`` if they match one of ``taps``."""
         own_name = self._config.self.service if self._config.self is not None else ""
         self.inbound = combine_observers(self.outbound, CallTap(taps, on_call, own_name).observe if taps else None)
 
