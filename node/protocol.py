@@ -165,12 +165,14 @@ class JoinHello(_Body, frozen=True):
 
 
 class JoinRequest(_Body, frozen=True):
-    """The second call of a joining host; `proof` covers the other fields."""
+    """The second call of a joining host; `proof` covers the fields before it."""
 
     token: bytes
     node: str
     csr_pem: str
     proof: bytes = b""
+    level: int = 0
+    """The host's feature level, which determines the settings that it can read. Omitted before level 2."""
 
 
 class JoinReply(_Body, frozen=True):

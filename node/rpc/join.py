@@ -30,6 +30,7 @@ from node.tls.certificates import create_csr, install, require_node
 from node.tls.contexts import ALPN_JOIN, Peer, TlsFiles
 from node.tls.join_tokens import DATACENTER, JoinToken
 from node.toml_text import toml_of
+from raftstate.model.levels import LEVEL
 
 log = logging.getLogger("lictor.join")
 
@@ -103,7 +104,8 @@ async def join(address: tuple[str, int], token: JoinToken, node: str) -> Joined:
     require_node(node, token.role)
     async with authenticated_connection(address, token, JOIN_HELLO) as server:
         key, csr = create_csr(node)
-        request = JoinRequest(token.public_part, node, csr, token.host_proof(server.certificate_hash, node, csr))
+        proof = token.host_proof(server.certificate_hash, node, csr)
+        request = JoinRequest(token.public_part, node, csr, proof, LEVEL)
         reply = decode(await server.connection.call(JOIN, encode(request), TIMEOUT_S), JoinReply)
         _reject_auto_join(reply.settings)
         return Joined(reply, key, server.local_address)

@@ -7,8 +7,8 @@ from node.toml_text import toml_of
 from raftstate.model.durations import format_duration
 
 
-def join_settings(config: ClusterConfig, *, with_primary: bool = False) -> str:
-    """Return the settings as TOML. ``with_primary``: include ``primary_datacenter``, which older nodes reject."""
+def join_settings(config: ClusterConfig, level: int, *, is_server: bool) -> str:
+    """Return the settings as TOML, for a host at a feature level. A host rejects keys of later levels."""
     cluster = {
         "datacenter": config.datacenter,
         "dns_domain": config.dns_domain,
@@ -17,9 +17,9 @@ def join_settings(config: ClusterConfig, *, with_primary: bool = False) -> str:
         "acl_default_policy": config.acl_default_policy,
         "leaf_ttl": format_duration(config.leaf_ttl_s),
     }
-    if config.acl_key_list_policy:  # only if set, because older agents reject the key
+    if level >= 2 and config.acl_key_list_policy:  # the servers enforce it for older agents
         cluster["acl_key_list_policy"] = True
-    if with_primary and config.primary_datacenter:
+    if level >= 2 and is_server and config.primary_datacenter:
         cluster["primary_datacenter"] = config.primary_datacenter
     liveness = {
         "heartbeat": format_duration(config.liveness.heartbeat_s),

@@ -38,7 +38,6 @@ from node.tls.node_ca import NodeCa
 from raftstate.clock import utc_now
 from raftstate.model.kv import INTERNAL_PREFIX, KVEntry
 from raftstate.state.commands import KVCas
-from raftstate.state.levels import level_of
 from raftstate.state.store import Store
 
 log = logging.getLogger("lictor.certificates")
@@ -201,7 +200,7 @@ class NodeCertificates:
         issued = self.issue(request.csr_pem, request.node, token.role)
         log.warning("node CA: %s has joined as a %s with a join token", request.node, token.role)
         is_server = token.role == SERVER
-        settings = join_settings(self._config, with_primary=is_server and level_of(self._store()) >= 2)
+        settings = join_settings(self._config, request.level, is_server=is_server)
         key = self._cluster_key if is_server else b""
         return encode(JoinReply(issued.certificate, issued.trusted, settings, key))
 

@@ -258,7 +258,7 @@ def test_definitions_that_override_each_other_are_reported() -> None:
 def test_full_host_names_are_node_names(name: str) -> None:
     agent = agent_of({"node_name": name}, dev=True)
     assert loaded(agent).node(name).is_server
-    joined = parse_config(join_settings(loaded(agent)), Path("/srv/cluster.toml"))
+    joined = parse_config(join_settings(loaded(agent), 2, is_server=True), Path("/srv/cluster.toml"))
     assert list(joined.nodes) == [name]
 
 
@@ -270,8 +270,8 @@ def test_only_the_primary_datacenter_writes_the_initial_entries(key: str) -> Non
     assert (loaded(primary).primary_datacenter, loaded(secondary).primary_datacenter) == ("dc1", "dc1")
     assert (len(primary.entries), len(secondary.entries)) == (1, 0)
     assert any("replicated from dc1" in text for text in secondary.warnings)
-    assert "primary_datacenter" not in join_settings(loaded(secondary)), "an older client agent would reject it"
-    assert "primary_datacenter" in join_settings(loaded(secondary), with_primary=True)
+    assert "primary_datacenter" not in join_settings(loaded(secondary), 2, is_server=False)
+    assert "primary_datacenter" in join_settings(loaded(secondary), 2, is_server=True)
 
 
 @pytest.mark.parametrize("name", ["ca", "a/b", "..", "a b", "-a", "a" * 201])
