@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from cli.client import API_FLAGS, Api
 from cli.commands.snapshot_consul import Contents, print_consul_snapshot
+from cli.commands.snapshot_federation import replication_source, warn_after_restore
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, duration, whole_number
 from cli.output import called_as_consul, echo, note, print_json, print_table
@@ -127,11 +128,17 @@ def _snapshot_from_data_dir(args: Args) -> Iterator[bytes]:
 )
 def restore(args: Args) -> None:
     """Restore the cluster's state from a snapshot."""
-    path = Path(args.positional[0])
-    summary = _verify(path)
+    from raftstate.state.links import Links
+    from raftstate.state.snapshot import rows_in
+
+    path, tables = Path(args.positional[0]), set()
+    summary = _read(path, lambda chunk: tables.add(rows_in(chunk)[0]))
+    api = Api.of(args)
+    source = replication_source(api)
     with path.open("rb") as file:
-        Api.of(args).put_file("/v1/snapshot" + ("?foreign=true" if args.boolean("foreign") else ""), file)
+        api.put_file("/v1/snapshot" + ("?foreign=true" if args.boolean("foreign") else ""), file)
     echo(f"Restored snapshot of index {summary.header.index}")
+    warn_after_restore(api, source, has_links=Links.name in tables)
 
 
 @commands.add(

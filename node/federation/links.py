@@ -39,7 +39,7 @@ log = logging.getLogger("lictor.federation")
 
 UPDATE_CHECK_S = 0.5
 UPDATE_REPEAT_S = 30.0
-"""An unchanged view is sent again after this long, in case the other datacenter has restored a snapshot."""
+"""An unchanged view is sent again after this long, in case the other datacenter has not stored it."""
 UPDATE_TIMEOUT_S = 10.0
 CALLS_MAX = 32768
 """Calls and watches in progress on one incoming connection."""

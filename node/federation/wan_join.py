@@ -185,7 +185,7 @@ class WanJoin:
         return other.own.name
 
     async def retry_join(self, all_links_up: Callable[[], bool]) -> None:
-        """Join the configured addresses. Rejoin while a link is down or missing, e.g. after a snapshot restore."""
+        """Join the configured addresses. Rejoin while a link is down or missing."""
         settings = self._local.config.federation
         loop = asyncio.get_running_loop()
         addresses = JoinAddresses(settings.retry_join, settings.retry_interval_s)

@@ -133,7 +133,6 @@ class Promotions:
         return is_related and roles.supersedes(primary, state.primary)
 
     async def _follow(self, primary: Primary) -> None:
-        log.warning("replication: %s was promoted to primary (epoch %d)", primary.datacenter, primary.epoch)
         await self._local.update(
             lambda state: roles.following(state, primary) if self._should_follow(state, primary) else None
         )

@@ -14,7 +14,11 @@ def effective_state(stored: ReplicationState | None, datacenter: str, configured
     does not stop when that server becomes the leader.
     """
     if stored is not None and (stored.primary.epoch > 0 or configured in ("", stored.primary.datacenter)):
-        return stored
+        is_named_primary = stored.primary.datacenter == datacenter
+        if is_named_primary and stored.is_secondary:  # the primary was rebuilt from a secondary's snapshot
+            return ReplicationState(stored.primary, has_copy=True, modify_index=stored.modify_index)
+        if is_named_primary or stored.is_secondary:  # otherwise the row is from another datacenter's snapshot
+            return stored
     name = configured or datacenter
     state = ReplicationState(Primary(name, origin=name), is_secondary=name != datacenter)
     return state if stored is None else replace(state, modify_index=stored.modify_index)

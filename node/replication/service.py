@@ -79,11 +79,18 @@ class Replication:
                 is_active = local.backend.replica.is_leader and local.is_replication_enabled
                 current = (local.state.primary.rank, local.store) if is_active else None
                 if current != self._running_for:
+                    self._log_promotion()
                     self._running_for = current
                     self._restart()
                 await self._wake.wait()
         finally:
             await self._tasks.close()
+
+    def _log_promotion(self) -> None:
+        """Log once that this leader now follows another primary, however many datacenters have announced it."""
+        state = self.local.state
+        if self._running_for is not None and state.is_secondary and state.primary.rank > self._running_for[0]:
+            log.warning("replication: %s was promoted to primary (epoch %d)", *reversed(state.primary.rank))
 
     def _restart(self, *, replace: bool = False) -> None:
         for task in self._leader_tasks:

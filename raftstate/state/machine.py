@@ -12,6 +12,7 @@ from raftstate.state.changes import WatchKey, reap
 from raftstate.state.digest import digest_of
 from raftstate.state.envelope import MalformedCommand, command_fingerprint, decode_envelope
 from raftstate.state.families import family_tables, handlers
+from raftstate.state.federation_restore import keep_federation
 from raftstate.state.levels import keep_level
 from raftstate.state.refusal import INTERNAL, MALFORMED, REUSED, Refusal, Refused
 from raftstate.state.replication import track_changes
@@ -162,6 +163,7 @@ class StateMachine:
             # A backup may come from a log with higher indexes than ours, and its rows keep those indexes.
             restored.offset = max(old_store.offset, restored.index - at)
             keep_level(restored, old_store)
+            keep_federation(restored, old_store, at + restored.offset)
         self.store = restored
         return old_store
 

@@ -30,7 +30,9 @@ from raftstate.state.table import in_order
 
 STATE = ("replication",)
 """The watch key of the replication state."""
-_DISCARDED = ("discarded-changes",)
+DISCARDED = ("discarded-changes",)
+RESTORED = ("restored",)
+"""Records the index of the last snapshot restore in a federated datacenter."""
 _TABLE_TYPES = frozenset(TABLES.values())
 
 
@@ -173,20 +175,21 @@ def _record_if_unreplicated(step: Step, state: ReplicationState, key: ObjectKey,
     if row is None or isinstance(row, Bootstrap):
         return
     changed_at = getattr(old, "modify_index", 0) or step.store.changed_at(global_objects.watch_key(row))
-    if after < changed_at <= until:
+    restored_at = step.store.changed_at(RESTORED) if row is old else 0  # restored rows keep their old indexes
+    if after < max(changed_at, restored_at) <= until:
         _discard(step, key, row, "deleted" if row is new else "created" if new is None else "updated")
 
 
 def _discard(step: Step, key: ObjectKey, row: Any, change: str) -> None:
     definition = "" if change == "deleted" else global_objects.definition_of(row)
     discarded = DiscardedChange(key, global_objects.name_of(row), change, definition, step.at)
-    step.put(step.store.of(DiscardedChanges), discarded, _DISCARDED)
+    step.put(step.store.of(DiscardedChanges), discarded, DISCARDED)
 
 
 def clear_discarded(step: Step, command: ClearDiscardedChanges) -> int:
     """Delete the record of discarded changes; return how many there were."""
     table = step.store.of(DiscardedChanges)
-    return sum(step.remove(table, key, _DISCARDED) for key in list(table.rows))
+    return sum(step.remove(table, key, DISCARDED) for key in list(table.rows))
 
 
 def state(store: Store) -> ReadResult:
@@ -196,4 +199,4 @@ def state(store: Store) -> ReadResult:
 
 def discarded(store: Store) -> ReadResult:
     """The changes that replication has discarded."""
-    return store.result(in_order(store.of(DiscardedChanges).rows), _DISCARDED)
+    return store.result(in_order(store.of(DiscardedChanges).rows), DISCARDED)

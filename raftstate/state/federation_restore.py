@@ -1,0 +1,45 @@
+"""What a snapshot restore keeps in a federation: the links, and the datacenter's role.
+
+Other datacenters share this state, so one of them cannot roll it back alone. A snapshot's links are also bound to the
+ID of the cluster that took it, and would be useless in a rebuilt one.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec.structs import replace
+
+from raftstate.state.links import LINKS, Links
+from raftstate.state.replication import DISCARDED, RESTORED, STATE
+from raftstate.state.replication_tables import DiscardedChanges, ReplicationStates, replication_state
+from raftstate.state.store import Store
+from raftstate.state.table import Table
+
+
+def keep_federation(restored: Store, replaced: Store, index: int) -> None:
+    """Carry the federation's state over into a backup that replaces the state at ``index``.
+
+    The backup's role applies only in a cluster that has stored none, such as a rebuilt one.
+    """
+    _copy_rows(replaced.of(Links), restored.of(Links))
+    if restored.of(Links).rows:
+        restored.changes.record({LINKS: index, RESTORED: index})
+    state = replication_state(replaced)
+    if state is not None:
+        _copy_rows(replaced.of(DiscardedChanges), restored.of(DiscardedChanges))
+    if (state := state or replication_state(restored)) is not None:
+        if state.is_secondary:
+            # Synchronize all objects again, and record the restored ones that this overwrites.
+            state = replace(state, source_index=0, unreplicated=(0, index), synced_at="")
+        # The new index also invalidates replication commands that were computed from the replaced state.
+        restored.of(ReplicationStates).put("", replace(state, modify_index=index))
+        restored.changes.record({STATE: index, DISCARDED: index})
+    restored.undo_log.clear()
+
+
+def _copy_rows(source: Table[Any, Any], target: Table[Any, Any]) -> None:
+    for key in list(target.rows):
+        target.remove(key)
+    for key, row in source.rows.items():
+        target.put(key, row)

@@ -1,0 +1,125 @@
+"""Snapshot restores in a federation: before and after joins, promotions and removals, and into rebuilt clusters."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.e2e.test_replication import (
+    FEDERATION,
+    PRIMARY_IS_DC1,
+    SETTINGS,
+    defaults,
+    lictor,
+    reaches,
+    responds,
+    until,
+)
+from tests.support.federation import Datacenter, Federation, federation
+
+pytestmark = pytest.mark.asyncio
+ENTRIES = "/v1/config/service-defaults"
+
+
+async def names(datacenter: Datacenter) -> list[str]:
+    return [row["Name"] for row in await datacenter.get(ENTRIES)]
+
+
+async def discarded(datacenter: Datacenter) -> list[str]:
+    return [row["Object"] for row in await datacenter.get(f"{FEDERATION}/discarded")]
+
+
+async def test_a_restore_keeps_the_role_and_reports_what_replication_overwrites(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with federation(tmp_path, settings=SETTINGS) as fed:
+        dc1, dc2 = fed["dc1"], fed["dc2"]
+        await dc2.put("/v1/config", defaults("old"))
+        for datacenter in (dc1, dc2):
+            await lictor(datacenter, f"snapshot save {tmp_path}/{datacenter.name}.snap")
+        await lictor(dc2, "operator federation promote")
+        await dc1.request("DELETE", f"{ENTRIES}/old")
+        await dc1.put("/v1/config", defaults("new"))
+
+        output = await lictor(dc1, f"snapshot restore {tmp_path}/dc1.snap")
+        await responds(dc1, f"{ENTRIES}/new", 200)
+        assert (await names(dc1), await discarded(dc1)) == (["new"], ["service-defaults old"])
+        assert "replicates from dc2" in output
+
+        assert "replicates" not in await lictor(dc2, f"snapshot restore {tmp_path}/dc2.snap")
+        await responds(dc1, f"{ENTRIES}/old", 200)
+        assert (await names(dc1), await names(dc2)) == (["old"], ["old"])
+        assert (await reaches(dc2, "primary", "dc2"))["Epoch"] == 1
+        assert caplog.text.count("dc2 was promoted") == 1
+
+
+async def test_a_restore_in_a_replaced_primary_is_listed_as_discarded(tmp_path: Path) -> None:
+    async with federation(tmp_path, settings=SETTINGS) as fed:
+        dc1, dc2 = fed["dc1"], fed["dc2"]
+        await dc2.put("/v1/config", defaults("old"))
+        backup = (await dc1.request("GET", "/v1/snapshot")).body
+        await dc2.request("DELETE", f"{ENTRIES}/old")
+        await dc1.stop()
+        await lictor(dc2, "operator federation promote")
+        (await dc2.leader()).faults.block(["*.dc1"])
+        await dc1.start()
+        await dc1.put("/v1/snapshot", backup)
+        await fed.heal()
+        await reaches(dc1, "replicating", "dc2")
+        assert (await names(dc1), await discarded(dc1)) == ([], ["service-defaults old"])
+
+
+async def test_a_restore_undoes_neither_a_join_nor_a_removal(tmp_path: Path) -> None:
+    async with federation(tmp_path, datacenters=1) as fed:
+        dc1, dc2 = fed["dc1"], fed.add("dc2")
+        await dc2.start()
+        before_join = (await dc1.request("GET", "/v1/snapshot")).body
+        await lictor(dc2, f"join -wan {dc1.config.servers()[0].rpc_endpoint}")
+        before_removal = (await dc1.request("GET", "/v1/snapshot")).body
+        await dc1.put("/v1/snapshot", before_join)
+        assert await dc1.get("/v1/catalog/datacenters") == ["dc1", "dc2"]
+        await dc2.stop()
+        await lictor(dc1, "force-leave -wan dc2")
+        await dc1.put("/v1/snapshot", before_removal)
+        assert await dc1.get("/v1/catalog/datacenters") == ["dc1"]
+
+
+async def rebuild(fed: Federation, name: str, like: Datacenter) -> Datacenter:
+    """Start an empty cluster that has the cluster key of another one."""
+    rebuilt = fed.add(f"rebuilt-{name}", name=name, settings=PRIMARY_IS_DC1)
+    (rebuilt.config.tls_dir / "cluster.key").write_bytes((like.config.tls_dir / "cluster.key").read_bytes())
+    await rebuilt.start()
+    return rebuilt
+
+
+async def test_the_documented_recovery_of_a_promoted_primary(tmp_path: Path) -> None:
+    async with federation(tmp_path, settings=SETTINGS) as fed:
+        dc1, dc2 = fed["dc1"], fed["dc2"]
+        await dc2.put("/v1/config", defaults("old"))
+        await lictor(dc2, "operator federation promote")
+        await lictor(dc2, f"snapshot save {tmp_path}/dc2.snap")
+        await dc1.put("/v1/config", defaults("new"))
+        await dc2.stop()
+        rebuilt = await rebuild(fed, "dc2", like=dc2)
+        assert "join -wan" in await lictor(rebuilt, f"snapshot restore -foreign {tmp_path}/dc2.snap")
+        await lictor(dc1, "force-leave -wan dc2")
+        await lictor(rebuilt, f"join -wan {dc1.config.servers()[0].rpc_endpoint}")
+        assert (await reaches(dc1, "blocked", "dc2"))["Conflicts"] == ["service-defaults new"]
+        await lictor(dc1, "operator federation replicate -replace")
+        assert (await names(dc1), await discarded(dc1)) == (["old"], ["service-defaults new"])
+
+
+async def test_the_primary_stays_the_primary_with_the_snapshot_of_a_secondary(tmp_path: Path) -> None:
+    async with federation(tmp_path, settings=SETTINGS) as fed:
+        await fed["dc2"].put("/v1/config", defaults("old"))
+        backup = (await fed["dc2"].request("GET", "/v1/snapshot")).body
+        rebuilt = await rebuild(fed, "dc1", like=fed["dc2"])
+        await rebuilt.put("/v1/snapshot?foreign=true", backup)
+        assert (await rebuilt.get(FEDERATION))["Replication"]["State"] == "primary"
+        assert await names(rebuilt) == ["old"]
+
+        async def accepts_writes() -> bool:
+            return (await rebuilt.request("PUT", "/v1/config", defaults("new"))).status == 200
+
+        await until(accepts_writes)
