@@ -43,12 +43,14 @@ class SessionLock(ABC):
     behavior = "release"
     """What the servers do with the session's keys when it ends."""
 
-    def __init__(self, api: Api, prefix: str, ttl_s: float, name: str, forwarded: Iterable[signal.Signals]) -> None:
+    def __init__(
+        self, api: Api, prefix: str, ttl_s: float, name: str, forwarded_signals: Iterable[signal.Signals]
+    ) -> None:
         self.api = replace(api, wait_s=ttl_s / 3, query={})
         self.prefix, self.key, self.ttl_s = prefix, f"{prefix}/.lock", ttl_s
         self._default_timeout_api = api
         self._name = name
-        self._blocked_signals = tuple(forwarded)
+        self._blocked_signals = tuple(forwarded_signals)
         self.valid_until = 0.0
         """The monotonic time until which the session is certain to be valid."""
         self.session = ""
@@ -183,9 +185,9 @@ class Semaphore(SessionLock):
     behavior = "delete"
 
     def __init__(
-        self, api: Api, prefix: str, ttl_s: float, name: str, forwarded: Iterable[signal.Signals], limit: int
+        self, api: Api, prefix: str, ttl_s: float, name: str, forwarded_signals: Iterable[signal.Signals], limit: int
     ) -> None:
-        super().__init__(api, prefix, ttl_s, name, forwarded)
+        super().__init__(api, prefix, ttl_s, name, forwarded_signals)
         self.limit = limit
 
     def _try_acquire(self, index: int, wait_s: float) -> tuple[bool, int]:

@@ -145,7 +145,7 @@ class _View:
         self._changed_event.clear()
 
     def close(self) -> None:
-        """Stop listening, and drop the callback, which refers to this view."""
+        """Stop listening, and drop the callback to break a reference cycle."""
         stop, self.stop_listening = self.stop_listening, _noop
         stop()
 

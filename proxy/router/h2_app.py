@@ -182,7 +182,7 @@ class AppHttp2Connection(Http2Connection):
             return
         busy = {app for app in self._app_connections if app.exchanges}
         super()._finish()
-        for app in self._app_connections:  # they refer to this object
+        for app in self._app_connections:  # break the reference cycles
             if app in busy:
                 app.endpoint.terminate()
             else:

@@ -34,7 +34,7 @@ FIELD_BYTES: Final = 128
 _SPLITS_MAX: Final = 64
 """How many possible ends of a chunked body are tried in one read."""
 _CHUNKED_HEAD: Final = b"PUT / HTTP/1.1\r\ntransfer-encoding: chunked\r\n\r\n"
-"""A placeholder that llhttp gets for a head that the fast path has parsed, so that it parses the chunked body."""
+"""Fed to llhttp in place of a head that the fast path has parsed, so that llhttp can parse the chunked body."""
 
 
 class Message:
@@ -118,7 +118,7 @@ class RequestParser:
         """Bytes that have produced nothing yet: an incomplete head, trailers or chunk extensions."""
 
     def release(self) -> None:
-        """End parsing, and release llhttp's parser, which refers to this object."""
+        """End parsing, and drop llhttp's parser to break a reference cycle."""
         self.stopped = True
         self.after_upgrade = self._parser = None
         self._rewriter = None

@@ -28,7 +28,7 @@ SLICE_BYTES: Final = 64 * 1024
 _JOIN_BYTES: Final = 64 * 1024
 _MALFORMED: Final = "the app's response is malformed"
 _CHUNKED_HEAD: Final = b"HTTP/1.1 200 \r\ntransfer-encoding: chunked\r\n\r\n"
-"""A placeholder that llhttp gets for a head that the scanner has parsed, so that it parses the chunked body."""
+"""Fed to llhttp in place of a head that the scanner has parsed, so that llhttp can parse the chunked body."""
 
 
 def _was_requested(switched: bytes, requested: bytes) -> bool:
@@ -47,7 +47,7 @@ def _wrong_protocol_error(before: bytes, data: Data) -> str:
 
 
 class ResponseHandler(Protocol):
-    """Receives responses: the downstream connection whose request is in flight.
+    """Receives responses. Implemented by the downstream connection whose request is in flight.
 
     Each method gets the upstream connection, because it may be called after the handler released that connection.
     """
@@ -125,7 +125,7 @@ class UpstreamConnection(ChannelProtocol):
         self._body_remaining = 0
         """Bytes left of a body that has a known length and follows a scanned head. llhttp sees none of it."""
         self._parser: HttpResponseParser | None = None
-        """Created when it is first needed. It refers to this object, so the end of the connection releases it."""
+        """Created lazily, and cleared when the connection ends to break a reference cycle."""
 
     def attach(self, owner: ResponseHandler) -> None:
         """Deliver further events to another handler."""

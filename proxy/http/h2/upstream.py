@@ -290,5 +290,5 @@ class Http2UpstreamConnection(Upstream):
             self._end_reported = True
             self.failure = str(error) if error is not None else ""
             self._on_settings = None
-            on_end, self._on_end = self._on_end, _ignore_end  # the callback may refer to this object
+            on_end, self._on_end = self._on_end, _ignore_end  # break a possible reference cycle
             on_end(self, error)
