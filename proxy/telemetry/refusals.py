@@ -38,7 +38,7 @@ class LocalRejections:
             reason, cause = Refusal("denied", "", f"{message} {me.service} to call it."), NO_CAUSE
         else:
             # Keep this wording: agents before 0.4.0 parse the sentence for the detail.
-            message = f"The sidecar of {me.service} could not send the call to any instance: {text[:TEXT_MAX]}."
+            message = f"The sidecar of {me.service} sent the call to no instance: {text[:TEXT_MAX]}."
             reason = Refusal("revoked" if self.revocation else "unavailable", "", message)
             cause = RefusalCause((self.revocation or text)[:TEXT_MAX])
         self._add(me.service, destination, upstream.protocol, reason, cause, now)

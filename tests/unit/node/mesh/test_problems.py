@@ -153,10 +153,7 @@ def test_the_remedy_for_errors_shows_calls_that_exist() -> None:
 
 
 def test_a_revoked_identity_is_reported_as_the_callers_problem() -> None:
-    text = (
-        "The sidecar of web could not send the call to any instance: "
-        "our own identity is revoked: service web is revoked."
-    )
+    text = "The sidecar of web sent the call to no instance: our own identity is revoked: service web is revoked."
     pairs = [unavailable("web", name, 9.0) for name in ("api", "db")]
     (one,) = found([pair | {"RefusedBy": pair["RefusedBy"] | {"Text": text}} for pair in pairs])
     assert (one.service, one.level) == ("web", STOPPED)
