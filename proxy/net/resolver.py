@@ -21,7 +21,7 @@ async def resolve_with_ttl(host: str, port: int) -> tuple[list[Address], float]:
 
     Raises :class:`NameNotFound`, or another OSError if the name is invalid or DNS does not respond.
     """
-    import pycares  # 4 MiB, and only terminating gateways need it
+    import pycares  # imported late: it costs 4 MiB, and only terminating gateways need it
 
     response: Future[pycares.AddrInfoResult] = Future()
 

@@ -46,7 +46,7 @@ class BadSyntax(ValueError):
 
 @functools.cache
 def _parser() -> lark.Lark:
-    import lark  # about 3 MiB with the grammar's tables, and most nodes never see a policy
+    import lark  # imported late: the parser costs about 3 MiB, and most nodes never see a policy
 
     def unquote(token: Any) -> str:
         try:

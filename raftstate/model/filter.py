@@ -56,7 +56,7 @@ _GRAMMAR = r"""
 
 @cache
 def _parser() -> Any:
-    import lark  # about 3 MiB with the grammar's tables, and most agents never see a filter
+    import lark  # imported late: the parser costs about 3 MiB, and most agents never see a filter
 
     return lark.Lark(_GRAMMAR, parser="lalr", maybe_placeholders=False)
 

@@ -9,7 +9,7 @@ MEMORY_BYTES = 1 << 20
 
 def compile_regex(pattern: str, *, ignore_case: bool = False) -> Any:
     """Compile a pattern. Raises ValueError with RE2's reason if it is invalid."""
-    import re2  # 3 MiB with libstdc++, and few configurations use patterns
+    import re2  # imported late: it costs 3 MiB, and few configurations use patterns
 
     options = re2.Options()
     options.max_mem = MEMORY_BYTES

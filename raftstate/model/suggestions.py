@@ -10,7 +10,7 @@ CANDIDATES_MAX = 2000
 
 def most_similar(word: str, known: Iterable[str]) -> str:
     """Return the known name closest to ``word``, or an empty string if none is close."""
-    import difflib  # half a megabyte, which most processes never need
+    import difflib  # imported late: it costs 0.5 MiB, and most processes never need it
 
     return next(iter(difflib.get_close_matches(word, list(known), 1)), "")
 

@@ -33,7 +33,7 @@ class LogRestore:
     """Progress of a restore on one server, as it applies the entries."""
 
     def __init__(self, begin: Callable[[], StateRestorer], on_replaced: Callable[[Any], None]) -> None:
-        """`begin` starts a new state; `on_replaced` is called with the state that it replaces."""
+        """`begin` starts building a new state. `on_replaced` receives the old state after the swap."""
         self._begin, self._on_replaced = begin, on_replaced
         self._term = 0
         self._restorer: StateRestorer | None = None

@@ -94,7 +94,7 @@ class Restorer:
     """
 
     def __init__(self, install: Callable[[Store, int | None], Store]) -> None:
-        """``install`` receives the complete store, and returns the one that it replaces."""
+        """``install`` receives the complete new store, and returns the old one."""
         self._install, self._restored = install, Store(family_tables())
         self._tables = {table.name: table for table in self._restored.tables()}
         self._header: _Header | None = None
