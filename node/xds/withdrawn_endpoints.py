@@ -123,7 +123,8 @@ class WithdrawnEndpoints:
             name = cluster_name(upstream)
             total += (size := sum(sizes[group] for group in groups(upstream)))
             if supports_health_checks(upstream) and name not in self._over_limit:
-                if total > CHECKED_ENDPOINTS_MAX:  # permanent: a flapping cluster is worse than coarse revocation
+                if total > CHECKED_ENDPOINTS_MAX:
+                    # The upstream stays unchecked from now on, so that its cluster does not flap around the limit.
                     self._over_limit.add(name)
                 else:
                     self.checked.add(name)

@@ -117,7 +117,8 @@ class WorkerGroup:
 
     async def apply(self, update: SidecarUpdate) -> None:
         """Apply one update; return when every worker has applied it."""
-        self._options.ticket_secret.advance(time.time())  # also with heartbeats, so that no old secret is kept
+        # Heartbeats advance the session ticket secret too, so that an idle proxy does not keep an old one.
+        self._options.ticket_secret.advance(time.time())
         is_first = not self._configured.is_set()
         sections = {name: value for name in update.__struct_fields__ if (value := getattr(update, name)) is not None}
         self._full_config = msgspec.structs.replace(self._full_config, **sections)

@@ -4,8 +4,8 @@ A route or split names a service and optionally a subset. With a subset, it poin
 one, it points to the splitter if there is one. A splitter that names its own service points to that service's
 resolver. A resolver may redirect to another service, and may have a default subset.
 
-Two things differ from Consul: a ``tcp`` service may have a splitter, which splits connections, and there is only one
-datacenter.
+Two things differ from Consul: a ``tcp`` service may have a splitter, which splits connections, and all targets must
+be in the local datacenter.
 
 The state machine stores this module's error messages: see `raftstate.state.refusal` before changing one.
 """
