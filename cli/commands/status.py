@@ -125,7 +125,7 @@ def _is_healthy(sidecar: dict[str, Any]) -> bool:
 
 
 _CONFIGURATION_STATES = {"present": Styled("present", "green"), "old": Styled("old", "yellow")}
-"""Whether a sidecar's configuration is up to date. Sidecars of older releases do not report this."""
+"""``present`` means that a sidecar's configuration is up to date. Sidecars of older releases do not report this."""
 _SIDECAR_COLUMNS: Columns = {
     **{name: name for name in ("Service", "Instance", "Node")},
     "State": lambda sidecar: Styled("ready", "green") if sidecar["Ready"] else Styled("down", "red"),

@@ -80,7 +80,8 @@ def prepare_intention(body: Intention, **changes: Any) -> Intention:
     body = msgspec.structs.replace(body, **changes)
     if body.permissions and body.action:
         raise BadRequest("Action must be omitted if Permissions are specified")
-    too_large = bool(body.permissions) and too_costly_to_compile(intention_entry(body))  # the leader rejects it
+    # The leader rejects an intention that is too costly to compile, so its permissions are not validated here.
+    too_large = bool(body.permissions) and too_costly_to_compile(intention_entry(body))
     for number, permission in enumerate(() if too_large else body.permissions):
         problems = (*input_problems_of(permission.jwt, "JWT"), *denial_problems(permission.jwt, permission.action))
         for at, text in problems:
