@@ -67,8 +67,8 @@ def after_update(own: Link, rows: Rows, update: Membership) -> list[Link]:
 def after_removal(own: str, rows: Rows, name: str, reachable: Collection[str]) -> Link:
     """Return the row that ``force-leave -wan NAME`` changes. Raises Refused.
 
-    A datacenter's name removes it. ``SERVER.DATACENTER`` removes one server of a datacenter that is not
-    ``reachable``, and the datacenter with its last server, as in Consul.
+    If ``name`` is a datacenter, that datacenter is removed. ``SERVER.DATACENTER`` removes one server, unless its
+    datacenter is ``reachable``. As in Consul, removing the last server also removes the datacenter.
     """
     wanted = name.lower()
     if (row := rows.get(wanted)) is not None:

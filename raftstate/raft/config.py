@@ -34,7 +34,7 @@ class RaftConfig:
     inflight_entries_max: int = 4096
     """Limits the entries that a follower receives at once.
 
-    Each entry takes the follower microseconds, and all are handled in one loop iteration.
+    The follower handles them all in one loop iteration, and needs microseconds for each.
     """
     inflight_bytes_max: int = 4 * 1024 * 1024
     snapshot_chunks_inflight: int = 4

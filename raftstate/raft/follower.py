@@ -29,8 +29,7 @@ class FollowerReplication(Election):
         self.backup = LogRestore(_no_restore, _no_restore)
         """Restores a backup. The driver sets it if its state machine supports restores."""
         self._leader_commit_at_start = UNKNOWN_INDEX
-        """The first commit index received from a leader that is known to cover everything applied before a restart.
-        """
+        """The first commit index from the leader's own term. It covers all that was applied before a restart."""
         self._installing = False
         """Whether a snapshot is being restored: nothing may be applied meanwhile."""
         super().__init__(deps)
