@@ -69,7 +69,7 @@ class WriteForwarder:
         return ApplyReply(local.backend.replica.applied_index, reply.value, reply.refusal)
 
     async def _send(self, primary: str, request: WriteRequest, timeout_s: float) -> WriteReply:
-        """Raise only errors that callers do not retry on another local server, which would not help."""
+        """Send a write to the primary. Errors are made non-retryable, because another local server would fail too."""
         try:
             connection = await self._links.connect(primary)
         except NodeError as error:
