@@ -126,7 +126,7 @@ def put(args: Args) -> None:
         warn("lictor kv put: -session has no effect without -acquire or -release: the key is written without a lock")
     succeeded = Api.of(args).put(key_path(key), value, params).json()
     if not succeeded and params.keys() & {"acquire", "release"}:
-        raise CliError(f"{key} was not written: another session holds its lock, or it was released a moment ago")
+        raise CliError(f"{key} was not written: another session holds its lock, or its lock-delay has not expired")
     require_cas_success(args, succeeded, key, "written")
     echo(f"Success! {_SUCCESS_MESSAGES[next((verb for verb in _SUCCESS_MESSAGES if args.boolean(verb)), '')]}: {key}")
 
