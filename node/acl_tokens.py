@@ -210,7 +210,7 @@ class TokenResolver:
                 return last_known
             log.warning("cannot look up an ACL token: %s", error or "the servers do not respond")
             text = "Permission denied: the token cannot be checked now because no server responds; try again"
-            raise Refused(text, reason=TOKEN_UNVERIFIED, http_status=403) from None
+            raise Refused(text, reason=TOKEN_UNVERIFIED, http_status=403) from error
         return self._principal(secret_hash, result)
 
     def _last_known(self, secret_hash: str) -> Principal | None:

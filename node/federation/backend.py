@@ -98,7 +98,7 @@ class RemoteBackend:
 
     def __init__(self, datacenter: str, route: Route, home: Callable[[str], Backend], tasks: Tasks) -> None:
         self.datacenter, self._route, self._home = datacenter, route, home
-        self.watches = Watches(datacenter, self._connect, tasks)
+        self.watches = Watches(datacenter, self._connect, home(""), tasks)
 
     def at(self, datacenter: str) -> Backend:
         """See Backend.at."""

@@ -1,6 +1,7 @@
 """Watches on another datacenter: one stream per query and token, shared by all readers.
 
-While the datacenter is unreachable, a watch keeps its last result and reports its age.
+While the datacenter is unreachable, a watch keeps its last result and reports its age. The result was filtered
+by the token's permissions, so it is discarded when this datacenter learns that they have changed.
 """
 
 from __future__ import annotations
@@ -14,9 +15,10 @@ from typing import Any, cast
 from msgspec.structs import replace
 
 from node import protocol
-from node.backend import QueryResult
+from node.backend import Backend, QueryResult
 from node.errors import BadRequest, Busy, NodeError, NoPath, Refused
 from node.federation.messages import WATCH, RemoteRequest, RemoteResult
+from node.federation.token_changes import TokenChanges
 from node.protocol import QueryReply, QueryRequest, decode, encode
 from node.reads.replies import as_result
 from node.reads.views import canonical
@@ -59,6 +61,10 @@ class Watch:
         self.current_at = asyncio.get_running_loop().time() - new.last_contact_ms / 1000
         self.outage = item.outage
         self.wake()
+
+    def discard(self) -> None:
+        """Drop the result. Readers wait for the next one."""
+        self.reply, self._decoded, self.outage, self.was_used = None, None, "", True
 
     def wake(self) -> None:
         """Wake all readers."""
@@ -106,8 +112,9 @@ class Watch:
 class Watches:
     """All watches on one datacenter."""
 
-    def __init__(self, datacenter: str, connect: Connect, tasks: Tasks) -> None:
+    def __init__(self, datacenter: str, connect: Connect, home: Backend, tasks: Tasks) -> None:
         self._datacenter, self._connect, self._tasks = datacenter, connect, tasks
+        self._token_changes = TokenChanges(datacenter, home, tasks)
         self._watches: dict[tuple[str, str], Watch] = {}
 
     def __len__(self) -> int:
@@ -143,11 +150,20 @@ class Watches:
 
     async def _run(self, watch: Watch) -> None:
         """Follow the query until it is idle or fails."""
-        following = asyncio.get_running_loop().create_task(self._follow(watch))
+        loop = asyncio.get_running_loop()
+        following = loop.create_task(self._follow(watch))
+
+        def restart() -> None:
+            nonlocal following
+            following.cancel()
+            watch.discard()
+            following = loop.create_task(self._follow(watch))
+
         try:
-            while (watch.was_used or watch.readers) and not following.done():
-                watch.was_used = False
-                await asyncio.wait({following}, timeout=IDLE_TIMEOUT_S)
+            with self._token_changes.listen(watch.request.token or "", restart):
+                while (watch.was_used or watch.readers) and not following.done():
+                    watch.was_used = False
+                    await asyncio.wait({following}, timeout=IDLE_TIMEOUT_S)
             if following.done():
                 watch.failure = following.result()
         finally:

@@ -61,9 +61,12 @@ class OtherDatacenters:
         try:
             response: web.StreamResponse = await ctx.enforcer(request, partial(_run, route, ctx))
         except Refused as error:
-            if error.reason == TOKEN_UNVERIFIED:
-                raise NoPath.unreachable(ctx.datacenter, "the ACL token cannot be checked there") from None
-            raise
+            if error.reason != TOKEN_UNVERIFIED:
+                raise
+            if isinstance(error.__cause__, NoPath):
+                raise error.__cause__ from None
+            cause = str(error.__cause__ or "") or "it did not respond in time"
+            raise NoPath.unreachable(ctx.datacenter, f"the ACL token cannot be checked: {cause}") from None
         return response
 
     async def context(self, datacenter: str) -> Context:

@@ -39,6 +39,8 @@ class OtherDatacenter(HttpError):
 
     def __init__(self, datacenter: str, expected: str) -> None:
         super().__init__(
-            500, f"No path to datacenter {datacenter[:80]!r}: the request is for datacenter {expected!r}"
+            400,
+            f"the request is for datacenter {expected!r}, but its body names {datacenter[:80]!r}: "
+            "use the same datacenter in ?dc= and in the body",
         )
         self.datacenter = datacenter

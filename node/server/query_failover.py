@@ -52,16 +52,18 @@ class QueryExecutor:
         service = replace(query.service, connect=query.service.connect or request.connect)
         token = self._own_token(query) or request.token
         backend: Reads = self._backend
-        filtered = False
+        filtered = is_hidden = False
         if self._tokens is not None:
             caller, reader = await self._reader(request.token), await self._reader(token)
             readable, _ = await caller.filter_result("prepared_query.list", {}, [query])
-            if not readable and not reader.can_read("service", service.service):
-                raise Refused(NOT_FOUND, http_status=404)
+            is_hidden = not readable and not reader.can_read("service", service.service)
             backend, filtered = FilteredBackend(backend, reader), not reader.can_read_all("service", "node")
         rows, _ = await instances(backend, service, mode)
         local = Execution(rows, self._config.datacenter, filtered=filtered)
-        return local if rows else await self._fail_over(local, service, token, mode)
+        found = local if rows else await self._fail_over(local, service, token, mode)
+        if is_hidden and not found.instances:  # the token's policies may apply only in a failover target
+            raise Refused(NOT_FOUND, http_status=404)
+        return found
 
     async def _reader(self, token: str) -> Reader:
         assert self._tokens is not None

@@ -270,7 +270,9 @@ async def execute(ctx: Context, request: web.Request) -> web.StreamResponse:
         is_restricted = False
         if ctx.access is not None:
             backend, reader = await backend_for(ctx.unfiltered, ctx.access, row, request[PRINCIPAL])
-            if not reader.can_read("service", row.service.service) and not await _may_read(ctx, row):
+            # With failover, the server decides: the token may be able to read the service in another datacenter.
+            may_find = row.service.failover.is_set or reader.can_read("service", row.service.service)
+            if not may_find and not await _may_read(ctx, row):
                 raise NotFound(NOT_FOUND)  # an empty result would reveal the service's name
             is_restricted = not reader.can_read_all("service", "node")
         matches, result = await instances(backend, row.service, mode, connect=connect)
