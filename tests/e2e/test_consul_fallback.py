@@ -100,6 +100,23 @@ async def test_a_moved_datacenter_still_reaches_the_others(consul: tuple[Agent, 
 
 
 @needs_consul
+async def test_no_write_lands_in_the_fallback_agents_datacenter(consul: tuple[Agent, Agent], tmp_path: Path) -> None:
+    old, dc2 = consul
+    async with lictor_dc1(tmp_path, old.http) as (datacenter, new):
+        for named in ({}, {"datacenter": ""}, {"Datacenter": "DC2"}):
+            await datacenter.put("/v1/catalog/register?dc=dc2", {"Node": "y", "Address": "10.2.0.8", **named})
+            assert await dc2.call("GET", "/v1/catalog/node/y") is not None
+            assert await old.call("GET", "/v1/catalog/node/y") is None
+            await datacenter.put("/v1/catalog/deregister?dc=dc2", {"Node": "y", **named})
+            assert await dc2.call("GET", "/v1/catalog/node/y") is None
+        for body in ({"Node": "y", "Address": "10.2.0.8", "DATACENTER": "dc1"}, []):
+            assert await new.call("PUT", "/v1/catalog/register?dc=dc2", body) == 400
+        for path in ("token", "token/id/clone", "auth-method", "binding-rule/id", "bootstrap"):
+            response = await datacenter.request("PUT", f"/v1/acl/{path}?dc=dc2", {})
+            assert (response.status, "a Consul agent in dc2" in response.text) == (400, True)
+
+
+@needs_consul
 async def test_the_others_still_find_moved_services(consul: tuple[Agent, Agent], tmp_path: Path) -> None:
     old, dc2 = consul
     async with lictor_dc1(tmp_path, old.http) as (datacenter, new):
