@@ -96,7 +96,8 @@ class WanJoin:
     def _token(self, public_part: bytes) -> JoinToken:
         self._require_enabled()
         try:
-            token = derive_token(self._local.cluster_key, public_part, time.time(), self._key)
+            local = self._local
+            token = derive_token(local.cluster_key, public_part, time.time(), self._key, local.replica.cluster_id)
         except PkiError as error:
             raise Refused(str(error), http_status=403) from None
         if token.role != DATACENTER:

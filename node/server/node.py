@@ -389,6 +389,7 @@ class ServerNode:
             store=lambda: self.nodes.store,
             apply=self.backend.apply,
             alive=self.nodes.is_taken,
+            cluster_id=lambda: self.replica.cluster_id,
             shared_key=self._shared_key,
         )
         handlers.add(CreateJoinToken, certificates.create_join_token, on_leader=True)

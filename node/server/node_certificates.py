@@ -38,12 +38,15 @@ from node.tls.node_ca import NodeCa
 from raftstate.clock import utc_now
 from raftstate.model.kv import INTERNAL_PREFIX, KVEntry
 from raftstate.state.commands import KVCas
+from raftstate.state.levels import level_of
 from raftstate.state.store import Store
 
 log = logging.getLogger("lictor.certificates")
 
 KEY = INTERNAL_PREFIX + "node-ca"
 JOIN_TTL_S, JOIN_TTL_S_MAX = 3600.0, 7 * 24 * 3600.0
+DATACENTER_WAIT_MAX = datetime.timedelta(days=7)
+"""How long a rotation waits for another datacenter to store the new CA."""
 NO_KEY = (
     "the servers cannot issue node certificates, because none of them has the node CA's key: copy ca-key.pem into "
     "a server's tls_dir and restart it, or create certificates with `lictor tls cert create`"
@@ -61,13 +64,14 @@ class NodeCertificates:
         store: Callable[[], Store],
         apply: Callable[[Any], Awaitable[Any]],
         alive: Callable[[str], bool],
+        cluster_id: Callable[[], str] = lambda: "",
         shared_key: bytes = b"",
     ) -> None:
         """``alive``: whether the named node is a healthy cluster member. ``shared_key``: the key for join tokens that
         hosts derive from their shared secret."""
         self._config, self._cluster_key, self._shared_key = config, cluster_key, shared_key
         self._files = TlsFiles(config.tls_dir)
-        self._store, self._apply, self._alive = store, apply, alive
+        self._store, self._apply, self._alive, self._cluster_id = store, apply, alive, cluster_id
         self._row: KVEntry | None = None
         self._ca: NodeCa | None = None
         self._version = ""
@@ -173,7 +177,10 @@ class NodeCertificates:
         if self.ca() is None and role != DATACENTER:
             raise Refused(NO_KEY, http_status=409)
         expires_at = int(time.time() + ttl_s)
-        token = create_token(self._cluster_key, role, expires_at).text()
+        cluster_id = self._cluster_id()
+        if cluster_id and role != DATACENTER and level_of(self._store()) < 2:
+            cluster_id = ""  # the host may ask a server that runs 0.3.0
+        token = create_token(self._cluster_key, role, expires_at, cluster_id=cluster_id).text()
         timestamp = datetime.datetime.fromtimestamp(expires_at, datetime.UTC).isoformat().replace("+00:00", "Z")
         return {"Token": token, "Role": role, "ExpirationTime": timestamp}
 
@@ -206,7 +213,7 @@ class NodeCertificates:
 
     def _token(self, public_part: bytes) -> JoinToken:
         try:
-            return derive_token(self._cluster_key, public_part, time.time(), self._shared_key)
+            return derive_token(self._cluster_key, public_part, time.time(), self._shared_key, self._cluster_id())
         except PkiError as error:
             raise Refused(str(error), http_status=403) from None
 
@@ -255,11 +262,12 @@ class NodeCertificates:
         ca = self.ca()
         if ca is None or not ca.rotating or self._row is None:
             return
-        waits_for = [f"datacenter {name}" for name in datacenters] if ca.next_key else []
+        timestamp, until = utc_now(), self._old_trusted_until(ca)
+        outdated = [f"datacenter {name}" for name in datacenters] if ca.next_key else []
+        waits_for = outdated if outdated and timestamp < ca.next_created_at + DATACENTER_WAIT_MAX else []
         self._lagging = [*lagging.names(now), *waits_for]
         if waits_for or not lagging.no_lagging_nodes(servers, now):
             return
-        timestamp, until = utc_now(), self._old_trusted_until(ca)
         if until is not None and timestamp < until:
             return
         if await self._write(ca.advance_rotation(timestamp), self._row):
@@ -267,3 +275,5 @@ class NodeCertificates:
                 "node CA: %s",
                 "the new CA now signs certificates" if ca.next_key else "the old CA is no longer trusted",
             )
+            for name in outdated:
+                log.warning("node CA: %s did not get the new CA within a week: run `lictor join -wan` there", name)

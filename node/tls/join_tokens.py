@@ -1,9 +1,11 @@
 """Join tokens: the short secrets that new hosts use to request a node certificate. Pure.
 
-A token contains its role, its expiry and a secret, which is a MAC of both under the cluster key. So every server can
-verify it, and none has to store it. Hosts that share an ``encrypt`` key derive their own tokens from that key. Host
-and server prove to each other that they know the secret, and bind the proofs to the server's TLS certificate (like
-``tls-server-end-point`` in RFC 5929). The secret itself is never sent, and a man in the middle has a different
+A token contains its role, its expiry and a secret, which is a MAC of both and of the cluster ID under the cluster
+key. So every server can verify it, none has to store it, and another cluster with the same key rejects it. Hosts that
+share an ``encrypt`` key derive their own tokens from that key.
+
+Host and server prove to each other that they know the secret, and bind the proofs to the server's TLS certificate
+(like ``tls-server-end-point`` in RFC 5929). The secret itself is never sent, and a man in the middle has a different
 certificate, so it cannot relay either proof.
 """
 
@@ -28,11 +30,14 @@ _CODES = {CLIENT: 1, SERVER: 2, DATACENTER: 3}
 TOKEN_ROLES = tuple(_CODES)
 _SHARED = 0x10
 """Added to the role's code if the token is derived from the hosts' shared secret instead of the cluster key."""
+_BOUND_OFFSET_S = 2**30
+"""Added to the expiry of a token that is bound to a cluster ID: 34 years, whereas a token lasts a week at most. Hosts
+that run 0.3.0 would reject a new flag, but pass the expiry on unchanged."""
 
 
 @dataclass(frozen=True)
 class JoinToken:
-    """A token's parts. `expires_at` in seconds since the epoch."""
+    """A token's parts. `expires_at`: in seconds since the epoch, plus `_BOUND_OFFSET_S` if it is bound."""
 
     role: str
     expires_at: int
@@ -70,24 +75,32 @@ def _code(role: str, *, shared: bool) -> int:
     return _CODES[role] | (_SHARED if shared else 0)
 
 
-def create_token(key: bytes, role: str, expires_at: int, *, shared: bool = False) -> JoinToken:
+def create_token(key: bytes, role: str, expires_at: int, *, shared: bool = False, cluster_id: str = "") -> JoinToken:
     """Return the token for a role and an expiry. Raises PkiError for an unknown role.
 
     ``key`` is the cluster key, or with ``shared`` the key derived from the hosts' shared secret.
+    ``cluster_id``: the only cluster that accepts the token. Servers that run 0.3.0 cannot verify such a token.
     """
+    if cluster_id:
+        expires_at += _BOUND_OFFSET_S
     if role not in TOKEN_ROLES:
         raise PkiError(f"role must be one of {', '.join(TOKEN_ROLES)}, not {role!r}")
     head = _HEADER.pack(_code(role, shared=shared), expires_at)
-    mac = hmac.digest(key, b"lictor-join-token/1 " + head, "sha256")
+    mac = hmac.digest(key, b"lictor-join-token/1 " + head + cluster_id.encode(), "sha256")
     return JoinToken(role, expires_at, mac[:SECRET_BYTES], shared)
 
 
-def derive_token(cluster_key: bytes, public_part: bytes, now: float, shared_key: bytes = b"") -> JoinToken:
+def derive_token(
+    cluster_key: bytes, public_part: bytes, now: float, shared_key: bytes = b"", cluster_id: str = ""
+) -> JoinToken:
     """Return the token that a joining host claims to have. Raises PkiError if it is malformed or expired.
 
     ``shared_key``: the key that this server derives from the hosts' secret; empty if it has none.
     """
     role, expires_at, shared = _parse_head(public_part)
+    is_bound = bool(cluster_id) and not shared and expires_at > max(now + _BOUND_OFFSET_S // 2, _BOUND_OFFSET_S)
+    if is_bound:
+        expires_at -= _BOUND_OFFSET_S
     if expires_at <= now:
         raise PkiError("this join token has expired: create a new one with `lictor join-token create`")
     if shared and not shared_key:
@@ -96,7 +109,8 @@ def derive_token(cluster_key: bytes, public_part: bytes, now: float, shared_key:
         )
     if shared and role != CLIENT and shared_key == PUBLIC_JOIN_KEY:
         raise PkiError("a server cannot join without an `encrypt` key: set the same key on all servers")
-    return create_token(shared_key if shared else cluster_key, role, expires_at, shared=shared)
+    key = shared_key if shared else cluster_key
+    return create_token(key, role, expires_at, shared=shared, cluster_id=cluster_id if is_bound else "")
 
 
 def parse_token(text: str) -> JoinToken:

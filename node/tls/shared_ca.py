@@ -29,11 +29,16 @@ def derive_shared_ca(seed: bytes) -> tuple[x509.Certificate, ec.EllipticCurvePri
 
 
 def install_shared_ca(directory: Path, seed: bytes, cluster_key: bytes, node: str, datacenter: str) -> None:
-    """Write a server's TLS directory: the derived CA, the cluster key, and the server's own certificate."""
+    """Write a server's TLS directory: the derived CA, the cluster key, and the server's own certificate.
+
+    A CA or a cluster key that the operator has put there is used instead of the derived one.
+    """
     files = TlsFiles(directory)
     create_directory(directory)
-    certificate, key = derive_shared_ca(seed)
-    write_private(files.ca_key, key_pem(key))
-    write_public(files.ca, certificate_pem(certificate))
-    write_private(files.cluster_key, cluster_key)
+    if not (files.ca.exists() and files.ca_key.exists()):
+        certificate, key = derive_shared_ca(seed)
+        write_private(files.ca_key, key_pem(key))
+        write_public(files.ca, certificate_pem(certificate))
+    if not files.cluster_key.exists():
+        write_private(files.cluster_key, cluster_key)
     issue_node_cert(directory, node, "server", datacenter)

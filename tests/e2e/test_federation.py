@@ -54,7 +54,7 @@ async def test_the_body_of_a_registration_can_name_the_datacenter(fed: Federatio
     conflict = await fed["dc1"].request(
         "PUT", "/v1/catalog/register?dc=dc1", instance("x", "y") | {"Datacenter": "dc2"}
     )
-    assert (conflict.status, "dc2" in conflict.text) == (500, True)
+    assert (conflict.status, "dc2" in conflict.text) == (400, True)
 
 
 @through

@@ -89,3 +89,21 @@ async def test_the_status_of_a_rotation_names_the_nodes_that_it_waits_for(tmp_pa
     assert (status["Step"], status["WaitsFor"]) == ("retire", [])
     kept = datetime.datetime.fromisoformat(status["OldTrustedUntil"]) - datetime.datetime.now(datetime.UTC)
     assert datetime.timedelta(hours=71) < kept < datetime.timedelta(hours=73)
+
+
+async def test_a_rotation_waits_a_week_for_another_datacenter(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    create_node_ca(tmp_path)
+    servers = certificates(tmp_path)
+    await servers.share_key()
+    servers.ca()
+    await servers.rotate(RotateNodeCa())
+    nodes, started_at = LaggingNodes(quiet_s=5.0), datetime.datetime.now(datetime.UTC)
+    nodes.report("s", [], now=100.0)
+    for days, step, waits_for in ((0, "trust", 1), (6.9, "trust", 1), (7.1, "retire", 0)):
+        timestamp = started_at + datetime.timedelta(days=days)
+        monkeypatch.setattr("node.server.node_certificates.utc_now", lambda timestamp=timestamp: timestamp)
+        await servers.advance_rotation(nodes, ["s"], 106.0, ["dc2"])
+        status = await servers.status(GetRotationStatus())
+        assert (status["Step"], status["WaitsFor"]) == (step, ["datacenter dc2"] * waits_for)
