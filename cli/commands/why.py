@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 import textwrap
+from collections.abc import Sequence
 from typing import Any
 
 from cli.client import API_FLAGS, Api, quote
@@ -103,7 +104,7 @@ def _explain_ingress(args: Args, service: str) -> int:
             route["Gateway"],
             route["Listener"] or "-",
             route["Route"],
-            _reachability_cell(route["Cause"]),
+            _reachability_cell(route["Cause"], route.get("Gates") or ()),
         )
         for route in routes
     ]
@@ -151,7 +152,9 @@ def _failing_objects(api: Api, name: str) -> list[dict[str, Any]]:
     ]
 
 
-def _reachability_cell(cause: str) -> Styled:
+def _reachability_cell(cause: str, gates: Sequence[str]) -> Styled:
+    if cause == NOTHING and gates:
+        return Styled(f"yes, if admitted by: {', '.join(gates)}", "yellow")
     if cause == NOTHING:
         return Styled("yes", "green")
     return Styled(f"{'partly' if cause == 'limited' else 'no'}: {cause}", "red")

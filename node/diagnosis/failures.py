@@ -13,6 +13,8 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
+from msgspec.structs import replace
+
 from node.diagnosis.evidence import ProxyState
 from node.diagnosis.objects import LISTENER, SERVICE, UPSTREAM, object_id
 from node.diagnosis.references import read_command, services_of
@@ -21,7 +23,7 @@ from node.mesh.older import Entries
 from node.mesh.pairs import is_noise, refusals_per_s
 from node.mesh.problems import DEGRADED, ERRORS_MIN, FAILING_ERROR_RATE, STOPPED, Problem, protocol_entry
 from proxy.message import local_reply
-from raftstate.model.catalog import KIND_INGRESS_GATEWAY
+from raftstate.model.catalog import KIND_API_GATEWAY, KIND_INGRESS_GATEWAY
 from raftstate.model.observations import (
     ABANDONED,
     APP_CLIENT_ERROR,
@@ -32,6 +34,7 @@ from raftstate.model.observations import (
     INGRESS,
     OUTBOUND,
     REGRESSION_S,
+    REQUESTS_MAX,
     FailureStreak,
 )
 from raftstate.model.traffic import SERVER_ERROR
@@ -46,6 +49,7 @@ IF_INTENDED = f"if the change is intended, this is reported for at most {REGRESS
 NO_CERTIFICATE = "no-certificate-here"
 _DELIBERATE = (local_reply.FAULT, local_reply.RATE_LIMITED)
 _REJECTIONS = (APP_CLIENT_ERROR, APP_REGRESSION)
+_JWT_REASONS = (local_reply.JWT_MISSING.code, local_reply.JWT_REJECTED.code)
 _TIMEOUTS = (local_reply.UPSTREAM_TIMEOUT.code, local_reply.IDLE_TIMEOUT.code)
 
 
@@ -68,10 +72,31 @@ def sustained_streaks(proxies: Iterable[ProxyState]) -> list[FailureStreak]:
         for item in proxy.observations.failures if proxy.observations is not None else ():
             key = item.key
             merged[key] = item.merge(merged[key]) if key in merged else item
+    local_replies: dict[tuple[str, str, int], list[FailureStreak]] = {}
+    for item in merged.values():
+        if item.direction == INBOUND and item.origin != local_reply.APP:
+            local_replies.setdefault((item.source, item.destination, item.status), []).append(item)
     streaks = (
-        item for item in merged.values() if item.count >= SUSTAINED_COUNT and item.last - item.since >= SUSTAINED_S
+        _attributed(item, local_replies.get((item.source, item.destination, item.status), ()))
+        for item in merged.values()
+        if item.count >= SUSTAINED_COUNT and item.last - item.since >= SUSTAINED_S
     )
     return sorted(streaks, key=lambda item: (-item.count, item.reason))
+
+
+def _attributed(streak: FailureStreak, local_replies: Sequence[FailureStreak]) -> FailureStreak:
+    """Attribute a 4xx to the destination's sidecar if it produced it. To the caller, it looks like the app's."""
+    if streak.reason not in _REJECTIONS or 2 * sum(item.count for item in local_replies) < min(streak.count, 8):
+        return streak
+    reply = max(local_replies, key=lambda item: item.count)
+    return replace(
+        streak,
+        reason=reply.reason,
+        origin=reply.origin,
+        sample=reply.sample,
+        entry=reply.entry or streak.entry,
+        succeeded_before=streak.is_regression,
+    )
 
 
 def failures(
@@ -98,8 +123,13 @@ def notes(streaks: Sequence[FailureStreak], entries: Entries) -> Iterator[str]:
 
 def _distinct(streaks: Sequence[FailureStreak]) -> Iterator[FailureStreak]:
     """Omit client errors that are part of a regression, but were recorded before the proxy detected it."""
-    regressions = {item.key[1:] for item in streaks if item.reason == APP_REGRESSION}
-    return (item for item in streaks if item.reason != APP_CLIENT_ERROR or item.key[1:] not in regressions)
+
+    def kind(item: FailureStreak) -> tuple[object, ...]:
+        reason = APP_CLIENT_ERROR if item.reason == APP_REGRESSION else item.reason
+        return reason, item.status, item.direction, item.listener, item.source, item.destination
+
+    regressions = {kind(item) for item in streaks if item.is_regression and item.status}
+    return (item for item in streaks if item.is_regression or kind(item) not in regressions)
 
 
 def _is_problem(streak: FailureStreak, entries: Entries) -> bool:
@@ -108,17 +138,18 @@ def _is_problem(streak: FailureStreak, entries: Entries) -> bool:
     )
     if streak.origin in _DELIBERATE:
         return False
-    if streak.entry or streak.reason == APP_REGRESSION:
+    if streak.reason == ABANDONED:
+        is_stranger = (streak.origin, streak.direction) == (CONNECTION, INGRESS) and not streak.is_regression
+        return is_outage if is_stranger else streak.count >= OUTAGE_SHARE * streak.attempts
+    if streak.is_regression:
         return True
+    if streak.direction == OUTBOUND and streak.origin == local_reply.DENIED:
+        return False  # the destination's sidecar reports the same requests
     if streak.reason == SERVER_ERROR:
         return streak.count >= ERRORS_MIN * streak.attempts
     if streak.reason == APP_CLIENT_ERROR:  # these never succeeded, so blame the mesh only if there is evidence
         is_suspect = streak.status == 400 or rewrites_requests(entries, streak.listener, streak.destination)
         return is_outage and is_suspect and streak.direction == OUTBOUND
-    if (streak.reason, streak.origin, streak.direction) == (ABANDONED, CONNECTION, INGRESS):
-        return is_outage
-    if streak.reason == ABANDONED:
-        return streak.count >= OUTAGE_SHARE * streak.attempts
     if streak.direction != INGRESS or streak.reason == NO_CERTIFICATE:
         return True
     if streak.origin in (HANDSHAKE, local_reply.MALFORMED):
@@ -128,6 +159,8 @@ def _is_problem(streak: FailureStreak, entries: Entries) -> bool:
 
 def _is_counted(streak: FailureStreak, pairs: Mapping[tuple[str, str], Mapping[str, Any]]) -> bool:
     if streak.origin == local_reply.MALFORMED or streak.entry or streak.reason in _REJECTIONS:
+        return False
+    if streak.succeeded_before and streak.status:
         return False
     if streak.destination:
         rows = [pairs[key] for key in [(streak.source, streak.destination)] if key in pairs]
@@ -140,7 +173,7 @@ def _is_counted(streak: FailureStreak, pairs: Mapping[tuple[str, str], Mapping[s
 
 
 def _subject(streak: FailureStreak) -> str:
-    if streak.entry:
+    if streak.entry and streak.entry[0] != KIND_API_GATEWAY:
         return object_id(*streak.entry)
     if streak.direction == INBOUND:
         return object_id(SERVICE, streak.destination)
@@ -188,6 +221,8 @@ def _explanation(streak: FailureStreak, entries: Entries) -> tuple[str, str, str
         return "timeout", f"exceed a timeout ({setting} in {kind} {name})", remedy
     if streak.reason == ABANDONED and streak.destination:
         return "errors", "get no response", f"{streak.destination} may be hung: check its log or restart it"
+    if streak.succeeded_before and streak.origin != local_reply.MALFORMED:
+        return _rejection(streak)
     if streak.reason in _REJECTIONS:
         hint = "; a port that expects TLS responds to plain HTTP with 400" if streak.status == 400 else ""
         before = ", although such requests succeeded before" if streak.reason == APP_REGRESSION else ""
@@ -207,16 +242,43 @@ def _explanation(streak: FailureStreak, entries: Entries) -> tuple[str, str, str
     return "failures", "fail", f"check the log of {streak.source}"
 
 
+def _rejection_cause(streak: FailureStreak) -> str:
+    return "token" if streak.reason in _JWT_REASONS else "errors" if streak.reason == ABANDONED else "denied"
+
+
+def _rejection(streak: FailureStreak) -> tuple[str, str, str]:
+    """Explain requests that used to succeed, and that a gateway or the destination's sidecar now rejects."""
+    intentions = f"lictor intentions match {shlex.quote(streak.destination)}"
+    if streak.reason == local_reply.INTENTION_DENIED.code:
+        remedy = f"to allow these calls, add a permission to the intention that applies: {intentions}"
+    elif streak.reason in _JWT_REASONS:
+        remedy = f"send a valid JWT, or review the JWT requirements of the route and the intentions: {intentions}"
+    else:
+        remedy = "review the filters of the listener and the route; `lictor why URL` lists them"
+    return _rejection_cause(streak), "are rejected by a proxy, although such requests succeeded before", remedy
+
+
 def _regression(streak: FailureStreak, entries: Entries) -> tuple[str, str, str]:
     """Explain requests that succeeded until an entry changed."""
     kind, name = streak.entry[0], streak.entry[-1]
-    cause = "route" if kind == "http-route" else "token"
-    if cause == "route" and (KIND_INGRESS_GATEWAY, streak.source) in entries:  # its routes are not entries
+    is_provider = kind == "jwt-provider"
+    is_routing = kind == "http-route" and streak.origin in (local_reply.APP, local_reply.NO_ROUTE.origin)
+    cause = "route" if is_routing else "token" if is_provider else _rejection_cause(streak)
+    if (
+        kind in ("http-route", KIND_API_GATEWAY) and (KIND_INGRESS_GATEWAY, streak.source) in entries
+    ):  # its routes are not entries
         kind, name = KIND_INGRESS_GATEWAY, streak.source
     if (kind, name) not in entries:
         return cause, f"fail since {kind} {name} was deleted", f"write the {kind} again; {IF_INTENDED}"
-    changed = "or its keys changed" if cause == "token" else "changed"
+    changed = "or its keys changed" if is_provider else "changed"
     return cause, f"fail since {kind} {name} {changed}", f"{IF_INTENDED}. To review it: {read_command(kind, name)}"
+
+
+def concerns(streak: FailureStreak, target: str) -> bool:
+    """Whether a streak may include requests for this target, judging by their first path segments."""
+    segments = {path[1:].partition("/")[0] for _, path in streak.requests}
+    is_complete = 0 < len(streak.requests) < REQUESTS_MAX
+    return not is_complete or target[1:].partition("?")[0].partition("/")[0] in segments
 
 
 def _timeouts(streak: FailureStreak, entries: Entries) -> Iterator[tuple[str, str, str]]:

@@ -130,6 +130,8 @@ class Gateways:
             serves_challenges = uses_acme and listener.tls is None
             if not hosts_by_route and not serves_challenges and item.finding.state == WORKING:
                 remedy = f"write a route with the parent {gateway.name}; see docs/tasks/ingress.md"
+                if listener.hostname:
+                    remedy = f"check that its Hostname, {listener.hostname}, matches those of its routes, or {remedy}"
                 finding = failing(
                     "route", f"{subject} has no route", remedy, self._level_without_route(item), service=gateway.name
                 )

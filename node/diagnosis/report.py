@@ -30,8 +30,9 @@ from node.diagnosis.reachability import unreachable
 from node.diagnosis.route_errors import route_errors
 from node.diagnosis.routing import Routing
 from node.diagnosis.services import services, upstreams
+from node.mesh.instance_status import Reason
 from node.mesh.problems import INFO, STOPPED, Problem, find_problems, join_names, worst_first
-from raftstate.model.observations import ABANDONED
+from raftstate.model.observations import ABANDONED, FailureStreak
 
 NOTES_MAX = 20
 _SYMPTOMS = ("unclear", "failures")
@@ -82,7 +83,7 @@ def diagnose(evidence: Evidence) -> Report:
             ):
                 _mark(declared, object_id(SERVICE, destination), failure.problem)  # only its callers can report it
     problems += _route_problems(route_errors(evidence, streaks), declared, problems)
-    problems = [_with_routing(problem, evidence, routing) for problem in problems]
+    problems = [_with_routing(problem, evidence, routing, streaks) for problem in problems]
     problems += closed_ports(evidence, declared)
     notes = [*_unobserved(evidence), *failures.notes(streaks, evidence.entries)]
     return Report(worst_first(problems), states_of(declared.values()), notes[:NOTES_MAX])
@@ -110,13 +111,16 @@ def _is_obsolete(problem: Problem, evidence: Evidence, routing: Routing) -> bool
     return True
 
 
-def _with_routing(problem: Problem, evidence: Evidence, routing: Routing) -> Problem:
+def _with_routing(
+    problem: Problem, evidence: Evidence, routing: Routing, streaks: Sequence[FailureStreak]
+) -> Problem:
     """Annotate a problem with the entries that route its failing calls."""
     if problem.level == INFO:
         return problem
     paths = (routing.path(source, _upstreams(evidence, source), problem.service) for source in _callers(problem))
     path = routing.by_recency(key for keys in paths for key in keys)
-    text, remedy = routing.annotate(path, problem.service, problem.text, problem.remedy)
+    own = [item for item in streaks if item.source in _callers(problem) and item.destination == problem.service]
+    text, remedy = routing.annotate(path, problem.service, Reason(problem.cause, problem.text, problem.remedy), own)
     return msgspec.structs.replace(problem, text=text, remedy=remedy)
 
 
@@ -194,6 +198,14 @@ def _add_failure(problems: list[Problem], failure: Failure, states: dict[str, Ob
         problems.remove(generic_problem)
     elif (
         failure.is_counted
+        or (
+            new_problem.cause in ("denied", "token")
+            and any(item.cause == "denied" and failure.streak.source in _callers(item) for item in related)
+        )
+        or (
+            new_problem.cause == "protocol"
+            and any(item.cause == "protocol" and item.callers == new_problem.callers for item in related)
+        )
         or (failure.streak.reason == ABANDONED and any(item.cause in ("errors", "app") for item in related))
         or any(item.level == STOPPED and item.cause != "errors" for item in related)
         or (

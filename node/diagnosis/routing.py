@@ -6,16 +6,23 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from node.diagnosis.references import read_command, services_of
+from node.mesh.instance_status import Reason
 from node.mesh.older import Entries
-from node.mesh.problems import LISTED_NAMES_MAX, join_names
+from node.mesh.problems import LISTED_NAMES_MAX, join_names, protocol_entry
+from proxy.message.local_reply import APP, MALFORMED
 from raftstate.chain.kinds.service_resolver import SERVICE_RESOLVER
 from raftstate.chain.kinds.service_router import SERVICE_ROUTER
 from raftstate.chain.kinds.service_splitter import SERVICE_SPLITTER
 from raftstate.model.catalog import KIND_INGRESS_GATEWAY
+from raftstate.model.observations import INBOUND, INGRESS, REQUESTS_MAX, FailureStreak
 
 CHAIN_KINDS = (SERVICE_ROUTER.name, SERVICE_SPLITTER.name, SERVICE_RESOLVER.name)
 Key = tuple[str, str]
 """The kind and name of an entry."""
+Request = tuple[str, str]
+"""A method and a path."""
+_WRONG_SERVICE_CAUSES = ("denied", "not-registered", "route", "unclear")
+"""The causes that are to be expected if calls are routed to the wrong service."""
 
 
 class Routing:
@@ -63,30 +70,60 @@ class Routing:
             pending += more
         return names
 
-    def annotate(self, path: Sequence[Key], service: str, text: str, remedy: str) -> tuple[str, str]:
+    def annotate(
+        self,
+        path: Sequence[Key],
+        service: str,
+        reason: Reason,
+        streaks: Sequence[FailureStreak],
+        request: Request | None = None,
+    ) -> tuple[str, str]:
         """Return a problem's text and remedy, annotated with the entries on the path to ``service``.
 
-        An entry that redirects or rewrites the calls may itself be the mistake, so the remedy then starts with it.
+        ``streaks``: the failures on that path. ``request``: the one request to explain, if any. The remedy starts
+        with an entry only if one of its rules matches a failing request, and can cause this kind of failure.
         """
-        unnamed = [key for key in path if " ".join(key) not in text or self._effect(key, service)]
+        text, remedy = reason.text, reason.remedy
+        streaks = [item for item in streaks if item.direction != INGRESS or item.is_regression or item.requests]
+        responses = [item for item in streaks if item.origin == APP and item.status and reason.cause == "errors"]
+        requests = [request] if request else _failing_requests(responses or streaks)
+        effects = {key: self._effect(key, service, requests, rewrites=bool(responses)) for key in path}
+        if reason.cause in ("protocol", "errors") and any(item.origin == MALFORMED for item in streaks):
+            remedy = self._protocol_remedy(path, service, remedy)
+        elif responses or reason.cause in _WRONG_SERVICE_CAUSES:
+            suspect = next((key for key in path if effects[key]), None)
+            if suspect is not None and read_command(*suspect) not in remedy:
+                remedy = f"check that this routing is intended: {read_command(*suspect)}; if so: {remedy}"
+        path = [key for key in path if key[0] != SERVICE_ROUTER.name or _rules(self._entries[key], requests)]
+        unnamed = [key for key in path if " ".join(key) not in text or effects[key]]
         if not unnamed:
             return text, remedy
-        parts = [" ".join(filter(None, (*key, self._effect(key, service)))) for key in unnamed[:LISTED_NAMES_MAX]]
+        parts = [" ".join(filter(None, (*key, effects[key]))) for key in unnamed[:LISTED_NAMES_MAX]]
         if len(path) > 1 and unnamed[0] == path[0] and self._modified:
             parts[0] += " (changed last)"
         if len(unnamed) > LISTED_NAMES_MAX:
             parts.append(f"{len(unnamed) - LISTED_NAMES_MAX} more")
-        suspect = next((key for key in path if self._effect(key, service)), None)
-        if suspect is not None and read_command(*suspect) not in remedy:
-            remedy = f"check that this routing is intended: {read_command(*suspect)}; if so: {remedy}"
         return f"{text.rstrip('.')}. Routing: {'; '.join(parts)}", remedy
 
-    def _effect(self, key: Key, service: str) -> str:
-        """Describe what a router, splitter or resolver does to the calls that end at ``service``, if anything."""
+    def _protocol_remedy(self, path: Sequence[Key], service: str, remedy: str) -> str:
+        """Add the other explanation of a protocol mismatch, a wrong service. The later change comes first."""
+        senders = (key for key in path if key[0] != "http-route" and (key[0] not in CHAIN_KINDS or key[1] != service))
+        if (sender := next(senders, None)) is None:
+            return remedy
+        other = f"if {service} is the wrong service, correct {' '.join(sender)}: {read_command(*sender)}"
+        is_later = self._modified.get(sender, 0) > self._modified.get(protocol_entry(service, self._entries), 0)
+        return f"{other}; or, {remedy}" if is_later else f"{remedy}; or, {other}"
+
+    def _effect(self, key: Key, service: str, requests: Sequence[Request], *, rewrites: bool) -> str:
+        """Describe what a router, splitter or resolver does to these requests on their way to ``service``."""
         (kind, name), entry = key, self._entries[key]
         if kind not in CHAIN_KINDS:
             return ""
-        effects = list(dict.fromkeys(_rewrites(entry)))
+        if kind == SERVICE_ROUTER.name:
+            entry = {"Routes": _rules(entry, requests)}
+            if not entry["Routes"]:
+                return ""
+        effects = list(dict.fromkeys(_rewrites(entry))) if rewrites else []
         if name != service:
             verb = (
                 "redirects" if entry.get("Redirect") else "fails over" if kind == SERVICE_RESOLVER.name else "routes"
@@ -105,6 +142,30 @@ class Routing:
             wildcard = ["*"] if any(item.get("Name") == "*" for item in listed) else []
             self._destinations[key] = [*services_of(key[0], entry), *wildcard]
         return self._destinations[key]
+
+
+def _failing_requests(streaks: Sequence[FailureStreak]) -> list[Request]:
+    """Return the requests that fail, as their callers sent them; none if they are not all known."""
+    sent = [item for item in streaks if item.direction != INBOUND]
+    sent = [item for item in sent if item.is_regression] or sent
+    is_complete = all(0 < len(item.requests) < REQUESTS_MAX for item in sent)
+    return [request for item in sent for request in item.requests] if is_complete else []
+
+
+def _rules(router: Mapping[str, Any], requests: Sequence[Request]) -> list[Mapping[str, Any]]:
+    """Return a router's rules that may match one of the requests; all of them if no request is known."""
+    rules = router.get("Routes") or ()
+    return [rule for rule in rules if not requests or any(_may_match(rule, *request) for request in requests)]
+
+
+def _may_match(rule: Mapping[str, Any], method: str, target: str) -> bool:
+    """Whether a request satisfies a rule's method and literal path. Other conditions are assumed to hold."""
+    match = (rule.get("Match") or {}).get("HTTP") or {}
+    path, exact, prefix = target.partition("?")[0], match.get("PathExact") or "", match.get("PathPrefix") or ""
+    if match.get("CaseInsensitive"):
+        path, exact, prefix = path.lower(), exact.lower(), prefix.lower()
+    methods = [item.upper() for item in match.get("Methods") or [method]]
+    return method.upper() in methods and path.startswith(prefix) and exact in ("", path)
 
 
 def rewrites_requests(entries: Entries, *services: str) -> bool:

@@ -124,6 +124,10 @@ class Facts(Wire, frozen=True):
     """The request, such as ``GET /x``; empty for a TCP connection."""
     uses_envoy: bool = False
     """Whether all of the caller's sidecars are Envoy."""
+    gates: tuple[str, ...] = ()
+    """The settings on the path whose outcome depends on the client, so that probes cannot verify them."""
+    other_failure: str = ""
+    """A description of calls between the two services that keep failing, but do not block this one."""
 
 
 def explain(facts: Facts) -> Reason:
@@ -145,6 +149,16 @@ def first_problem(facts: Facts) -> Reason | None:
     return next(_reasons(facts), None)
 
 
+def conclusion(subject: str, gates: Iterable[str], other_failure: str, detail: str = "") -> str:
+    """Describe a path on which no problem was found, without claiming more than was verified."""
+    unverified = ", ".join(dict.fromkeys(gates))
+    verdict = "no problem was found for" if unverified or other_failure else "nothing is blocking"
+    text = f"{verdict} {subject}{detail and ': '}{detail}"
+    if unverified:
+        text += f". These depend on the client and are not verified: {unverified}"
+    return f"{text}. But {other_failure}" if other_failure else text
+
+
 def _success_text(facts: Facts) -> str:
     probed = sum(callee.probe is not None for callee in facts.callees)
     probe_summary = (
@@ -152,7 +166,8 @@ def _success_text(facts: Facts) -> str:
         if probed
         else "no instance could be probed from here"
     )
-    text = f"nothing is blocking calls from {facts.source} to {facts.destination}: {probe_summary}"
+    subject = f"calls from {facts.source} to {facts.destination}"
+    text = conclusion(subject, facts.gates, facts.other_failure, probe_summary)
     if facts.active_tests:
         text += f". But {facts.active_tests}"
     if not facts.verdict.audited:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Final
 
 from proxy.message.head import RequestHead
+from proxy.message.local_reply import LocalReply
 from proxy.telemetry.failures import FailureLog
 from raftstate.model.grpc import FAILED_GRPC
 from raftstate.model.route_traffic import RouteCounts
@@ -89,6 +90,11 @@ class HttpCounters:
         """Receives the service, head and status of each request that the app rejects.
 
         Returns a reason code and, if a recent route change explains the 4xx, the name of that route.
+        """
+        self.on_rejection: Callable[[str, RequestHead, LocalReply], tuple[bool, tuple[str, ...]]] | None = None
+        """Receives the service, head and local reply of each request that the proxy rejects with a 4xx.
+
+        Returns whether such requests used to succeed and, if a recent change explains the reply, the entry.
         """
 
     @property

@@ -247,8 +247,11 @@ def _count_failure(exchange: Exchange) -> None:
         counters, route = exchange.client.counters, exchange.route
         calls, destination = counters.latency_count, route.service if route is not None else ""
         entry: tuple[str, ...] = reply.entry if reply is not None else ()
+        head, on_rejection, regressed = exchange.received, counters.on_rejection, False
+        if on_rejection is not None and reply is not None and status < 500 and not entry:
+            regressed, entry = on_rejection(destination, head, reply)
         counters.failures.add(
-            reason, exchange.origin, message, calls, time.time(), status, destination, exchange.received, entry
+            reason, exchange.origin, message, calls, time.time(), status, destination, head, entry, regressed
         )
 
 

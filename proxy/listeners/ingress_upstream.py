@@ -23,7 +23,7 @@ from proxy.listeners.upstream import Upstream
 from proxy.matching.conditions import DecodedRequest
 from proxy.matching.hostnames import Hostnames
 from proxy.message.head import RequestHead
-from proxy.message.local_reply import LocalReply
+from proxy.message.local_reply import ADDRESS_DENIED, NO_ROUTE, LocalReply
 from proxy.net.address_lists import AddressLists
 from proxy.net.channel import Channel
 from proxy.net.tasks import Tasks
@@ -35,6 +35,7 @@ from proxy.router.route_index import IndexedMatch
 from proxy.router.tcp import AppConnection, TcpCall
 from proxy.router.virtual_hosts import IngressHttp1Connection, IngressHttp2Connection, VirtualHost
 from proxy.telemetry.calls import CallTelemetry
+from proxy.telemetry.listener_changes import ListenerChanges
 from proxy.telemetry.metrics import Metrics
 from proxy.telemetry.request_history import RequestHistory
 from raftstate.model.acme import challenge_path
@@ -78,6 +79,8 @@ class IngressUpstream(Upstream):
         self._new_connections: deque[AppConnection | HttpAppConnection] | None = None
         """The latest connections. Tracked only after the listener has moved to a new port, until a client uses it."""
         self._requests = RequestHistory(is_ingress=True)
+        self._changes = self.router.telemetry.changes = ListenerChanges()
+        self.http_counters.on_rejection = self._classify_rejection
         self._settings = IngressSettings(FairShares(REQUESTS_MAX), route_history=self._history)
         self._mirrors = mirrors
         self._client_addresses: ClientAddresses | None = None
@@ -101,11 +104,14 @@ class IngressUpstream(Upstream):
             self._restrict_clients(spec.plan.client_addresses)
         if spec is not None and spec.plan is not None:
             self._history.update(spec.plan.http_routes, time.monotonic())
+            self._changes.gateway = self._config.self.service if self._config.self is not None else ""
+            self._changes.update(self._listener, spec.plan, time.monotonic())
         return super().update(spec)
 
     def tick(self, now: float) -> None:
         super().tick(now)
         self._history.resume_sampling()
+        self._changes.tick(time.monotonic())
 
     def _current_match(self, request: DecodedRequest) -> IndexedMatch | None:
         return self.router.routing.gateway_match(request) if self.router.routing is not None else None
@@ -118,6 +124,23 @@ class IngressUpstream(Upstream):
         if route := self._history.changed_route_for(request, time.monotonic()):
             return APP_CLIENT_ERROR, route
         return super()._classify_client_error(service, request, status)
+
+    def _classify_rejection(
+        self, service: str, request: RequestHead, reply: LocalReply
+    ) -> tuple[bool, tuple[str, ...]]:
+        if not service or reply.reason is NO_ROUTE or reply.status == 429:  # these have rules of their own
+            return False, ()
+        match = self._current_match(DecodedRequest(request)) if self._changes.has_changes else None
+        changed_at, entry = self._changes.last_change(match.route if match is not None else "")
+        follows_change = bool(entry) and self._requests.succeeded_until(request, changed_at)
+        if reply.reason is ADDRESS_DENIED and not follows_change:  # then it was another client that succeeded
+            return False, ()
+        has_regressed = self._requests.record_failure(
+            service, request, reply.status, time.monotonic(), follows_change=follows_change
+        )
+        if self._requests.is_failing:
+            self.http_counters.on_success = self._record_success
+        return has_regressed, entry if has_regressed and follows_change else ()
 
     def traffic_total(self) -> int:
         """Return a total that grows with successful requests or the bytes of TCP clients, but not with probes."""

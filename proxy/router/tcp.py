@@ -121,7 +121,9 @@ class AppConnection(SocketChannel):
             instance = self.call.instance
             if instance is not None:
                 key, seconds = instance.key, time.monotonic() - self._started
-                self._calls.router.telemetry.connection_abandoned(key.service, key.instance, seconds)
+                telemetry = self._calls.router.telemetry
+                client = source_address(self) if telemetry.changes is not None else ""
+                telemetry.connection_abandoned(key.service, key.instance, seconds, client)
         return super().eof_received()
 
     def on_closed(self) -> None:
@@ -131,6 +133,9 @@ class AppConnection(SocketChannel):
         telemetry = self._calls.router.telemetry
         if self.sent:
             telemetry.responded_count += 1
+            changes = telemetry.changes
+            if changes is not None and changes.wants_sample:
+                changes.record_client(source_address(self), self._started)
         if telemetry.observer is not None:
             instance = self.call.instance.key.instance if self.call.instance is not None else ""
             client = (
@@ -336,7 +341,7 @@ class TcpCall:
     def _deny(self, text: str) -> None:
         if self._unaccepted:
             self.reason = text
-            self._calls.router.telemetry.client_denied(text)
+            self._calls.router.telemetry.client_denied(text, source_address(self.app))
             self.terminate(text)
 
     def _fail(self, cause: str, text: str) -> None:

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from proxy.message.head import NO_REQUEST, RequestHead
-from raftstate.model.observations import FailureStreak
+from raftstate.model.observations import APP_REGRESSION, INGRESS, REQUESTS_MAX, FailureStreak
 
 KINDS_MAX = 256
 """How many combinations of reason, status and destination one log tracks at a time."""
@@ -37,6 +37,19 @@ class _Streak:
     message: str = ""
     request: tuple[bytes, bytes, bytes] = (b"", b"", b"")
     """Method, host and target. The rest of the head is not kept, because it may hold credentials."""
+    paths: dict[bytes, tuple[bytes, bytes]] = field(default_factory=dict)
+    """The last method and path under each first path segment, most recent last."""
+
+    def add_path(self, method: bytes, target: bytes) -> None:
+        path = target[:PART_CHARS].partition(b"?")[0]
+        segment = path[1:].partition(b"/")[0]
+        self.paths.pop(segment, None)
+        self.paths[segment] = (method[:PART_CHARS], path)
+        if len(self.paths) > REQUESTS_MAX:
+            del self.paths[next(iter(self.paths))]
+
+    def requests(self) -> tuple[tuple[str, str], ...]:
+        return tuple((method.decode("latin-1"), path.decode("latin-1")) for method, path in self.paths.values())
 
     def has_ended(self, calls: int, now: float) -> bool:
         quiet_s = now - self.last
@@ -62,7 +75,7 @@ class FailureLog:
     def __init__(self) -> None:
         self.by_reason: Counter[str] = Counter()
         """All failures so far."""
-        self._streaks: dict[tuple[str, int, str, tuple[str, ...]], _Streak] = {}
+        self._streaks: dict[tuple[str, int, str, tuple[str, ...], bool], _Streak] = {}
 
     def add(
         self,
@@ -75,10 +88,11 @@ class FailureLog:
         destination: str = "",
         head: RequestHead = NO_REQUEST,
         entry: tuple[str, ...] = (),
+        succeeded_before: bool = False,
     ) -> None:
         """Count a failure. ``calls``: the running total, including this call. ``now``: seconds since the epoch."""
         self.by_reason[reason] += 1
-        key = (reason, status, destination, entry)
+        key = (reason, status, destination, entry, succeeded_before)
         streak = self._streaks.get(key)
         # A recent streak resumes even if it had ended, because otherwise failures a few seconds apart would never add
         # up.
@@ -89,15 +103,19 @@ class FailureLog:
         streak.count += 1
         streak.last, streak.calls_at_last = now, calls
         streak.message, streak.request = message, (head.method, head.authority, head.target)
+        if head.target.startswith(b"/"):
+            streak.add_path(head.method, head.target)
 
     def streaks(
         self, calls: int, now: float, direction: str, source: str, destination: str, listener: str = ""
     ) -> Iterator[FailureStreak]:
         """Yield the streaks that have not ended. ``destination`` is the default for failures without one."""
-        for (reason, status, routed_to, entry), streak in self._streaks.items():
+        for (reason, status, routed_to, entry, succeeded_before), streak in self._streaks.items():
             if not streak.has_ended(calls, now):
                 labels = (direction, listener, source, routed_to or destination)
                 attempts = max(calls - streak.calls_before, streak.count)
+                is_regression = succeeded_before or entry or reason == APP_REGRESSION
+                is_noise = direction == INGRESS and 0 < status < 500 and not is_regression
                 yield FailureStreak(
                     reason,
                     streak.origin,
@@ -109,4 +127,6 @@ class FailureLog:
                     streak.last,
                     streak.sample(),
                     entry,
+                    succeeded_before,
+                    () if is_noise else streak.requests(),
                 )

@@ -30,7 +30,7 @@ class LocalRejections:
 
     def add(self, me: SidecarSelf, upstream: SidecarUpstream, routed_to: str, text: str, now: float) -> None:
         """Count a call. ``routed_to``: its route's service, if it has a route. ``text``: why it was rejected."""
-        destination = self._destination(upstream, routed_to)
+        destination = self.destination(upstream, routed_to)
         if not destination:
             return
         if upstream.denied and not self.revocation:
@@ -43,7 +43,7 @@ class LocalRejections:
             cause = RefusalCause((self.revocation or text)[:TEXT_MAX])
         self._add(me.service, destination, upstream.protocol, reason, cause, now)
 
-    def _destination(self, upstream: SidecarUpstream, routed_to: str) -> str:
+    def destination(self, upstream: SidecarUpstream, routed_to: str) -> str:
         """Return a call's destination service; empty for an unrouted call on a listener with several services."""
         name = upstream.denied or upstream.service or upstream.name
         if not is_listener(name):

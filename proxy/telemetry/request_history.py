@@ -1,10 +1,12 @@
-"""Distinguishes an application that has started to reject requests from its ordinary 404s and 401s.
+"""Distinguishes requests that have started to be rejected from ordinary 404s and 401s.
 
 Requests are grouped by host, method, first path segment, and whether they have credentials. A group has *regressed*
 if it used to succeed, and its current run of 4xx responses is too long to be chance, given its earlier outcomes.
 
 At a gateway, clients can send anything, so a 4xx counts only if the identical ``GET`` or ``HEAD`` has succeeded
 before. A 429, or a 401 to a request with credentials, never counts there, because it concerns only one client.
+These restrictions do not apply if the gateway itself rejects the request, and its settings have changed since the
+group last succeeded.
 
 Pure: the time is passed in.
 """
@@ -44,6 +46,7 @@ class _Group:
     """The number of failures since the last success."""
     since: float = 0.0
     last: float = 0.0
+    succeeded_at: float = 0.0
 
     def has_regressed(self) -> bool:
         successes = self.outcomes.bit_count()
@@ -80,6 +83,7 @@ class RequestHistory:
         key = _key(request)
         group = self._groups[key] = self._groups.pop(key) if key in self._groups else _Group()
         group.succeed()
+        group.succeeded_at = max(group.succeeded_at, now)
         self._failing.pop(key, None)
         self._never_served.pop((service, key), None)
         self._succeeded_at[service] = now
@@ -94,8 +98,15 @@ class RequestHistory:
                 del self._fingerprints[next(iter(self._fingerprints))]
         return self._samples < SAMPLES_MAX or bool(self._failing)
 
-    def record_failure(self, service: str, request: RequestHead, status: int, now: float) -> bool:
-        """Record a 4xx from the application. Return whether the request's group has regressed.
+    def succeeded_until(self, request: RequestHead, changed_at: float) -> bool:
+        """Whether a request's group succeeded shortly before a change, but not since."""
+        group = self._groups.get(_key(request))
+        return group is not None and 0 <= changed_at - group.succeeded_at < REGRESSION_S
+
+    def record_failure(
+        self, service: str, request: RequestHead, status: int, now: float, *, follows_change: bool = False
+    ) -> bool:
+        """Record a 4xx response. Return whether the request's group has regressed.
 
         If the service still serves other requests, the path was probably removed on purpose, and its group counts as
         regressed for only `REGRESSION_S`.
@@ -106,8 +117,10 @@ class RequestHistory:
             if len(self._never_served) > GROUPS_MAX:
                 del self._never_served[next(iter(self._never_served))]
             return False
-        if self._is_ingress and (
-            status == 429 or (status == 401 and key[3]) or _fingerprint(request) not in self._fingerprints
+        if (
+            self._is_ingress
+            and not follows_change
+            and (status == 429 or (status == 401 and key[3]) or _fingerprint(request) not in self._fingerprints)
         ):
             return False
         if key not in self._failing:

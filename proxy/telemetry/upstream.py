@@ -7,9 +7,10 @@ import time
 from collections.abc import Iterator
 
 from proxy.logs.limited_log import LimitedLog
-from proxy.message.local_reply import LocalReply
+from proxy.message.local_reply import ADDRESS_DENIED, LocalReply
 from proxy.telemetry.access_log import OUTBOUND, Entry, IngressInfo, Observer
 from proxy.telemetry.failures import FailureLog
+from proxy.telemetry.listener_changes import ListenerChanges
 from proxy.telemetry.metrics import Metrics, PairStats
 from proxy.telemetry.refusals import LocalRejections
 from raftstate.chain.listener_name import is_listener
@@ -30,7 +31,9 @@ class UpstreamTelemetry:
         self.stats: PairStats = metrics.pair("outbound", "", name)
         self.refusals = LocalRejections()
         self._connection_failures, self._handshake_failures = FailureLog(), FailureLog()
-        self._abandoned = FailureLog()
+        self._abandoned, self._denied = FailureLog(), FailureLog()
+        self.changes: ListenerChanges | None = None
+        """Set at a gateway's listener."""
         self.responded_count = 0
         """The number of finished TCP connections that got a response."""
         self._name, self._metrics = name, metrics
@@ -50,18 +53,34 @@ class UpstreamTelemetry:
         self._log.warning(f"{cause} {text}", f"upstream {self._name}: closed the app's connection: {text}")
         self._connection_failures.add(cause, observations.CONNECTION, text, self.stats.total, time.time())
 
-    def connection_abandoned(self, service: str, instance: str, seconds: float) -> None:
+    def connection_abandoned(self, service: str, instance: str, seconds: float, client: str) -> None:
         """Record that a client sent data, and closed its TCP connection before any response."""
         if self.responded_count and seconds >= ABANDONED_MIN_S:  # a one-way protocol never responds
             text = f"the client closed its connection after {seconds:.1f} s without a response from {instance}"
             calls = self._finished_count() + 1
-            self._abandoned.add(observations.ABANDONED, observations.CONNECTION, text, calls, time.time(), 0, service)
+            self._add_unserved(self._abandoned, observations.ABANDONED, text, calls, service, client)
+
+    def _add_unserved(
+        self, failures: FailureLog, reason: str, text: str, calls: int, service: str, client: str
+    ) -> None:
+        """Record a TCP connection that got no response, with what is known about its client's earlier ones."""
+        changes = self.changes
+        entry = changes.changed_entry_for(client) if changes is not None else ()
+        served = changes is not None and changes.has_served(client)
+        origin, now = observations.CONNECTION, time.time()
+        failures.add(reason, origin, text, calls, now, 0, service, entry=entry, succeeded_before=served)
 
     def _finished_count(self) -> int:
         return self.responded_count + self._abandoned.by_reason.total()
 
-    def client_denied(self, text: str) -> None:
-        """Count and log a connection that a listener's address lists rejected, which is not a mesh failure."""
+    def client_denied(self, text: str, client: str) -> None:
+        """Count and log a connection that a listener's address lists rejected.
+
+        It is a failure only if the client was served until a recent change.
+        """
+        if self._spec is not None and self.changes is not None and self.changes.changed_entry_for(client):
+            service = self.refusals.destination(self._spec, "")
+            self._add_unserved(self._denied, ADDRESS_DENIED.code, text, self.stats.total, service, client)
         self._metrics.count("lictor_refused_total", direction="outbound", reason="denied")
         self._log.warning("client denied", f"listener {self._name} rejected a connection: {text}")
 
@@ -91,6 +110,7 @@ class UpstreamTelemetry:
         yield from self._handshake_failures.streaks(self._handshake_count(), now, *labels, self._name)
         yield from self._connection_failures.streaks(self.stats.total, now, *labels, self._name)
         yield from self._abandoned.streaks(self._finished_count(), now, *labels, self._name)
+        yield from self._denied.streaks(self.stats.total, now, *labels, self._name)
         yield from requests.streaks(request_count, now, *labels, self._name)
 
     def not_forwarded(self, text: str, routed_to: str = "") -> None:

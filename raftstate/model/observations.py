@@ -23,6 +23,8 @@ APP_REGRESSION = "app-regression"
 """The reason code of such a client error if the same requests used to succeed."""
 REGRESSION_S = 900.0
 """For how long after a configuration change newly failing requests are attributed to that change."""
+REQUESTS_MAX = 8
+"""The maximum number of failing requests that one streak lists."""
 STREAKS_MAX = 64
 """The maximum number of failure streaks that one proxy reports."""
 CLOSED_PORTS_MAX = 64
@@ -56,11 +58,21 @@ class FailureStreak(Wire, frozen=True):
     """The last failure: its method, host and path, and the error."""
     entry: tuple[str, ...] = ()
     """The kind and name of the entry that causes the failures, if the proxy knows it."""
+    succeeded_before: bool = False
+    """Whether a proxy rejects, or gets no response to, calls that used to succeed."""
+    requests: tuple[tuple[str, str], ...] = ()
+    """The method and path of the last failure under each first path segment. Empty if they are not known."""
 
     @property
     def key(self) -> tuple[object, ...]:
         """The key by which streaks from several processes are merged."""
-        return self.reason, self.status, self.direction, self.listener, self.source, self.destination, self.entry
+        place = (self.direction, self.listener, self.source, self.destination)
+        return self.reason, self.status, *place, self.entry, self.succeeded_before
+
+    @property
+    def is_regression(self) -> bool:
+        """Whether these calls used to succeed."""
+        return self.succeeded_before or self.reason == APP_REGRESSION or bool(self.entry)
 
     def merge(self, other: FailureStreak) -> FailureStreak:
         """Merge this streak with the matching streak from another process."""
@@ -69,6 +81,7 @@ class FailureStreak(Wire, frozen=True):
             count=self.count + other.count,
             attempts=self.attempts + other.attempts,
             since=min(self.since, other.since),
+            requests=tuple(dict.fromkeys(self.requests + other.requests))[:REQUESTS_MAX],
         )
 
 
@@ -161,4 +174,4 @@ def merged_closed_ports(reported: Iterable[ClosedPort]) -> tuple[ClosedPort, ...
 
 def _streak_sort_key(failure: FailureStreak) -> tuple[bool, int]:
     """Return a sort key that puts the most frequent failures first, and those that clients cause last."""
-    return 0 < failure.status < 500 and not failure.entry and failure.reason != APP_REGRESSION, -failure.count
+    return 0 < failure.status < 500 and not failure.is_regression, -failure.count

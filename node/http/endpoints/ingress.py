@@ -9,6 +9,7 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from node.access.permissions import Permission, intention_permission
+from node.diagnosis.gates import route_gates
 from node.diagnosis.objects import FAILING, LISTENER, ObjectState, object_id
 from node.http.context import BODY, Context, Routes
 from node.http.endpoints.gateways import ingress_routes_to
@@ -55,10 +56,16 @@ async def outside(ctx: Context, request: web.Request) -> web.StreamResponse:
     by_listener = {(path.gateway, path.listener): path for path in paths}
     certificates = {key: _certificate_problem(path, entries, not_issued) for key, path in by_listener.items()}
     states = {item.id: item for item in (await report_of(ctx)).objects} if paths else {}
+    service_gates = {pair: facts.gates for pair, (facts, _) in zip(pairs, diagnoses, strict=True)}
+    gates: dict[tuple[str, str, str, str], tuple[str, ...]] = {}
     rows = []
     for path in paths:
         reason = certificates[path.gateway, path.listener] or _service_problem(path, reasons)
-        rows.append(_row(path, (_listener_problem(path, states) if reason.cause == NOTHING else None) or reason))
+        reason = (_listener_problem(path, states) if reason.cause == NOTHING else None) or reason
+        key = (path.gateway, path.listener, path.route, path.service)
+        if key not in gates:
+            gates[key] = (*route_gates(entries, *key), *service_gates[path.gateway, path.service])
+        rows.append(_row(path, reason, gates[key]))
     return json_response(rows)
 
 
@@ -106,6 +113,6 @@ def _certificate_problem(
     return None
 
 
-def _row(path: IngressPath, reason: Reason) -> IngressRouteStatus:
+def _row(path: IngressPath, reason: Reason, gates: tuple[str, ...]) -> IngressRouteStatus:
     fields = {"cause": reason.cause, "text": reason.text, "remedy": reason.remedy}
-    return from_fields_of(IngressRouteStatus, path, status=CAUSES[reason.cause], **fields)
+    return from_fields_of(IngressRouteStatus, path, status=CAUSES[reason.cause], gates=gates, **fields)

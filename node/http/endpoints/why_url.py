@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import shlex
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 
+from node.diagnosis.gates import connection_gates, rule_gates
 from node.diagnosis.objects import WORKING, ObjectState
 from node.diagnosis.request import (
     Step,
@@ -22,13 +23,16 @@ from node.http.endpoints.mesh_status import report_of
 from node.http.evidence import run_probes
 from node.mesh.instance_status import Reason
 from node.mesh.reports import AgentProbeRequest
-from node.mesh.why import CAUSES, NOTHING, Facts
+from node.mesh.why import CAUSES, NOTHING, Facts, conclusion
+from node.queries.gateways import entries_of
 from raftstate.chain.listener_name import listener_service
 from raftstate.model.plan import Plan
 from raftstate.model.sidecar import PROBE_TARGETS_MAX
 
 Explain = Callable[[str, str, str], Awaitable[tuple[Facts, Reason]]]
 """Diagnoses the calls from a gateway to a service, for a request target."""
+_REQUEST_CAUSES = ("errors", "denied", "token", "timeout")
+"""A listener that fails for one of these causes may still serve other requests."""
 
 
 async def explain_url(ctx: Context, url: Url, method: str, explain: Explain) -> tuple[list[Step], Reason]:
@@ -38,10 +42,12 @@ async def explain_url(ctx: Context, url: Url, method: str, explain: Explain) -> 
     """
     states = {item.id: item for item in (await report_of(ctx)).objects}
     by_gateway = {item.parents[0]: item for item in reversed(listeners_for(url, states.values()))}
+    entries = await entries_of(ctx.unfiltered)
     traces = []
     for listener in by_gateway.values():
         steps: list[Step] = []
-        traces.append((steps, await _trace_request(ctx, url, method, listener, states, steps, explain)))
+        gates = list(connection_gates(entries, states[listener.parents[0]].name, listener.name))
+        traces.append((steps, await _trace_request(ctx, url, method, listener, states, steps, explain, gates)))
     if not traces:
         text = f"no gateway has an {'HTTPS' if url.is_tls else 'HTTP'} listener for {url.host} on port {url.port}"
         return [], Reason("port", text, "to see the listeners: lictor status -all")
@@ -56,10 +62,12 @@ async def _trace_request(
     states: Mapping[str, ObjectState],
     steps: list[Step],
     explain: Explain,
+    listener_gates: Sequence[str] = (),
 ) -> Reason:
     """Append each stage that the request passes to ``steps``, and return what stops it."""
     gateway = states[listener.parents[0]]
-    if gateway.state != WORKING or (listener.state != WORKING and not listener.because):
+    is_broken = listener.state != WORKING and not listener.because
+    if gateway.state != WORKING or (is_broken and listener.cause not in _REQUEST_CAUSES):
         return _reason(gateway if gateway.state != WORKING else listener)
     steps.append(Step("listener", f"{listener.name} of the gateway {gateway.name}, port {url.port}"))
     if ids := listener.details["Certificates"]:
@@ -79,9 +87,10 @@ async def _trace_request(
         text = f"no rule matches {method} {url.host}{url.target}, so the gateway {gateway.name} responds with 404"
         return Reason("route", text, "check the routes' Parents, Hostnames and Matches: lictor status -all")
     route, number, rule, match = matched_rule
+    gates, other_failure = [*listener_gates, *rule_gates(rule, plan)], ""
     steps += (
         Step("rule", f"number {number} of the route {route}"),
-        Step("filters", ", ".join(filters_of(rule, plan)) or "none"),
+        Step("filters", ", ".join(dict.fromkeys((*gates, *filters_of(rule, plan)))) or "none"),
     )
     backends = [item for item in rule.backends if item.weight]
     if rule.action.redirect is not None or (backends and all(item.redirect is not None for item in backends)):
@@ -99,10 +108,12 @@ async def _trace_request(
             steps.append(Step("intention", facts.verdict.intention or "allowed by default"))
         if reason.cause != NOTHING:
             return reason
+        gates, other_failure = [*gates, *facts.gates], other_failure or facts.other_failure
         steps.append(
             Step("instances", f"{backend.service}: {', '.join(callee.display_name for callee in facts.callees)}")
         )
-    return Reason(NOTHING, f"nothing is blocking {method} {url.host}{url.target}")
+    other_failure = other_failure or (listener.text if is_broken else "")
+    return Reason(NOTHING, conclusion(f"{method} {url.host}{url.target}", gates, other_failure))
 
 
 async def _handshakes(

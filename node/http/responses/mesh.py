@@ -145,6 +145,8 @@ class IngressRouteStatus(IngressPath, frozen=True, kw_only=True):
     text: str
     remedy: str
     status: int
+    gates: tuple[str, ...] = ()
+    """The settings on the route that admit only some clients, such as ``JWT``."""
 
 
 class PortProbe(TypedDict):

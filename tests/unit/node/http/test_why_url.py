@@ -32,7 +32,7 @@ async def follow(
 
     async def explain(_gateway: str, _service: str, target: str) -> Any:
         targets.append(target)
-        return Fake(verdict=Fake(allowed=False), callees=()), Reason(NOTHING, "")
+        return Fake(verdict=Fake(allowed=False), callees=(), gates=(), other_failure=""), Reason(NOTHING, "")
 
     ctx: Any = Fake(datacenter="dc1", unfiltered=Fake(query=query))
     listener: Any = Fake(name="web", state=WORKING, parents=["edge"], details={"Certificates": []})

@@ -1,0 +1,103 @@
+"""``status`` and ``why`` when a gate on the path, not the application, rejects calls that used to succeed."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from node.diagnosis import failures
+from node.mesh.why import CAUSES
+from tests.support.small_mesh import SmallMesh, poll, route, small_mesh
+
+ELSEWHERE = {"ClientAddresses": {"Allow": ["10.0.0.0/8"]}}
+OLD_PATHS = {"Match": {"HTTP": {"PathPrefix": "/old/"}}, "Destination": {"PrefixRewrite": "/cart/"}}
+
+
+@pytest.fixture
+async def mesh(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[SmallMesh]:
+    monkeypatch.setattr(failures, "SUSTAINED_S", 0.2)
+    monkeypatch.setattr("proxy.telemetry.request_history.RUN_S_MIN", 0.2)
+    monkeypatch.setattr("proxy.telemetry.upstream.ABANDONED_MIN_S", 0.05)
+    async with small_mesh(tmp_path) as started:
+        for _ in range(10):
+            assert await started.get() == 200
+        yield started
+
+
+async def why(mesh: SmallMesh, path: str, words: str) -> tuple[int, str]:
+    """Wait until ``lictor why URL`` prints these words."""
+    return await poll(lambda: mesh.lictor("why", f"http://shop:{mesh.port}{path}"), lambda result: words in result[1])
+
+
+async def test_a_denial_by_the_sidecar_is_blamed_on_neither_the_app_nor_a_router(mesh: SmallMesh) -> None:
+    only_health = {"Name": "edge", "Permissions": [{"Action": "allow", "HTTP": {"PathPrefix": "/health"}}]}
+    await mesh.write(
+        route("/health", "health"),
+        {"Kind": "service-router", "Name": "shop", "Routes": [OLD_PATHS]},
+        {"Kind": "service-intentions", "Name": "shop", "Sources": [only_health, {"Name": "web", "Action": "allow"}]},
+    )
+    mesh.keep_sending()
+    assert (await why(mesh, "/health", "succeeded before"))[0] == 0
+    (problem,) = (await mesh.status())["Troubles"]
+    assert problem["Cause"] == "denied"
+    assert "service-router" not in problem["Remedy"]
+    assert (await why(mesh, "/cart", "denied"))[0] == CAUSES["denied"]
+
+
+async def test_a_listener_that_starts_to_reject_its_clients_is_named(mesh: SmallMesh) -> None:
+    await mesh.listen({"ClientAddresses": {"Allow": ["127.0.0.0/8"]}})
+    code, output = await why(mesh, "/cart", "not verified: ClientAddresses")
+    assert (code, "nothing is blocking" in output) == (0, False)
+    await mesh.listen(ELSEWHERE)
+    mesh.keep_sending()
+    await mesh.problem("since api-gateway edge changed.*address-denied")
+    assert (await why(mesh, "/cart", "since api-gateway edge changed"))[0] == CAUSES["denied"]
+
+
+@pytest.mark.parametrize(
+    ("change", "reason"), [(ELSEWHERE, "address-denied"), ({"ProxyProtocol": {"Send": "v1"}}, "abandoned")]
+)
+async def test_a_tcp_listener_whose_change_breaks_its_clients_is_named(
+    mesh: SmallMesh, change: dict[str, Any], reason: str
+) -> None:
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with suppress(OSError):
+            if await reader.read(100) == b"ping":
+                writer.write(b"pong")
+            await reader.read()
+        writer.close()
+
+    async def ping() -> bool:
+        with suppress(OSError, asyncio.TimeoutError):
+            reader, writer = await asyncio.open_connection("127.0.0.1", mesh.port)
+            try:
+                writer.write(b"ping")
+                return await asyncio.wait_for(reader.read(4), 0.3) == b"pong"
+            finally:
+                writer.close()
+        return False
+
+    async def problems() -> str:
+        await ping()
+        return str((await mesh.status())["Troubles"])
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        await mesh.write({"Kind": "service-defaults", "Name": "db", "Protocol": "tcp"})
+        await mesh.run("intentions", "create", "edge", "db")
+        await mesh.start("db", server.sockets[0].getsockname()[1])
+        await mesh.run("config", "delete", "-kind", "http-route", "-name", "store")
+        await mesh.listen({"Name": "db", "Protocol": "tcp"})
+        await mesh.write(
+            {"Kind": "tcp-route", "Name": "db", "Parents": [{"Name": "edge"}], "Services": [{"Name": "db"}]}
+        )
+        await poll(ping)
+        await mesh.listen({"Name": "db", "Protocol": "tcp"} | change)
+        await poll(problems, lambda text: "since api-gateway edge changed" in text and reason in text)
+        code, output = await mesh.lictor("why", "db")
+        assert (code != 0, "since api-gateway edge changed" in output) == (True, True)
+        await mesh.stop("db")
