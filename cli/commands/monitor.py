@@ -51,13 +51,13 @@ def monitor(args: Args) -> int:
     Flag("lines", "how many lines, up to 1000 (default 100)", "N", parse=whole_number),
     _LEVEL,
     *API_FLAGS,
-    arguments="[NAME]",
+    arguments="[SERVICE]",
     example="-follow -log-level warn edge",
 )
 def logs(args: Args) -> None:
     """Show the last lines of the log of the agent, or of a sidecar or gateway.
 
-    NAME is a service, an instance or a gateway on the host of the agent you connect to. The agent keeps the last 300
+    SERVICE is a service, an instance or a gateway on the host of the agent you connect to. The agent keeps the last 300
     lines of each proxy, even after it has exited, until the agent restarts.
     """
     follow, follow_params = args.boolean("follow"), {} if args.boolean("follow") else {"follow": "false"}

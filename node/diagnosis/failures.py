@@ -93,7 +93,7 @@ def _attributed(streak: FailureStreak, local_replies: Sequence[FailureStreak]) -
         streak,
         reason=reply.reason,
         origin=reply.origin,
-        sample=reply.sample,
+        sample=f"{reply.sample} (from the sidecar of {streak.destination})",
         entry=reply.entry or streak.entry,
         succeeded_before=streak.is_regression,
     )
@@ -264,10 +264,8 @@ def _regression(streak: FailureStreak, entries: Entries) -> tuple[str, str, str]
     is_provider = kind == "jwt-provider"
     is_routing = kind == "http-route" and streak.origin in (local_reply.APP, local_reply.NO_ROUTE.origin)
     cause = "route" if is_routing else "token" if is_provider else _rejection_cause(streak)
-    if (
-        kind in ("http-route", KIND_API_GATEWAY) and (KIND_INGRESS_GATEWAY, streak.source) in entries
-    ):  # its routes are not entries
-        kind, name = KIND_INGRESS_GATEWAY, streak.source
+    if kind in ("http-route", KIND_API_GATEWAY) and (KIND_INGRESS_GATEWAY, streak.source) in entries:
+        kind, name = KIND_INGRESS_GATEWAY, streak.source  # its routes are not entries
     if (kind, name) not in entries:
         return cause, f"fail since {kind} {name} was deleted", f"write the {kind} again; {IF_INTENDED}"
     changed = "or its keys changed" if is_provider else "changed"

@@ -94,16 +94,29 @@ class Routing:
             suspect = next((key for key in path if effects[key]), None)
             if suspect is not None and read_command(*suspect) not in remedy:
                 remedy = f"check that this routing is intended: {read_command(*suspect)}; if so: {remedy}"
-        path = [key for key in path if key[0] != SERVICE_ROUTER.name or _rules(self._entries[key], requests)]
+        sent = requests if request is None else ()  # a route may have rewritten ``request``
+        path = [key for key in path if self._may_route(key, sent if key[0] == "http-route" else requests)]
         unnamed = [key for key in path if " ".join(key) not in text or effects[key]]
         if not unnamed:
             return text, remedy
         parts = [" ".join(filter(None, (*key, effects[key]))) for key in unnamed[:LISTED_NAMES_MAX]]
-        if len(path) > 1 and unnamed[0] == path[0] and self._modified:
+        if len(path) > 1 and unnamed[0] == path[0] and self._modified and not any(item.entry for item in streaks):
             parts[0] += " (changed last)"
         if len(unnamed) > LISTED_NAMES_MAX:
             parts.append(f"{len(unnamed) - LISTED_NAMES_MAX} more")
         return f"{text.rstrip('.')}. Routing: {'; '.join(parts)}", remedy
+
+    def _may_route(self, key: Key, requests: Sequence[Request]) -> bool:
+        """Whether an entry may apply to one of the requests, or they are not known."""
+        entry = self._entries[key]
+        if key[0] == SERVICE_ROUTER.name:
+            return bool(_rules(entry, requests))
+        if key[0] != "http-route" or not requests:
+            return True
+        matches = (match for rule in entry.get("Rules") or () for match in rule.get("Matches") or [{}])
+        paths = (match.get("Path") or {} for match in matches)
+        prefixes = tuple(path.get("Value", "") if path.get("Match") in ("prefix", "exact") else "" for path in paths)
+        return any(target.startswith(prefix.rstrip("/")) for _, target in requests for prefix in prefixes)
 
     def _protocol_remedy(self, path: Sequence[Key], service: str, remedy: str) -> str:
         """Add the other explanation of a protocol mismatch, a wrong service. The later change comes first."""

@@ -371,7 +371,7 @@ class _Attribution:
         text = f"{_percent(share)} of the calls to {service} are failing"
         last = max(inbound, key=lambda pair: str(pair["LastError"]))
         reason = failure_reason(last)
-        if reason == CONNECT_FAILED and service in self._external:
+        if reason in (CONNECT_FAILED, NO_RESPONSE, ABANDONED) and service in self._external:
             remedy = f"lictor why {shlex.quote(last['Source'])} {shlex.quote(service)}"
         elif service in self._unreported:  # Envoy cannot be tapped
             remedy = "check that the application listens on its registered port, and check its log and Envoy's log"

@@ -424,7 +424,8 @@ def _probe_reason(facts: Facts, callee: InstanceStatus, probe: ProbeResult) -> R
             f"{shlex.quote((facts.routed_to or (facts.destination,))[0])}",
         )
     if probe.cause == "unusable-answer" and facts.is_external:
-        return Reason("outside", f"{facts.destination} is reachable, but {probe.text}", EGRESS_REMEDY)
+        remedy = f"if it expects TLS, set its CAFile and SNI; otherwise {EGRESS_REMEDY}"
+        return Reason("outside", f"{facts.destination} is reachable, but {probe.text}", remedy)
     if probe.cause == "unusable-answer":
         service = (facts.routed_to or (facts.destination,))[0]
         return Reason(

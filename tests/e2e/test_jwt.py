@@ -49,7 +49,7 @@ async def test_jwt_authentication_survives_key_rotation(
             await stand.register("api", app)
             async with stand.sidecar("api", app), stand.sidecar("web", upstreams="api") as web:
                 port = web.ports.upstreams["api"]
-                await stand.expect("nothing", "nothing is blocking calls", "web", "api")
+                await stand.expect("nothing", "not verified: JWT in intention", "web", "api")
 
                 async def expect(token: str, status: int, words: str) -> None:
                     found = (0, "")
@@ -83,4 +83,4 @@ async def test_jwt_authentication_survives_key_rotation(
         async with stand.sidecar("api", app), stand.sidecar("web", upstreams="api") as web:
             port = web.ports.upstreams["api"]
             await expect(kept, 200, '"x-user": "jo"')  # the provider is away, and its keys are known
-            await stand.expect("nothing", "nothing is blocking calls", "web", "api")
+            await stand.expect("nothing", "not verified: JWT in intention", "web", "api")
