@@ -199,7 +199,7 @@ async def _with_an_older_callee(stand: Stand, asking: list[dict[str, Any]]) -> N
     keys = {"Remote": {"URI": "https://login.example.com/keys"}}
     await stand.node.put("/v1/config", {"Kind": "jwt-provider", "Name": "login", "JSONWebKeySet": keys})
     await stand.allow("api", Permissions=asking)
-    await stand.expect("nothing", "nothing is blocking calls", "web", "api", "-path", "/v1/x")
+    await stand.expect("nothing", "not verified: JWT in intention", "web", "api", "-path", "/v1/x")
     row = traffic_of([("n1", AgentTraffic(sidecars=(SidecarState("api", "api-1", ready=True),)))], ())
 
     async def read(self: MeshView, *_: float) -> tuple[int, dict[str, Any]]:
