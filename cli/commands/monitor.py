@@ -57,7 +57,7 @@ def monitor(args: Args) -> int:
 def logs(args: Args) -> None:
     """Show the last lines of the log of the agent, or of a sidecar or gateway.
 
-    SERVICE is a service, an instance or a gateway on the host of the agent you connect to. The agent keeps the last 300
+    SERVICE names a service, instance or gateway on the host of the agent you connect to. The agent keeps the last 300
     lines of each proxy, even after it has exited, until the agent restarts.
     """
     follow, follow_params = args.boolean("follow"), {} if args.boolean("follow") else {"follow": "false"}
