@@ -22,5 +22,5 @@ class ThroughServer:
 
     @asynccontextmanager
     async def bulk_connection(self, datacenter: str) -> AsyncIterator[ClientConnection]:
-        """See Route.bulk_connection. As for local snapshots, the agent's one connection is used."""
+        """See Route.bulk_connection. Like local snapshots, this uses the agent's only connection."""
         yield await self._link.connection(QUERY_TIMEOUT_S)

@@ -200,7 +200,7 @@ class MeshTraffic:
         started_at = self._now()
         latest: dict[str, _Row] = {}
         for row in self._local_rows() + [row for rows in responses for row in rows or ()]:
-            # An agent that moved to another server leaves its last report here.
+            # An agent that has changed servers has a report on both; use the newer one.
             if row.node not in latest or row.age_s < latest[row.node].age_s:
                 latest[row.node] = row
         recent = {node for node, row in latest.items() if row.age_s < STALE_AFTER_S}
@@ -243,7 +243,7 @@ class MeshTraffic:
         if existing is not None and self._now() - existing.at < STALE_AFTER_S:
             requests.append(self._tasks.spawn(self.probes.run(request)))
         if not request.local_only:
-            # An agent that has moved to another server is remembered here for a while.
+            # Ask the other servers even if this one has a recent report, because the agent may have moved since.
             body = to_msgpack(msgspec.structs.replace(request, local_only=True))
             requests += [
                 self._tasks.spawn(
