@@ -81,5 +81,7 @@ class History(msgspec.Struct):
     faults: list[Fault]
     leaders: list[LeaderSpan]
     clients_stopped_s: float = msgspec.field(default=0.0, name="tried_s")
-    """When the last client stopped, in seconds since the run began. ``operations`` omits reads that got no response.
+    """When the last client stopped, in seconds since the run began.
+
+    This cannot be derived from ``operations``, which omits reads that got no response.
     """

@@ -144,7 +144,8 @@ def descendants(pid_file: Path) -> list[Process]:
         with suppress(OSError):  # it has exited, or belongs to another user
             if pid == leader.pid or os.getsid(pid) != leader.pid or (stat := _stat(pid)) is None:
                 continue
-            # A dead session leader's pid may have been reused. Some programs overwrite their environment.
+            # If the leader is dead, its pid may have been reused, so require the marker. Otherwise do not, because
+            # some programs overwrite their environment.
             if leader.state() != DEAD or marker in Path(f"/proc/{pid}/environ").read_bytes().split(b"\0"):
                 processes.append(Process(pid, stat[1]))
     return processes
