@@ -81,7 +81,8 @@ def diagnose(evidence: Evidence) -> Report:
             if not failure.streak.entry and not all(
                 proxy.reports_calls for proxy in evidence.proxies_of(destination)
             ):
-                _mark(declared, object_id(SERVICE, destination), failure.problem)  # only its callers can report it
+                # Some of the destination's proxies do not report calls, so rely on the caller's report.
+                _mark(declared, object_id(SERVICE, destination), failure.problem)
     problems += _route_problems(route_errors(evidence, streaks), declared, problems)
     problems = [_with_routing(problem, evidence, routing, streaks) for problem in problems]
     problems += closed_ports(evidence, declared)

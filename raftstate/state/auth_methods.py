@@ -1,4 +1,7 @@
-"""Commands and queries of auth methods and binding rules. They are interpreted by the server that handles a login."""
+"""Commands and queries of auth methods and binding rules.
+
+The state machine only stores methods and rules. The server that handles a login evaluates them.
+"""
 
 from __future__ import annotations
 
