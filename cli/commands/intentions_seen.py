@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
 from cli.client import API_FLAGS, Api
-from cli.errors import UsageError
+from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, duration
 from cli.output import Styled, echo, name_list, note, print_json, print_table
 
@@ -66,7 +66,15 @@ def learn(args: Args) -> None:
         raise UsageError("lictor intentions learn: -prune requires -apply")
     api = Api.of(args)
     _request_fresh_reports(api)
-    traffic, since = api.get("/v1/mesh/seen").json(), time.time() - args.seconds("since", DEFAULT_SINCE_S)
+    traffic, since = (
+        api.get("/v1/mesh/seen", {"shared": "true"}).json(),
+        time.time() - args.seconds("since", DEFAULT_SINCE_S),
+    )
+    for name, error in traffic.get("Unchecked", {}).items():
+        text = f"datacenter {name} could not be checked, and may need intentions that are missing here: {error}"
+        if args.boolean("apply"):
+            raise CliError(f"Nothing was applied: {text}. Retry, or review the output of -format hcl and apply that.")
+        note(f"Warning: {text}")
     stored_intentions = api.rows("/v1/connect/intentions")
     new_intentions = learned_intentions(traffic, msgspec.convert(stored_intentions, list[Intention]), since)
     rows = [intention_from_api(msgspec.to_builtins(item)) for item in new_intentions]
@@ -151,7 +159,11 @@ def _notes(
     "intentions simulate",
     Flag("default", "simulate this default action for calls that match no intention: allow or deny", "ACTION"),
     Flag("prune", "simulate deleting the intentions that are not in the files", switch=True),
-    Flag("detailed-exitcode", "exit with code 2 if a call would be blocked", switch=True),
+    Flag(
+        "detailed-exitcode",
+        "exit with code 2 if a call would be blocked, or a datacenter cannot be checked",
+        switch=True,
+    ),
     Flag("json", "print the effects as JSON", switch=True),
     *API_FLAGS,
     arguments="[FILE…]",
@@ -190,11 +202,13 @@ def simulate(args: Args) -> int:
     elif not effects:
         echo("No observed call would be blocked or newly allowed.")
     else:
+        location = ("Datacenter",) if any(row.get("Datacenter") for row in effects) else ()
         print_table(
-            ("Effect", "Source", "Destination", "Request", "Last call", "Reason"),
+            ("Effect", *location, "Source", "Destination", "Request", "Last call", "Reason"),
             [
                 (
-                    Styled(row["Effect"], _COLOURS[row["Effect"]]), row["Source"], row["Destination"],
+                    Styled(row["Effect"], _COLOURS[row["Effect"]]), *(row[key] for key in location),
+                    row["Source"], row["Destination"],
                     f"{row['Method']} {row['Path']}".strip() or "all", row["LastCall"] or "-", row["Reason"],
                 )
                 for row in effects
@@ -202,6 +216,7 @@ def simulate(args: Args) -> int:
         )  # fmt: skip
     return (
         EXIT_WOULD_BLOCK
-        if args.boolean("detailed-exitcode") and any(row["Effect"] == "cut" for row in effects)
+        if args.boolean("detailed-exitcode")
+        and any(row["Effect"] == "cut" or row.get("Unchecked") for row in effects)
         else 0
     )

@@ -46,6 +46,15 @@ class Datacenters:
         links = self.federation["Links"]
         return [self._row(self.federation["Datacenter"], None), *map(self._link_row, links)] if links else []
 
+    def sharing(self) -> list[str]:
+        """Return the other datacenters that are known to have the same primary as this one."""
+        own = self.federation["Datacenter"]
+        if own not in self.replication:
+            return []
+        primary = self.replication[own]["PrimaryDatacenter"]
+        names = {name for name, status in self.replication.items() if status["PrimaryDatacenter"] == primary}
+        return sorted({primary, *names} - {own})
+
     def _link_row(self, link: LinkStatus) -> DatacenterRow:
         return self._row(link["Datacenter"], link)
 

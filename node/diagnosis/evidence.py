@@ -76,6 +76,8 @@ class Evidence:
     """By node and instance."""
     route_traffic: Mapping[str, Sequence[RouteTraffic]] = field(default_factory=dict)
     """By gateway. It is collected only while a gateway keeps responding with 5xx."""
+    notes: Sequence[str] = ()
+    """What was left out of the evidence, and why."""
 
     @property
     def entries(self) -> Entries:

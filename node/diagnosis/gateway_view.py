@@ -107,7 +107,7 @@ class CertificateView(Wire, frozen=True):
     hosts: tuple[str, ...]
     expires: str
     acme: str = msgspec.field(name="ACME")
-    """``Issued``, ``Pending`` or ``OrderFailed`` for an ``acme-certificate``."""
+    """``Issued``, ``Pending``, ``Waiting`` (for DNS or a gateway) or ``OrderFailed`` for an ``acme-certificate``."""
 
 
 class GatewayView(Wire, frozen=True):
@@ -245,6 +245,8 @@ class GatewayViews:
         details = state.details if state is not None else {}
         order = next((item for item in self.acme if (ACME_CERTIFICATE.name, item.name) == (kind, name)), None)
         acme = status_field(order)["Conditions"][0]["Reason"] if order is not None else ""
+        if order is not None and order.is_waiting:
+            acme = "Waiting"
         hosts = details.get("Hosts") or self.entries.get((kind, name), {}).get("Hosts") or ()
         return CertificateView(kind, name, self._health(kind, name), tuple(hosts), details.get("Expires", ""), acme)
 

@@ -110,13 +110,22 @@ def states_of(objects: Iterable[DeclaredObject]) -> list[ObjectState]:
                     pending.append(id)
     for id, item in by_id.items():
         parents = [states[parent] for parent in item.parents if parent in states]
-        if states[id].state == WORKING and parents and all(_has_stopped(by_id[parent.id]) for parent in parents):
+        if (
+            states[id].state == WORKING
+            and parents
+            and all(_has_stopped(by_id[parent.id], states) for parent in parents)
+        ):
             states[id] = _caused_by(states[id], parents[0])
     return [states[id] for id in sorted(states)]
 
 
-def _has_stopped(parent: DeclaredObject) -> bool:
-    return parent.kind == LISTENER and parent.finding.state != WORKING
+def _has_stopped(parent: DeclaredObject, states: dict[str, ObjectState]) -> bool:
+    """Whether an object is a listener that does not work itself, or that has no certificate to serve."""
+    if parent.kind != LISTENER:
+        return False
+    certificates = [states[id] for id in parent.details.get("Certificates", ()) if id in states]
+    is_missing = (item.state == FAILING and not item.details.get("Expires") for item in certificates)
+    return parent.finding.state != WORKING or (bool(certificates) and all(is_missing))
 
 
 def _own_state(item: DeclaredObject) -> ObjectState:

@@ -86,7 +86,7 @@ def diagnose(evidence: Evidence) -> Report:
     problems += _route_problems(route_errors(evidence, streaks), declared, problems)
     problems = [_with_routing(problem, evidence, routing, streaks) for problem in problems]
     problems += closed_ports(evidence, declared)
-    notes = [*_unobserved(evidence), *failures.notes(streaks, evidence.entries)]
+    notes = [*evidence.notes, *_unobserved(evidence), *failures.notes(streaks, evidence.entries)]
     return Report(worst_first(problems), states_of(declared.values()), notes[:NOTES_MAX])
 
 

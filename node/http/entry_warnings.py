@@ -11,6 +11,7 @@ import msgspec
 
 from node.access.commands import config_permission
 from node.http.context import Context
+from node.http.shared_datacenters import shared_services
 from raftstate.acl import READ
 from raftstate.chain import INTENTIONS
 from raftstate.chain.lint import ClusterView, warnings_about
@@ -33,8 +34,19 @@ async def warnings_of(ctx: Context, commands: Iterable[Any]) -> list[str]:
                 intentions.append(command.intention)
     stored = (await ctx.backend.query("config.list", {})).value
     services = (await ctx.backend.query("catalog.services", {})).value
-    view = ClusterView({(row["Kind"], row["Name"]): row for row in stored}, set(services), partial(_may_read, ctx))
-    return await asyncio.to_thread(warnings_about, view, entries, intentions)
+
+    async def warnings_with(names: set[str]) -> list[str]:
+        view = ClusterView({(row["Kind"], row["Name"]): row for row in stored}, names, partial(_may_read, ctx))
+        return await asyncio.to_thread(warnings_about, view, entries, intentions)
+
+    if not (warnings := await warnings_with(set(services))):
+        return []
+    shared = await shared_services(ctx)  # a replicated entry may refer to a service of another datacenter
+    if shared.results:
+        warnings = await warnings_with(set(services).union(*shared.results.values()))
+    if warnings and shared.unchecked:
+        warnings.append(f"the services of datacenter {', '.join(shared.unchecked)} could not be checked")
+    return warnings
 
 
 def _may_read(ctx: Context, kind: str, name: str) -> bool:

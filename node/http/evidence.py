@@ -15,8 +15,10 @@ from node.diagnosis.gateways import gateway_names
 from node.diagnosis.reachability import stalled_paths
 from node.diagnosis.route_errors import server_errors
 from node.diagnosis.services import needed_services
+from node.diagnosis.shared_entries import local_entries
 from node.errors import BadRequest, NodeError, Refused
 from node.http.context import Context
+from node.http.shared_datacenters import shared_services
 from node.mesh.problems import Mesh
 from node.mesh.reports import PROBE, ROUTES, AgentProbeReply, AgentProbeRequest, RouteTraffic
 from raftstate.chain.listener_name import is_listener
@@ -46,6 +48,8 @@ async def collect_evidence(ctx: Context, mesh: Mesh, *, probe: bool) -> Evidence
     Raises NodeError.
     """
     proxies = proxies_of(mesh.traffic)
+    services = frozenset((await ctx.unfiltered.query("catalog.services", {}, mode="stale")).raw)
+    mesh, notes = await _without_remote_entries(ctx, mesh, proxies, services)
     gateways = gateway_names(mesh.entries, proxies)
     unreported = needed_services(mesh.entries, proxies).keys() - {proxy.service for proxy in proxies}
     service_names = sorted({*gateways, *unreported})
@@ -57,7 +61,7 @@ async def collect_evidence(ctx: Context, mesh: Mesh, *, probe: bool) -> Evidence
     )
     evidence = Evidence(
         mesh,
-        frozenset((await ctx.unfiltered.query("catalog.services", {}, mode="stale")).raw),
+        services,
         await _health(ctx, "health.service", service_names),
         await _health(ctx, "health.connect", service_names),
         (await ctx.unfiltered.query("intentions.list", {}, mode="stale")).decode(list[Intention]),
@@ -65,10 +69,28 @@ async def collect_evidence(ctx: Context, mesh: Mesh, *, probe: bool) -> Evidence
         {key: result for results in listener_probes for key, result in results.items()},
         upstream_probes=upstream_probes,
         app_probes=app_probes,
+        notes=notes,
         route_traffic=await route_traffic(ctx) if server_errors(sustained_streaks(proxies)) else {},
     )
     paths = await asyncio.gather(*(_probe_path(ctx, *path) for path in (stalled_paths(evidence) if probe else ())))
     return replace(evidence, path_probes=[result for results in paths for result in results])
+
+
+async def _without_remote_entries(
+    ctx: Context, mesh: Mesh, proxies: Sequence[ProxyState], services: frozenset[str]
+) -> tuple[Mesh, list[str]]:
+    """Omit the replicated entries that only another datacenter uses. Return the mesh, and notes about them."""
+    if {*gateway_names(mesh.entries, ()), *needed_services(mesh.entries, ())} <= services:
+        return mesh, []
+    shared = await shared_services(ctx)
+    if not (shared.results or shared.unchecked):
+        return mesh, []
+    entries, notes = local_entries(mesh.entries, proxies, services, shared.results)
+    notes += (
+        f"datacenter {name} could not be checked, so a gateway or service that is missing here may run there"
+        for name in shared.unchecked
+    )
+    return replace(mesh, entries=entries), notes
 
 
 async def route_traffic(ctx: Context, gateway: str = "") -> dict[str, list[RouteTraffic]]:

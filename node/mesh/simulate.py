@@ -30,6 +30,16 @@ class Effect(Wire, frozen=True):
     calls: int
     last_call: str
     reason: str
+    datacenter: str = ""
+    """Where the calls were observed; empty if no other datacenter shares the intentions."""
+    unchecked: bool = False
+    """If set, this row stands for all calls of a datacenter that could not be checked."""
+
+
+def unchecked_effect(datacenter: str, error: str) -> Effect:
+    """Return the row for a datacenter whose calls are unknown."""
+    reason = f"datacenter {datacenter} could not be checked: {error}"
+    return Effect(WILDCARD, WILDCARD, DEPENDS, "", "", 0, "", reason, datacenter, unchecked=True)
 
 
 def changed(existing: Iterable[Intention], upserts: Iterable[Intention], deleted: Iterable[str]) -> list[Intention]:

@@ -31,6 +31,8 @@ class CertificateStatus(msgspec.Struct, frozen=True):
     """When the served certificate expires, in seconds since the epoch."""
     remedy: str = ""
     """What to do if orders fail."""
+    is_waiting: bool = False
+    """Whether the order is still open, and waits for ``problem`` to be resolved."""
 
 
 def remedy_for(name: str, entry: Mapping[str, Any], problem: str) -> str:
@@ -84,7 +86,9 @@ def _status(row: AcmeCertificate, now: float, *, referenced: bool) -> Certificat
             else "the order waits up to two minutes for this check to pass"
         )
         until = f"; the current certificate expires on {_format_time(row.expires_at)}" if is_served else ""
-        return CertificateStatus(row.name, is_served, row.problem, f"{row.problem}; {next_attempt}{until}")
+        return CertificateStatus(
+            row.name, is_served, row.problem, f"{row.problem}; {next_attempt}{until}", is_waiting=not row.retry_at
+        )
     if is_served:
         is_due = referenced and datetime.fromisoformat(row.renew_at).timestamp() <= now
         renewal = "is being renewed" if is_due else f"will be renewed around {_format_time(row.renew_at)}"

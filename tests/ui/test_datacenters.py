@@ -92,3 +92,29 @@ async def test_an_unknown_datacenter_is_named_as_text(fed: Federation, page: Pag
     await expect(page.get_by_role("alert")).to_contain_text("'<b>x': it is not federated with this one")
     await page.get_by_role("combobox", name="Datacenter").select_option("dc1")
     await expect(page.get_by_role("link", name="only-in-dc1")).to_be_visible()
+
+
+@pytest.mark.parametrize(("query", "local"), [("", "dc1"), ("&dc=dc2", "dc2")])
+async def test_editors_and_dialogs_say_where_a_write_applies(
+    fed: Federation, page: Page, query: str, local: str
+) -> None:
+    await fed["dc2"].put("/v1/config", {"Kind": "service-defaults", "Name": "slow"})
+    await page.goto(url(fed, f"configuration?new=acme-certificate{query}"))
+    await expect(page.locator("form .scope")).to_have_text(f"Applies only in {local}.")
+    await page.get_by_label("Kind", exact=True).select_option("service-defaults")
+    await expect(page.locator("form .scope")).to_have_text("Applies in dc1 and dc2.")
+    await expect(page.get_by_text("All pages and changes apply to it")).to_have_count(0)
+    await page.goto(url(fed, f"configuration?{query}"))
+    await page.get_by_role("link", name="slow").click()
+    await page.get_by_role("button", name="Delete").click()
+    await expect(page.get_by_role("dialog").get_by_role("heading")).to_have_text(
+        "Delete the service-defaults entry slow?"
+    )
+    await expect(page.get_by_role("dialog")).to_contain_text("Applies in dc1 and dc2.")
+
+
+async def test_a_new_entry_with_only_a_name_is_incomplete_and_unsaved(fed: Federation, page: Page) -> None:
+    await page.goto(url(fed, "configuration?new=acme-certificate"))
+    await page.get_by_label("Name", exact=True).fill("shop")
+    await page.get_by_role("navigation", name="Main").get_by_role("link", name="Keys").click()
+    await expect(page.get_by_role("dialog")).to_contain_text("Leave without saving?")

@@ -116,4 +116,5 @@ async def test_value_without_effect_is_not_stored(empty: Node, page: Page) -> No
     await control(page, "Action").select_option("redirect")
     await click(page, "Save")
     await expect(page.get_by_role("main")).to_contain_text("Timeout has no effect with the current choices. Clear it")
+    await expect(page.get_by_role("region", name="Validation")).to_contain_text("InvalidTimeout has no effect")
     await expect(page.get_by_role("dialog")).to_have_count(0)

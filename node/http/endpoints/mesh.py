@@ -10,19 +10,18 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
-from node.access.permissions import Permission
 from node.errors import Refused
 from node.http.context import FILTER, OPERATOR_READ, Context, Routes, requires_write
 from node.http.endpoints.intentions import IntentionBody, name_of, prepare_intention
 from node.http.errors import BadRequest
 from node.http.options import path_part, read_options
-from node.http.permit import require_permissions
 from node.http.respond import filtered_by_acls, json_response, query_headers
 from node.http.responses.mesh import MeshSeen, MeshTraffic
+from node.http.shared_datacenters import SharedResults, read_shared
 from node.http.writing import body_as
 from node.mesh.reports import SEEN, TAP, TapReply, TapRequest
-from node.mesh.simulate import Effect, changed, simulated
-from raftstate.acl import READ
+from node.mesh.shared_traffic import combined_seen
+from node.mesh.simulate import Effect, changed, simulated, unchecked_effect
 from raftstate.model.intention import ALLOW, DENY, Intention
 from raftstate.model.traffic import Tap
 from raftstate.model.wire import Wire, to_json, to_msgpack
@@ -45,8 +44,21 @@ async def traffic(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 @routes.add("GET", "/v1/mesh/seen", access=OPERATOR_READ, response=MeshSeen)
 async def seen(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """All calls between services that the agents have recorded, with methods and paths where known."""
-    return json_response(await ctx.unfiltered.operator(SEEN, {}))
+    """All calls between services that the agents have recorded, with methods and paths where known.
+
+    ``?shared`` adds the calls in the datacenters that share this one's intentions.
+    """
+    own = await ctx.unfiltered.operator(SEEN, {})
+    shared = await read_shared(ctx, _seen) if "shared" in request.query else SharedResults[Any]()
+    body = combined_seen(own, shared.results) if shared.results else own
+    return json_response(body | {"Unchecked": shared.unchecked})
+
+
+async def _seen(ctx: Context) -> Any:
+    """Return a datacenter's recorded calls. Raises Refused without ``operator:read``."""
+    if not ctx.may_read("operator", ""):
+        raise Refused("Permission denied: the token lacks operator:read", http_status=403)
+    return await ctx.unfiltered.operator(SEEN, {})
 
 
 class SimulateBody(Wire, frozen=True):
@@ -62,7 +74,10 @@ class SimulateBody(Wire, frozen=True):
 
 @routes.add("PUT", "/v1/mesh/simulate", body=SimulateBody, response=list[Effect])
 async def simulate(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Predict which observed calls a change of intentions would block or allow, without applying it."""
+    """Predict which observed calls a change of intentions would block or allow, without applying it.
+
+    It covers every datacenter that shares the intentions. ``Default`` applies only to the request's datacenter.
+    """
     body = await body_as(ctx, request, SimulateBody, optional=True)
     if body.default not in ("", ALLOW, DENY):
         raise BadRequest(f"Default must be allow or deny, not {body.default[:40]!r}")
@@ -72,24 +87,40 @@ async def simulate(ctx: Context, request: web.Request) -> web.StreamResponse:
         raise BadRequest(f"cannot delete intention {min(unknown)[:80]!r}: it does not exist")
     default = ctx.default_allow
     after = changed(existing, upserts, body.delete), body.default == ALLOW if body.default else default
-    pairs, hidden = await _pairs(ctx, request)
-    return json_response(simulated(pairs, (existing, default), after), headers=filtered_by_acls(hidden))
+    pairs, hidden = await _pairs(ctx, ctx)
+    effects = simulated(pairs, (existing, default), after)
+
+    async def effects_in(other: Context) -> tuple[list[Effect], bool]:
+        other_pairs, is_filtered = await _pairs(other, ctx)
+        return simulated(other_pairs, (existing, other.default_allow), (after[0], other.default_allow)), is_filtered
+
+    if upserts or body.delete:
+        shared = await read_shared(ctx, effects_in)
+        if shared.results or shared.unchecked:
+            results = {ctx.datacenter: (effects, hidden)} | shared.results
+            hidden = any(is_filtered for _, is_filtered in results.values())
+            effects = [
+                msgspec.structs.replace(row, datacenter=name) for name, (rows, _) in results.items() for row in rows
+            ]
+            effects += (unchecked_effect(name, error) for name, error in shared.unchecked.items())
+    return json_response(effects, headers=filtered_by_acls(hidden))
 
 
-async def _pairs(ctx: Context, request: web.Request) -> tuple[list[dict[str, Any]], bool]:
+async def _pairs(ctx: Context, origin: Context) -> tuple[list[dict[str, Any]], bool]:
     """Return the observed calls between services that the token may read, and whether any were filtered out.
 
-    Methods and paths require ``operator:read``.
+    Methods and paths require ``operator:read``. ``origin``: the request's own context, whose permissions also apply.
     """
     try:
-        require_permissions(request, Permission("operator", READ))
-        pairs = (await ctx.unfiltered.operator(SEEN, {}))["Pairs"]
+        pairs = (await _seen(ctx))["Pairs"]
     except Refused as error:
         if error.http_status != 403:
             raise
         pairs = [pair | {"Requests": []} for pair in (await ctx.mesh.read())[1]["Pairs"]]
     visible = [
-        pair for pair in pairs if all(ctx.may_read("service", pair[side]) for side in ("Source", "Destination"))
+        pair
+        for pair in pairs
+        if all(item.may_read("service", pair[side]) for item in (ctx, origin) for side in ("Source", "Destination"))
     ]
     return visible, ctx.mesh.filtered or len(visible) < len(pairs)
 

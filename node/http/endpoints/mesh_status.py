@@ -14,6 +14,7 @@ from aiohttp import web
 from node.config import is_loopback
 from node.diagnosis.datacenters import Datacenters
 from node.diagnosis.report import Report, diagnose
+from node.diagnosis.shared_entries import with_shared_scope
 from node.errors import BadRequest, NodeError, NoLeader, NoPath
 from node.external.rpcs import NO_AGENT, ExternalNode, ListExternal
 from node.http.context import FILTER, Context, Routes
@@ -104,7 +105,8 @@ async def _status(ctx: Context, request: web.Request, no_quorum: str) -> web.Str
     datacenters, unverified_links = await _datacenters(ctx, no_quorum)
     unverified = unverified or unverified_links
     if datacenters is not None:
-        report = replace(report, problems=worst_first([*report.problems, *datacenters.problems()]))
+        problems = [with_shared_scope(problem, datacenters.sharing()) for problem in report.problems]
+        report = replace(report, problems=worst_first([*problems, *datacenters.problems()]))
     body = {
         **counts,
         "Troubles": report.problems,

@@ -194,3 +194,5 @@ class MeshSeen(TypedDict):
     Silent: list[str]
     """The nodes whose agents have not reported recently."""
     Uncounted: list[str]
+    Unchecked: dict[str, str]
+    """With ``?shared``: the error of each datacenter whose calls are missing."""

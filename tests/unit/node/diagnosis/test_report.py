@@ -175,3 +175,10 @@ def test_only_a_path_whose_calls_have_just_stopped_is_probed(idle_s: int, is_pro
     pair = {"Source": "web", "Destination": "shop", "LastCall": time_text(1000.0)}
     traffic = {"Pairs": [pair], "Sidecars": [meshes.sidecar(name, "n1") for name in ("web", "shop")], "Silent": []}
     assert bool(stalled_paths(Evidence(Mesh(traffic, now=1000.0 + idle_s)))) == is_probed
+
+
+def test_a_route_fails_under_a_listener_without_a_certificate() -> None:
+    tls = {"Certificates": [{"Kind": "inline-certificate", "Name": "missing"}]}
+    found = report({("api-gateway", "edge"): {"Listeners": [GATEWAY["Listeners"][0] | {"TLS": tls}]}})
+    state = next(one for one in found.objects if one.id == "http-route/r")
+    assert (state.state, state.because) == ("failing", "inline-certificate/missing")

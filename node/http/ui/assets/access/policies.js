@@ -1,5 +1,6 @@
 // Policies: the list, and an editor whose rules the server validates as the user types.
 import { get, path, send } from "../api.js";
+import { scopeNote } from "../datacenters/scope.js";
 import { go } from "../app.js";
 import { fill, h } from "../dom.js";
 import { checkedText } from "../editing/checked.js";
@@ -80,7 +81,7 @@ export async function editPolicy(page, id) {
   }
 
   async function remove() {
-    if (!(await confirm(`Delete the policy ${mine.row().Name}?`, "Tokens that use it lose its permissions immediately.", "Delete", { danger: true }))) return;
+    if (!(await confirm(`Delete the policy ${mine.row().Name}?`, "Tokens that use it lose its permissions immediately.", "Delete", { danger: true, scope: scopeNote(true) }))) return;
     try {
       await send("DELETE", path`/v1/acl/policy/${id}`);
       toast("Policy deleted");
@@ -91,7 +92,7 @@ export async function editPolicy(page, id) {
   }
 
   page.title(id ? "Policy" : "New policy", id && !fixed && h("button", { class: "button quiet-danger", type: "button", onclick: remove }, icon("remove"), "Delete"));
-  const element = form({ fields: [name, description, rules], action: id ? "Save" : "Create", submit: save, cancel: () => go(listLink("policies")) });
+  const element = form({ fields: [name, description, rules], action: id ? "Save" : "Create", scope: scopeNote(true), submit: save, cancel: () => go(listLink("policies")) });
   if (fixed) {
     fill(element.querySelector(".actions"), h("p", { class: "hint" }, "This policy is built in. It grants everything."));
     for (const input of element.querySelectorAll("input, textarea")) input.readOnly = true;

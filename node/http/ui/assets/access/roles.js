@@ -1,5 +1,6 @@
 // Roles: the list, and an editor for a role's grants.
 import { path, send } from "../api.js";
+import { scopeNote } from "../datacenters/scope.js";
 import { go } from "../app.js";
 import { fill, h } from "../dom.js";
 import { draft } from "../editing/draft.js";
@@ -53,7 +54,7 @@ export async function editRole(page, id) {
   }
 
   async function remove() {
-    if (!(await confirm(`Delete the role ${mine.row().Name}?`, "Tokens that use it lose its permissions immediately.", "Delete", { danger: true }))) return;
+    if (!(await confirm(`Delete the role ${mine.row().Name}?`, "Tokens that use it lose its permissions immediately.", "Delete", { danger: true, scope: scopeNote(true) }))) return;
     try {
       await send("DELETE", path`/v1/acl/role/${id}`);
       toast("Role deleted");
@@ -68,7 +69,7 @@ export async function editRole(page, id) {
   page.root.append(
     breadcrumbs([[listLink("roles"), "Roles"]], here),
     mine.element,
-    h("section", { class: "card" }, form({ fields: [name, description, ...grants.fields], action: id ? "Save" : "Create", submit: save, cancel: () => go(listLink("roles")) })),
+    h("section", { class: "card" }, form({ fields: [name, description, ...grants.fields], action: id ? "Save" : "Create", scope: scopeNote(true), submit: save, cancel: () => go(listLink("roles")) })),
   );
   if (!id) return undefined;
   let known = 0;

@@ -1,5 +1,6 @@
 // Tokens: the list, and an editor that can reveal the secret.
 import { get, path, send, token } from "../api.js";
+import { scopeNote, setScope } from "../datacenters/scope.js";
 import { go } from "../app.js";
 import { fill, h } from "../dom.js";
 import { draft } from "../editing/draft.js";
@@ -54,6 +55,7 @@ const handOver = (row) =>
   dialog("Token created", (close) => [
     h("p", {}, "Anyone who has this secret has the token's permissions. Share it only with the application that needs it."),
     secretField(row.SecretID, { open: true }),
+    scopeNote(!row.Local),
     h("div", { class: "actions" }, h("button", { class: "button primary", type: "button", onclick: () => close() }, "Done")),
   ]);
 
@@ -93,7 +95,7 @@ export async function editToken(page, id) {
   async function remove() {
     const own = mine.row()?.SecretID === token.get();
     const text = own ? "You are logged in with this token, and will need another one." : "Applications that use it lose access immediately.";
-    if (!(await confirm(`Delete the token ${nameOf(mine.row())}?`, text, "Delete", { danger: true }))) return;
+    if (!(await confirm(`Delete the token ${nameOf(mine.row())}?`, text, "Delete", { danger: true, scope: scopeNote(!mine.row().Local) }))) return;
     try {
       await send("DELETE", path`/v1/acl/token/${id}`);
       if (own) token.set("");
@@ -114,19 +116,21 @@ export async function editToken(page, id) {
     }
   }
 
+  const scope = scopeNote(true);
   const fixed = id === ANONYMOUS;
   page.title(
     id ? "Token" : "New token",
     id && !fixed && h("button", { class: "button quiet-danger", type: "button", onclick: remove }, icon("remove"), "Delete"),
     id && !fixed && h("button", { class: "button", type: "button", onclick: duplicate }, icon("copy"), "Duplicate"),
   );
-  const element = form({ fields: [description, ...grants.fields, ...(id ? [] : [ends])], action: id ? "Save" : "Create", submit: save, cancel: () => go(listLink("tokens")) });
+  const element = form({ fields: [description, ...grants.fields, ...(id ? [] : [ends])], action: id ? "Save" : "Create", scope, submit: save, cancel: () => go(listLink("tokens")) });
   const card = h("section", { class: "card" }, element);
   page.root.append(breadcrumbs([[listLink("tokens"), "Tokens"]], id || "New token"), mine.element);
   if (!id) return page.root.append(card);
   page.root.append(h("div", { class: "editor wide-side" }, card, h("aside", { class: "card facts", "aria-label": "About this token" }, secret, facts)));
 
   function tell(row) {
+    setScope(scope, !row.Local);
     const term = (name, text) => [h("dt", {}, name), h("dd", {}, text)];
     const own = row.SecretID === token.get();
     fill(secret, h("h2", {}, "Secret"), fixed ? h("p", { class: "hint" }, "This token applies to requests that have no token.") : row.SecretID === HIDDEN ? h("p", { class: "hint" }, "Viewing the secret requires acl:write.") : secretField(row.SecretID), own && badge("Your current token", "note"));

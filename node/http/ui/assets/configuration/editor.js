@@ -1,5 +1,6 @@
 // The pages that create and edit a configuration entry.
 import { path, send } from "../api.js";
+import { isGlobalKind, scopeNote, setScope } from "../datacenters/scope.js";
 import { go } from "../app.js";
 import { fill, h } from "../dom.js";
 import { breadcrumbs } from "../editing/breadcrumbs.js";
@@ -56,7 +57,7 @@ export async function edit(page, kind, name) {
 
   async function remove() {
     const what = kind === "service-intentions" ? "All intentions with this service as their destination will be deleted." : "The remaining entries and the defaults will apply instead.";
-    if (!(await confirm(`Delete the ${kind} entry ${name}?`, what, "Delete", { danger: true }))) return;
+    if (!(await confirm(`Delete the ${kind} entry ${name}?`, what, "Delete", { danger: true, scope: scopeNote(isGlobalKind(kind)) }))) return;
     try {
       await send("DELETE", path`/v1/config/${kind}/${name}`);
       toast(`${labelOf(kind)} ${name} deleted`);
@@ -67,7 +68,7 @@ export async function edit(page, kind, name) {
   }
 
   page.title(name, h("button", { class: "button quiet-danger", type: "button", onclick: remove }, icon("remove"), "Delete"));
-  const element = form({ fields: [editor], action: "Save", submit: save, cancel: () => go(LIST) });
+  const element = form({ fields: [editor], action: "Save", scope: scopeNote(isGlobalKind(kind)), submit: save, cancel: () => go(LIST) });
   layOut(page, [breadcrumbs([[LIST, "Configuration"]], `${labelOf(kind)} ${name}`), mine.element], element, editor, side);
   await page.follow(
     path`/v1/config/${kind}/${name}`,
@@ -88,7 +89,10 @@ export async function create(page, query) {
   const name = field("name", "Name", { required: true, suggestions: [], value: "", hint: " " });
   const side = h("aside", { class: "card facts" });
   let untouched = ""; // the template that was last loaded
-  page.unsaved = () => editor.read() !== untouched;
+  const scope = scopeNote(true);
+  const isEdited = () => editor.read() !== untouched;
+  let isSaved = false;
+  page.unsaved = () => !isSaved && (isEdited() || (!name.element.hidden && name.read().trim() !== ""));
 
   function loadTemplate(options) {
     const [Kind, Name] = [kind.read(), name.read().trim()];
@@ -102,11 +106,12 @@ export async function create(page, query) {
     name.element.hidden = Boolean(only);
     fill(name.element.querySelector(".hint"), FORMS.get(kind.read())?.nameHint);
     fill(side, about(kind.read()));
+    setScope(scope, isGlobalKind(kind.read()));
     loadTemplate();
   }
 
   function nameChanged() {
-    if (!page.unsaved()) return loadTemplate({ typing: true });
+    if (!isEdited()) return loadTemplate({ typing: true });
     try {
       return editor.load(toJson({ ...parsed(editor.read()), Name: name.read().trim() }), { typing: true });
     } catch {
@@ -117,14 +122,16 @@ export async function create(page, query) {
   async function save() {
     const entry = parsed(editor.read());
     if (!(await send("PUT", "/v1/config?cas=0", entry))) throw new Error(`The ${entry.Kind} entry ${entry.Name} already exists.`);
+    isSaved = true;
     toast(`${labelOf(entry.Kind)} ${entry.Name} created`);
     go(entryLink(entry.Kind, entry.Name), { replace: true });
   }
 
   page.title("New configuration entry");
-  const element = form({ fields: [kind, name, editor], action: "Create", submit: save, cancel: () => go(LIST) });
+  const element = form({ fields: [kind, name, editor], action: "Create", scope, submit: save, cancel: () => go(LIST) });
   kind.input.addEventListener("change", kindChanged);
   name.input.addEventListener("input", nameChanged);
+  editor.element.addEventListener("input", () => setScope(scope, isGlobalKind(/"Kind":\s*"([^"]*)"/.exec(editor.read())?.[1]))); // the JSON may name another kind
   layOut(page, [breadcrumbs([[LIST, "Configuration"]], "New entry")], element, editor, side);
   kindChanged();
   await editor.known.loaded;

@@ -41,13 +41,21 @@ function knownNames(signal) {
 /** Return the field for `form`. `stored` is `{kind, name}`, or null for a new entry. */
 export function entryField(signal, stored) {
   const known = knownNames(signal);
-  const json = checkedText({ label: "Entry", hint: "JSON, in the format of lictor config write", validate: (text) => validate(text, stored) });
+  const json = checkedText({ label: "Entry", hint: "JSON, in the format of lictor config write", validate: validateFields });
   const form = entryForm({ known, stored, changed: (entry) => json.edit(toJson(entry)), showJson: () => (show("json"), json.input.focus()) });
   const views = choice("view", "Edit as", { options: [["form", "Form"], ["json", "JSON"]], value: "form" });
   views.element.classList.add("views");
   views.element.addEventListener("change", () => show(views.read()));
   let preferred = "form";
   let hasForm = false;
+
+  /** The form also rejects values that the server accepts and ignores. */
+  async function validateFields(text) {
+    const result = await validate(text, stored);
+    const error = !form.element.hidden && form.error();
+    if (error) throw new Error(error);
+    return result;
+  }
 
   /** Show the text in the preferred view. Text that is not an entry of a kind with a form can only be shown as JSON. */
   function update({ reset = false } = {}) {
@@ -70,6 +78,7 @@ export function entryField(signal, stored) {
   function show(view) {
     preferred = view;
     update();
+    json.check();
     if (view === "form" && form.element.hidden) toast("Fix the JSON before you switch to the form.", "bad");
   }
 

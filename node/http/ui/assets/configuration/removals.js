@@ -1,5 +1,6 @@
 // Asks before a save that removes stored settings.
 import { h } from "../dom.js";
+import { isGlobalKind, scopeNote } from "../datacenters/scope.js";
 import { confirm } from "../parts/dialog.js";
 import { plural } from "../parts/format.js";
 import { removedSettings } from "./forms/compare.js";
@@ -12,5 +13,5 @@ export async function confirmRemovals(stored, entry) {
   const removed = removedSettings(stored, entry);
   if (!removed.length) return true;
   const lines = removed.map(([path, value]) => [h("code", { dir: "auto" }, `${path}: ${shortened(JSON.stringify(value))}`), h("br", {})]);
-  return confirm(`Remove ${plural(removed.length, "stored setting")}?`, lines, "Remove and save", { danger: true });
+  return confirm(`Remove ${plural(removed.length, "stored setting")}?`, lines, "Remove and save", { danger: true, scope: scopeNote(isGlobalKind(entry.Kind)) });
 }

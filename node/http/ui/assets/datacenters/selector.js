@@ -3,6 +3,7 @@ import { get } from "../api.js";
 import { fill, h } from "../dom.js";
 import { icon } from "../parts/icon.js";
 import { onStatus, onStatusError } from "../status.js";
+import { globalScope, setDatacenters } from "./scope.js";
 import { selected } from "./selected.js";
 
 const select = h("select", { "aria-label": "Datacenter", onchange: choose });
@@ -13,6 +14,7 @@ export const remoteBanner = h("p", { class: "trouble remote", role: "status", hi
 /** The serving node's own datacenter comes first. */
 let names = [];
 let runsConsul = false;
+let scope = "";
 const current = () => names.find((name) => name.toLowerCase() === selected.toLowerCase()) ?? (selected || names[0]);
 
 /** Return the URL of the current section in a datacenter. A service or key may not exist there, so it is dropped. */
@@ -28,14 +30,17 @@ function choose() {
 }
 
 function draw() {
+  setDatacenters(current(), names);
   const options = [...new Set([...names, current()])].filter(Boolean).sort();
   selector.hidden = options.length < 2;
   fill(select, options.map((name) => h("option", { value: name }, name === names[0] ? `${name} (local)` : name)));
   select.value = current();
   remoteBanner.hidden = current() === names[0];
+  scope = globalScope();
+  const changes = scope ? `Changes to intentions, most configuration entries, policies, roles and global tokens apply in ${scope}.` : "Changes apply only to it.";
   const text = runsConsul
     ? "It runs Consul, so pages and figures that need Lictor's servers, such as traffic and problems, are not available."
-    : ["All pages and changes apply to it. Commands need ", h("code", {}, `-datacenter ${current()}`), "."];
+    : ["All pages show its data. ", changes, " Commands need ", h("code", {}, `-datacenter ${current()}`), "."];
   const back = names[0] && h("a", { href: location.origin + "/ui/", target: "_self", onclick: goHome }, `Back to ${names[0]}`);
   fill(remoteBanner, icon("cluster"), h("span", {}, h("b", {}, `Datacenter ${current()}. `), text), back);
 }
@@ -53,6 +58,7 @@ let linked = "";
 onStatus(({ Datacenters }) => {
   const now = Datacenters.map(({ Name }) => Name).sort().join();
   if (now !== linked) load();
+  else if (scope !== globalScope()) draw();
   linked = now;
 });
 onStatusError(({ status }) => {

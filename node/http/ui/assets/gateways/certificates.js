@@ -9,7 +9,7 @@ import { explanation, isFailing, note, stateBadge } from "./state.js";
 const EXPIRES_SOON_MS = 14 * 24 * 3600 * 1000;
 const HOSTS_MAX = 4;
 const SOURCES = { "acme-certificate": "ACME", "inline-certificate": "Inline", "file-system-certificate": "File" };
-const ORDERS = { Issued: ["Issued", "good"], Pending: ["Pending", "note"], OrderFailed: ["Order failed", "bad"] };
+const ORDERS = { Issued: ["Issued", "good"], Pending: ["Pending", "note"], Waiting: ["Waiting", "warn"], OrderFailed: ["Order failed", "bad"] };
 
 /** ACME certificates may be short-lived, so they need attention only if their renewal fails. */
 export const needsAttention = (certificate) =>

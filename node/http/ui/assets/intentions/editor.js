@@ -1,5 +1,6 @@
 // The panel for creating, editing and deleting an intention.
 import { path, send } from "../api.js";
+import { scopeNote } from "../datacenters/scope.js";
 import { h } from "../dom.js";
 import { dialog } from "../parts/dialog.js";
 import { choice, field, form } from "../parts/form.js";
@@ -75,6 +76,7 @@ export function edit(given, state, live) {
       const element = form({
         fields: [...sides, action, rules, description, { element: shown.element, valid: () => true, read: () => null }],
         action: isNew ? "Create" : "Save",
+        scope: scopeNote(true),
         submit: () => save(close),
         cancel: close,
       });
@@ -101,6 +103,7 @@ async function ask(given, state) {
       fields: [{ element: shown.element, valid: () => true, read: () => null }],
       action: "Delete",
       danger: true,
+      scope: scopeNote(true),
       cancel: close,
       submit: async () => {
         await send("DELETE", path`/v1/connect/intentions/${given.ID}`);

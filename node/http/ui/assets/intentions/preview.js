@@ -14,9 +14,11 @@ const GROUPS = [
 
 const figures = (effect, traffic) => {
   if (effect.Path) return `${effect.Method} ${effect.Path}`;
-  const pair = traffic?.Pairs.find((one) => one.Source === effect.Source && one.Destination === effect.Destination);
+  // The page has the rates of only one datacenter.
+  const pair = effect.Datacenter ? null : traffic?.Pairs.find((one) => one.Source === effect.Source && one.Destination === effect.Destination);
   if (pair?.RefusalsPerSecond) return `${rate(pair.RefusalsPerSecond)} rejected/s`;
   if (pair?.CallsPerSecond) return `${rate(pair.CallsPerSecond)} calls/s`;
+  if (effect.Datacenter && !effect.Calls) return effect.Effect === "allowed" ? "rejected calls" : "open connections";
   return plural(effect.Calls || pair?.Refusals || 0, "call");
 };
 
@@ -44,9 +46,10 @@ export function preview(state) {
       return;
     }
     if (body !== latestBody) return;
-    const content = GROUPS.map(([name, ...style]) => [effects.filter((one) => one.Effect === name), style]).filter(([found]) => found.length);
-    if (!content.length) return showHint(icon("check"), " No observed call would be blocked or newly allowed.");
-    fill(element, content.map(([found, style]) => group(...style, found, state.traffic)));
+    const content = GROUPS.map(([name, ...style]) => [effects.filter((one) => one.Effect === name && !one.Unchecked), style]).filter(([found]) => found.length);
+    const unchecked = effects.filter((one) => one.Unchecked).map((one) => h("div", { class: "effect bad" }, h("h3", {}, icon("warning"), `Calls in ${one.Datacenter} may be affected`), h("p", {}, one.Reason)));
+    if (!effects.length) return showHint(icon("check"), " No observed call would be blocked or newly allowed.");
+    fill(element, content.map(([found, style]) => group(...style, found, state.traffic)), unchecked);
   };
   return {
     element,
@@ -71,7 +74,7 @@ const group = (tone, iconName, title, effects, traffic) =>
       effects
         .toSorted((a, b) => b.Calls - a.Calls)
         .slice(0, ROWS_MAX)
-        .map((one) => h("li", {}, h("span", { dir: "auto" }, h("bdi", {}, one.Source), " → ", h("bdi", {}, one.Destination)), h("span", { class: "faint" }, figures(one, traffic)))),
+        .map((one) => h("li", {}, h("span", { dir: "auto" }, h("bdi", {}, one.Source), " → ", h("bdi", {}, one.Destination), one.Datacenter && ` in ${one.Datacenter}`), h("span", { class: "faint" }, figures(one, traffic)))),
       effects.length > ROWS_MAX && h("li", { class: "faint" }, `and ${plural(effects.length - ROWS_MAX, "more")}`),
     ),
   );

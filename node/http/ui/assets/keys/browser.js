@@ -1,5 +1,6 @@
 // The key browser: a folder's keys and subfolders, with a recursive search.
 import { get, send } from "../api.js";
+import { scopeNote } from "../datacenters/scope.js";
 import { go } from "../app.js";
 import { fill, h } from "../dom.js";
 import { badge } from "../parts/badge.js";
@@ -85,7 +86,7 @@ export async function browse(page, folder) {
 
   async function remove() {
     const all = (await get(`${ofKey(folder)}?keys`).catch(() => [])).length;
-    if (!(await confirm(`Delete the folder ${folder}?`, `${plural(all, "key")} in it will be deleted. Their locks will be released.`, "Delete", { danger: true }))) return;
+    if (!(await confirm(`Delete the folder ${folder}?`, `${plural(all, "key")} in it will be deleted. Their locks will be released.`, "Delete", { danger: true, scope: scopeNote(false) }))) return;
     try {
       await send("DELETE", `${ofKey(folder)}?recurse`);
       toast(`Folder ${folder} deleted`);

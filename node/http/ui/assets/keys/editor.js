@@ -1,5 +1,6 @@
 // The editor for a new or existing key: its value, flags and lock.
 import { get, path, send } from "../api.js";
+import { scopeNote } from "../datacenters/scope.js";
 import { go } from "../app.js";
 import { fill, h } from "../dom.js";
 import { draft } from "../editing/draft.js";
@@ -52,7 +53,7 @@ export async function edit(page, key, folder = "") {
   async function remove() {
     const held = mine.row()?.Session;
     const text = held ? "A session holds its lock, so an application may be using it." : "Applications will no longer be able to read it.";
-    if (!(await confirm(`Delete the key ${key}?`, text, "Delete", { danger: true }))) return;
+    if (!(await confirm(`Delete the key ${key}?`, text, "Delete", { danger: true, scope: scopeNote(false) }))) return;
     try {
       await send("DELETE", ofKey(key));
       toast(`Key ${key} deleted`);
@@ -66,6 +67,7 @@ export async function edit(page, key, folder = "") {
   const element = form({
     fields: [...(key ? [] : [name]), { name: "value", ...value }, flags],
     action: key ? "Save" : "Create",
+    scope: scopeNote(false),
     submit: save,
     cancel: () => go(folderLink(folderOf(key || folder))),
   });

@@ -1,5 +1,6 @@
 // A button that writes the intention to allow denied calls.
 import { get, path, send } from "../api.js";
+import { globalScope, scopeNote } from "../datacenters/scope.js";
 import { h } from "../dom.js";
 import { decider, effect } from "../intentions/decide.js";
 import { pairOf } from "../intentions/editor.js";
@@ -49,7 +50,8 @@ async function allow(source, destination) {
   if (overridden?.Permissions?.length) return explainPermissions(overridden);
   const question = `Allow ${source} to call ${destination}?`;
   const outcome = exact ? "It will be changed to allow them." : "A new one for exactly this pair will take precedence.";
-  if (matching && !(await confirm(question, `The intention ${pairOf(matching)} denies these calls. ${outcome}`, "Allow"))) return false;
+  const text = matching ? `The intention ${pairOf(matching)} denies these calls. ${outcome}` : "An intention for this pair will be created.";
+  if ((matching || globalScope()) && !(await confirm(question, text, "Allow", { scope: scopeNote(true) }))) return false;
   const body = { SourceName: source, DestinationName: destination, Action: "allow", JWT: exact?.JWT ?? overridden?.JWT };
   // Both requests fail if the pair's intention was changed concurrently.
   if (exact) await send("PUT", "/v1/batch", [{ Index: exact.ModifyIndex, Intention: { ...body, ID: exact.ID, Description: exact.Description, Meta: exact.Meta } }]);

@@ -1,5 +1,4 @@
 // Dialogs built on the native <dialog>, which traps and restores focus. Escape closes them.
-import { selected } from "../datacenters/selected.js";
 import { fill, h, uid } from "../dom.js";
 import { icon } from "./icon.js";
 
@@ -24,7 +23,7 @@ export function dialog(title, content, { side = false } = {}) {
       h(
         "header",
         {},
-        h("h2", { id: name }, title, selected && [" ", h("span", { class: "badge note" }, `in ${selected}`)]),
+        h("h2", { id: name }, title),
         h("button", { class: "quiet", type: "button", "aria-label": "Close", onclick: () => close() }, icon("close")),
       ),
       h("div", { class: "body" }, content(close)),
@@ -40,10 +39,11 @@ export function dialog(title, content, { side = false } = {}) {
   });
 }
 
-/** Ask for confirmation, and return whether the user agreed. `action` is the button's label. */
-export const confirm = async (title, text, action, { danger = false } = {}) =>
+/** Ask for confirmation, and return whether the user agreed. `action` is the button's label; `scope`, a `scopeNote`. */
+export const confirm = async (title, text, action, { danger = false, scope } = {}) =>
   (await dialog(title, (close) => [
     h("p", {}, text),
+    scope,
     h(
       "div",
       { class: "actions" },

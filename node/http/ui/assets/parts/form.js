@@ -44,7 +44,8 @@ export function field(name, label, options = {}) {
     input.setAttribute("aria-invalid", text ? "true" : "false");
     return !text;
   };
-  const valid = () => showError(required && !String(read()).trim() ? `${label} is required.` : (check?.(read()) ?? ""));
+  const error = () => (required && !String(read()).trim() ? `${label} is required.` : (check?.(read()) ?? ""));
+  const valid = () => showError(error());
   input.addEventListener("change", valid);
   input.addEventListener("input", () => problem.hasChildNodes() && valid());
   const caption = h("label", { for: id }, label, !required && !checkbox && !choices && h("span", { class: "faint" }, " optional"));
@@ -56,7 +57,7 @@ export function field(name, label, options = {}) {
     suggestions && h("datalist", { id: listId }, suggestions.map((one) => h("option", { value: one }))),
     problem,
   );
-  return { name, element, input, read, valid, showError };
+  return { name, element, input, read, valid, error, showError };
 }
 
 /** Return a field that shows a few `options` as a row of radio buttons. */
@@ -73,8 +74,8 @@ export function choice(name, label, { options, value, hint }) {
   return { name, element, input: inputs[0], read: () => inputs.find((one) => one.checked)?.value, valid: () => true };
 }
 
-/** Return a form's element. `submit` gets the values by name; an error it throws is shown above the buttons. */
-export function form({ fields, action, submit, cancel, danger = false }) {
+/** Return a form's element. `submit` gets the values by name; an error it throws is shown above the buttons, like `scope`, a `scopeNote`. */
+export function form({ fields, action, submit, cancel, scope, danger = false }) {
   const problem = h("p", { class: "problem", role: "alert" });
   const button = h("button", { class: `button ${danger ? "danger" : "primary"}`, type: "submit" }, action);
   const onSubmit = async (event) => {
@@ -95,6 +96,7 @@ export function form({ fields, action, submit, cancel, danger = false }) {
     "form",
     { class: "form", novalidate: true, onsubmit: onSubmit },
     fields.map((one) => one.element),
+    scope,
     problem,
     h("div", { class: "actions" }, cancel && h("button", { class: "button", type: "button", onclick: () => cancel() }, "Cancel"), button),
   );

@@ -1,5 +1,6 @@
 // The sessions view: each session's locks and checks, and a button to destroy it.
 import { path, send } from "../api.js";
+import { scopeNote } from "../datacenters/scope.js";
 import { fill, h } from "../dom.js";
 import { keyLink } from "../keys/names.js";
 import { badge } from "../parts/badge.js";
@@ -63,6 +64,7 @@ export async function show(page) {
         fields: [],
         action: "End session",
         danger: true,
+        scope: scopeNote(false),
         cancel: close,
         submit: async () => {
           await send("PUT", path`/v1/session/destroy/${row.ID}`);

@@ -102,7 +102,8 @@ export function entryForm({ known, stored, changed, showJson }) {
     });
     if (suggest) input.addEventListener("focus", () => fill(input.list, suggest(known, object).map((name) => h("option", { value: name }))));
     if (lines) input.after(fileButton(one, label));
-    fields.push({ input, valid: () => (accepted.has(signature(control, object)) && (isIgnored || !isSet(control, object))) || one.valid() });
+    const isAccepted = () => accepted.has(signature(control, object)) && (isIgnored || !isSet(control, object));
+    fields.push({ input, valid: () => isAccepted() || one.valid(), error: () => (isAccepted() ? "" : one.error()) });
     return one.element;
   }
 
@@ -144,6 +145,8 @@ export function entryForm({ known, stored, changed, showJson }) {
       shown = { controls, entry };
       draw(focus);
     },
+    /** Return the first error that prevents a save, without marking its input. */
+    error: () => fields.map((one) => one.error()).find(Boolean),
     /** Mark the invalid inputs, and return the first one. */
     invalid() {
       const input = fields.filter((one) => !one.valid())[0]?.input;

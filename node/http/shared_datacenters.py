@@ -1,0 +1,81 @@
+"""Reads from the other datacenters that share this one's intentions and configuration entries."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Generic, TypeVar
+
+import msgspec
+
+from node.access.reading import Reader
+from node.acl_tokens import caller_token
+from node.errors import NodeError, NoPath
+from node.federation.api import datacenters
+from node.http.acl.filtered_context import filtered_context
+from node.http.context import Context
+from node.replication_rpcs import replication_status
+from raftstate.model.link import Link
+
+T = TypeVar("T")
+TIMEOUT_S = 3.0
+
+
+@dataclass
+class SharedResults(Generic[T]):
+    """The results of one read, by datacenter."""
+
+    results: dict[str, T] = field(default_factory=dict)
+    unchecked: dict[str, str] = field(default_factory=dict)
+    """The error of each datacenter that could not be read, unless it is known to be independent."""
+
+
+async def read_shared(ctx: Context, read: Callable[[Context], Awaitable[T]]) -> SharedResults[T]:
+    """Run ``read`` with the request's token in each other datacenter that has the same primary. Raises NodeError."""
+    shared = SharedResults[T]()
+    names = [name for name in await datacenters(ctx.home.unfiltered, ctx.home.datacenter) if name != ctx.datacenter]
+    if not names or (own := await replication_status(ctx.unfiltered)) is None:
+        return shared
+    primary = own["PrimaryDatacenter"]
+
+    async def read_one(name: str) -> None:
+        try:
+            async with asyncio.timeout(TIMEOUT_S):
+                other = await _context(ctx.home, name)
+                status = await replication_status(other.unfiltered)
+                if status is not None and status["PrimaryDatacenter"] == primary:
+                    shared.results[name] = await read(other if other.is_remote else await _for_caller(other))
+        except (NodeError, TimeoutError) as error:
+            shared.unchecked[name] = str(error) or f"no response within {TIMEOUT_S:.0f} s"
+
+    await asyncio.gather(*map(read_one, {*names, primary} - {ctx.datacenter}))
+    return SharedResults(dict(sorted(shared.results.items())), dict(sorted(shared.unchecked.items())))
+
+
+async def shared_services(ctx: Context) -> SharedResults[frozenset[str]]:
+    """Return the names in the catalogs of the sharing datacenters. Raises NodeError."""
+
+    async def names(other: Context) -> frozenset[str]:
+        return frozenset((await other.backend.query("catalog.services", {}, mode="stale")).value)
+
+    return await read_shared(ctx, names)
+
+
+async def _context(home: Context, name: str) -> Context:
+    """Return a datacenter's context. The servers of a remote one check the token and filter their results."""
+    if name == home.datacenter:
+        return home
+    raw = (await home.unfiltered.query("federation.link", {"name": name.lower()}, mode="stale")).raw
+    if raw is None:
+        raise NoPath.unknown(name)
+    return Context(home.unfiltered.at(name), home.agent, home.options, link=msgspec.convert(raw, Link))
+
+
+async def _for_caller(home: Context) -> Context:
+    """Apply this datacenter's ACLs to a token that was accepted by another one. Raises Refused."""
+    if home.access is None:
+        return home
+    resolve = partial(home.access.principal, caller_token.get())
+    return filtered_context(home, Reader(await resolve(), resolve))

@@ -1,0 +1,44 @@
+"""Combines the observed calls of datacenters that share their intentions. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+Seen = Mapping[str, Any]
+
+
+def combined_seen(own: Seen, others: Mapping[str, Seen]) -> dict[str, Any]:
+    """Return one body of ``/v1/mesh/seen``. The nodes of other datacenters are named ``NODE.DATACENTER``."""
+    pairs: dict[tuple[str, str], list[Seen]] = {}
+    since: dict[str, str] = {}
+    silent: list[str] = []
+    uncounted: set[str] = set()
+    for suffix, seen in (("", own), *((f".{name}", seen) for name, seen in others.items())):
+        for pair in seen["Pairs"]:
+            pairs.setdefault((pair["Source"], pair["Destination"]), []).append(pair)
+        since |= {node + suffix: started for node, started in seen["Since"].items()}
+        silent += (node + suffix for node in seen["Silent"])
+        uncounted.update(seen.get("Uncounted", ()))
+    rows = [_combined_pair(rows) for _, rows in sorted(pairs.items())]
+    return {"Pairs": rows, "Since": since, "Silent": silent, "Uncounted": sorted(uncounted)}
+
+
+def _combined_pair(rows: Sequence[Seen]) -> dict[str, Any]:
+    last_seen: dict[tuple[str, str], str] = {}
+    for row in rows:
+        # Calls whose requests were not recorded must not be covered by another datacenter's paths.
+        unrecorded = (
+            [{"Method": "", "Path": "", "LastSeen": row["LastCall"]}] if len(rows) > 1 and row["Calls"] else []
+        )
+        for request in row["Requests"] or unrecorded:
+            key = request["Path"], request["Method"]
+            last_seen[key] = max(last_seen.get(key, ""), request["LastSeen"])
+    return {
+        **rows[0],
+        **{name: sum(row[name] for row in rows) for name in ("Calls", "Refusals", "Audited", "Active")},
+        **{name: max(row[name] for row in rows) for name in ("LastCall", "LastRefusal", "LastAudited")},
+        "Requests": [
+            {"Method": method, "Path": path, "LastSeen": at} for (path, method), at in sorted(last_seen.items())
+        ],
+    }
