@@ -63,7 +63,10 @@ def _ignored_values(route: HttpRouteEntry) -> Problems:
             for field, conditions in (("Headers", match.headers), ("Query", match.query)):
                 for index, condition in enumerate(conditions):
                     if condition.match == "present" and condition.value:
-                        yield f"{at}.{field}[{index}].Value", "is ignored with Match present: use exact to compare it"
+                        yield (
+                            f"{at}.{field}[{index}].Value",
+                            "is ignored when Match is 'present': use 'exact' to compare it",
+                        )
 
 
 class GatewayRoutes:
