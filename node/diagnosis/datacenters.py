@@ -123,7 +123,7 @@ def _servers_down(own: str, link: LinkStatus) -> Problem:
 
 
 def _not_joined(federation: FederationStatus) -> Problem:
-    """With working links, the addresses are probably outdated, so that is only a warning."""
+    """Report a failing ``retry_join_wan``. If links exist, this is only a warning: its addresses are probably old."""
     return Problem(
         "wan-join",
         INFO if federation["Links"] else STOPPED,

@@ -19,6 +19,9 @@ def traffic_of(reports: Sequence[tuple[str, AgentTraffic]], silent: Iterable[str
     """Return the body of ``/v1/mesh/traffic``.
 
     ``reports`` is by node; ``silent`` lists nodes with no recent report.
+
+    Some fields keep their released names for compatibility: ``Tested`` (fault injection and mirroring), ``Copied``
+    (mirrored requests), ``Outside`` (external services), ``LeftOut`` (ejected instances) and ``Trouble`` (error).
     """
     pairs = pairs_by_key([report for _, report in reports])
     sidecars = []

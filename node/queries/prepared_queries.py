@@ -32,6 +32,7 @@ async def resolve_query(backend: Reads, name: str, mode: ReadMode) -> PreparedQu
     if not query.template.type:
         return query
     if query.id == name.lower():
+        # Consul's message, including its typo.
         raise Refused("prepared query templates can only be resolved up by name, not by ID", http_status=500)
     try:
         return render(query, name)

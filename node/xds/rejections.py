@@ -121,7 +121,8 @@ class Rejections:
             accepted = self._accepted.get(key)
             revokes = self._revokes(key, resource, accepted, access)
             if type_url == types.EXTENSION and resource["typed_config"]["@type"] in _RBAC_TYPES:
-                # Even if no access is revoked: Envoy accepts no listener that uses a rejected filter.
+                # Send a fallback even if no access is revoked, because Envoy rejects any listener that uses a
+                # rejected filter.
                 fallback = _SentResource(deny_all(resource), None) if revokes else accepted
                 if fallback is None:
                     continue

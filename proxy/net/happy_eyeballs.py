@@ -48,7 +48,7 @@ async def race(attempts: Iterable[Coroutine[Any, Any, T]], delay_s: float, disca
                     return task.result()
                 errors.append(error)
     finally:
-        errors.clear()  # the raised error refers to this frame
+        errors.clear()  # breaks a reference cycle: the raised error's traceback refers to this frame
         for task in running:
             if not task.cancel() and not task.cancelled() and task.exception() is None:
                 discard(task.result())

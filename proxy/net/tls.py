@@ -117,7 +117,7 @@ class TlsTransport(TransportProtocol):
             await self._done
         except BaseException:
             self.abort()
-            self._done = None  # the raised error refers to this object through its traceback
+            self._done = None  # breaks a reference cycle: the raised error's traceback refers to this object
             raise
 
     def accepted(self, fd: int, peername: tuple[Any, ...]) -> None:

@@ -53,7 +53,7 @@ class Drain:
                 if not replaced:
                     self._context.ports.close()
                     self._context.upstreams.drain()
-                # While a peer keeps its session, a call that it starts is rejected instead of lost.
+                # Also wait for peers to close their sessions, so that a late call is rejected instead of lost.
                 await _wait_until(lambda: not roles.live_calls() and not (mesh is not None and mesh.sessions))
         except TimeoutError:
             if calls := roles.live_calls():

@@ -1,7 +1,8 @@
 """A cache in front of aiohttp's router.
 
-Routes are cached per head, and per path if it has no parameters. All paths under ``/v1/kv/`` share one route. That is
-the only rule here that does not come from aiohttp's router, and a test compares the two.
+Each parsed request head caches its route. Routes without path parameters are also cached by method and path. All
+paths under ``/v1/kv/`` share one route. That is the only rule here that does not come from aiohttp's router, and a
+test compares the two.
 """
 
 from __future__ import annotations

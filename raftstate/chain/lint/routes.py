@@ -50,7 +50,7 @@ def _by_path(matches: Iterable[_RankedMatch]) -> PathTable:
 
 
 def _ignored_values(route: HttpRouteEntry) -> Problems:
-    """Yield the values of a route's matches that are not compared as they suggest. Consul does the same."""
+    """Yield warnings for match values that are ignored or taken literally, as they also are in Consul."""
     for number, rule in enumerate(route.rules):
         for position, match in enumerate(rule.matches):
             at = f"Rules[{number}].Matches[{position}]"
