@@ -96,7 +96,7 @@ class Route(Wire, frozen=True):
     request_timeout_s: float = 0.0
     idle_timeout_s: float = 0.0
     num_retries: int = 0
-    """0 means unset, or 1 if one of the ``retry_on`` fields is set."""
+    """0 means unset. In that case a request is retried once if one of the ``retry_on`` fields is set."""
     retry_on_connect_failure: bool = False
     retry_on: tuple[str, ...] = ()
     """Envoy's names: ``5xx``, ``gateway-error``, ``reset``, ``connect-failure``, …"""
