@@ -141,7 +141,8 @@ async def _container_role(client: CloudClient) -> Credentials | None:
     parts = urlsplit(url)
     if parts.scheme != "https" and parts.hostname not in _CONTAINER_HOSTS and not is_loopback(parts.hostname or ""):
         raise AutoJoinError("AWS_CONTAINER_CREDENTIALS_FULL_URI must use https, loopback, or the ECS or EKS agent")
-    client.secret(parts.path if len(parts.path) > 20 else "")  # on ECS, knowing the path is enough to get the key
+    # Redact the path from messages: on ECS, knowing it is enough to get the credentials.
+    client.secret(parts.path if len(parts.path) > 20 else "")
     token = environment.get("AWS_CONTAINER_AUTHORIZATION_TOKEN", "")
     if token_file := environment.get("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"):
         token = read_file(token_file).decode(errors="replace").strip()

@@ -34,9 +34,9 @@ def following(state: ReplicationState, primary: Primary) -> ReplicationState:
 
     If it was already the primary or a replica, its global objects may be overwritten without confirmation.
     """
-    has_shared = not state.is_secondary or state.is_switching or bool(state.source_cluster)
+    was_in_replication = not state.is_secondary or state.is_switching or bool(state.source_cluster)
     has_copy = state.has_copy or not state.is_secondary
-    return replace(state, primary=primary, is_secondary=True, is_switching=has_shared, has_copy=has_copy)
+    return replace(state, primary=primary, is_secondary=True, is_switching=was_in_replication, has_copy=has_copy)
 
 
 def promoted(state: ReplicationState, datacenter: str, epoch: int, replicated_index: int) -> ReplicationState:
