@@ -9,6 +9,7 @@ import pytest
 import pytest_asyncio
 from playwright.async_api import Page, expect
 
+from tests.e2e.test_shared_objects import record_calls
 from tests.support.federation import Federation, federation
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -113,8 +114,23 @@ async def test_editors_and_dialogs_say_where_a_write_applies(
     await expect(page.get_by_role("dialog")).to_contain_text("Applies in dc1 and dc2.")
 
 
-async def test_a_new_entry_with_only_a_name_is_incomplete_and_unsaved(fed: Federation, page: Page) -> None:
+async def test_a_new_entry_with_only_a_name_is_unsaved(fed: Federation, page: Page) -> None:
     await page.goto(url(fed, "configuration?new=acme-certificate"))
     await page.get_by_label("Name", exact=True).fill("shop")
     await page.get_by_role("navigation", name="Main").get_by_role("link", name="Keys").click()
     await expect(page.get_by_role("dialog")).to_contain_text("Leave without saving?")
+
+
+async def test_the_preview_names_the_datacenter_whose_calls_are_blocked(fed: Federation, page: Page) -> None:
+    await fed["dc2"].put(
+        "/v1/batch", [{"Intention": {"SourceName": "*", "DestinationName": "shop", "Action": "allow"}}]
+    )
+    await record_calls(fed, "dc1")
+    await page.goto(url(fed, "intentions?dc=dc2"))
+    await page.get_by_role("button", name="New intention").first.click()
+    dialog = page.get_by_role("dialog")
+    await dialog.get_by_label("From", exact=True).fill("web")
+    await dialog.get_by_label("To", exact=True).fill("shop")
+    await dialog.get_by_role("radio", name="Denied").check()
+    await expect(dialog).to_contain_text("Blocks live callsweb → shop in dc1")
+    await expect(dialog).to_contain_text("Applies in dc1 and dc2.")
