@@ -130,7 +130,7 @@ async def test_why_top_and_status_of_another_datacenter(tmp_path: Path) -> None:
         await dc2.put("/v1/agent/service/register", {"Name": "only-in-dc2", "Port": 80})
         text = await lictor(dc1, "why", "-datacenter", "dc2", "only-in-dc2", "consul", code=CAUSES["sidecar"])
         assert "only-in-dc2 on server-1 has no running sidecar" in text
-        assert "with -datacenter dc2" in text
+        assert "add -datacenter dc2" in text
         leader = await dc2.leader()
         assert f"Leader: {leader.federation.local.node.name}" in await lictor(
             dc1, "top", "-once", "-datacenter", "dc2"
