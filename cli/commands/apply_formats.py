@@ -158,7 +158,7 @@ def _hcl(value: Any, indent: str) -> str:
         )
         return f"{{\n{''.join(lines)}{indent}}}" if value else "{}"
     if isinstance(value, list | tuple):
-        # A heredoc's end marker must be alone on its line, so no comma can follow it.
+        # Strings in lists are always quoted, because no comma may follow a heredoc's end marker.
         items = [
             json.dumps(element, ensure_ascii=False) if isinstance(element, str) else _hcl(element, inner)
             for element in value
