@@ -29,7 +29,7 @@ class SharedResults(Generic[T]):
 
     results: dict[str, T] = field(default_factory=dict)
     unchecked: dict[str, str] = field(default_factory=dict)
-    """The error of each datacenter that could not be read, unless it is known to be independent."""
+    """The error of each datacenter that could not be read. Those known to have another primary are omitted."""
 
 
 async def read_shared(ctx: Context, read: Callable[[Context], Awaitable[T]]) -> SharedResults[T]:

@@ -76,7 +76,7 @@ class UpstreamTelemetry:
     def client_denied(self, text: str, client: str) -> None:
         """Count and log a connection that a listener's address lists rejected.
 
-        It is a failure only if the client was served until a recent change.
+        The rejection counts as a failure only if the client was served before a recent configuration change.
         """
         if self._spec is not None and self.changes is not None and self.changes.changed_entry_for(client):
             service = self.refusals.destination(self._spec, "")
