@@ -53,7 +53,7 @@ class MemoryBudget:
     def recount(self, before: int, now: int) -> bool:
         """Change one buffer's usage from ``before`` to ``now`` bytes; return False if its owner must be dropped.
 
-        That is the case if the buffer's growth exceeds the limit, or if it was empty and memory is already low.
+        That is the case if growth takes total usage over the limit, or if an empty buffer grows while memory is low.
         ``overruns`` is then incremented, and the bytes stay in ``used`` until the owner releases them.
         """
         was_low = self.is_low
