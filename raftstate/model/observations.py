@@ -37,7 +37,7 @@ class FailureStreak(Wire, frozen=True):
     """Calls that keep failing at one proxy for one reason."""
 
     reason: str
-    """The reason code: that of a local reply, failed handshake or connection, ``server-error`` or ``abandoned``."""
+    """``server-error``, ``abandoned``, or the reason code of a local reply or a failed handshake or connection."""
     origin: str = ""
     """What produced the failure: the access log's ``origin`` field, or ``handshake`` or ``connection``."""
     status: int = 0
