@@ -31,7 +31,7 @@ socket.inet_ntop = _socket.inet_ntop
 
 _PINNED = "0.3.17"
 if VERSION != _PINNED:
-    raise ImportError(f"the raft adapter overrides private parts of pysyncobj {_PINNED}, found {VERSION}: install it")
+    raise ImportError(f"pysyncobj {VERSION} is installed, but Lictor needs {_PINNED}: install that version")
 
 REGULAR, NO_OP, MEMBERS, RESTORE, CLUSTER_ID = b"\x00", b"\x01", b"\x02", b"\x04", b"\x05"
 """The first byte of a log entry. The values are pysyncobj's, except RESTORE (`restore.py`) and CLUSTER_ID."""
