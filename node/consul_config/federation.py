@@ -38,7 +38,7 @@ def read_federation(parsed: ParsedConfig, host: Interfaces, *, is_local_dev: boo
             parsed.add_error(
                 "retry_join_wan",
                 "needs `encrypt`, with the same key in all datacenters: create one with `lictor keygen`. To use a "
-                "token instead, remove the key and run: lictor join -wan -join-token-file FILE ADDRESS",
+                "token instead, remove retry_join_wan and run: lictor join -wan -join-token-file FILE ADDRESS",
             )
     if addresses:
         interval_s = min(max(parsed.seconds("retry_interval_wan", "30s"), _INTERVAL_S_MIN), _INTERVAL_S_MAX)

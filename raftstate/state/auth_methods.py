@@ -51,7 +51,7 @@ def upsert_method(step: Step, command: UpsertAuthMethod) -> bool:
     if not _NAME.fullmatch(method.name):
         raise Refused(
             INVALID,
-            f"Invalid Auth Method: Name {method.name[:80]!r}: 1 to 128 letters, digits, hyphens and underscores",
+            f"Invalid Auth Method: Name {method.name[:80]!r}: use 1 to 128 letters, digits, hyphens and underscores",
         )
     if old is not None and old.type != method.type:
         raise Refused(INVALID, "the Type field of an Auth Method is immutable: create a new one")
