@@ -67,7 +67,8 @@ class Pair:
         rules = 'node_prefix "" { policy = "read" } service_prefix "" { policy = "read" }'
         policy = self.local.json("PUT", "acl/policy", {"Name": "read", "Rules": rules})
         token = self.local.json("PUT", "acl/token", {"Policies": [{"ID": policy["ID"]}]})
-        wait_until(lambda: self.remote.accepts(token))
+        # Consul replicates tokens and policies separately.
+        wait_until(lambda: self.remote.accepts(token) and self.remote.status(f"acl/policy/{policy['ID']}") == 200)
         return str(token["SecretID"])
 
     def register(self, number: int) -> int:
@@ -93,7 +94,7 @@ class Pair:
         body = response.read()
         self.reads_ms.append((time.perf_counter() - started_at) * 1000)
         assert response.status == 200, body
-        assert len(json.loads(body)) == INSTANCES, body
+        assert len(json.loads(body)) == INSTANCES, (self.label, body)
         return response.headers["X-Consul-Index"]
 
     def probe(self) -> None:
