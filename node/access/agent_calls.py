@@ -115,8 +115,8 @@ class RpcAuthorizer:
         if name == "kv.get" and not str(params.get("key", "")).startswith(_SHARED_PREFIXES):
             await self._require(node, token, [Permission("key", READ, str(params.get("key", "")))])
         elif name in _KV_PREFIX_QUERIES and not str(params.get("prefix", "")).startswith(_SHARED_PREFIXES):
-            if self._key_list_policy and name != "kv.locked":
-                await self._require(node, token, [Permission("key", LIST, str(params.get("prefix", "")))])
+            if self._key_list_policy and (permission := list_permission(name, params)):
+                await self._require(node, token, [permission])
             authorizer = (await self._tokens.resolve(token or "")).authorizer
             is_visible = visible_keys(authorizer, params)
             return (
@@ -169,6 +169,14 @@ class RpcAuthorizer:
         principal = await self._tokens.resolve(token or "")
         if missing := first_missing(principal, remaining):
             raise Refused(denial_message(principal, missing), http_status=403)
+
+
+def list_permission(name: str, params: Mapping[str, Any]) -> Permission | None:
+    """Return what a query also requires if ``acl.enable_key_list_policy`` is set."""
+    if name not in ("kv.list", "kv.keys"):
+        return None
+    prefix = str(params.get("prefix", ""))
+    return None if prefix.startswith(_SHARED_PREFIXES) else Permission("key", LIST, prefix)
 
 
 @lru_cache(maxsize=4096)

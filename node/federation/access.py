@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from node import operator_rpcs as rpcs
-from node.access.agent_calls import COORDINATES, EVENTS, event_name
+from node.access.agent_calls import COORDINATES, EVENTS, event_name, list_permission
 from node.access.permissions import Permission
 from node.access.readable import rule_of
 from node.access.reading import FilteredBackend, Reader
@@ -50,8 +50,9 @@ CATALOG_QUERIES = frozenset({
 class RemoteAccess:
     """Authorizes remote reads and operator RPCs. `RpcAuthorizer` authorizes writes, as it does for client agents."""
 
-    def __init__(self, backend: Backend, tokens: TokenResolver | None) -> None:
-        self._backend, self._tokens = backend, tokens
+    def __init__(self, backend: Backend, tokens: TokenResolver | None, *, key_list_policy: bool) -> None:
+        """``key_list_policy``: this datacenter's `ClusterConfig.acl_key_list_policy`."""
+        self._backend, self._tokens, self._key_list_policy = backend, tokens, key_list_policy
 
     async def _reader(self, token: str) -> Reader:
         assert self._tokens is not None
@@ -88,6 +89,8 @@ class RemoteAccess:
             return result
         if self._tokens is not None:
             reader = await self._reader(token)
+            if self._key_list_policy and (permission := list_permission(name, params)):
+                reader.require(permission)
             if name == "kv.list" and params.get("prefix") in (EVENTS, COORDINATES):
                 return _readable_entries(reader, await self._backend.query(name, params, mode=mode))
             if name in ("acl.policies", "acl.roles") and not reader.can_read("acl", ""):

@@ -41,7 +41,8 @@ class RemoteCalls:
     """The handlers of `protocol.REMOTE` and `protocol.REMOTE_STREAM` for links whose ``grade`` is ``datacenter``."""
 
     def __init__(self, local: LocalCluster) -> None:
-        self._local, self._access = local, RemoteAccess(local.backend, local.tokens)
+        self._local = local
+        self._access = RemoteAccess(local.backend, local.tokens, key_list_policy=local.config.acl_key_list_policy)
 
     def _unwrap(self, call: Call) -> RemoteRequest:
         request, own = decode(call.body, RemoteRequest), self._local.config.datacenter

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -99,9 +100,8 @@ class OtherDatacenters:
         """Build a datacenter's context. Tokens are resolved there, under its default policy; local ACLs do not
         apply."""
         home = self._home
-        ctx = Context(
-            home.unfiltered.at(link.name), home.agent, home.options, request_log=home.request_log, link=link
-        )
+        options = replace(home.options, key_list_policy=False)  # that datacenter enforces its own setting
+        ctx = Context(home.unfiltered.at(link.name), home.agent, options, request_log=home.request_log, link=link)
         ctx.home = home
         if link.acl_enabled:
             default_allow = link.acl_default_policy == "allow"
