@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -19,7 +20,7 @@ from raftstate.model.wire import to_msgpack
 log = logging.getLogger("lictor.agent")
 T = TypeVar("T")
 
-BATCH_SIZE = 16
+BATCH_SIZE = 64
 PAUSE_FACTOR = 20
 """Non-urgent writes are spaced out so that at most a twentieth of the time is spent on them."""
 PAUSE_MIN_S, PAUSE_MAX_S = 0.2, 5.0
@@ -35,6 +36,8 @@ class CacheFiles:
         self._directory = directory
         self._pending: dict[Path, Content | None] = {}
         """The files to write, by path. A value of None removes the file."""
+        self._deferred: dict[Path, Content | None] = {}
+        """The same for writes that are not urgent. They are made only while ``_pending`` is empty."""
         self._dirty, self._urgent = asyncio.Event(), asyncio.Event()
         self._closing = self._failing = False
         self._tasks = Tasks("sidecar cache files")
@@ -57,11 +60,12 @@ class CacheFiles:
     def put(self, folder: str, key: str, content: Content | None, *, urgent: bool = True) -> None:
         """Schedule writing a file, or removing it if the content is None.
 
-        Writes that are not ``urgent`` may wait for seconds.
+        Writes that are not ``urgent`` may wait for seconds, and must be safe to lose in a power cut.
         """
         path = (self._directory / folder / file_name(key)).with_suffix(".cache")
         self._pending.pop(path, None)
-        self._pending[path] = content
+        self._deferred.pop(path, None)
+        (self._pending if urgent else self._deferred)[path] = content
         self._dirty.set()
         if urgent:
             self._urgent.set()
@@ -78,31 +82,45 @@ class CacheFiles:
         await self._tasks.close()
 
     async def _run(self) -> None:
-        while self._pending or not self._closing:
+        while self._pending or self._deferred or not self._closing:
             await self._dirty.wait()
             self._dirty.clear()
             self._urgent.clear()
             started_at = time.monotonic()
-            for _ in range(0, len(self._pending), BATCH_SIZE):
-                # Newest first: a revoked intention must not queue behind the initial files of a large gateway.
-                pending = [self._pending.popitem() for _ in range(min(BATCH_SIZE, len(self._pending)))]
+            deferred_left = len(self._deferred)
+            while queue := self._pending or (self._deferred if deferred_left > 0 else None):
+                # Urgent and newest first: a revoked intention must not queue behind the files of a large gateway.
+                pending = [queue.popitem() for _ in range(min(BATCH_SIZE, len(queue)))]
+                urgent = queue is self._pending
+                deferred_left -= 0 if urgent else len(pending)
                 batch = {path: content() if content is not None else None for path, content in pending}
-                await asyncio.to_thread(self._write, batch)
+                await asyncio.to_thread(self._write, batch, urgent)
             if not self._closing:
                 pause_s = PAUSE_FACTOR * (time.monotonic() - started_at)
                 await wait_for_event(self._urgent, min(max(pause_s, PAUSE_MIN_S), PAUSE_MAX_S))
 
-    def _write(self, batch: Mapping[Path, msgspec.Struct | None]) -> None:
+    def _write(self, batch: Mapping[Path, msgspec.Struct | None], urgent: bool) -> None:
         for path, content in batch.items():
             try:
-                if content is None:
+                if content is not None:
+                    # Replacing a file is always synced, so that a power cut leaves one of the two versions.
+                    write = write_private if urgent or path.exists() else _create_unsynced
+                    write(path, to_msgpack(content))
+                    self._failing = False
+                elif urgent:
                     remove(path)
                 else:
-                    write_private(path, to_msgpack(content))
-                    self._failing = False
+                    path.unlink(missing_ok=True)
             except OSError as error:
                 if not self._failing:
                     log.warning("cannot write %s, so sidecars may need a server to start: %s", path, error)
                 self._failing = True
                 with suppress(OSError):
                     path.unlink()  # an outdated file could allow what has since been denied
+
+
+def _create_unsynced(path: Path, data: bytes) -> None:
+    """Create a file without waiting for the disk. If a power cut truncates it, `CacheFiles.load` discards it."""
+    path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+    with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+        file.write(data)

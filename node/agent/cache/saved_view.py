@@ -51,6 +51,7 @@ class SavedView:
     ) -> None:
         self._views, self._files, self._restored = views, files, restored
         self.id = canonical(name, params)
+        self._urgent = not name.startswith(VOLATILE_QUERY_PREFIXES)
         self.refcount = 0
         self.key = restored.key if restored is not None else None
         self.live = views.acquire(name, params)
@@ -103,7 +104,7 @@ class SavedView:
     def remove(self) -> None:
         """Stop watching the view, and remove the file."""
         self.close()
-        self._files.put(FOLDER, self.id, None)
+        self._files.put(FOLDER, self.id, None, urgent=self._urgent)
 
     def _changed(self) -> None:
         live = self.live
@@ -113,7 +114,7 @@ class SavedView:
         self._restored = None
         if self.key is not None and self.key.certificate != certificate_of(live):
             self.key = None
-        self._files.put(FOLDER, self.id, self._content, urgent=not live.name.startswith(VOLATILE_QUERY_PREFIXES))
+        self._files.put(FOLDER, self.id, self._content, urgent=self._urgent)
         if (fallback := self._fallback) is not None:
             if list(fallback.rows) == list(live.rows):
                 fallback.apply(ViewEvent(live.index, False, *difference(fallback.rows, live.rows)))
