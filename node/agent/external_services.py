@@ -70,8 +70,10 @@ class ExternalServices:
         """Whether the gateway forwards to this external service."""
         return self._links.is_loaded and service in self._links.by_key(GatewayLink)
 
-    def services(self, proxy_defaults: Entry | None, rules: RequestRules) -> tuple[ExternalService, ...] | None:
-        """Return the services sorted by name; None until all are known."""
+    def services(
+        self, proxy_defaults: Entry | None, rules: RequestRules, *, omit_unknown: bool = False
+    ) -> tuple[ExternalService, ...] | None:
+        """Return the services sorted by name; None until all are known, unless ``omit_unknown`` is set."""
         if not self._links.is_loaded:
             return None
         self._set_links(self._links.by_key(GatewayLink))
@@ -79,10 +81,11 @@ class ExternalServices:
         if proxy_defaults is not self._proxy_defaults:
             self._proxy_defaults = proxy_defaults
             self._stale.update(self._linked)
-        if not all(view.is_loaded for name in self._stale for view in self._views[name][0]):
+        known = [name for name in self._stale if all(view.is_loaded for view in self._views[name][0])]
+        if len(known) < len(self._stale) and not omit_unknown:
             return None
-        while self._stale:
-            name = self._stale.pop()
+        for name in known:
+            self._stale.remove(name)
             if (service := self._build(name, rules)) != self._by_name.get(name):
                 self._by_name[name], self._services = service, None
                 if requirements := required_by_intentions(service.intentions):

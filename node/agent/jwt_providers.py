@@ -52,8 +52,13 @@ class JwtProviders:
         self._entries: dict[str, View] = {}
         self._keys: dict[str, Subscription] = {}
 
-    def for_requirements(self, requirements: Iterable[JwtRequirement]) -> tuple[SidecarJwtProvider, ...] | None:
-        """Return the providers referenced by these requirements; None until all their entries are known."""
+    def for_requirements(
+        self, requirements: Iterable[JwtRequirement], *, allow_unknown: bool = False
+    ) -> tuple[SidecarJwtProvider, ...] | None:
+        """Return the providers referenced by these requirements; None until all their entries are known.
+
+        With ``allow_unknown``, an unknown provider has no keys, so its JWTs are rejected.
+        """
         names = provider_names(tuple(requirements))
         for name in self._entries.keys() - set(names):
             self._views.release(self._entries.pop(name))
@@ -61,7 +66,7 @@ class JwtProviders:
         for name in names:
             if name not in self._entries:
                 self._entries[name] = self._views.acquire("config.get", {"kind": JWT_PROVIDER.name, "name": name})
-        if not all(view.is_loaded for view in self._entries.values()):
+        if not allow_unknown and not all(view.is_loaded for view in self._entries.values()):
             return None
         return tuple(self._provider(name) for name in names)
 
@@ -84,6 +89,8 @@ class JwtProviders:
         entry = msgspec.convert(self._entries[name].row, ProviderEntry | None)
         if entry is None:
             self._drop_keys(name)
+            if not self._entries[name].is_loaded:
+                return SidecarJwtProvider(name, problem=f"jwt-provider {name!r} is not cached; waiting for a server")
             return SidecarJwtProvider(name, problem=f"there is no jwt-provider {name!r}")
         keys = self._keys_of(name, entry.key_source, entry.issuer if entry.uses_discovery else "")
         return SidecarJwtProvider(

@@ -34,6 +34,8 @@ class PlanInstances:
         """The endpoints of each target."""
         self.targets: dict[str, Target] = {}
         """The plan's targets. A protocol registered by their instances overrides configuration entries."""
+        self._unknown: set[str] = set()
+        """The plan's services whose instances have not been received."""
         self._plan_targets: Mapping[str, Target] = {}
         self._by_service: dict[str, dict[str, Target]] = {}
         self._protocols: dict[str, str] = {}
@@ -63,16 +65,24 @@ class PlanInstances:
         """Start watching a service that the plan will probably route to, before the plan is known."""
         self._acquire(service)
 
-    def update(self, targets: Mapping[str, Target]) -> bool:
-        """Apply a plan's targets and all instance changes. Return False while some instances are unknown."""
+    def update(self, targets: Mapping[str, Target], *, allow_unknown: bool = False) -> bool:
+        """Apply a plan's targets and all instance changes. Return False while some instances are unknown.
+
+        With ``allow_unknown``, such services have no endpoints until their instances are received.
+        """
         self._set_targets(targets)
-        if not all(self._views[service][0].is_loaded for service in self._stale if service in self._by_service):
+        self._unknown = {
+            service
+            for service in chain(self._stale, self._unknown)
+            if service in self._by_service and not self._views[service][0].is_loaded
+        }
+        if self._unknown and not allow_unknown:
             return False
         endpoints: dict[str, tuple[Endpoint, ...] | None] = dict.fromkeys(self._dropped)
         changed_targets: dict[str, Target | None] = dict.fromkeys(self._dropped)
         for service in sorted(self._stale):
             view = self._views[service][0]
-            if view.is_loaded:
+            if view.is_loaded or service in self._unknown:
                 self._registered[service] = instances_by_key(view)
             for id, target in self._by_service.get(service, {}).items():
                 protocol = self._protocols[service] = registered_protocol(view)

@@ -2,11 +2,13 @@
 
 A change in a view is sent in the next event loop iteration. A section is sent when it differs from the version sent
 last. A section is omitted if it is not known yet because no server was reached. The sidecar then keeps its own copy.
+A sidecar that starts without servers has no copy, so it gets the known upstreams, and the others fail closed.
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
 import time
 from collections.abc import AsyncGenerator, Iterable, Mapping
 from dataclasses import dataclass
@@ -51,6 +53,8 @@ from raftstate.model.sidecar import (
     settings_of,
 )
 from raftstate.model.sidecar_changes import Accepts, DeltaEncoder
+
+log = logging.getLogger("lictor.agent")
 
 ENVOY_PID = "of Envoy"
 """A placeholder for an Envoy's unknown process ID. Messages then read "pid of Envoy"."""
@@ -126,6 +130,10 @@ class SidecarFeed:
         """Why the sidecar's ACL token was rejected; empty while the token is valid."""
         self._suspended = asyncio.Event()
         self._takes_over = False
+        self._was_complete = False
+        """Whether all sections have been fully known at some point."""
+        self._missing = ""
+        """The views that were last logged as missing."""
         self._version = 0
         self._updated_at = time.monotonic()
         self._config_version = 0
@@ -328,11 +336,15 @@ class SidecarFeed:
             providers_deadline: float | None = None
             while not self._closed:
                 self._wake.clear()
-                sections = self._sections(leaf)
                 now = asyncio.get_running_loop().time()
-                complete = all(value is not None for value in sections.values())
+                partial = now >= deadline and self._accepts_partial
+                sections = self._sections(leaf, partial=partial)
+                missing = self._views.describe_missing() if partial else ""
+                self._log_missing(missing)
+                complete = not missing and all(value is not None for value in sections.values())
                 if complete:
                     self._views.complete()
+                    self._was_complete = True
                 if not self._sent and (not complete or (self._certificates and self._certificates.pending)):
                     if now < deadline:
                         await wait_for_event(self._wake, deadline - now)
@@ -381,6 +393,21 @@ class SidecarFeed:
             if self._listeners is not None:
                 await self._listeners.close()
 
+    @property
+    def _accepts_partial(self) -> bool:
+        """Whether no process has a better configuration than an incomplete one, and no server can complete it."""
+        return not self._was_complete and not self._takes_over and self._views.is_starting_offline
+
+    def _log_missing(self, missing: str) -> None:
+        if missing and missing != self._missing:
+            log.warning(
+                "%s is starting without a server, and the agent's cache is incomplete. Traffic that depends on the "
+                "missing data is rejected until a server is reachable. Waiting for: %s",
+                self._row.id,
+                missing,
+            )
+        self._missing = missing
+
     def _update(self, sections: dict[str, Any]) -> SidecarUpdate:
         self._version += 1
         self._updated_at = time.monotonic()
@@ -388,12 +415,12 @@ class SidecarFeed:
             self._config_version = self._version
         return SidecarUpdate(version=self._version, **sections)
 
-    def _sections(self, leaf: LeafEntry) -> dict[str, Any]:
+    def _sections(self, leaf: LeafEntry, *, partial: bool) -> dict[str, Any]:
         service, rules = self._proxy.destination_service_name, self._loaded_rules
         bundle = next(iter(self._roots.typed(CARoots)), None)
         intentions, revocations = self._intentions, self._revocations
         self._upstreams = self._current_upstreams()
-        upstreams: list[SidecarUpstream | None] = [self._upstream(upstream) for upstream in self._upstreams]
+        upstreams: list[SidecarUpstream | None] = [self._upstream(item, partial) for item in self._upstreams]
         if self._listeners is not None and not self._listeners.is_loaded:
             upstreams.append(None)
         ordered_intentions = (
@@ -401,7 +428,7 @@ class SidecarFeed:
             if intentions.is_loaded
             else None
         )
-        external = self._external_sections()
+        external = self._external_sections(partial)
         egress_jwts = self._external.jwt_requirements() if self._external is not None else ()
         trust = self._trust.current(external.get("external") or ())
         return {
@@ -415,7 +442,8 @@ class SidecarFeed:
                     *required_by_intentions(ordered_intentions),
                     *egress_jwts,
                     *(required_by_routes(upstreams) if self._listeners else ()),
-                )
+                ),
+                allow_unknown=partial,
             )
             if ordered_intentions is not None
             else None,
@@ -436,11 +464,12 @@ class SidecarFeed:
     def _loaded_rules(self) -> RequestRules | None:
         return self._rules if self._rules.is_loaded and self._entries_loaded else None
 
-    def _external_sections(self) -> dict[str, Any]:
+    def _external_sections(self, partial: bool) -> dict[str, Any]:
         if self._external is None:
             return {}
         rules = self._loaded_rules
-        services = self._external.services(self._proxy_defaults.row, rules) if rules is not None else None
+        defaults = self._proxy_defaults.row
+        services = self._external.services(defaults, rules, omit_unknown=partial) if rules is not None else None
         return {"hosts": self._external.hosts(), "external": services}
 
     def _match_params(self, side: str) -> dict[str, str]:
@@ -496,11 +525,11 @@ class SidecarFeed:
             normalization=normalization_of(self._mesh.row),
         )
 
-    def _upstream(self, upstream: UpstreamFeed) -> SidecarUpstream | None:
+    def _upstream(self, upstream: UpstreamFeed, partial: bool) -> SidecarUpstream | None:
         """Return an upstream's configuration; None while it is not known."""
-        if not upstream.resolve(self._sources) or not self._entries_loaded:
+        if not (upstream.resolve(self._sources) or partial) or not self._entries_loaded:
             return None
-        config = upstream.configuration(self._defaults.row, flat=self.accepts < Accepts.ALL)
+        config = upstream.configuration(self._defaults.row, flat=self.accepts < Accepts.ALL, partial=partial)
         if config is not None and not self.supports_gateways:
             config = without_gateways(config)
         if config is None or upstream not in self._mirrors.feeds:

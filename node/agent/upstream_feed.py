@@ -27,6 +27,8 @@ from raftstate.model.intention import Intention
 from raftstate.model.plan import Plan
 from raftstate.model.sidecar import Endpoint, GatewayListener, SidecarUpstream
 
+NOT_CACHED = "its configuration is not in the agent's cache; waiting for a server"
+
 
 class UpstreamFeed:
     """Keeps one upstream's configuration current: resolves it to a service, then watches that service."""
@@ -50,6 +52,7 @@ class UpstreamFeed:
         if upstream.destination_port:
             self._on_port = view_set.acquire("catalog.services_by_port", {"port": upstream.destination_port})
         self._resolution = Resolution()
+        self._is_resolved = False
         self._chain: PlanView | None = None
         """The traffic plan (compiled discovery chain) of the service that the upstream resolves to."""
         self._instances = PlanInstances(view_set)
@@ -80,7 +83,8 @@ class UpstreamFeed:
         """
         upstream = self._upstream
         required_views = (self._by_name, self._proxies, self._on_port, sources if upstream.destination_port else None)
-        if any(view is not None and not view.is_loaded for view in required_views):
+        self._is_resolved = all(view is None or view.is_loaded for view in required_views)
+        if not self._is_resolved:
             return False
         resolution = self._resolution_with(sources)
         if resolution != self._resolution or (self._chain is None and resolution.service):
@@ -93,11 +97,14 @@ class UpstreamFeed:
         self._resolution = resolution
         return True
 
-    def configuration(self, defaults: dict[str, Any] | None, *, flat: bool = False) -> SidecarUpstream | None:
+    def configuration(
+        self, defaults: dict[str, Any] | None, *, flat: bool = False, partial: bool = False
+    ) -> SidecarUpstream | None:
         """Return the configuration; None while the plan or the instances are not known.
 
         ``defaults``: the ``service-defaults`` of the sidecar's own service. ``flat``: the sidecar runs release 0.3.0
-        or older, and does not support ``Plan.http_routes``.
+        or older, and does not support ``Plan.http_routes``. ``partial``: fail closed instead of returning None. A
+        service with unknown instances then has no endpoints, and an upstream with an unknown plan has an error.
         """
         upstream = self._upstream
         resolution = self._resolution
@@ -114,11 +121,14 @@ class UpstreamFeed:
             listener=self.listener,
             overrides=upstream_overrides(defaults) if self.listener is not None else {},
         )
+        unavailable = msgspec.structs.replace(result, error=NOT_CACHED) if partial else None
+        if not self._is_resolved:
+            return unavailable
         if self._chain is None:
             return result
         plan = self._chain.plan(flat=flat)
-        if plan is None or not self._instances.update(plan.targets):
-            return None
+        if plan is None or not self._instances.update(plan.targets, allow_unknown=partial):
+            return unavailable
         result = self._with_plan(plan, result)
         return msgspec.structs.replace(result, deregistered=self._instances.deregistered(routed=not result.error))
 

@@ -15,11 +15,13 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
 from cli.client import Api
 from cli.demo.stage import wait_until
 from cli.sidecar.startup import RetryingApi
+from node.agent.cache.saved_view import ViewFile
 from node.config_file import parse_config
 from node.tls import certificates as pki
 from tests.e2e.support_e2e import ROOT, running
@@ -226,6 +228,20 @@ def test_proxies_first_then_the_agent_and_no_server(host: Host) -> None:
     )
     host.serves("edge-api", "web-ext", "shop-api")
     host.api.put("/v1/connect/intentions/exact", {"Action": "allow"}, pair)
+
+
+def test_an_incomplete_cache_affects_only_the_calls_that_need_the_missing_data(host: Host) -> None:
+    host.cut_power()
+    for file in (host.directory / "data" / "agent" / "agent" / "cache" / "views").glob("*.cache"):
+        view = msgspec.msgpack.decode(file.read_bytes(), type=ViewFile)
+        if view.name == "gateway.plan" or (view.name.startswith("health.") and view.params.get("service") == "ext"):
+            file.unlink()
+    host.start("agent", *PROXIES)
+    host.serves("web-api", "shop-api")
+    for query in ("gateway.plan", "health.connect", "health.service"):
+        host.logs("agent", f"Waiting for: {query}")
+    host.start("server")
+    host.serves()
 
 
 def test_the_agent_without_its_cache_then_the_proxies_and_the_server_last(host: Host) -> None:

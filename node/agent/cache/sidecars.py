@@ -28,6 +28,7 @@ from node.tasks import Tasks
 
 FOLDER = "sidecars"
 RESTORING_POLL_S = 0.1
+MISSING_NAMED_MAX = 5
 SWEEPS = 10
 """How many times to scan for deregistered sidecars during the retention period of their files."""
 
@@ -72,6 +73,11 @@ class SidecarCache:
 
     def __contains__(self, sidecar_id: object) -> bool:
         return sidecar_id in self._sidecars
+
+    @property
+    def has_leader(self) -> bool:
+        """Whether this agent is in contact with a cluster that has a leader."""
+        return self._backend.contact().known_leader
 
     async def start(self) -> None:
         """Read the files, and watch their views."""
@@ -146,7 +152,7 @@ class SidecarCache:
         use_files_at = loop.time() + self._options.cache_after_s
         restored_views = list(self._saved.values())
         while restored_views := [item for item in restored_views if item.is_restored and item.refcount]:
-            has_leader = self._backend.contact().known_leader
+            has_leader = self.has_leader
             for saved in restored_views:
                 if has_leader:
                     saved.prefer_live_rows()
@@ -165,7 +171,7 @@ class SidecarCache:
             for sidecar_id, cached in tuple(self._sidecars.items()):
                 if sidecar_id in self._local.services:
                     cached.unused_s = 0.0
-                elif self._backend.contact().known_leader:
+                elif self.has_leader:
                     cached.unused_s += retention_s / SWEEPS
                 if cached.unused_s >= retention_s:
                     self._evict(sidecar_id)
@@ -187,6 +193,18 @@ class SidecarViews:
         self._saved: dict[View, SavedView] = {}
         self._refcounts = Counter[View]()
         self._changed = False
+
+    @property
+    def is_starting_offline(self) -> bool:
+        """Whether the sidecar is starting without servers, so that waiting for missing views is futile."""
+        return self.is_starting and not self._cache.has_leader
+
+    def describe_missing(self) -> str:
+        """Name the first few views that have no data; empty if all have."""
+        missing = [view for view in self._saved if not view.is_loaded]
+        names = [f"{view.name} {view.params}" for view in missing[:MISSING_NAMED_MAX]]
+        more = len(missing) - len(names)
+        return ", ".join(names) + (f" and {more} more" if more else "")
 
     async def call_operator(self, rpc: OperatorRpc[A]) -> A:
         """See :meth:`Views.call_operator`."""

@@ -4,20 +4,25 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import Any
 
 import aiohttp
+import msgspec
 import pytest
 
 from node.agent import sidecars
 from node.agent.cache import files
+from node.agent.cache.saved_view import ViewFile
+from node.agent.upstream_feed import NOT_CACHED
 from node.backend import Contact, ViewEvent
 from node.errors import NoLeader
 from node.operator_rpcs import OpenKeys, decode_rpc
 from node.server.gateway_keys import GatewayKeys
+from raftstate.chain.listener_name import listener_service
 from raftstate.model.acme import AcmeCertificate, certificate_key_name
 from raftstate.model.sidecar import ListenerCertificate
 from raftstate.state import commands
@@ -242,3 +247,106 @@ async def test_a_file_that_cannot_be_updated_is_removed(
     monkeypatch.setattr(files, "write_private", disk_full)
     async with agent(tmp_path, servers):
         await eventually(lambda: not file.exists())
+
+
+def lose_view(directory: Path, name: str, service: str) -> None:
+    """Remove a view's file, as if the power had failed before it was written."""
+    for file in cached(directory):
+        if file.parent.name == "views":
+            view = msgspec.msgpack.decode(file.read_bytes(), type=ViewFile)
+            if view.name == name and view.params["service"] == service:
+                return file.unlink()
+    raise AssertionError(f"{name} of {service} is not cached")
+
+
+async def register_backends(node: Node) -> None:
+    await node.put("/v1/config", {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}})
+    for port, name in enumerate(("kept", "lost"), 9000):
+        proxy = {"DestinationServiceName": name}
+        service = {"Service": f"{name}-proxy", "Kind": "connect-proxy", "Port": port, "Proxy": proxy}
+        await node.put("/v1/catalog/register", {"Node": "other", "Address": "127.0.0.2", "Service": service})
+
+
+def ports_of(upstreams: list[Any]) -> dict[str, list[int] | str]:
+    """Return the ports that each upstream routes to, or its error."""
+    return {
+        item["Name"]: item["Error"]
+        or sorted(one["Port"] for group in (item["Endpoints"], *item["Targets"].values()) for one in group)
+        for item in upstreams
+    }
+
+
+@pytest.mark.parametrize(
+    ("query", "service", "expected"),
+    [("health.connect", "lost", [9000]), ("gateway.plan", listener_service("edge", "both"), NOT_CACHED)],
+)
+async def test_a_gateway_serves_what_an_incomplete_cache_has(
+    tmp_path: Path, servers: Servers, caplog: pytest.LogCaptureFixture, query: str, service: str, expected: Any
+) -> None:
+    complete = {"one": [9000], "both": [9000, 9001]}
+    async with agent(tmp_path, servers) as node:
+        await register_backends(node)
+        listeners = [{"Name": name, "Port": port, "Protocol": "http"} for port, name in enumerate(complete, 8080)]
+        await node.put("/v1/config", {"Kind": "api-gateway", "Name": "edge", "Listeners": listeners})
+        for name, listener in (("kept", ""), ("lost", "both")):
+            route = {"Kind": "http-route", "Name": name, "Hostnames": [f"{name}.example"]}
+            parents = [{"Name": "edge", "SectionName": listener}]
+            await node.put("/v1/config", {**route, "Parents": parents, "Rules": [{"Services": [{"Name": name}]}]})
+        await node.put("/v1/agent/service/register", {"Name": "edge", "Kind": "api-gateway"})
+        stream = await opened(node, **STARTING)
+        assert ports_of(await section(stream, "Upstreams")) == complete
+        await eventually(lambda: node.agent.cache.rows("health.connect", {"service": "lost"}))
+        await eventually(lambda: any(file.parent.name == "sidecars" for file in cached(tmp_path)))
+    lose_view(tmp_path, query, service)
+    servers.stop()
+    async with agent(tmp_path, servers) as node, asyncio.timeout(10):
+        stream = await opened(node, **STARTING)
+        while (ports := ports_of(await section(stream, "Upstreams")))["one"] != [9000]:
+            pass
+        assert ports["both"] == expected
+        assert f"Waiting for: {query}" in caplog.text
+        servers.resume()
+        assert ports_of(await section(stream, "Upstreams")) == complete
+
+
+@pytest.mark.parametrize(("query", "expected"), [("health.connect", []), ("discovery.chain", NOT_CACHED)])
+async def test_only_a_starting_sidecar_gets_incomplete_upstreams(
+    tmp_path: Path, servers: Servers, query: str, expected: Any
+) -> None:
+    upstreams = [{"DestinationName": name, "LocalBindPort": port} for port, name in enumerate(("kept", "lost"), 7000)]
+    proxy = {"DestinationServiceName": "edge", "DestinationServiceID": "edge", "Upstreams": upstreams}
+    body = {"Name": "edge-sidecar-proxy", "Kind": "connect-proxy", "Port": 20000, "Proxy": proxy}
+    path = "/v1/agent/connect/proxy/edge-sidecar-proxy/stream"
+    async with agent(tmp_path, servers) as node:
+        await register_backends(node)
+        await node.put("/v1/agent/service/register", {"Name": "edge", "Port": 8080})
+        stream = await node.stream(path, body, **STARTING)
+        await section(stream, "Upstreams")
+        await eventually(lambda: any(file.parent.name == "sidecars" for file in cached(tmp_path)))
+    lose_view(tmp_path, query, "lost")
+    servers.stop()
+    for headers in ({}, {**STARTING, "X-Lictor-Replaces": "7"}):
+        async with agent(tmp_path, servers) as node:
+            assert "Upstreams" not in await sections(await node.stream(path, body, **headers))
+    async with agent(tmp_path, servers) as node, asyncio.timeout(10):
+        stream = await node.stream(path, body, **STARTING)
+        while (ports := ports_of(await section(stream, "Upstreams")))["kept"] != [9000]:
+            pass
+        assert ports["lost"] == expected
+        servers.resume()
+        assert ports_of(await section(stream, "Upstreams")) == {"kept": [9000], "lost": [9001]}
+
+
+async def test_many_instance_files_neither_delay_a_plan_nor_wait_for_the_disk(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    files_at_sync: list[int] = []
+    monkeypatch.setattr(os, "fsync", lambda _: files_at_sync.append(len(list(tmp_path.glob("views/*.cache")))))
+    cache = files.CacheFiles(tmp_path)
+    content = ViewFile("query", {}, 1, {})
+    cache.put("views", "plan", lambda: content)
+    for number in range(200):
+        cache.put("views", f"instances {number}", lambda: content, urgent=False)
+    await cache.close()
+    assert files_at_sync == [0, 1]  # the plan and its directory
+    assert len(cache.load("views", ViewFile)) == 201
