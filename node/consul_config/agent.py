@@ -9,7 +9,8 @@ from typing import Any
 from node.consul_config.definitions import ConfiguredCheck, ConfiguredService
 from node.host.log_files import LogFile
 
-HEADER = "# Written at each start from the Consul configuration of this agent. Edit that configuration instead."
+HEADER = "# Written at each start from the Consul configuration of this agent. Change that one."
+"""The first line of a generated ``cluster.toml``. All releases recognize the file by it, so it must not change."""
 
 
 @dataclass(frozen=True)

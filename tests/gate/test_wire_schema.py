@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 
 from node import protocol
+from node.consul_config.agent import HEADER
 from node.server import writes
 from raftstate.state import families
 from tests.support.wire.formats import RECORD, formats, structs
@@ -36,3 +37,8 @@ def test_lists_of_names_refer_to_tags_that_exist() -> None:
     assert tags >= {tag for listed in writes._CONSUL_METRIC_NAMES.values() for tag in listed}
     assert families.queries().keys() >= protocol.QUERIES_SERVERS_ONLY
     assert formats().keys() >= {f"verb {name}" for name in protocol.OPERATOR_RPCS_SERVERS_ONLY}
+
+
+def test_a_generated_cluster_file_keeps_its_released_header() -> None:
+    """With any other first line, an upgraded or rolled back agent would not start from its data directory."""
+    assert HEADER == "# Written at each start from the Consul configuration of this agent. Change that one."
