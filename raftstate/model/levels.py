@@ -87,6 +87,22 @@ def _parts(value: Any) -> Iterator[RequiredLevel]:
         yield from _parts(tuple(value.values()))
 
 
+def without_unused_fields(value: Any) -> Any:
+    """Return a struct as a dict, without the fields that need a level but have their defaults.
+
+    A server that does not know these fields stores the same content, so a table's digest should use this form.
+    """
+    if not isinstance(value, msgspec.Struct):
+        return value
+    levels = _field_levels(type(value))
+    items = ((field, getattr(value, field.name)) for field in fields(value))
+    return {
+        field.encode_name: without_unused_fields(item)
+        for field, item in items
+        if field.name not in levels or item != _default(field)
+    }
+
+
 def level_required_by_keys(value: Any, form: inspect.Type) -> RequiredLevel:
     """Return the highest level that a key of an undecoded value needs. ``form`` is the value's decoded type."""
     return max(_keys(value, form), default=NO_LEVEL)

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from typing import Any
 
+from raftstate.model.levels import without_unused_fields
 from raftstate.model.prepared_query import PreparedQuery
 from raftstate.state.commands import DeletePreparedQuery, UpsertPreparedQuery
 from raftstate.state.names import require_meta, require_name, require_text
@@ -33,6 +35,9 @@ class PreparedQueries(Table[str, PreparedQuery]):
         self.templates: dict[str, PreparedQuery] = {}
         """The subset of ``by_name`` that are templates."""
         self.by_session: dict[str, dict[str, PreparedQuery]] = {}
+
+    def digest_input(self, key: str, row: PreparedQuery) -> Any:
+        return without_unused_fields(row)
 
     def groups(self, row: PreparedQuery) -> Iterable[Group[str, PreparedQuery]]:
         if row.session:

@@ -11,6 +11,7 @@ from raftstate.chain.kinds.terminating_gateway import TERMINATING_GATEWAY
 from raftstate.chain.listener_plan import ListenerCompiler
 from raftstate.model.autopilot import AutopilotConfig
 from raftstate.model.certificates import CAConfig, CARoot, Revocation
+from raftstate.model.levels import without_unused_fields
 from raftstate.model.wire import Row
 from raftstate.state.table import Group, Table, UndoLog, ValueTable
 
@@ -50,6 +51,9 @@ class Autopilot(Table[str, AutopilotConfig]):
     """Autopilot's settings: one row or none."""
 
     name, row_type, keyed_by = "autopilot", AutopilotConfig, ""
+
+    def digest_input(self, key: str, row: AutopilotConfig) -> Any:
+        return without_unused_fields(row)
 
 
 class ConfigEntry(Row, frozen=True):

@@ -13,7 +13,9 @@ from hypothesis import strategies as st
 
 from raftstate.chain import KINDS
 from raftstate.chain.schema import type_info_of
+from raftstate.model.autopilot import AutopilotConfig
 from raftstate.model.catalog import Node, ServiceInstance
+from raftstate.model.prepared_query import PreparedQuery, ServiceQuery
 from raftstate.state import commands as c
 from raftstate.state.envelope import Envelope, encode_envelope
 from raftstate.state.levels import KEY, required_level
@@ -81,6 +83,12 @@ def test_random_commands_give_the_same_state(tmp_path: Path) -> None:
         check()
         for seed in range(10):
             assert_same_states(release, list(configuration_log(seed)))
+
+
+def test_rows_with_unused_new_fields_give_the_same_state(tmp_path: Path) -> None:
+    query = PreparedQuery(id="q1", name="web", service=ServiceQuery("web"))
+    with last_release(tmp_path) as release:
+        assert_same_states(release, [c.UpsertPreparedQuery(query, new=True), c.SetAutopilot(AutopilotConfig())])
 
 
 def test_reworded_errors_give_the_same_state(tmp_path: Path) -> None:
