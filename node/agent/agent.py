@@ -162,13 +162,19 @@ class LocalAgent:
         if options.zone:
             meta.setdefault("zone", options.zone)
         address, wan = options.address, options.wan_address or options.address
-        advertised = {"lan": address, "lan_ipv4": address, "wan": wan, "wan_ipv4": wan}
+        tagged = dict(options.tagged_addresses)
+        for tag, advertised in (("lan", address), ("wan", wan)):
+            tagged[tag] = advertised
+            if ":" in advertised:
+                tagged.setdefault(f"{tag}_ipv6", advertised)
+            else:
+                tagged[f"{tag}_ipv4"] = advertised
         return Node(
             node=options.node,
             address=address,
             id=self.node_id,
             datacenter=options.datacenter,
-            tagged_addresses=options.tagged_addresses | advertised,
+            tagged_addresses=tagged,
             meta=meta,
         )
 
