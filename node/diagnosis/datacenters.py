@@ -107,7 +107,9 @@ def _link_down(own: str, link: LinkStatus, *, is_primary: bool) -> Problem:
         text += ". Because it is the primary, replication and writes of ACLs, entries and intentions fail too"
         remedy += f"If it will not come back, make {own} the primary: lictor operator federation promote {flags}"
     else:
-        remedy += f"If it will not come back, run in {own}: lictor force-leave -wan {shlex.quote(name)}"
+        remedy += (
+            f"If it was rebuilt or will not come back, run in {own}: lictor force-leave -wan {shlex.quote(name)}"
+        )
     return Problem("link-down", STOPPED, text, remedy)
 
 
@@ -129,8 +131,9 @@ def _not_joined(federation: FederationStatus) -> Problem:
         INFO if federation["Links"] else STOPPED,
         f"retry_join_wan has not succeeded on {federation['Server']} of datacenter {federation['Datacenter']}: "
         f"{federation['JoinError']}",
-        "check the addresses in retry_join_wan (federation.retry_join), that those servers are running and "
-        "reachable, and that both datacenters have the same encrypt key (federation.key_file)",
+        "if the error names a fix, apply it; the join is retried automatically. Otherwise, check the addresses in "
+        "retry_join_wan (federation.retry_join), that those servers are running and reachable, and that both "
+        "datacenters have the same encrypt key (federation.key_file)",
     )
 
 
