@@ -217,7 +217,7 @@ def connect(args: Args) -> int:
         register_check(api, instance)
 
     from cli.sidecar.plan import SidecarPlan
-    from cli.sidecar.ports import PortChoice, registered_ports
+    from cli.sidecar.ports import sidecar_ports
     from cli.sidecar.run import run_sidecar
 
     app, node_address = _fetch_instance(api, instance)
@@ -231,7 +231,7 @@ def connect(args: Args) -> int:
         app_address=entry.app_address,
         config=entry.config,
         preserved_fields=preserved_fields(row) if row is not None and stays_registered else None,
-        ports=PortChoice(startup.reserved_ports, registered_ports(row)),
+        ports=sidecar_ports(startup, row, upstreams),
         public=public_address(entry.config, host, public_port, node_address),
         upstreams=upstreams,
         serving=serving,

@@ -169,7 +169,8 @@ def sidecar_registration(api: Api, args: Args) -> tuple[dict[str, Any], str, boo
         "Config": config,
     }
     if args.given("upstreams") or "Upstreams" not in proxy:
-        proxy["Upstreams"] = _upstreams(merge(parse_upstreams(args.text("upstreams"))), int(app["Port"]), reserved)
+        specs = merge(parse_upstreams(args.text("upstreams")))
+        proxy["Upstreams"] = _upstreams(specs, int(app["Port"]), startup, existing)
     registration = {
         **preserved_fields(existing),
         "ID": existing.get("ID") or f"{instance}-sidecar-proxy",
@@ -214,35 +215,50 @@ def central_config(api: Api, registration: dict[str, Any], cached: dict[str, Any
     return {**settings_of(defaults), **settings_of(registration["Proxy"]["Config"])}
 
 
-def _upstreams(specs: tuple[UpstreamSpec, ...], app_port: int, reserved: Container[int]) -> list[dict[str, Any]]:
-    rows = []
+def _upstreams(
+    specs: tuple[UpstreamSpec, ...], app_port: int, startup: Startup, existing: dict[str, Any]
+) -> list[dict[str, Any]]:
+    from cli.sidecar.ports import UPSTREAM, sidecar_ports  # imports the proxy, which other commands do not need
+
+    choice, rows = sidecar_ports(startup, existing, specs), []
+    avoided = choice.reserved | set(choice.previous.values())
     for spec in specs:
         calls_itself = not spec.service and spec.port and spec.port == app_port
         first_port = SELF_UPSTREAM_PORT if calls_itself else UPSTREAM_PORT  # see cli.sidecar.plan
-        number = spec.bind_port or free_port(LOOPBACK, first_port, reserved)
+        if not (number := spec.bind_port):
+            number = choice.previous.get((UPSTREAM, spec.name), 0)
+            if not number or number in choice.reserved or not _reserve(LOOPBACK, number, was_own=True):
+                number = free_port(LOOPBACK, first_port, avoided)
+            choice.warn_if_moved(UPSTREAM, spec.name, number)
         rows.append(spec.registration(number))
     return rows
 
 
 def free_port(host: str, first: int, reserved: Container[int] = ()) -> int:
-    """Return the first free port from ``first``, and reserve it until Envoy binds it. Raises CliError.
+    """Return the first free port from ``first``, and reserve it until Envoy binds it. Raises CliError."""
+    for number in range(first, first + 1000):
+        if number not in reserved and _reserve(host, number):
+            return number
+    raise CliError(f"no port is free on {host} from {first} to {first + 999}")
+
+
+def _reserve(host: str, number: int, *, was_own: bool = False) -> bool:
+    """Reserve a port for Envoy, and return whether it was free. ``was_own`` ignores connections in TIME_WAIT.
 
     The socket never listens, so it accepts no connections. It is bound exclusively, to prove that the port is free,
     and only then gets SO_REUSEPORT so that Envoy can bind it too.
     """
-    for number in range(first, first + 1000):
-        if number in reserved:
-            continue
-        reservation = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_STREAM)
-        try:
-            reservation.bind((host, number))
-            reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-        except OSError:
-            reservation.close()
-            continue
-        _port_reservations.append(reservation)
-        return number
-    raise CliError(f"no port is free on {host} from {first} to {first + 999}")
+    reservation = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_STREAM)
+    try:
+        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, was_own)
+        reservation.bind((host, number))
+        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)
+        reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+    except OSError:
+        reservation.close()
+        return False
+    _port_reservations.append(reservation)
+    return True
 
 
 def _admin(args: Args, *, fixed_port: bool) -> Admin:

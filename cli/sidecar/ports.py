@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import errno
 import socket
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from cli.output import note
+from cli.sidecar.startup import Startup
+from cli.sidecar.upstreams import UpstreamSpec
 from node.host.service_manager import remove_stored_socket, store_socket
 from proxy.errors import PortUnavailable
 from proxy.listeners.socket_store import SocketStore
@@ -24,7 +27,7 @@ class PortChoice:
     reserved: frozenset[int] = frozenset()
     """Ports that are registered for other services."""
     previous: Mapping[tuple[str, str], int] = field(default_factory=dict)
-    """The ports in the sidecar's existing registration, by socket kind and name. The app may still be using them."""
+    """The ports that the sidecar had before, by socket kind and name. The app may still be using them."""
     ephemeral_public: bool = False
     """Whether the kernel may choose the mesh port because nothing connects to it, as on an ingress gateway."""
 
@@ -37,6 +40,21 @@ class PortChoice:
             yield previous_port
         avoided = self.reserved | set(self.previous.values())
         yield from (port for port in range(first, first + PORT_RANGE) if port not in avoided)
+
+    def warn_if_moved(self, kind: str, name: str, port: int) -> None:
+        """Print a warning if an upstream did not get its previous port."""
+        if kind == UPSTREAM and (previous_port := self.previous.get((kind, name))) and previous_port != port:
+            note(
+                f"Upstream {name} moved to port {port}, because its previous port {previous_port} is taken and may "
+                "now reach another service. Restart the app with the new port, or set a fixed LocalBindPort"
+            )
+
+
+def sidecar_ports(startup: Startup, row: Mapping[str, Any] | None, upstreams: Iterable[UpstreamSpec]) -> PortChoice:
+    """Return the choice for a sidecar: the ports of its registration ``row``, or else those of its last run."""
+    names = {spec.name for spec in upstreams}
+    last_run = {(UPSTREAM, name): port for name, port in startup.upstream_ports.items() if name in names}
+    return PortChoice(startup.reserved_ports, last_run | registered_ports(row))
 
 
 def registered_ports(row: Mapping[str, Any] | None) -> dict[tuple[str, str], int]:
@@ -67,10 +85,13 @@ class AutoPortSockets(SocketStore):
             return inherited
         for candidate in self._choice.candidates(kind, name, first):
             try:
-                return super().bind(kind, name, host, candidate)
+                sock = super().bind(kind, name, host, candidate)
             except PortUnavailable as error:
                 if not _is_in_use(error):
                     raise
+            else:
+                self._choice.warn_if_moved(kind, name, candidate)
+                return sock
         raise PortUnavailable(f"no free port from {first} to {first + PORT_RANGE - 1} on {host}")
 
 

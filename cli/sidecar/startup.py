@@ -71,6 +71,8 @@ class Startup(Wire, frozen=True):
 
     reserved_ports: frozenset[int] = frozenset()
     """Ports registered for other services and sidecars on the host, which may not have started yet."""
+    upstream_ports: dict[str, int] = {}
+    """By upstream name: the local ports that the sidecar had when it was last deregistered."""
     declared: bool = False
     """Whether the sidecar was registered in advance (as by ``Connect.SidecarService``), not by its own process."""
     gateway_kind: str = ""

@@ -56,6 +56,8 @@ class LocalService:
     token: str = field(default="", repr=False)
     """Secret of the token that it was registered with; empty for the agent's own token."""
     origin: SidecarOrigin = NO_ORIGIN
+    upstream_ports: dict[str, int] = field(default_factory=dict)
+    """By upstream name: the local ports of its last deregistered sidecar, which the app may still be using."""
 
 
 @dataclass(slots=True)
@@ -111,6 +113,18 @@ class LocalState:
             self.ports[dropped.row.port] -= 1
             self.changed(("service", service_id))
         return dropped
+
+    def remember_upstream_ports(self, sidecar_id: str) -> str:
+        """Copy a sidecar's upstream ports to its app. Return the app's ID if they changed, otherwise ``""``."""
+        sidecar = self.services.get(sidecar_id)
+        proxy = sidecar.row.proxy if sidecar is not None else None
+        if proxy is None or (app := self.services.get(proxy.destination_service_id)) is None or app.row.kind:
+            return ""
+        ports = {upstream.label: upstream.local_bind_port for upstream in proxy.upstreams if upstream.local_bind_port}
+        if ports == app.upstream_ports:
+            return ""
+        app.upstream_ports = ports
+        return app.row.id
 
     def gateway_of(self, row: ServiceInstance) -> LocalService | None:
         """If ``row`` is the proxy registration of a gateway process, return that gateway; otherwise None."""

@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Coroutine, Sequence
+from contextlib import suppress
 from typing import Any
 from weakref import WeakValueDictionary
 
 import msgspec
 
-from node.acl_tokens import caller_token
+from node.acl_tokens import caller_token, using_token
 from node.agent.checks.manager import CheckManager
 from node.agent.checks.ttl_states import TtlStates
 from node.agent.definitions import (
@@ -120,6 +121,10 @@ class Registrations:
             if sidecar_update is None:
                 return
             sidecar, origin = sidecar_update
+            # The sidecar keeps its own token, because the app's may not cover it. That one is only the fallback.
+            with suppress(Refused), using_token(self._local.services[sidecar.service_id()].token):
+                await self._register_one(sidecar, replace_checks, origin)
+                return
         try:
             await self._register_one(sidecar, replace_checks, origin)
         except Refused:
@@ -157,7 +162,8 @@ class Registrations:
             without_checks = msgspec.structs.replace(definition, check=None, checks=())
             token = caller_token.get()
             token = "" if token == self._sync.default_token() else token
-            saved = SavedService(without_checks, tuple(checks.values()), token, origin or NO_ORIGIN)
+            ports = before.upstream_ports if before is not None else {}
+            saved = SavedService(without_checks, tuple(checks.values()), token, origin or NO_ORIGIN, ports)
             self._apply_service(saved)
             # Write to the disk and the catalog at the same time, and wait for both.
             save_task = asyncio.ensure_future(self._store.save(service_id, saved))
@@ -179,10 +185,21 @@ class Registrations:
         await self._run_shielded(self._deregister(service_id))
 
     async def _deregister(self, service_id: str) -> None:
+        app_id = self._local.remember_upstream_ports(service_id)
         await self._deregister_one(service_id)
         sidecar_id = service_id + SIDECAR_SUFFIX
         if sidecar_id in self._local.services:
             await self._deregister_one(sidecar_id)
+        if app_id:
+            await self._save_upstream_ports(app_id)
+
+    async def _save_upstream_ports(self, app_id: str) -> None:
+        async with self._lock(app_id):
+            try:
+                if (saved := self._as_saved(app_id)) is not None:
+                    await self._store.save(app_id, saved)
+            except OSError as error:
+                log.warning("cannot save the upstream ports of %s, so they may change: %s", app_id, error)
 
     async def _deregister_one(self, service_id: str) -> None:
         async with self._lock(service_id):
@@ -207,6 +224,7 @@ class Registrations:
     def _apply_service(self, saved: SavedService) -> None:
         service_id, checks = saved.service.service_id(), saved.checks
         self._local.put_service(saved.service, saved.token, saved.origin)
+        self._local.services[service_id].upstream_ports = saved.upstream_ports
         check_ids = {check.check_id for check in checks}
         for check in self._local.checks_of(service_id):
             if check.definition.check_id not in check_ids and not check.standalone:
@@ -226,7 +244,7 @@ class Registrations:
         if service is None:
             return None
         checks = tuple(check.definition for check in self._local.checks_of(service_id) if not check.standalone)
-        return SavedService(service.definition, checks, service.token, service.origin)
+        return SavedService(service.definition, checks, service.token, service.origin, service.upstream_ports)
 
     def _roll_back_memory(self, service_id: str, before: SavedService | None) -> None:
         if before is None:

@@ -26,6 +26,8 @@ class SavedService(msgspec.Struct, frozen=True):
     """See `LocalService.token`."""
     origin: SidecarOrigin = msgspec.field(default=NO_ORIGIN, name="brought")
     """Who registered it, if it is a sidecar. Existing files store this under the key ``brought``."""
+    upstream_ports: dict[str, int] = {}
+    """See `LocalService.upstream_ports`."""
 
 
 class SavedCheck(msgspec.Struct, frozen=True):

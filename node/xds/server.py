@@ -20,7 +20,7 @@ import grpc
 import msgspec
 
 from node.access.permissions import denial_message, first_missing
-from node.acl_tokens import AccessControl
+from node.acl_tokens import AccessControl, caller_token
 from node.agent.agent import LocalAgent
 from node.agent.definitions import BadDefinition, ServiceDefinition
 from node.agent.sidecars import ENVOY_PID, SidecarFeed
@@ -152,6 +152,9 @@ class XdsServer:
         try:
             definition = self._definition(first)
             watch_token = await self._authorize(_acl_token(context), definition)
+            if self._access is not None:
+                # For this stream's task: the servers check the token when they register and sign for the sidecar.
+                caller_token.set(self._access.secret_for(_acl_token(context)))
             resumes = bool(first.initial_resource_versions)
             async with self._agent.streams.open(definition, ENVOY_PID, resumes=resumes) as feed:
                 watch_token()

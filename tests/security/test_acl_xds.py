@@ -9,7 +9,9 @@ from typing import Any
 
 import pytest
 
-from node.acl_tokens import AccessControl, AgentTokens, TokenResolver, hash_secret
+from node.acl_tokens import AccessControl, AgentTokens, TokenResolver, hash_secret, using_token
+from node.agent.definitions import ServiceDefinition
+from node.input.consul_json import loads
 from raftstate.model.acl import ServiceIdentity
 from raftstate.state.commands import DeleteToken
 from tests.support.acl import ROOT, ask, guarded, token_with
@@ -61,6 +63,9 @@ async def test_an_envoy_stream_requires_a_valid_token(tmp_path: Path) -> None:
                 assert told in caught.value.details()
             call = await follow(right)
             assert (await asyncio.wait_for(call.read(), PATIENCE_S)).type_url.endswith("Cluster")
+            # A client agent sends these tokens to the servers, to register the sidecar and to sign its certificate.
+            assert node.agent.local.services["web-sidecar-proxy"].token == right
+            assert node.agent.leaves.entry("web", "web").token == right
             row = node.backend.machine.store.tokens.by_secret_hash[hash_secret(right)]
             await node.backend.apply(DeleteToken(row.accessor_id))
             async with asyncio.timeout(PATIENCE_S):
@@ -68,3 +73,20 @@ async def test_an_envoy_stream_requires_a_valid_token(tmp_path: Path) -> None:
         finally:
             await channel.close()
             await server.stop()
+
+
+async def test_a_sidecar_keeps_its_token_when_its_app_is_registered_again(tmp_path: Path) -> None:
+    """The sidecar inherits the app's tags, but the app's token may not write the sidecar's service."""
+    web = {"Name": "web", "Port": 80}
+    proxy = {"DestinationServiceName": "web", "DestinationServiceID": "web"}
+    sidecar = {"Name": "web-sidecar-proxy", "Kind": "connect-proxy", "Port": 20000, "Proxy": proxy}
+    async with guarded(tmp_path) as node:
+        app_token = await token_with(node.backend, 'service "web" { policy = "write" }')
+        assert (await ask(node, "PUT", "/v1/agent/service/register", app_token, json=web))[0] == 200
+        with using_token(ROOT):
+            async with node.agent.streams.open(loads(json.dumps(sidecar).encode(), ServiceDefinition)):
+                pass
+        tagged = web | {"Tags": ["v2"]}
+        assert (await ask(node, "PUT", "/v1/agent/service/register", app_token, json=tagged))[0] == 200
+        registered = node.agent.local.services["web-sidecar-proxy"]
+        assert (registered.row.tags, registered.token) == (("v2",), ROOT)

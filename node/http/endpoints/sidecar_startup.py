@@ -32,10 +32,12 @@ async def startup(ctx: Context, request: web.Request) -> web.StreamResponse:
             declared |= item.row.id == sidecar_id and item.origin.is_declared
         else:
             reserved |= {item.row.port, *(item.local_bind_port for item in (proxy.upstreams if proxy else ()))}
+    app = agent.local.services.get(instance)
     defaults = agent.cache.rows("config.get", {"kind": "proxy-defaults", "name": "global"})
     return json_response(
         SidecarStartup(
             reserved_ports=sorted(port for port in reserved if port in AUTOMATIC_PORTS),
+            upstream_ports=app.upstream_ports if app is not None and app.row.service == service else {},
             declared=declared,
             gateway_kind=agent.cache.gateway_kind(sidecar_id, service),
             proxy_defaults=None if defaults is None else next((row.get("Config") or {} for row in defaults), {}),

@@ -25,6 +25,8 @@ class SidecarStartup(ResponseBody, frozen=True, kw_only=True):
 
     reserved_ports: list[int]
     """Ports registered by the node's other services and sidecars, whether or not they are running."""
+    upstream_ports: dict[str, int]
+    """By upstream name: the local ports that the instance's sidecar had when it was last deregistered."""
     declared: bool
     """Whether the sidecar was registered by something other than its own process."""
     gateway_kind: str

@@ -14,7 +14,7 @@ import pytest
 from cli.client import Api
 from cli.errors import CliError, Rejected
 from cli.main import main
-from cli.sidecar import run
+from cli.sidecar import envoy, envoy_run, run
 from cli.sidecar.plan import SidecarPlan
 from cli.sidecar.ports import PUBLIC, UPSTREAM, AutoPortSockets, PortChoice
 from cli.sidecar.startup import RetryingApi, Startup, fetch_startup
@@ -68,7 +68,7 @@ def test_an_older_agent_has_nothing_to_add() -> None:
         assert fetch_startup(Api(agent.address), "web", "web") == Startup()
 
 
-def test_automatic_ports_avoid_other_sidecars_and_are_reused() -> None:
+def test_automatic_ports_avoid_other_sidecars_and_are_reused(capfd: pytest.CaptureFixture[str]) -> None:
     first, own = free_ports(2)
 
     def port(choice: PortChoice, kind: str = UPSTREAM) -> int:
@@ -82,6 +82,7 @@ def test_automatic_ports_avoid_other_sidecars_and_are_reused() -> None:
     assert not first <= port(PortChoice(ephemeral_public=True), PUBLIC) < first + 1000
     with socket.create_server(("127.0.0.1", own)):
         assert port(PortChoice(previous={(UPSTREAM, "db"): own})) == first
+    assert capfd.readouterr().err.count(f"Upstream db moved to port {first}") == 1
 
 
 async def plan_of(node: Node, monkeypatch: pytest.MonkeyPatch, *words: str) -> SidecarPlan:
@@ -115,6 +116,38 @@ async def test_a_registration_by_somebody_else_is_kept(
         plan = await plan_of(node, monkeypatch, "connect", "-service-id", "web", "-upstreams", "db")
         assert [one.name for one in plan.upstreams] == ["db"]
         assert "removed from the sidecar's registration: api" in capfd.readouterr().err
+
+
+async def test_upstreams_keep_their_ports_after_a_clean_stop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A sidecar deregisters when it stops, but its app keeps running and still uses the old ports."""
+    ports = dict(zip(("api", "db"), free_ports(2), strict=True))
+    upstreams = [{"DestinationName": name, "LocalBindPort": port} for name, port in ports.items()]
+    proxy = {"DestinationServiceName": "web", "DestinationServiceID": "web", "Upstreams": upstreams}
+    app = {"Name": "web", "Port": 8080}
+    async with serving(tmp_path) as node:
+        await node.put("/v1/agent/service/register", app)
+        body = {"Name": "web-sidecar-proxy", "Kind": "connect-proxy", "Port": 20100, "Proxy": proxy}
+        (await node.stream("/v1/agent/connect/proxy/web-sidecar-proxy/stream", body)).close()
+        await node.agent.registrations.deregister_service("web-sidecar-proxy")
+    async with serving(tmp_path) as node:
+        await node.put("/v1/agent/service/register", app)
+        plan = await plan_of(node, monkeypatch, "connect", "-service-id", "web", "-upstreams", "db,api")
+        assert plan.ports.previous == {(UPSTREAM, name): port for name, port in ports.items()}
+
+        plans: list[envoy_run.EnvoyPlan] = []
+        monkeypatch.setattr(envoy_run, "run_envoy", lambda plan, _: plans.append(plan) or 0)
+        monkeypatch.setattr(envoy, "_port_reservations", reservations := list[socket.socket]())
+        words = "connect envoy -sidecar-for web -upstreams db,api -grpc-addr 127.0.0.1:1 -envoy-binary true"
+        assert await asyncio.to_thread(main, [*words.split(), "-http-addr", node.url]) == 0
+        for reservation in reservations:
+            reservation.close()
+        rows = plans[0].registration["Proxy"]["Upstreams"]
+        assert {row["UpstreamName"]: row["LocalBindPort"] for row in rows} == ports
+
+        await node.agent.registrations.deregister_service("web")
+        await node.put("/v1/agent/service/register", app)
+        plan = await plan_of(node, monkeypatch, "connect", "-service-id", "web", "-upstreams", "db,api")
+        assert not plan.ports.previous
 
 
 async def test_a_gateway_keeps_its_address_and_avoids_registered_ports(
