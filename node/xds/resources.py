@@ -72,7 +72,8 @@ def _with_digests(resource: EnvoyConfig) -> EnvoyConfig:
 
     config = dict(resource.get("typed_config", ()))
     for name in config.keys() & {"rules", "shadow_rules"}:
-        if policies := config[name].get("policies"):
+        # A JWT filter also has rules, as a list.
+        if isinstance(config[name], dict) and (policies := config[name].get("policies")):
             config[name] = {**config[name], "policies": {label: short(policy) for label, policy in policies.items()}}
     return {**resource, "typed_config": config} if config else resource
 
