@@ -9,6 +9,7 @@ import json
 import os
 import re
 import signal
+import socket
 import sys
 import tempfile
 from collections.abc import Iterator
@@ -32,6 +33,7 @@ from raftstate.model.catalog import ENVOY_DRAIN_REASON
 LISTENER_DRAIN_S = 1
 """Envoy's drain time: how long the connections of a replaced listener stay open. A revocation takes this long."""
 ADMIN_TIMEOUT_S = 2.0
+PORT_CHECK_TIMEOUT_S = 0.5
 POLL_INTERVAL_S = 0.05
 PR_SET_PDEATHSIG = 1
 
@@ -78,6 +80,18 @@ async def _relay_output(source: asyncio.StreamReader | None, target: TextIO) -> 
     while source is not None and (data := await source.read(65536)):
         target.write(decoder.decode(data))
     target.flush()
+
+
+def shared_port_warning(host: str, port: int) -> str:
+    """Return a warning if a process already listens on the port. Envoy would share it through ``SO_REUSEPORT``."""
+    try:
+        socket.create_connection((host, port), PORT_CHECK_TIMEOUT_S).close()
+    except OSError:
+        return ""
+    return (
+        f"another process already listens on {host_port(host, port)}. If it is an earlier Envoy, it keeps receiving"
+        " some of the connections, even while it is stopped or hung: kill it"
+    )
 
 
 class EnvoyRun:
@@ -234,4 +248,6 @@ class EnvoyRun:
 @serving_output()
 def run_envoy(plan: EnvoyPlan, api: Api) -> int:
     """Run Envoy until it exits. Returns the exit code; raises CliError."""
+    if warning := shared_port_warning(plan.mesh_address, plan.registration["Port"]):
+        echo(f"Warning: {warning}")
     return asyncio.run(EnvoyRun(plan, api).run())

@@ -8,7 +8,7 @@ already explain is not listed twice.
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
@@ -100,7 +100,11 @@ def _attributed(streak: FailureStreak, local_replies: Sequence[FailureStreak]) -
 
 
 def failures(
-    streaks: Sequence[FailureStreak], pairs: Sequence[Mapping[str, Any]], entries: Entries, now: float
+    streaks: Sequence[FailureStreak],
+    pairs: Sequence[Mapping[str, Any]],
+    entries: Entries,
+    now: float,
+    envoy_services: Container[str] = (),
 ) -> Iterator[Failure]:
     """Yield the sustained streaks that are not noise."""
     by_pair = {
@@ -109,8 +113,28 @@ def failures(
         if refusals_per_s(pair) or not is_noise(pair, now)
     }
     for streak in _distinct(streaks):
+        uses_envoy = streak.destination in envoy_services
+        if uses_envoy and (pair := by_pair.get((streak.source, streak.destination))) is not None:
+            streak = _attributed_to_envoy(streak, pair)
         if _is_problem(streak, entries):
-            yield Failure(streak, _problem(streak, entries), _subject(streak), _is_counted(streak, by_pair))
+            problem = _problem(streak, entries, uses_envoy)
+            yield Failure(streak, problem, _subject(streak), _is_counted(streak, by_pair))
+
+
+def _attributed_to_envoy(streak: FailureStreak, pair: Mapping[str, Any]) -> FailureStreak:
+    """Attribute a 403 to the destination's Envoy if it denied calls at that time. Envoy reports no streaks."""
+    if (streak.reason, streak.status) != (APP_REGRESSION, 403) or not pair["LastRefusal"]:
+        return streak
+    is_current = datetime.fromisoformat(pair["LastRefusal"]).timestamp() >= streak.last - SAME_FAILURES_S
+    if not is_current or pair["RefusedBy"]["Reason"] != "denied":
+        return streak
+    return replace(
+        streak,
+        reason=local_reply.INTENTION_DENIED.code,
+        origin=local_reply.DENIED,
+        sample=f"{pair['RefusedBy']['Text'].rstrip('.')} (from the sidecar of {streak.destination})",
+        succeeded_before=True,
+    )
 
 
 def notes(streaks: Sequence[FailureStreak], entries: Entries) -> Iterator[str]:
@@ -200,8 +224,8 @@ def _evidence(streak: FailureStreak) -> str:
     return f"{streak.count} in {streak.last - streak.since:.0f} s ({status}{streak.reason}), such as: {streak.sample}"
 
 
-def _problem(streak: FailureStreak, entries: Entries) -> Problem:
-    cause, outcome, remedy = _explanation(streak, entries)
+def _problem(streak: FailureStreak, entries: Entries, uses_envoy: bool) -> Problem:
+    cause, outcome, remedy = _explanation(streak, entries, uses_envoy)
     level = STOPPED if streak.count >= FAILING_ERROR_RATE * streak.attempts else DEGRADED
     rate = round(streak.count / max(streak.last - streak.since, 1.0), 3)
     callers = (streak.source,) if streak.destination else ()
@@ -211,7 +235,7 @@ def _problem(streak: FailureStreak, entries: Entries) -> Problem:
     )
 
 
-def _explanation(streak: FailureStreak, entries: Entries) -> tuple[str, str, str]:
+def _explanation(streak: FailureStreak, entries: Entries, uses_envoy: bool) -> tuple[str, str, str]:
     """Return the cause, a phrase for what happens to the calls, and the remedy."""
     if streak.entry:
         return _regression(streak, entries)
@@ -226,7 +250,8 @@ def _explanation(streak: FailureStreak, entries: Entries) -> tuple[str, str, str
     if streak.reason in _REJECTIONS:
         hint = "; a port that expects TLS responds to plain HTTP with 400" if streak.status == 400 else ""
         before = ", although such requests succeeded before" if streak.reason == APP_REGRESSION else ""
-        return "errors", f"are rejected by the application{before}", f"check the log of {streak.destination}{hint}"
+        origin = "the application or its Envoy sidecar" if uses_envoy else "the application"
+        return "errors", f"are rejected by {origin}{before}", f"check the log of {streak.destination}{hint}"
     if streak.origin == local_reply.MALFORMED and streak.direction != INGRESS:
         kind, name = protocol_entry(streak.destination, entries)
         suffix = f"; the protocol is set in {kind} {name}" if kind else ""

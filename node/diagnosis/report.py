@@ -31,7 +31,7 @@ from node.diagnosis.route_errors import route_errors
 from node.diagnosis.routing import Routing
 from node.diagnosis.services import services, upstreams
 from node.mesh.instance_status import Reason
-from node.mesh.problems import INFO, STOPPED, Problem, find_problems, join_names, worst_first
+from node.mesh.problems import INFO, STOPPED, Problem, envoy_services, find_problems, join_names, worst_first
 from raftstate.model.observations import ABANDONED, FailureStreak
 
 NOTES_MAX = 20
@@ -70,8 +70,9 @@ def diagnose(evidence: Evidence) -> Report:
     declared = _declared(evidence, access, known_problems)
     states = {state.id: state for state in states_of(declared.values())}
     streaks = failures.sustained_streaks(evidence.proxies)
+    traffic = evidence.mesh.traffic
     sustained_failures = failures.failures(
-        streaks, evidence.mesh.traffic["Pairs"], evidence.entries, evidence.mesh.now
+        streaks, traffic["Pairs"], evidence.entries, evidence.mesh.now, envoy_services(traffic)
     )
     problems = _merged(known_problems, declared.values(), access)
     for failure in sustained_failures:

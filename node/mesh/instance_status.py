@@ -6,7 +6,7 @@ import shlex
 from collections.abc import Iterable, Iterator, Sequence
 
 from node.external.assignment import EXTERNAL_NODE, is_set
-from node.mesh.restart import restart_command
+from node.mesh.restart import restart_command, uses_envoy
 from raftstate.model.catalog import CRITICAL, SERF_HEALTH, TOKEN_CHECK_SUFFIX, Check, InstanceHealth
 from raftstate.model.sidecar import ProbeResult
 from raftstate.model.wire import Wire
@@ -66,6 +66,8 @@ class InstanceStatus(Wire, frozen=True):
 
     external: bool = False
     """Whether its node has no agent, so that other agents run its health checks."""
+    uses_envoy: bool = False
+    """Whether its sidecar is Envoy."""
 
     @property
     def display_name(self) -> str:
@@ -99,6 +101,8 @@ def blockers(instance: InstanceStatus, service: str) -> Iterator[Reason]:
         remedy = f"on {instance.node}: {instance.restart or start_command}"
         if instance.sidecar.endswith(HUNG):  # a second process would be rejected while this one is connected
             remedy = f"resume its process, or kill it and then run {remedy}"
+        elif instance.uses_envoy:  # a frozen Envoy disconnects, but keeps its ports and shares them with a new one
+            remedy = f"if its Envoy process is stopped or hung, kill it first (kill -9); then run {remedy}"
         yield Reason("sidecar", f"{instance.display_name} has no running sidecar: {instance.sidecar}", remedy)
     if instance.revoked:
         flags = shlex.join(("-service", service) if instance.service_revoked else ("-service-id", instance.id))
@@ -198,6 +202,7 @@ def instance_status(
         revoked=revoked,
         lacks_gateway=lacks_gateway,
         external=external,
+        uses_envoy=uses_envoy(service, sidecars),
     )
 
 

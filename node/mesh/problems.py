@@ -26,7 +26,7 @@ from node.mesh.instance_status import (
 )
 from node.mesh.older import Entries, unapplied_settings
 from node.mesh.pairs import errors_per_s, failing_per_s, failure_reason, is_noise, refusal_of, refusals_per_s
-from node.mesh.why import CLOCK_REMEDY, EGRESS_REMEDY, limit_remedy, tests_remedy
+from node.mesh.why import CLOCK_REMEDY, EGRESS_REMEDY, ENVOY_ERRORS_REMEDY, limit_remedy, tests_remedy
 from raftstate.chain.certificate_status import CertificateStatus
 from raftstate.model.catalog import (
     ALL_GATEWAYS,
@@ -280,7 +280,7 @@ class _Attribution:
     def __post_init__(self) -> None:
         sidecars = self.mesh.traffic["Sidecars"]
         self._external = {item["Service"] for sidecar in sidecars for item in sidecar.get("Outside", ())}
-        self._unreported = {sidecar["Service"] for sidecar in sidecars if sidecar.get("ReportsCalls") is False}
+        self._unreported = envoy_services(self.mesh.traffic)
         self._failing_by_source: dict[str, list[Mapping[str, Any]]] = {}
         for pair in self.mesh.traffic["Pairs"]:
             if failing_per_s(pair):
@@ -373,8 +373,8 @@ class _Attribution:
         reason = failure_reason(last)
         if reason in (CONNECT_FAILED, NO_RESPONSE, ABANDONED) and service in self._external:
             remedy = f"lictor why {shlex.quote(last['Source'])} {shlex.quote(service)}"
-        elif service in self._unreported:  # Envoy cannot be tapped
-            remedy = "check that the application listens on its registered port, and check its log and Envoy's log"
+        elif service in self._unreported:
+            remedy = ENVOY_ERRORS_REMEDY
         elif reason == INJECTED_FAULT:
             remedy = tests_remedy(service)
         elif reason == CONNECT_FAILED:
@@ -456,6 +456,8 @@ def _ejected(mesh: Mesh, found: Mapping[Key, Problem]) -> Iterator[Problem]:
             "check the application's log, and watch the failing requests: "
             f"lictor tap {shlex.quote(service)} -status 5xx"
         )
+        if service in envoy_services(mesh.traffic):
+            remedy = ENVOY_ERRORS_REMEDY
         yield Problem("left-out", DEGRADED, text, remedy, service)
 
 
@@ -552,6 +554,11 @@ def _is_audited(pair: Mapping[str, Any], mesh: Mesh) -> bool:
         return False
     last, audited = (datetime.fromisoformat(pair[name]).timestamp() for name in ("LastCall", "LastAudited"))
     return mesh.now - audited < RECENT_S and last - audited < REPORTED_S
+
+
+def envoy_services(traffic: Mapping[str, Any]) -> set[str]:
+    """Return the services that have an Envoy sidecar, which does not report the calls that it allows."""
+    return {sidecar["Service"] for sidecar in traffic["Sidecars"] if sidecar.get("ReportsCalls") is False}
 
 
 def protocol_entry(service: str, entries: Entries) -> tuple[str, str]:

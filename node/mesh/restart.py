@@ -15,11 +15,18 @@ def restart_command(app: ServiceInstance, proxies: Sequence[InstanceHealth]) -> 
         return shlex.join(("lictor", "gateway", *_gateway_arguments(app, proxies)))
     if not proxies:
         return ""
+    if uses_envoy(app, proxies):
+        return shlex.join(("lictor", "connect", "envoy", "-proxy-id", proxies[0].service.id))
+    return shlex.join(("lictor", "connect", "-sidecar-for", app.id))
+
+
+def uses_envoy(app: ServiceInstance, proxies: Sequence[InstanceHealth]) -> bool:
+    """Whether an instance's sidecar is Envoy. ``proxies``: its sidecars."""
+    if app.kind in ALL_GATEWAYS or not proxies:
+        return False
     row = proxies[0]
     # Only Envoy runs with a non-default ID.
-    if row.service.id != app.id + SIDECAR_SUFFIX or any(check.notes == ENVOY_NOTE for check in row.checks):
-        return shlex.join(("lictor", "connect", "envoy", "-proxy-id", row.service.id))
-    return shlex.join(("lictor", "connect", "-sidecar-for", app.id))
+    return row.service.id != app.id + SIDECAR_SUFFIX or any(check.notes == ENVOY_NOTE for check in row.checks)
 
 
 def _gateway_arguments(gateway: ServiceInstance, proxies: Sequence[InstanceHealth]) -> list[str]:

@@ -41,6 +41,10 @@ CAUSES = {
 """The causes in the order they are checked, each with its exit status for ``lictor why``."""
 
 CLOCK_REMEDY = "correct that host's clock, preferably with NTP"
+ENVOY_ERRORS_REMEDY = (
+    "check that the application is running and listens on its registered port, and check its log and Envoy's log"
+)
+"""The remedy for failing calls to a service behind Envoy, which cannot be tapped."""
 ERRORS_MIN = 0.01
 """The lowest error rate that is reported."""
 
@@ -88,6 +92,8 @@ class RecentCalls(Wire, frozen=True):
     """The reason code for ``last_error``."""
     limit_entry: tuple[str, ...] = ()
     """The kind and name of the entry that sets ``limited``."""
+    uses_envoy: bool = False
+    """Whether the service has an Envoy sidecar."""
 
 
 class Facts(Wire, frozen=True):
@@ -276,6 +282,8 @@ def _errors(facts: Facts) -> Iterator[Reason]:
             error_rate = f"{100 * recent.errors / recent.calls:.0f} %"
             command = f"lictor tap {shlex.quote(recent.service)} -status 5xx"
             remedy = f"check the application's log, and watch the failing requests: {command}"
+            if recent.uses_envoy:
+                remedy = ENVOY_ERRORS_REMEDY
             when = "failed in the last few minutes" if recent.is_past else "are failing"
             yield Reason(
                 "errors",

@@ -35,7 +35,7 @@ from node.mesh.instance_status import InstanceStatus, Reason, gateways_among, in
 from node.mesh.merge import time_text
 from node.mesh.older import older_sidecars
 from node.mesh.pairs import errors_per_s, failure_reason, is_noise, refusal_of, refusals_per_s
-from node.mesh.problems import INFO, RECENT_S
+from node.mesh.problems import INFO, RECENT_S, envoy_services
 from node.mesh.reports import PROBE, AgentProbeReply, AgentProbeRequest
 from node.mesh.why import (
     CAUSES,
@@ -231,7 +231,7 @@ async def _proxy_failure(ctx: Context, facts: Facts, *, is_failing: bool, target
     streaks = _streaks(facts, traffic)
     entries = await entries_of(ctx.backend) if streaks else {}
     elsewhere = ""
-    for failure in failures(streaks, traffic["Pairs"], entries, time.time()):
+    for failure in failures(streaks, traffic["Pairs"], entries, time.time(), envoy_services(traffic)):
         streak, problem = failure.streak, failure.problem
         is_other = target and streak.direction != INBOUND and not concerns(streak, target)
         if is_other or not (problem.cause == "timeout" or streak.entry or not (failure.is_counted or is_failing)):
@@ -360,7 +360,7 @@ class _FactCollector:
         # Servers of an older release omit this field.
         reported = (item.get("Tested") for item in traffic["Sidecars"] if item["Service"] in services)
         active_tests = next(filter(None, reported), "")
-        recent_calls = [_recent_calls(row) for row in rows]
+        recent_calls = [_recent_calls(row, row["Destination"] in envoy_services(traffic)) for row in rows]
         if not include_jwt:
             recent_calls = [msgspec.structs.replace(item, token="") for item in recent_calls]
         return msgspec.structs.replace(
@@ -556,7 +556,7 @@ def _has_upstream(sidecar: InstanceHealth, service: str, ports: set[int]) -> boo
     )
 
 
-def _recent_calls(pair: Mapping[str, Any]) -> RecentCalls:
+def _recent_calls(pair: Mapping[str, Any], uses_envoy: bool) -> RecentCalls:
     """Return the results of calls in the last few seconds or, if there were none, in the last few minutes."""
     calls, errors = pair["CallsPerSecond"], errors_per_s(pair)
     if not calls:
@@ -579,4 +579,5 @@ def _recent_calls(pair: Mapping[str, Any]) -> RecentCalls:
         token,
         failure_reason(pair),
         refusal_of(pair)[1].entry,
+        uses_envoy,
     )
