@@ -160,8 +160,15 @@ def test_force_leave_of_a_live_node_warns_and_keeps_it(server: Server, capsys: p
 def test_a_coordinate_wakes_a_query_that_waits_with_the_index_of_its_node(server: Server) -> None:
     assert server.put("catalog/register", {"Node": "placed", "Address": "127.0.0.3"}).json
     index = server.get("catalog/node/placed").index
+
+    def first_coordinate() -> Response:
+        # Other writes can end a blocking query early, and the node has no coordinate yet.
+        while (response := server.get(f"coordinate/node/placed?index={index}&wait=5m")).status == 404:
+            pass
+        return response
+
     with ThreadPoolExecutor() as pool:
-        waiting = pool.submit(server.get, f"coordinate/node/placed?index={index}&wait=5m")
+        waiting = pool.submit(first_coordinate)
         coordinate = {"Vec": [0] * 8, "Error": 1.5, "Adjustment": 0, "Height": 0.5}
         assert server.put("coordinate/update", {"Node": "placed", "Coord": coordinate}).status == 200
         assert waiting.result().json[0]["Coord"]["Height"] == 0.5

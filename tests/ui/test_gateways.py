@@ -196,7 +196,8 @@ async def test_a_pending_read_becomes_a_stale_read_when_the_quorum_is_lost(shop:
     async with page.expect_request("**/v1/internal/ui/services"):
         await page.goto("/ui/services")
     lost = {"Cause": "quorum", "Level": 0, "Text": "there is no leader", "Remedy": "", "Service": ""}
-    await page.route("**/v1/mesh/status", lambda request: request.fulfill(json={"Troubles": [lost]}))
+    status = await shop.get("/v1/mesh/status") | {"Troubles": [lost]}
+    await page.route("**/v1/mesh/status", lambda request: request.fulfill(json=status))
     async with page.expect_request("**/v1/internal/ui/services?stale", timeout=14_000):  # before the read times out
         pass
     await expect(page.get_by_role("link", name="cart", exact=True)).to_be_visible()
