@@ -66,7 +66,7 @@ def _problem(service: str, entries: Entries, datacenter: str) -> str:
         return entries.get((kind, name))
 
     try:
-        compile_plan(service, lookup, datacenter)
+        compile_plan(service, lookup, datacenter, strict=True)
     except BadEntry as error:
         return str(error)
     return ""

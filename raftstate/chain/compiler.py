@@ -5,7 +5,7 @@ one, it points to the splitter if there is one. A splitter that names its own se
 resolver. A resolver may redirect to another service, and may have a default subset.
 
 Two things differ from Consul: a ``tcp`` service may have a splitter, which splits connections, and all targets must
-be in the local datacenter.
+be in the local datacenter. A replicated entry may still name the primary: such a failover target is skipped.
 
 The state machine stores this module's error messages: see `raftstate.state.refusal` before changing one.
 """
@@ -52,6 +52,10 @@ class OverBudget(Exception):
     """Compiling a plan takes more steps than its budget allows."""
 
 
+class _RemoteTarget(BadEntry):
+    """A target is in another datacenter."""
+
+
 class Budget:
     """Limits compilation steps: splits and redirects followed, and headers merged."""
 
@@ -66,14 +70,20 @@ class Budget:
 
 
 def compile_plan(
-    service: str, lookup: Lookup, datacenter: str, *, at_gateway: bool = False, budget: Budget | None = None
+    service: str,
+    lookup: Lookup,
+    datacenter: str,
+    *,
+    at_gateway: bool = False,
+    budget: Budget | None = None,
+    strict: bool = False,
 ) -> Plan:
     """Compile the plan of ``service``. Raises :class:`BadEntry`, which names the entry and field at fault.
 
     ``at_gateway``: the plan is for a gateway, which serves several protocols on one port. With a ``budget`` it may
-    raise :class:`OverBudget`.
+    raise :class:`OverBudget`. ``strict``: reject a failover target in another datacenter instead of skipping it.
     """
-    return _Compiler(service, lookup, datacenter, at_gateway or is_listener(service), budget).plan()
+    return _Compiler(service, lookup, datacenter, at_gateway or is_listener(service), budget, strict).plan()
 
 
 def route_to(next_node: str, match: Match, destination: Destination) -> Route:
@@ -96,10 +106,10 @@ def route_to(next_node: str, match: Match, destination: Destination) -> Route:
 
 class _Compiler:
     def __init__(
-        self, service: str, lookup: Lookup, datacenter: str, at_gateway: bool, budget: Budget | None
+        self, service: str, lookup: Lookup, datacenter: str, at_gateway: bool, budget: Budget | None, strict: bool
     ) -> None:
         self._service, self._lookup, self._datacenter = service, lookup, datacenter
-        self._at_gateway, self._budget = at_gateway, budget
+        self._at_gateway, self._budget, self._strict = at_gateway, budget, strict
         self._parsed: dict[tuple[str, str], Any] = {}
         self._nodes: dict[str, model.Node] = {}
         self._targets: dict[str, Target] = {}
@@ -313,18 +323,26 @@ class _Compiler:
             return ()
         path = f"Failover[{subset!r}]"
         self._spend(len(item.datacenters or ()) // 8)
-        for datacenter in item.datacenters or ():
-            self._require_local(datacenter, target.service, f"{path}.Datacenters")
+        if self._strict:
+            for datacenter in item.datacenters or ():
+                self._require_local(datacenter, target.service, f"{path}.Datacenters")
+        elif item.datacenters and {"", self._datacenter}.isdisjoint(item.datacenters):
+            return ()
         references = [(f"{path}.Targets[{n}]", part) for n, part in enumerate(item.targets or ())] or [
             (path, Redirect(service=item.service, service_subset=item.service_subset))
         ]
         target_ids: dict[str, None] = {}
         for where, part in references:
-            self._require_local(part.datacenter, target.service, f"{where}.Datacenter")
             service = part.service or target.service
             # A failover to the service itself keeps the current subset, so it adds no target.
             subset = part.service_subset or (target.subset if service == target.service else "")
-            failover_target, _ = self._target(service, subset, RESOLVER, target.service, where)
+            try:
+                self._require_local(part.datacenter, target.service, f"{where}.Datacenter")
+                failover_target, _ = self._target(service, subset, RESOLVER, target.service, where)
+            except _RemoteTarget:
+                if self._strict:
+                    raise
+                continue
             if failover_target.id != target.id:
                 target_ids[failover_target.id] = None
         return tuple(target_ids)
@@ -332,7 +350,7 @@ class _Compiler:
     def _require_local(self, datacenter: str, service: str, field: str) -> None:
         if datacenter not in ("", self._datacenter):
             text = f"mesh traffic cannot go to datacenter {datacenter!r}; it stays within {self._datacenter!r}"
-            raise BadEntry(RESOLVER, service, field, text)
+            raise _RemoteTarget(RESOLVER, service, field, text)
 
 
 def _balancing(balancer: LoadBalancer | None, locality: dict[str, Any] | None) -> Balancing:

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from raftstate.chain import BadEntry, check_entry, check_new_entry, compile_plan
+from raftstate.chain import BadEntry, check_entry, check_new_entry, combined_problem, compile_plan
 from raftstate.model.plan import Plan, ResolverNode, RouterNode, SplitterNode
 from raftstate.state import commands as c
 from tests.support.state_log import Log
@@ -165,8 +165,8 @@ def test_failover_to_the_service_itself_keeps_the_subset(failover: dict[str, Any
         ),
         (
             "a",
-            {(RESOLVER, "a"): {"Failover": {"*": {"Datacenters": ["dc2"]}}}},
-            "Failover['*'].Datacenters: mesh traffic cannot go to datacenter 'dc2'",
+            {(RESOLVER, "a"): {"Redirect": {"Datacenter": "dc2"}}},
+            "Redirect.Datacenter: mesh traffic cannot go to datacenter 'dc2'",
         ),
     ],
 )  # fmt: skip
@@ -176,6 +176,26 @@ def test_invalid_references_are_reported(
     with pytest.raises(BadEntry) as error:
         plan(service, entries)
     assert said in str(error.value)
+
+
+@pytest.mark.parametrize(
+    ("failover", "services"),
+    [
+        ({"Datacenters": ["dc2"]}, []),
+        ({"Service": "b", "Datacenters": ["dc2"]}, []),
+        ({"Service": "b", "Datacenters": ["dc2", "dc1"]}, ["b"]),
+        ({"Targets": [{"Service": "c", "Datacenter": "dc2"}, {"Service": "b"}]}, ["b"]),
+        ({"Targets": [{"Service": "remote"}, {"Service": "b"}]}, ["b"]),
+    ],
+)
+def test_a_remote_failover_target_is_skipped_once_stored(failover: dict[str, Any], services: list[str]) -> None:
+    stored = {(RESOLVER, "remote"): {"Redirect": {"Service": "a", "Datacenter": "dc2"}}}
+    change = {(RESOLVER, "a"): {"Failover": {"*": failover}}}
+    found = plan("a", stored | change)
+    node = found.nodes[found.start]
+    assert isinstance(node, ResolverNode)
+    assert [found.targets[target].service for target in (node.target, *node.failover)] == ["a", *services]
+    assert "mesh traffic cannot go to datacenter 'dc2'" in combined_problem(change, stored, "dc1")
 
 
 @pytest.mark.parametrize(
