@@ -78,6 +78,8 @@ class Evidence:
     """By gateway. It is collected only while a gateway keeps responding with 5xx."""
     notes: Sequence[str] = ()
     """What was left out of the evidence, and why."""
+    unverified: str = ""
+    """Why some entries were left out although they may apply in this datacenter."""
 
     @property
     def entries(self) -> Entries:

@@ -48,12 +48,16 @@ class Report:
     objects: Sequence[ObjectState] = ()
     notes: Sequence[str] = field(default=())
     """What could not be observed, and rejections that may be harmless. Notes do not affect `is_healthy`."""
+    unverified: str = ""
+    """Why some objects were not examined."""
 
     @property
     def is_healthy(self) -> bool:
         """Whether every object works and there is no problem worse than a warning."""
-        return all(item.state == WORKING for item in self.objects) and all(
-            problem.level == INFO for problem in self.problems
+        return (
+            not self.unverified
+            and all(item.state == WORKING for item in self.objects)
+            and all(problem.level == INFO for problem in self.problems)
         )
 
 
@@ -88,7 +92,7 @@ def diagnose(evidence: Evidence) -> Report:
     problems = [_with_routing(problem, evidence, routing, streaks) for problem in problems]
     problems += closed_ports(evidence, declared)
     notes = [*evidence.notes, *_unobserved(evidence), *failures.notes(streaks, evidence.entries)]
-    return Report(worst_first(problems), states_of(declared.values()), notes[:NOTES_MAX])
+    return Report(worst_first(problems), states_of(declared.values()), notes[:NOTES_MAX], evidence.unverified)
 
 
 def _callers(problem: Problem) -> Sequence[str]:

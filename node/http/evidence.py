@@ -19,7 +19,7 @@ from node.diagnosis.shared_entries import local_entries
 from node.errors import BadRequest, NodeError, Refused
 from node.http.context import Context
 from node.http.shared_datacenters import shared_services
-from node.mesh.problems import Mesh
+from node.mesh.problems import Mesh, join_names
 from node.mesh.reports import PROBE, ROUTES, AgentProbeReply, AgentProbeRequest, RouteTraffic
 from raftstate.chain.listener_name import is_listener
 from raftstate.model.catalog import InstanceHealth
@@ -49,7 +49,7 @@ async def collect_evidence(ctx: Context, mesh: Mesh, *, probe: bool) -> Evidence
     """
     proxies = proxies_of(mesh.traffic)
     services = frozenset((await ctx.unfiltered.query("catalog.services", {}, mode="stale")).raw)
-    mesh, notes = await _without_remote_entries(ctx, mesh, proxies, services)
+    mesh, notes, unverified = await _without_remote_entries(ctx, mesh, proxies, services)
     gateways = gateway_names(mesh.entries, proxies)
     unreported = needed_services(mesh.entries, proxies).keys() - {proxy.service for proxy in proxies}
     service_names = sorted({*gateways, *unreported})
@@ -70,6 +70,7 @@ async def collect_evidence(ctx: Context, mesh: Mesh, *, probe: bool) -> Evidence
         upstream_probes=upstream_probes,
         app_probes=app_probes,
         notes=notes,
+        unverified=unverified,
         route_traffic=await route_traffic(ctx) if server_errors(sustained_streaks(proxies)) else {},
     )
     paths = await asyncio.gather(*(_probe_path(ctx, *path) for path in (stalled_paths(evidence) if probe else ())))
@@ -78,19 +79,34 @@ async def collect_evidence(ctx: Context, mesh: Mesh, *, probe: bool) -> Evidence
 
 async def _without_remote_entries(
     ctx: Context, mesh: Mesh, proxies: Sequence[ProxyState], services: frozenset[str]
-) -> tuple[Mesh, list[str]]:
-    """Omit the replicated entries that only another datacenter uses. Return the mesh, and notes about them."""
-    if {*gateway_names(mesh.entries, ()), *needed_services(mesh.entries, ())} <= services:
-        return mesh, []
+) -> tuple[Mesh, list[str], str]:
+    """Omit the replicated entries that only another datacenter uses, or may use if it could not be checked.
+
+    Return the mesh, notes about the omitted entries, and why some are unverified (empty if none is).
+    """
+    missing = {*gateway_names(mesh.entries, ()), *needed_services(mesh.entries, ())} - services
+    if not missing:
+        return mesh, [], ""
     shared = await shared_services(ctx)
     if not (shared.results or shared.unchecked):
-        return mesh, []
+        return mesh, [], ""
     entries, notes = local_entries(mesh.entries, proxies, services, shared.results)
     notes += (
         f"datacenter {name} could not be checked, so a gateway or service that is missing here may run there"
         for name in shared.unchecked
     )
-    return replace(mesh, entries=entries), notes
+    unverified = ""
+    if shared.unchecked:
+        unknown = missing.difference(*shared.results.values(), (proxy.service for proxy in proxies))
+        possible = {name: unknown | shared.results.get(name, frozenset()) for name in shared.unchecked}
+        certain, _ = local_entries(mesh.entries, proxies, services, {**shared.results, **possible})
+        if certain != entries:
+            entries = certain
+            unverified = (
+                f"{join_names(shared.unchecked)} could not be checked for what is not registered here: "
+                f"{join_names(sorted(unknown))}"
+            )
+    return replace(mesh, entries=entries), notes, unverified
 
 
 async def route_traffic(ctx: Context, gateway: str = "") -> dict[str, list[RouteTraffic]]:

@@ -55,12 +55,14 @@ async def read_shared(ctx: Context, read: Callable[[Context], Awaitable[T]]) -> 
 
 
 async def shared_services(ctx: Context) -> SharedResults[frozenset[str]]:
-    """Return the names in the catalogs of the sharing datacenters. Raises NodeError."""
+    """Return the names in the catalogs of the sharing datacenters. Raises NodeError.
 
-    async def names(other: Context) -> frozenset[str]:
-        return frozenset((await other.backend.query("catalog.services", {}, mode="stale")).value)
-
-    return await read_shared(ctx, names)
+    A datacenter whose catalog the token may read only in part has a result, and is also listed as unchecked.
+    """
+    shared = await read_shared(ctx, lambda other: other.backend.query("catalog.services", {}, mode="stale"))
+    filtered = {name: "the token may not read all services" for name, item in shared.results.items() if item.filtered}
+    names = {name: frozenset(item.value) for name, item in shared.results.items()}
+    return SharedResults(names, dict(sorted((shared.unchecked | filtered).items())))
 
 
 async def _context(home: Context, name: str) -> Context:

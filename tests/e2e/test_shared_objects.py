@@ -113,3 +113,21 @@ async def test_a_local_token_sees_no_calls_of_another_datacenter(tmp_path: Path)
             assert (row["Datacenter"], row["Unchecked"]) == ("dc1", True)
             (row,) = await datacenter.put("/v1/mesh/simulate?dc=dc2", DENY, token=dc1.token)
             assert (row["Datacenter"], row["Effect"]) == ("dc1", "cut")
+
+
+async def test_a_gateway_that_the_token_cannot_look_for_is_unverified(tmp_path: Path) -> None:
+    async with federation(tmp_path, acl=True, settings=dict.fromkeys(("dc1", "dc2"), PRIMARY_IS_DC1)) as fed:
+        dc1, dc2 = fed["dc1"], fed["dc2"]
+        await problems(dc2)
+        for entry in (GATEWAY, ROUTE):
+            await dc1.put("/v1/config", entry)
+        await dc2.put("/v1/catalog/register", {"Node": "n", "Address": "10.0.0.1", "Service": {"Service": "edge"}})
+        rules = 'service_prefix "" {policy="read" intentions="read"} node_prefix "" {policy="read"} operator="read"'
+        await dc1.put("/v1/acl/policy", {"Name": "dc1-only", "Rules": rules, "Datacenters": ["dc1"]})
+        for is_local in (False, True):
+            token = await dc1.put("/v1/acl/token", {"Local": is_local, "Policies": [{"Name": "dc1-only"}]})
+            status = await dc1.get("/v1/mesh/status", token=token["SecretID"])
+            assert (status["Troubles"], status["Healthy"]) == ([], False)
+            assert status["Unverified"] == "dc2 could not be checked for what is not registered here: edge and shop"
+        status = await dc1.get("/v1/mesh/status")
+        assert (status["Unverified"], status["Healthy"]) == ("", True)

@@ -103,7 +103,7 @@ async def _status(ctx: Context, request: web.Request, no_quorum: str) -> web.Str
         Report(find_problems(mesh)) if unverified else diagnose(await collect_evidence(ctx, mesh, probe=wants_fresh))
     )
     datacenters, unverified_links = await _datacenters(ctx, no_quorum)
-    unverified = unverified or unverified_links
+    unverified = unverified or report.unverified or unverified_links
     if datacenters is not None:
         problems = [with_shared_scope(problem, datacenters.sharing()) for problem in report.problems]
         report = replace(report, problems=worst_first([*problems, *datacenters.problems()]))
