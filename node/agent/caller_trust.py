@@ -20,8 +20,8 @@ from raftstate.model.sidecar import CallerTrust
 class CallerTrustFeed:
     """Tracks the trusted callers of one sidecar or gateway."""
 
-    def __init__(self, service: str, datacenter: str, view_set: ViewSet) -> None:
-        self._service = service.lower()
+    def __init__(self, service: str, datacenter: str, view_set: ViewSet, *, is_ingress: bool) -> None:
+        self._service, self._is_ingress = service.lower(), is_ingress
         self._view = view_set.acquire("gateway.trust", {"datacenter": datacenter})
         self._rows: Mapping[str, TrustRow] = {}
         self._external: Sequence[ExternalService] = ()
@@ -41,9 +41,8 @@ class CallerTrustFeed:
         if EVERY_SERVICE in rows and (rows is not self._rows or external is not self._external):
             self._rows, self._external = rows, external
             names = sorted(rows.keys() & map(str.lower, map(attrgetter("name"), external)))
-            self._trust = replace(
-                _caller_trust(self._service, rows), external={name: _caller_trust(name, rows) for name in names}
-            )
+            own = (_ingress_trust if self._is_ingress else _caller_trust)(self._service, rows)
+            self._trust = replace(own, external={name: _caller_trust(name, rows) for name in names})
         return self._trust
 
 
@@ -54,3 +53,15 @@ def _caller_trust(service: str, rows: Mapping[str, TrustRow]) -> CallerTrust:
     return CallerTrust(
         tuple(gateway for gateway in gateways if gateway.name not in row.tcp_gateways), row.claim_headers
     )
+
+
+def _ingress_trust(gateway: str, rows: Mapping[str, TrustRow]) -> CallerTrust:
+    """Add the claim headers that sidecars accept from this gateway.
+
+    It must strip them even if it lacks their providers or routes, as after a start from an incomplete cache.
+    """
+    trust = _caller_trust(gateway, rows)
+    own = (
+        name for item in rows[EVERY_SERVICE].gateways if item.name.lower() == gateway for name in item.claim_headers
+    )
+    return replace(trust, claim_headers=tuple(dict.fromkeys((*trust.claim_headers, *own))))

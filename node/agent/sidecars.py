@@ -310,10 +310,11 @@ class SidecarFeed:
             self._rules = RequestRules(self._view_set)
             self._intentions = self._view_set.acquire("intentions.match", self._match_params("destination"))
             self._revocations = self._view_set.acquire("connect.revocations")
-            self._trust = CallerTrustFeed(service, self._options.datacenter, self._view_set)
+            is_ingress = bool(self._gateway) and self._gateway != KIND_TERMINATING_GATEWAY
+            self._trust = CallerTrustFeed(service, self._options.datacenter, self._view_set, is_ingress=is_ingress)
             if self._gateway == KIND_TERMINATING_GATEWAY:
                 self._external = ExternalServices(service, self._view_set)
-            elif self._gateway:
+            elif is_ingress:
                 address = str(settings_of(self._proxy.config).get("bind_address") or "")
                 certificates = self._certificates = GatewayCertificates(
                     service,

@@ -401,7 +401,7 @@ class CallerTrust(Wire, frozen=True, omit_defaults=True):
 
     gateways: tuple[TrustedGateway, ...] = ()
     claim_headers: tuple[str, ...] = ()
-    """The claim headers of the JWT providers that protect the service at gateways."""
+    """The claim headers of the JWT providers that protect the service at gateways; for a gateway, also its own."""
     external: dict[str, CallerTrust] = {}
     """For a terminating gateway: the external services that need settings of their own, by lower-case name."""
 

@@ -140,6 +140,23 @@ async def test_a_sidecar_follows_changes_and_distrusts_a_gateway_that_forwards_t
         await stream.until(lambda: stream.known.trust == CallerTrust((), USER))
 
 
+async def test_a_gateway_strips_the_headers_that_it_is_trusted_with_even_without_their_provider(
+    tmp_path: Path,
+) -> None:
+    """A gateway that starts from an incomplete cache may lack a provider, or the routes that name it."""
+    async with serving(tmp_path) as node, streaming(node, "api-gateway") as stream:
+        await stream.write(
+            *(entry(*key, **body) for key, body in BASE.items() if key[0] != "api-gateway"),
+            entry("api-gateway", "edge", Listeners=[WEB]),
+            entry("http-route", "shop", **route("shop", "login", "edge")),
+        )
+        trusted = (TrustedGateway("edge", USER),)
+        await stream.until(lambda: (stream.known.trust or CallerTrust()).gateways == trusted)
+        gateway = Configuration()
+        gateway.apply(SidecarUpdate(1, trust=stream.known.trust))
+        assert gateway.claim_headers == {b"x-user"}
+
+
 async def test_a_terminating_gateway_gets_the_trust_of_its_services(tmp_path: Path) -> None:
     async with serving(tmp_path) as node, streaming(node, "terminating-gateway") as stream:
         await stream.write(
