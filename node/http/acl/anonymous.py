@@ -35,7 +35,8 @@ _RESOURCES = {
 def mask_filtering(request: web.Request, response: web.StreamResponse, token: Authorizer) -> None:
     """Replace ``X-Consul-Results-Filtered-By-ACLs``, which depends on hidden data, with `RESTRICTED_HEADER`."""
     response.headers.popall(FILTERED_HEADER, None)
-    if request.method == "GET" and (restriction := _restriction(request, token)):
+    is_read = request.method == "GET" or request.path == "/v1/mesh/simulate"
+    if is_read and (restriction := _restriction(request, token)):
         response.headers[RESTRICTED_HEADER] = restriction
 
 

@@ -65,6 +65,14 @@ export const get = async (url, { signal, quiet } = {}) => read(await request("GE
 export const send = async (method, url, body, { signal } = {}) =>
   read(await request(method, url, { signal, body }));
 
+/** Like `send`, but return `{ data, isFiltered }`: the response, and whether ACLs may have removed results from it. */
+export async function sendFiltered(method, url, body) {
+  const response = await request(method, url, { body });
+  return { data: await read(response), isFiltered: isFiltered(response) };
+}
+
+const isFiltered = ({ headers }) => headers.get("X-Consul-Results-Filtered-By-ACLs") === "true" || headers.has("X-Lictor-Results-Restricted");
+
 /** Read a stream of JSON lines until it ends, and call `onItems` with each batch, which may be empty. Throws ApiError. */
 export async function stream(url, onItems, signal) {
   const reader = (await request("GET", url, { signal })).body.pipeThrough(new TextDecoderStream()).getReader();
@@ -152,8 +160,7 @@ async function fetchWithToken(method, url, { signal, body, quiet, missing }) {
 
 function recordAclHeaders(response) {
   const on = access.on || response.headers.has("X-Consul-Default-ACL-Policy");
-  const filtered = response.headers.get("X-Consul-Results-Filtered-By-ACLs") === "true";
-  const cut = access.cut || filtered || response.headers.has("X-Lictor-Results-Restricted");
+  const cut = access.cut || isFiltered(response);
   if (on !== access.on || cut !== access.cut) {
     Object.assign(access, { on, cut });
     events.dispatchEvent(new Event("access"));

@@ -537,3 +537,16 @@ def test_a_service_is_shown_with_its_calls_and_problems(capsys: pytest.CaptureFi
         assert [line.split()[0] for line in lines if "%" in line[2:] or "measured" in line] == ["-", "web", "log"]
         assert next(line for line in lines if line.startswith("log")).split()[2:4] == ["not", "measured"]
         assert run(fake, "services", "show", "nobody") == 1
+
+
+@pytest.mark.parametrize("headers", [FILTERED, {"X-Lictor-Results-Restricted": "all"}, {}])
+@pytest.mark.parametrize("flags", [(), ("-json",)])
+def test_simulate_warns_if_acls_hide_calls(
+    capsys: pytest.CaptureFixture[str], headers: dict[str, str], flags: tuple[str, ...]
+) -> None:
+    paths = {"/v1/mesh/traffic": {}, "/v1/connect/intentions": [], "/v1/mesh/simulate": []}
+    with agent(lambda n, path: answers(paths, headers if "simulate" in path else {})(n, path)) as fake:
+        assert run(fake, "intentions", "simulate", "-default", "deny", *flags) == 0
+    out, err = capsys.readouterr()
+    assert ("the result may be incomplete" in err) == bool(headers)
+    assert ("No observed call" in out) == (not headers and not flags)

@@ -1,5 +1,5 @@
 // Previews the effect of a change of intentions on live calls. The node evaluates it as the sidecars would.
-import { send } from "../api.js";
+import { sendFiltered } from "../api.js";
 import { fill, h } from "../dom.js";
 import { plural, rate } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
@@ -38,9 +38,9 @@ export function preview(state) {
   let latestBody = "";
   let timer = 0;
   const simulate = async (body) => {
-    let effects;
+    let effects, isFiltered;
     try {
-      effects = await send("PUT", "/v1/mesh/simulate", body);
+      ({ data: effects, isFiltered } = await sendFiltered("PUT", "/v1/mesh/simulate", body));
     } catch (error) {
       if (body === latestBody) showHint(`Cannot preview the effect on live calls: ${error.message}`);
       return;
@@ -48,8 +48,8 @@ export function preview(state) {
     if (body !== latestBody) return;
     const content = GROUPS.map(([name, ...style]) => [effects.filter((one) => one.Effect === name && !one.Unchecked), style]).filter(([found]) => found.length);
     const unchecked = effects.filter((one) => one.Unchecked).map((one) => h("div", { class: "effect bad" }, h("h3", {}, icon("warning"), `Calls in ${one.Datacenter} may be affected`), h("p", {}, one.Reason)));
-    if (!effects.length) return showHint(icon("check"), " No observed call would be blocked or newly allowed.");
-    fill(element, content.map(([found, style]) => group(...style, found, state.traffic)), unchecked);
+    if (!effects.length && !isFiltered) return showHint(icon("check"), " No observed call would be blocked or newly allowed.");
+    fill(element, content.map(([found, style]) => group(...style, found, state.traffic)), unchecked, isFiltered && incomplete());
   };
   return {
     element,
@@ -62,6 +62,9 @@ export function preview(state) {
     },
   };
 }
+
+const incomplete = () =>
+  h("div", { class: "effect bad" }, h("h3", {}, icon("warning"), "This preview may be incomplete"), h("p", {}, "Calls from or to services that your token cannot read are omitted, and this change may block them."));
 
 const group = (tone, iconName, title, effects, traffic) =>
   h(

@@ -1,0 +1,60 @@
+"""Narrow, local and missing tokens in a federation whose dc2 replicates from dc1, where web calls shop."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+
+import pytest
+import pytest_asyncio
+from playwright.async_api import Locator, Page, expect
+
+from tests.e2e.test_shared_objects import DENY, PRIMARY_IS_DC1, problems, record_calls
+from tests.support.federation import Federation, federation
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+RULES = 'service "shop" { policy = "write" intentions = "write" } node_prefix "" { policy = "read" }'
+NARROW = {"Policies": [{"Name": "shop"}]}
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def fed(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Federation]:
+    settings = dict.fromkeys(("dc1", "dc2"), PRIMARY_IS_DC1)
+    async with federation(tmp_path_factory.mktemp("tokens"), acl=True, settings=settings) as made:
+        dc1 = made["dc1"]
+        await asyncio.gather(problems(made["dc2"]), record_calls(made, "dc1"))
+        await dc1.put("/v1/acl/policy?dc=dc2", {"Name": "shop", "Rules": RULES})
+        await dc1.put(
+            "/v1/batch?dc=dc2", [{"Intention": {"SourceName": "*", "DestinationName": "shop", "Action": "allow"}}]
+        )
+        await dc1.put("/v1/catalog/register", {"Node": "n1", "Address": "192.0.2.1", "Service": {"Service": "shop"}})
+        yield made
+
+
+async def sign_in(page: Page, fed: Federation, datacenter: str, token: dict[str, object]) -> str:
+    """Give the page a new token, and return the URL of the datacenter's UI."""
+    secret = (await fed["dc1"].put("/v1/acl/token?dc=dc2", token))["SecretID"]
+    await page.add_init_script(f"sessionStorage.setItem('lictor-token', '{secret}')")
+    return f"http://{fed[datacenter].config.node('server-1').http_endpoint}/ui"
+
+
+async def draft_denial(page: Page) -> Locator:
+    await page.get_by_role("button", name="New intention").first.click()
+    dialog = page.get_by_role("dialog")
+    await dialog.get_by_label("From", exact=True).fill("web")
+    await dialog.get_by_label("To", exact=True).fill("shop")
+    await dialog.get_by_role("radio", name="Denied").check()
+    return dialog
+
+
+async def test_the_preview_warns_if_acls_hide_calls(fed: Federation, page: Page) -> None:
+    await page.goto(f"{await sign_in(page, fed, 'dc1', NARROW)}/intentions")
+    dialog = await draft_denial(page)
+    await expect(dialog).to_contain_text("This preview may be incomplete")
+    await expect(dialog).not_to_contain_text("No observed call")
+
+
+async def test_an_anonymous_simulation_is_marked_as_restricted(fed: Federation) -> None:
+    response = await fed["dc1"].request("PUT", "/v1/mesh/simulate", DENY, token="")
+    assert response.headers.get("X-Lictor-Results-Restricted") == "all"
+    assert "X-Consul-Results-Filtered-By-ACLs" not in response.headers
