@@ -58,3 +58,15 @@ async def test_an_anonymous_simulation_is_marked_as_restricted(fed: Federation) 
     response = await fed["dc1"].request("PUT", "/v1/mesh/simulate", DENY, token="")
     assert response.headers.get("X-Lictor-Results-Restricted") == "all"
     assert "X-Consul-Results-Filtered-By-ACLs" not in response.headers
+
+
+@pytest.mark.parametrize(("datacenter", "query"), [("dc2", ""), ("dc1", "?dc=dc2")])
+async def test_a_local_token_is_told_why_it_cannot_save(
+    fed: Federation, page: Page, datacenter: str, query: str
+) -> None:
+    local = {"Local": True, "Policies": [{"Name": "global-management"}]}
+    await page.goto(f"{await sign_in(page, fed, datacenter, local)}/intentions{query}")
+    dialog = await draft_denial(page)
+    await dialog.locator("button[type=submit]").click()
+    await expect(dialog.last).to_contain_text("dc1 stores this object, so writing it requires a global token")
+    assert await page.evaluate("sessionStorage.getItem('lictor-token')")

@@ -146,7 +146,8 @@ async function fetchWithToken(method, url, { signal, body, quiet, missing }) {
     const text = (await response.text()).trim() || response.statusText || `Status ${response.status}`;
     if (response.status === 403 && !quiet) {
       if (secret !== token.get()) continue; // the token has changed since
-      const isRevoked = secret && text.includes("ACL not found");
+      // A valid local token is unknown to the primary datacenter, which rejects its writes to shared objects.
+      const isRevoked = secret && text.includes("ACL not found") && !text.includes("requires a global token");
       if (isRevoked && !selected) token.set(""); // a token that another datacenter rejects may be valid in this one
       if (isRevoked || (!secret && /permission|token|acl/i.test(text))) {
         const rejection = selected ? `Your token is not valid in datacenter ${selected}. Use a global token, or one of that datacenter.` : "Your token has expired or was deleted.";
