@@ -70,3 +70,15 @@ async def test_a_local_token_is_told_why_it_cannot_save(
     await dialog.locator("button[type=submit]").click()
     await expect(dialog.last).to_contain_text("dc1 stores this object, so writing it requires a global token")
     assert await page.evaluate("sessionStorage.getItem('lictor-token')")
+
+
+async def test_a_narrow_token_sees_the_catalog_of_another_datacenter(fed: Federation, page: Page) -> None:
+    ui = await sign_in(page, fed, "dc2", NARROW)
+    for path, text in (("services", "shop"), ("services/shop", "unknown"), ("nodes/n1", "unknown")):
+        async with page.expect_response(lambda response: response.url.endswith(("kinds?dc=dc1", "external?dc=dc1"))):
+            await page.goto(f"{ui}/{path}?dc=dc1")
+        await expect(page.get_by_role("table").first).to_contain_text(text)
+        await expect(page.get_by_role("table").first).to_contain_text("shop")
+        if path == "services/shop":
+            await expect(page.get_by_text("Live traffic of another datacenter requires")).to_have_count(2)
+        await expect(page.locator(".state.bad")).to_have_count(0)

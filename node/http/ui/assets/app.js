@@ -13,6 +13,7 @@
 //
 // `page.root` is an empty container, `page.params` are the path's parameters, `page.signal` is aborted when the user leaves.
 // `page.unsaved` may be set to a function that reports unsaved changes, so that leaving needs confirmation.
+// `page.follow` with the option `onRemoteDenied` calls it, instead of failing the page, on a 403 from another datacenter.
 // An error that `show` throws is shown in place of the content. `go("/ui/keys")` navigates; so do ordinary links.
 // Styles: use the classes of style.css; colours are its custom properties, so both colour schemes work.
 import { access, events, follow, get, setQuorumLost, onTokenNeeded, quorum, token } from "./api.js";
@@ -104,7 +105,9 @@ async function open() {
       try {
         await follow(url, first, options?.signal ?? signal, options);
       } catch (error) {
-        fail(error);
+        // Another datacenter serves traffic and other derived data only to tokens that can read its whole catalog.
+        if (selected && error.status === 403 && options?.onRemoteDenied) options.onRemoteDenied();
+        else fail(error);
       }
     },
   };

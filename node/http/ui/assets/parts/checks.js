@@ -28,9 +28,9 @@ export const checkList = (checks) =>
 export const metadata = (meta) =>
   Object.entries(meta ?? {}).filter(([, value]) => value !== "").map(([name, value]) => [h("dt", { dir: "auto" }, name), h("dd", { dir: "auto" }, value)]);
 
-/** Return a sidecar's state as badges; `sidecar` is a row of `/v1/mesh/traffic`, undefined where there is none. */
+/** Return a sidecar's state as badges; `sidecar` is a row of `/v1/mesh/traffic`, undefined where there is none, null if unknown. */
 export function sidecarBadge(sidecar) {
-  if (!sidecar) return h("span", { class: "faint" }, "none");
+  if (!sidecar) return h("span", { class: "faint" }, sidecar === null ? "unknown" : "none");
   const state = sidecar.Trouble ? badge("Error", "bad") : sidecar.Connected === false ? badge("Not connected", "warn") : sidecar.Ready ? badge("Ready", "good") : badge("Not ready", "warn");
   return [state, sidecar.Intentions === "audit" && [" ", badge("Audit mode", "warn")]];
 }

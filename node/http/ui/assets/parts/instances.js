@@ -14,11 +14,13 @@ const healthBadge = (row) => (worst(row.Checks) === "passing" && row.sidecar?.Co
 
 /**
  * Return `{ element, follow }`. `follow(onChange)` keeps the table current, and calls `onChange` with the instances
- * and the mesh traffic, each null until it has loaded. `gateway`: the instances are their own proxies.
+ * and the mesh traffic, each null until it has loaded, and whether the token may not read the traffic.
+ * `gateway`: the instances are their own proxies.
  */
 export function instanceTable(page, service, { empty, gateway = false }) {
   let rows = null;
   let traffic = null;
+  let isDenied = false;
   let opened = null;
   const key = (row) => `${row.Node.Node} ${row.Service.ID}`;
   const instances = table({
@@ -47,12 +49,12 @@ export function instanceTable(page, service, { empty, gateway = false }) {
   }
 
   function draw(onChange) {
-    if (!rows) return onChange(null, traffic);
-    const all = rows.map((row) => ({ ...row, sidecar: traffic?.Sidecars.find((one) => one.Node === row.Node.Node && one.Instance === row.Service.ID) }));
+    if (!rows) return onChange(null, traffic, isDenied);
+    const all = rows.map((row) => ({ ...row, sidecar: isDenied ? null : traffic?.Sidecars.find((one) => one.Node === row.Node.Node && one.Instance === row.Service.ID) }));
     instances.update(all);
     const current = opened && all.find((row) => key(row) === opened.key);
     if (current) fill(opened.content, instanceDetails(current, current.sidecar));
-    onChange(all, traffic);
+    onChange(all, traffic, isDenied);
   }
 
   return {
@@ -60,7 +62,7 @@ export function instanceTable(page, service, { empty, gateway = false }) {
     follow: (onChange) =>
       Promise.all([
         page.follow(path`/v1/health/service/${service}`, (data) => ((rows = data), draw(onChange))),
-        page.follow("/v1/mesh/traffic", (data) => ((traffic = data), draw(onChange))),
+        page.follow("/v1/mesh/traffic", (data) => ((traffic = data), draw(onChange)), gateway ? {} : { onRemoteDenied: () => ((traffic = null), (isDenied = true), draw(onChange)) }),
       ]),
   };
 }

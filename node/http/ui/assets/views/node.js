@@ -50,7 +50,7 @@ export async function show(page) {
       services.Services.filter((row) => row.Kind !== "connect-proxy").map((row) => ({
         ...row,
         status: worst([...nodeChecks, ...checks.filter((check) => check.ServiceID === row.ID || proxyOf(row.ID)?.ID === check.ServiceID)]),
-        sidecar: sidecars.find((one) => one.Node === node && one.Instance === row.ID),
+        sidecar: sidecars && sidecars.find((one) => one.Node === node && one.Instance === row.ID),
       })),
     );
   }
@@ -67,8 +67,8 @@ export async function show(page) {
     page.follow("/v1/mesh/traffic", (data) => {
       sidecars = data.Sidecars;
       draw();
-    }),
-    page.follow("/v1/mesh/external", (nodes) => showCheckers(externalChecks, nodes.find((one) => one.Node === node)), { block: false, everyS: 10 }),
+    }, { onRemoteDenied: () => ((sidecars = null), draw()) }),
+    page.follow("/v1/mesh/external", (nodes) => showCheckers(externalChecks, nodes.find((one) => one.Node === node)), { block: false, everyS: 10, onRemoteDenied: () => showCheckers(externalChecks) }),
   ]);
 }
 

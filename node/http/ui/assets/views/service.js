@@ -15,10 +15,13 @@ import { onStatus } from "../status.js";
 import { historyCharts } from "../traffic/history.js";
 import { liveTap } from "../traffic/tap.js";
 
+const TRAFFIC_DENIED = "Live traffic of another datacenter requires read access to all services and nodes.";
+
 export async function show(page) {
   const { service } = page.params;
   let rows = null;
   let traffic = null;
+  let isTrafficDenied = false;
   let kinds = new Map();
   let callsFail = false;
 
@@ -61,7 +64,7 @@ export async function show(page) {
       fill(
         element,
         h("h2", {}, title),
-        pairs.length ? h("ul", { class: "sides" }, pairs.map((pair) => callRow(pair, pair[name], kinds.get(pair[name])))) : h("p", { class: "faint" }, traffic ? emptyText : "Loading…"),
+        pairs.length ? h("ul", { class: "sides" }, pairs.map((pair) => callRow(pair, pair[name], kinds.get(pair[name])))) : h("p", { class: "faint" }, traffic ? emptyText : isTrafficDenied ? TRAFFIC_DENIED : "Loading…"),
       );
     const all = traffic?.Pairs ?? [];
     const inbound = all.filter((pair) => pair.Destination === service);
@@ -78,11 +81,11 @@ export async function show(page) {
     if (rows) drawHealth(kinds.get(service));
   }, page.signal);
   await Promise.all([
-    instances.follow((...latest) => (([rows, traffic] = latest), draw())),
+    instances.follow((...latest) => (([rows, traffic, isTrafficDenied] = latest), draw())),
     followKinds(page, (latest) => ((kinds = latest), draw())),
     charts.follow(),
     page.follow(path`/v1/connect/intentions/match?by=destination&name=${service}`, (data) => fill(rules, intentions(service, data[service] ?? []))),
-    page.follow(path`/v1/mesh/outside/${service}`, (paths) => showIngress(ingress, paths), { block: false, everyS: 30 }),
+    page.follow(path`/v1/mesh/outside/${service}`, (paths) => showIngress(ingress, paths), { block: false, everyS: 30, onRemoteDenied: () => showIngress(ingress, []) }),
     page.follow(path`/v1/discovery-chain/${service}`, ({ Chain }) => fill(chain, routes(Chain)), { block: false, everyS: 15 }),
   ]);
 }
