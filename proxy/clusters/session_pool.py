@@ -185,6 +185,7 @@ class SessionPool:
                 return session
             if peer.no_mux_until > loop.time():
                 return await self._dial(key, timeout_s, offer_mux=False, http2=http2)
+            material = self._material
             if peer.dialing is None:
                 task = peer.dialing = self._tasks.spawn(self._try_dial(key, timeout_s, http2=http2))
                 task.add_done_callback(lambda _: setattr(peer, "dialing", None))
@@ -207,9 +208,9 @@ class SessionPool:
                 finally:
                     del result, task  # break the reference cycle through the traceback
             if isinstance(result, MuxSession):
-                if result.closed:
+                if result.closed and material is self._material:
                     # In TLS 1.3 the server rejects a client's certificate after the handshake. Redialing would loop
-                    # forever.
+                    # forever. If our certificate or roots changed meanwhile, we closed the session ourselves.
                     text = f"{key.address}:{key.port} closed the session immediately"
                     raise ConnectFailed("lost", text)
                 if result.core.can_open:

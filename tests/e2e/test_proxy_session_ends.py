@@ -53,6 +53,27 @@ async def test_a_session_established_during_leaf_renewal_is_not_kept(
 
 
 @with_mesh
+async def test_a_call_dials_again_if_a_leaf_renewal_closes_its_new_session(
+    mesh: Mesh, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """On a busy host, the session can be retired and closed before the waiting call runs again."""
+    client, _, _ = await mesh.pair()
+    sessions, config = client.sidecar.context.pool, client.sidecar.config
+    dial = sessions._try_dial
+
+    async def dial_then_renew(*arguments: Any, **options: Any) -> Any:
+        monkeypatch.undo()
+        session = await dial(*arguments, **options)
+        material = build_material(mesh.ca.leaf("web", "web-1"), (mesh.ca.root_pem,))
+        sessions.configure_tls(material, mesh.ca.trust_domain, config.revoked)
+        await until(lambda: session.closed)
+        return session
+
+    monkeypatch.setattr(sessions, "_try_dial", dial_then_renew)
+    assert await client.ask() == b"hi\n"
+
+
+@with_mesh
 async def test_a_session_established_while_its_instance_is_deregistered_is_discarded(
     mesh: Mesh, monkeypatch: pytest.MonkeyPatch
 ) -> None:
