@@ -51,6 +51,15 @@ _DELIBERATE = (local_reply.FAULT, local_reply.RATE_LIMITED)
 _REJECTIONS = (APP_CLIENT_ERROR, APP_REGRESSION)
 _JWT_REASONS = (local_reply.JWT_MISSING.code, local_reply.JWT_REJECTED.code)
 _TIMEOUTS = (local_reply.UPSTREAM_TIMEOUT.code, local_reply.IDLE_TIMEOUT.code)
+_OVERLOADED = "find the clients that hold the connections, or run more instances of the gateway"
+_DROP_REMEDIES = {
+    "proxy-protocol": "enable the PROXY protocol at the load balancer, or review the listener's ProxyProtocol and"
+    " TrustedProxies",
+    "unknown-sni": "check that clients send an SNI that matches the Hostname of a listener on this port",
+    "too-many-connections": _OVERLOADED,
+    "too-many-handshakes": _OVERLOADED,
+}
+"""Remedies for connections that a gateway closes before any TLS handshake, by reason code."""
 
 
 @dataclass(frozen=True)
@@ -214,6 +223,8 @@ def _where(streak: FailureStreak) -> str:
     if streak.direction != INGRESS:
         return f"{share} of the calls from {streak.source} to {streak.destination or streak.listener}"
     calls = "TLS handshakes" if streak.origin == HANDSHAKE else "calls"
+    if streak.origin == HANDSHAKE and streak.reason in _DROP_REMEDIES:
+        calls = "connections"
     routing = f", routed to {streak.destination}," if streak.destination else ""
     return f"{share} of the {calls} at listener {streak.listener} of the gateway {streak.source}{routing}"
 
@@ -261,7 +272,7 @@ def _explanation(streak: FailureStreak, entries: Entries, uses_envoy: bool) -> t
         return "protocol", f"are not valid HTTP{suffix}", remedy
     if streak.origin in (HANDSHAKE, local_reply.MALFORMED):
         remedy = "check that the listener's Protocol, TLS settings and certificates are what its clients expect"
-        return "protocol", "fail", remedy
+        return "protocol", "fail", _DROP_REMEDIES.get(streak.reason, remedy)
     if streak.destination:
         return "failures", "fail", f"lictor why {shlex.quote(streak.source)} {shlex.quote(streak.destination)}"
     return "failures", "fail", f"check the log of {streak.source}"

@@ -199,6 +199,7 @@ class IngressListener:
 
     def record_rejection(self, reason: str, detail: str = "") -> None:
         """Count and log a connection that the listener rejected or closed."""
+        self.upstream.router.telemetry.connection_dropped(reason, detail)
         self._metrics.count("lictor_refused_total", direction="outbound", reason=reason)
         self._log.warning(f"listener {self.upstream.name} is closing connections: {detail or reason}")
 

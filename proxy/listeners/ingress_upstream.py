@@ -150,6 +150,10 @@ class IngressUpstream(Upstream):
         received = sum(call.app.received for call in calls if isinstance(call, TcpCall))
         return self.router.telemetry.stats.bytes_in + received
 
+    def calls_total(self) -> int:
+        """Return the number of connections and requests served so far."""
+        return self.router.telemetry.stats.total + self.http_counters.latency_count
+
     def track_new_connections(self, enabled: bool) -> None:
         """Start or stop tracking new connections for :meth:`has_new_client`."""
         if not enabled:

@@ -60,6 +60,9 @@ class IngressGatewayRole(Role):
                 self.listeners[spec.name] = existing if existing is not None else self._new_listener(spec.name)
                 self.listeners[spec.name].update(spec)
             members = [(spec, self.listeners[spec.name]) for spec in specs]
+            totals = [listener.upstream.calls_total for _, listener in members]
+            for _, listener in members:
+                listener.upstream.router.telemetry.set_port_totals(totals)
             if (port := ports_before.pop(port_number, None)) is None:
                 port = IngressPort(context.poller, members)
             else:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 
 from proxy.logs.limited_log import LimitedLog
 from proxy.message.local_reply import ADDRESS_DENIED, LocalReply
@@ -21,6 +21,8 @@ log = logging.getLogger("lictor.proxy.outbound")
 
 ABANDONED_MIN_S = 0.5
 """A connection closed sooner does not count as abandoned: some clients half-close right after sending a request."""
+_ALREADY_COUNTED = ("slow-client", "client-holds-memory")
+"""Reasons for closing a connection that the listener had begun to serve."""
 
 
 class UpstreamTelemetry:
@@ -32,6 +34,9 @@ class UpstreamTelemetry:
         self.refusals = LocalRejections()
         self._connection_failures, self._handshake_failures = FailureLog(), FailureLog()
         self._abandoned, self._denied = FailureLog(), FailureLog()
+        self._dropped = FailureLog()
+        self._port_totals: Sequence[Callable[[], int]] = ()
+        self._port_offset = 0
         self.changes: ListenerChanges | None = None
         """Set at a gateway's listener."""
         self.responded_count = 0
@@ -86,10 +91,26 @@ class UpstreamTelemetry:
 
     def handshake_failed(self, cause: str, text: str) -> None:
         """Record a failed TLS handshake with an ingress client."""
-        if cause not in ("closed", "timeout"):  # typical of a load balancer's TCP health check
+        if cause == "timeout":
+            self.connection_dropped(cause, text)
+        elif cause != "closed":  # typical of a load balancer's TCP health check
             self._handshake_failures.add(
                 cause, observations.HANDSHAKE, text, self._handshake_count() + 1, time.time()
             )
+
+    def connection_dropped(self, reason: str, detail: str) -> None:
+        """Record an ingress connection that the gateway closed before serving it."""
+        if reason not in _ALREADY_COUNTED:
+            text = detail or "the gateway closed the connection"
+            self._dropped.add(reason, observations.HANDSHAKE, text, self._port_count() + 1, time.time())
+
+    def set_port_totals(self, totals: Sequence[Callable[[], int]]) -> None:
+        """Set the call counters of all listeners on this port. Dropped connections are compared with their sum."""
+        self._port_offset += sum(total() for total in self._port_totals) - sum(total() for total in totals)
+        self._port_totals = totals
+
+    def _port_count(self) -> int:
+        return self._port_offset + sum(total() for total in self._port_totals) + self._dropped.by_reason.total()
 
     @property
     def failed_connections(self) -> int:
@@ -108,6 +129,7 @@ class UpstreamTelemetry:
             (observations.INGRESS, source, "") if is_listener(service) else (observations.OUTBOUND, source, service)
         )
         yield from self._handshake_failures.streaks(self._handshake_count(), now, *labels, self._name)
+        yield from self._dropped.streaks(self._port_count(), now, *labels, self._name)
         yield from self._connection_failures.streaks(self.stats.total, now, *labels, self._name)
         yield from self._abandoned.streaks(self._finished_count(), now, *labels, self._name)
         yield from self._denied.streaks(self.stats.total, now, *labels, self._name)

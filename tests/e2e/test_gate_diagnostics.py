@@ -60,10 +60,15 @@ async def test_a_listener_that_starts_to_reject_its_clients_is_named(mesh: Small
 
 
 @pytest.mark.parametrize(
-    ("change", "reason"), [(ELSEWHERE, "address-denied"), ({"ProxyProtocol": {"Send": "v1"}}, "abandoned")]
+    ("change", "reason", "named"),
+    [
+        (ELSEWHERE, "address-denied", "since api-gateway edge changed"),
+        ({"ProxyProtocol": {"Send": "v1"}}, "abandoned", "since api-gateway edge changed"),
+        ({"ProxyProtocol": {"Accept": True}, "TrustedProxies": ["127.0.0.1"]}, "proxy-protocol", "at listener db"),
+    ],
 )
 async def test_a_tcp_listener_whose_change_breaks_its_clients_is_named(
-    mesh: SmallMesh, change: dict[str, Any], reason: str
+    mesh: SmallMesh, change: dict[str, Any], reason: str, named: str
 ) -> None:
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with suppress(OSError):
@@ -97,7 +102,9 @@ async def test_a_tcp_listener_whose_change_breaks_its_clients_is_named(
         )
         await poll(ping)
         await mesh.listen({"Name": "db", "Protocol": "tcp"} | change)
-        await poll(problems, lambda text: "since api-gateway edge changed" in text and reason in text)
-        code, output = await mesh.lictor("why", "db")
-        assert (code != 0, "since api-gateway edge changed" in output) == (True, True)
+        await poll(problems, lambda text: named in text and reason in text)
+        assert (await mesh.lictor("status", "-check"))[0] != 0
+        if reason != "proxy-protocol":  # a dropped connection has no destination service
+            code, output = await mesh.lictor("why", "db")
+            assert (code != 0, named in output) == (True, True)
         await mesh.stop("db")
