@@ -56,6 +56,17 @@ async def test_allow_neither_replaces_nor_overrides_permissions(empty: Node, pag
     assert await empty.get("/v1/connect/intentions") == before
 
 
+async def test_allow_respects_permissions_that_were_added_while_it_asked(empty: Node, page: Page) -> None:
+    await empty.put(EXACT + "web", {"Action": "deny"})
+    await press_allow(empty, page)
+    confirm = page.get_by_role("dialog").get_by_role("button", name="Allow")
+    await expect(confirm).to_be_visible()
+    await empty.put(EXACT + "*", {"Permissions": PERMISSIONS})
+    await confirm.click()
+    await expect(page.get_by_role("dialog")).to_contain_text("deny /admin")
+    assert (await empty.get(EXACT + "web"))["Action"] == "deny"
+
+
 async def test_allow_keeps_the_jwt_that_other_callers_need(empty: Node, page: Page) -> None:
     await empty.put(EXACT + "web", {"Action": "deny", "Description": "not yet"})
     await empty.put(EXACT + "*", {"Action": "allow", "JWT": {"Providers": [{"Name": "login"}]}})

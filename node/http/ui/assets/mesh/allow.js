@@ -41,7 +41,8 @@ export function allowButton({ Source, Destination, RefusedBy }) {
 
 /** Allow a pair by the intentions as they are now, since a sidecar's report may be stale. Return whether it is allowed. */
 async function allow(source, destination) {
-  const [rows] = Object.values(await get(path`/v1/connect/intentions/match?by=destination&name=${destination}`));
+  const read = async () => Object.values(await get(path`/v1/connect/intentions/match?by=destination&name=${destination}`))[0];
+  const rows = await read();
   const matching = decider(rows)(source, destination);
   if (matching && effect(matching) === "allow") return true;
   const exact = matching?.SourceName === source && matching.DestinationName === destination ? matching : null;
@@ -52,6 +53,8 @@ async function allow(source, destination) {
   const outcome = exact ? "It will be changed to allow them." : "A new one for exactly this pair will take precedence.";
   const text = matching ? `The intention ${pairOf(matching)} denies these calls. ${outcome}` : "An intention for this pair will be created.";
   if ((matching || globalScope()) && !(await confirm(question, text, "Allow", { scope: scopeNote(true) }))) return false;
+  // If the intentions changed while the dialog was open, decide again.
+  if (JSON.stringify(await read()) !== JSON.stringify(rows)) return allow(source, destination);
   const body = { SourceName: source, DestinationName: destination, Action: "allow", JWT: exact?.JWT ?? overridden?.JWT };
   // Both requests fail if the pair's intention was changed concurrently.
   if (exact) await send("PUT", "/v1/batch", [{ Index: exact.ModifyIndex, Intention: { ...body, ID: exact.ID, Description: exact.Description, Meta: exact.Meta } }]);
