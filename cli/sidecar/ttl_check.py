@@ -6,6 +6,7 @@ An app with a port has a TCP check. Without either check, nothing would detect t
 from __future__ import annotations
 
 import asyncio
+import contextlib
 
 from cli.client import Api, quote
 from cli.errors import CliError
@@ -34,13 +35,12 @@ def register_check(api: Api, instance: str, deregister_after: str = "") -> None:
 
 
 async def keep_passing(api: Api, instance: str) -> None:
-    """Refresh the TTL check periodically."""
+    """Refresh the TTL check periodically, starting now: registering an expired check again leaves it critical."""
     while True:
-        await asyncio.sleep(INTERVAL_S)
-        try:
+        # The configuration stream already reports an agent that is down, or an instance that was deregistered.
+        with contextlib.suppress(CliError):
             await asyncio.to_thread(api.put, f"/v1/agent/check/pass/{quote(_check_id(instance))}")
-        except CliError:
-            continue  # the agent is down or the instance was deregistered; the configuration stream reports both
+        await asyncio.sleep(INTERVAL_S)
 
 
 def _check_id(instance: str) -> str:
