@@ -182,7 +182,7 @@ def _with_hint(error: Rejected) -> CliError:
     if error.status == 409:
         text += ". Run the command again to compute a new plan"
     elif error.status == 413:
-        text += ". Apply the files one after another, or raise limits.command_bytes_max"
+        text += ". Apply the files one after another, without -prune, or raise limits.command_bytes_max"
     return Rejected(text, error.status)
 
 

@@ -16,6 +16,7 @@ from typing import Any
 from cli.commands.apply_rows import INTENTION, KEY, POLICY, ROLE, DesiredState, Row, batch_operation
 from cli.errors import UsageError
 from raftstate.chain import INTENTIONS
+from raftstate.chain.gateway_routes import ROUTES
 
 ADD, CHANGE, DELETE = "+", "~", "-"
 BATCH_BYTES_MAX, BATCH_ROWS_MAX = 256 * 1024, 1000
@@ -100,7 +101,7 @@ def _order(change: Change) -> tuple[bool, int, str, str]:
 def split_batches(changes: Sequence[Change]) -> list[list[Change]]:
     """Split changes into atomic batches; a single batch if they fit into one write.
 
-    Stopping after any batch never allows a call that both the old state and the files deny: deny rules are written
+    After any batch, intentions allow no call that both the old state and the files deny: deny rules are written
     before allow rules and deleted after them. Configuration entries refer to each other, so they stay together.
     """
     if len(changes) <= BATCH_ROWS_MAX and sum(map(_size, changes)) <= BATCH_BYTES_MAX:
@@ -131,7 +132,8 @@ def _safe_order(change: Change) -> tuple[int, tuple[bool, int, str, str]]:
         rank = (6 if denies else 5) if is_deletion else (2 if denies else 3)
     elif row.kind == INTENTIONS:  # its top-level JWT
         rank = 4 if row.fields else 1
-    elif is_deletion:
+    elif is_deletion and all(row.kind != route.name for route in ROUTES.values()):
+        # Routes are deleted together with the entry writes, so that none outlives its listener's access checks.
         rank = 7
     else:
         rank = {POLICY: 0, ROLE: 0, KEY: 4}.get(row.kind, 1)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import itertools
 import re
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -26,7 +27,9 @@ from cli.commands.apply_rows import (
     role_from_api,
 )
 from cli.errors import CliError, Rejected
+from cli.output import note
 from raftstate.chain import INTENTIONS, stored_kinds
+from raftstate.chain.key_material import sanitized, without_private_keys
 
 
 def current_rows(api: Api, desired: DesiredState, *, prune: bool) -> list[Row]:
@@ -146,7 +149,15 @@ def export_rows(api: Api, kinds: Collection[str]) -> list[Row]:
         except Rejected as error:
             if kinds or error.status != 401:
                 raise
-    return rows
+    return list(map(without_pasted_keys, rows))
+
+
+def without_pasted_keys(row: Row) -> Row:
+    """Remove the private keys that an agent before 0.4.0 returns in an entry or intention, and warn about them."""
+    if row.kind not in (INTENTION, *stored_kinds()) or without_private_keys(row.fields) == row.fields:
+        return row
+    note(f"Warning: {row.kind} {row.name!r} contains a private key, which is not exported. Replace that key")
+    return dataclasses.replace(row, fields=sanitized(row.kind, row.fields))
 
 
 EXPORTED: dict[str, Callable[[Api], Iterator[Row]]] = {

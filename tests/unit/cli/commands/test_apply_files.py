@@ -12,6 +12,7 @@ import pytest
 from cli.commands.apply_formats import read_documents, write_document
 from cli.commands.apply_plan import BATCH_ROWS_MAX, Change, batch_body, diff_lines, merge_states, plan, split_batches
 from cli.commands.apply_rows import DesiredState, Row, entry_from_api, parse_rows, to_document
+from cli.commands.apply_state import without_pasted_keys
 from cli.errors import UsageError
 from tests.support.fake_agent import agent
 
@@ -214,3 +215,20 @@ def test_many_changes_are_written_in_parts_that_never_allow_what_the_files_deny(
     order = [(one.sign, one.row.fields["Action"]) for part in parts for one in part if one.row.kind == "intention"]
     assert list(dict.fromkeys(order)) == [("+", "deny"), ("+", "allow"), ("-", "allow"), ("-", "deny")]
     assert max(len(part) for part in parts if part is not together) <= BATCH_ROWS_MAX
+
+
+def test_a_split_plan_deletes_routes_together_with_the_change_of_their_gateway() -> None:
+    """Otherwise a JWT requirement that moves from a listener to new routes would leave the old routes open."""
+    gateway = Row("api-gateway", "edge", {})
+    entries = [Change(gateway, gateway), Change(Row("http-route", "old", {}), None)]
+    adds = [Change(None, _intention(f"a{n} => b", "allow")) for n in range(BATCH_ROWS_MAX)]
+    assert split_batches([*entries, *adds])[0] == entries
+
+
+def test_an_export_omits_private_keys_that_an_older_agent_returns(capsys: pytest.CaptureFixture[str]) -> None:
+    key = "-----BEGIN PRIVATE KEY-----\nTWFkZVVwS2V5TWFkZVVwS2V5TWFkZVVwS2V5\n-----END PRIVATE KEY-----\n"
+    clean = Row("service-defaults", "api", {"Protocol": "http"})
+    assert without_pasted_keys(clean) is clean
+    for kind in ("service-defaults", "intention"):
+        assert "TWFkZVVw" not in str(without_pasted_keys(Row(kind, "web", {"Meta": {"note": key}})).fields)
+        assert f"{kind} 'web' contains a private key" in capsys.readouterr().err
