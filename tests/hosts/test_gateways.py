@@ -166,6 +166,7 @@ def test_external_clients_survive_the_loss_of_one_of_two_gateways(edge: Edge) ->
         (edge.outside.directory / "call.py").write_text(CALL)
         assert edge.type(f"{sys.executable} call.py {address}:8443").endswith("hello\n")
         talk = f"{sys.executable} -m websockets wss://{address}:8443/chat | tee chat"
+        (edge.outside.directory / "chat").write_text("")  # the loop below must not find an earlier reply
         chat = edge.type(
             f"(echo you there; timeout 20 sh -c 'until grep -q heard chat; do sleep 0.1; done') | {talk}"
         )
