@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -136,8 +137,9 @@ async def test_why_advises_no_route_to_a_service_that_a_gateway_only_mirrors_to_
 async def test_a_route_is_blocked_by_its_authentication_service(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def diagnose_calls(ctx: Any, source: Any, to: tuple[str, str], *_: Any, **__: Any) -> tuple[None, Reason]:
-        return None, Reason("denied", "login denies edge", "") if to[0] == "login" else Reason(NOTHING, "", "")
+    async def diagnose_calls(ctx: Any, source: Any, to: tuple[str, str], *_: Any, **__: Any) -> tuple[Any, Reason]:
+        facts = SimpleNamespace(gates=(), other_failure="")
+        return facts, Reason("denied", "login denies edge", "") if to[0] == "login" else Reason(NOTHING, "", "")
 
     monkeypatch.setattr(ingress, "diagnose_calls", diagnose_calls)
     shop = {"Services": [{"Name": "shop"}]}

@@ -124,7 +124,8 @@ async def test_a_listener_has_its_own_address_lists(protocol: str, denied: int) 
             assert "cannot enforce" in flat_plan(plan).error
         telemetry = edge.member.sidecar.upstreams.by_name["web"].router.telemetry
         assert not telemetry.refusals.report(), "a rejected client is not a failure of the service"
-        assert not list(telemetry.failures(FailureLog(), 0))
+        reasons = [streak.reason for streak in telemetry.failures(FailureLog(), 0)]
+        assert reasons == (["address-denied"] if protocol == "tcp" else [])
 
 
 @pytest.mark.parametrize("guard", [{"ClientAddresses": {"Deny": ["10.0.0.1"]}}, {"ForwardAuth": {"Service": "auth"}}])
