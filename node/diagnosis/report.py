@@ -31,7 +31,8 @@ from node.diagnosis.route_errors import route_errors
 from node.diagnosis.routing import Routing
 from node.diagnosis.services import services, upstreams
 from node.mesh.instance_status import Reason
-from node.mesh.problems import INFO, STOPPED, Problem, envoy_services, find_problems, join_names, worst_first
+from node.mesh.problems import INFO, STOPPED, Problem, envoy_services, join_names, worst_first
+from node.mesh.root_causes import find_problems
 from raftstate.model.observations import ABANDONED, FailureStreak
 
 NOTES_MAX = 20

@@ -12,7 +12,8 @@ from node.diagnosis.objects import SERVICE, UPSTREAM, WORKING, DeclaredObject, F
 from node.diagnosis.references import services_of, suggestion
 from node.mesh.instance_status import Reason, gateways_among
 from node.mesh.older import Entries
-from node.mesh.problems import DEGRADED, STOPPED, Problem, join_names, service_problems
+from node.mesh.problems import DEGRADED, STOPPED, Problem, join_names
+from node.mesh.root_causes import service_problems
 from raftstate.chain.destination import stored_destination
 from raftstate.chain.kinds.terminating_gateway import TERMINATING_GATEWAY
 from raftstate.chain.listener_name import is_listener

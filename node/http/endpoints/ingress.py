@@ -14,7 +14,7 @@ from node.diagnosis.objects import FAILING, LISTENER, ObjectState, object_id
 from node.http.context import BODY, Context, Routes
 from node.http.endpoints.gateways import ingress_routes_to
 from node.http.endpoints.mesh_status import report_of
-from node.http.endpoints.why import diagnose_calls
+from node.http.endpoints.why_calls import diagnose_calls
 from node.http.permit import require_permissions
 from node.http.respond import json_response
 from node.http.responses.mesh import IngressRouteStatus

@@ -23,7 +23,8 @@ from node.http.evidence import collect_evidence, may_diagnose
 from node.http.instances import CatalogInstances
 from node.http.respond import filtered_by_acls, json_response
 from node.http.responses.mesh import MeshStatus
-from node.mesh.problems import STOPPED, Mesh, find_problems, worst_first
+from node.mesh.problems import STOPPED, Mesh, worst_first
+from node.mesh.root_causes import find_problems
 from node.operator_rpcs import GetAutopilotHealth, call_operator
 from node.queries.gateways import certificate_statuses_of, entries_with_indexes
 from node.server_names import SERVER_SERVICE

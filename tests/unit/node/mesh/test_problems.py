@@ -9,7 +9,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from node.mesh.problems import DEGRADED, INFO, REFUSED, STOPPED, Mesh, Problem, find_problems
+from node.mesh.problems import DEGRADED, INFO, REFUSED, STOPPED, Mesh, Problem
+from node.mesh.root_causes import find_problems
 from raftstate.model.catalog import (
     CRITICAL,
     KIND_CONNECT_PROXY,

@@ -1,0 +1,135 @@
+"""Diagnoses the calls between two services, from their facts and from the failures that proxies report."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+from typing import Any
+
+import msgspec
+
+from node.diagnosis.evidence import proxies_of
+from node.diagnosis.failures import concerns, failures, notes, sustained_streaks
+from node.diagnosis.gates import limit_gates, route_gates
+from node.diagnosis.routing import Routing
+from node.diagnosis.services import blocked_upstream
+from node.http.context import Context
+from node.http.endpoints.gateways import ingress_routes_to
+from node.http.endpoints.mesh_status import report_of
+from node.http.endpoints.why_facts import FactCollector
+from node.http.evidence import probe_upstreams
+from node.mesh.instance_status import Reason
+from node.mesh.problems import INFO, envoy_services
+from node.mesh.why import (
+    CAUSES,
+    Facts,
+    explain,
+    first_problem,
+)
+from node.queries.gateways import entries_of, entries_with_indexes
+from raftstate.model.observations import INBOUND, FailureStreak
+
+
+async def diagnose_calls(
+    ctx: Context,
+    source: tuple[str, str],
+    destination: tuple[str, str],
+    request_line: tuple[str, str] | None,
+    *,
+    include_jwt: bool = True,
+    sent_target: str = "",
+) -> tuple[Facts, Reason]:
+    """Return the facts about the calls, and the first problem that blocks them.
+
+    ``source`` and ``destination``: a service and, optionally, one of its instances. ``request_line``: method and
+    path. ``include_jwt``: whether recent requests without a valid JWT count as a problem. ``sent_target``: the
+    request's target before a gateway's route rewrites it.
+    """
+    collector = FactCollector(ctx, source, destination, request_line)
+    facts = await collector.facts()
+    if first_problem(facts) is None:
+        await ctx.mesh.refresh()
+    facts = await collector.with_calls(facts, include_jwt=include_jwt)
+    reason = first_problem(facts)
+    if reason is None or reason.cause == "errors":
+        target = sent_target or (request_line[1] if request_line else "")
+        failure, elsewhere = await _proxy_failure(ctx, facts, is_failing=reason is not None, target=target)
+        facts, reason = msgspec.structs.replace(facts, other_failure=elsewhere), failure or reason
+        reason = await _blocked_upstream(ctx, facts) or reason
+    if reason is not None:
+        return facts, await _with_routing(ctx, facts, reason, request_line)
+    facts = msgspec.structs.replace(facts, gates=await _gates(ctx, facts, include_routes=include_jwt))
+    return facts, (None if request_line else await _failing_route(ctx, facts)) or explain(facts)
+
+
+async def _gates(ctx: Context, facts: Facts, *, include_routes: bool) -> tuple[str, ...]:
+    """Return the gates between two services. ``include_routes``: also those of a gateway's listeners and routes."""
+    entries, verdict = await entries_of(ctx.unfiltered), facts.verdict
+    gates: list[str] = []
+    if facts.is_gateway and include_routes:
+        paths = await ingress_routes_to(ctx, facts.destination, entries)
+        for key in dict.fromkeys(
+            (path.listener, path.route, path.service) for path in paths if path.gateway == facts.source
+        ):
+            gates += route_gates(entries, facts.source, *key)
+    if verdict.needs_token and not verdict.audited:
+        gates.append(f"JWT in intention {verdict.intention}")
+    elif verdict.by_request and not facts.request and not verdict.audited:
+        gates.append(f"permissions of intention {verdict.intention}")
+    limited = [facts.source] if facts.is_gateway else []
+    return (*gates, *limit_gates(entries, *limited, *(facts.routed_to or [facts.destination])))
+
+
+async def _failing_route(ctx: Context, facts: Facts) -> Reason | None:
+    """Return a problem on one of the router's other routes. ``facts`` covers only its default route."""
+    entries = await entries_of(ctx.backend)
+    others = Routing(entries, {}).reachable("", [facts.destination]) - {facts.destination, *facts.routed_to}
+    for problem in (await report_of(ctx, probe=False)).problems if others else ():
+        if problem.service in others and facts.source in problem.callers and problem.level < INFO:
+            return Reason(problem.cause if problem.cause in CAUSES else "errors", problem.text, problem.remedy)
+    return None
+
+
+async def _with_routing(ctx: Context, facts: Facts, reason: Reason, request: tuple[str, str] | None) -> Reason:
+    """Annotate a problem with the configuration entries that route the calls."""
+    if not facts.callers or not facts.has_upstream or reason.cause == "limited":
+        return reason
+    routing, service = Routing(*await entries_with_indexes(ctx.backend)), (*facts.routed_to, facts.destination)[0]
+    path = routing.path(facts.source, [facts.destination], service)
+    streaks = _streaks(facts, (await ctx.mesh.read())[1])
+    return Reason(reason.cause, *routing.annotate(path, service, reason, streaks, request))
+
+
+def _streaks(facts: Facts, traffic: Mapping[str, Any]) -> list[FailureStreak]:
+    services = (facts.destination, *facts.routed_to)
+    streaks = sustained_streaks(proxies_of(traffic))
+    return [item for item in streaks if item.source == facts.source and item.destination in services]
+
+
+async def _blocked_upstream(ctx: Context, facts: Facts) -> Reason | None:
+    """Return a problem if the port of a caller's upstream for the destination accepts no connections."""
+    callers = {(caller.node, caller.id) for caller in facts.callers if not caller.agent}
+    proxies = [item for item in proxies_of((await ctx.mesh.read())[1]) if (item.node, item.instance) in callers]
+    probes = await probe_upstreams(ctx, proxies, facts.destination)
+    return next((blocked_upstream(key, probes[key]) for key in sorted(probes) if probes[key].cause), None)
+
+
+async def _proxy_failure(ctx: Context, facts: Facts, *, is_failing: bool, target: str) -> tuple[Reason | None, str]:
+    """Return a sustained call failure that neither the probes nor the destination's counters explain.
+
+    If there is none for ``target``, also return a description of other calls that fail between the two services.
+    """
+    traffic = (await ctx.mesh.read())[1]
+    streaks = _streaks(facts, traffic)
+    entries = await entries_of(ctx.backend) if streaks else {}
+    elsewhere = ""
+    for failure in failures(streaks, traffic["Pairs"], entries, time.time(), envoy_services(traffic)):
+        streak, problem = failure.streak, failure.problem
+        is_other = target and streak.direction != INBOUND and not concerns(streak, target)
+        if is_other or not (problem.cause == "timeout" or streak.entry or not (failure.is_counted or is_failing)):
+            elsewhere = problem.text if streak.is_regression else elsewhere or problem.text
+            continue
+        remedy = f"check the log of the sidecar of {facts.source}" if problem.cause == "failures" else ""
+        cause = problem.cause if problem.cause in ("denied", "token") else "errors"
+        return Reason(cause, problem.text, remedy or problem.remedy), ""
+    return None, elsewhere or next(notes(streaks, entries), "")
