@@ -143,8 +143,8 @@ ALLOWED, SIDECAR, GATEWAY = (
 REPAIRS = [
     Repair("intentions create", STATUS, (NO_INTENTION,), "access.denial", ALLOWED),
     Repair("intentions create", STATUS, (DENY,), "access.denial", ALLOWED),
-    Repair("intentions create", STATUS, (AUDIT, NO_INTENTION, send()), "problems._allow_remedy", ALLOWED),
-    Repair("intentions create", STATUS, (AUDIT, DENY, send()), "problems._allow_remedy", ALLOWED),
+    Repair("intentions create", STATUS, (AUDIT, NO_INTENTION, send()), "problems.allow_remedy", ALLOWED),
+    Repair("intentions create", STATUS, (AUDIT, DENY, send()), "problems.allow_remedy", ALLOWED),
     Repair("intentions create", WHY, (NO_INTENTION,), "why._denied", ALLOWED),
     Repair("intentions create", WHY, (DENY,), "why._denied", ALLOWED),
     Repair(

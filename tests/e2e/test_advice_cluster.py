@@ -16,8 +16,8 @@ from tests.support.advice import Advice, command_name, commands_in
 from tests.support.promises import PATIENCE_S
 
 REPAIRS = {
-    Advice("problems._start_command", "cluster up"),
-    Advice("problems._notes", "reload"),
+    Advice("root_causes._start_command", "cluster up"),
+    Advice("warnings.mesh_warnings", "reload"),
     Advice("restart.restart_command", "connect envoy"),
     Advice("why._reasons", "connect proxy"),
 }
