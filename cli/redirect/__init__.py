@@ -1,0 +1,1 @@
+"""Traffic redirection with nftables: the rules, their loader, and the commands that apply them."""
