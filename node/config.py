@@ -125,6 +125,8 @@ class FederationSettings(msgspec.Struct, frozen=True):
     """File with the key that all datacenters share, from ``lictor keygen``; if empty, ``encrypt`` is used."""
     open_on_loopback: bool = False
     """Whether local clusters on this host may join without a key, as ``-dev`` servers do."""
+    dialable: bool = True
+    """False if other clusters cannot connect to this one, as behind NAT. It then opens all connections itself."""
 
 
 class ConsulFallbackSettings(msgspec.Struct, frozen=True):

@@ -362,6 +362,8 @@ class FederationStatus(TypedDict):
     Links: list[LinkStatus]
     JoinError: str
     """Why ``retry_join_wan`` has not succeeded since this server started; otherwise empty."""
+    Dialable: bool
+    """Whether other clusters can connect to this one."""
     ExpectsLink: bool
     """Whether the configuration names another datacenter as the primary."""
 

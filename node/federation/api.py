@@ -18,6 +18,14 @@ async def links(backend: Reads) -> list[LinkStatus]:
         return []  # a server of an older release has no links
 
 
+async def is_dialable(backend: Reads) -> bool:
+    """Return the servers' ``federation.dialable`` setting, which changes only when they restart."""
+    try:
+        return (await call_operator(backend, GetFederation())).get("Dialable", True)
+    except BadRequest:
+        return True
+
+
 async def datacenters(backend: Reads, own: str) -> list[str]:
     """Return the names of all datacenters: ``own`` first, then the others by round-trip time."""
     return [own, *(link["Datacenter"] for link in await links(backend))]

@@ -64,6 +64,7 @@ class LocalCluster:
             config.acl_enabled,
             config.acl_default_policy,
             config.default_intention_policy,
+            dialable=config.federation.dialable,
         )
 
     def _wan_address(self, id: str, name: str | None, lan_address: str) -> str:

@@ -179,6 +179,7 @@ class Federation:
             "Server": self.local.node.name,
             "Links": links,
             "JoinError": self._joins.retry_error if config.federation.retry_join else "",
+            "Dialable": config.federation.dialable,
             "ExpectsLink": config.primary_datacenter not in ("", config.datacenter),
         }
 

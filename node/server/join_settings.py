@@ -40,4 +40,5 @@ def join_settings(config: ClusterConfig, level: int, *, is_server: bool) -> str:
         }
         for server in config.servers()
     }
-    return toml_of({"cluster": cluster, "raft": raft, "liveness": liveness, "nodes": nodes})
+    federation = {"federation": {"dialable": False}} if level >= 2 and not config.federation.dialable else {}
+    return toml_of({"cluster": cluster, "raft": raft, "liveness": liveness, **federation, "nodes": nodes})

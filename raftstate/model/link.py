@@ -43,6 +43,8 @@ class Link(Row, frozen=True):
     """Incremented by each removal and each later join, so that all datacenters agree on which came last."""
     removed: bool = False
     """Marks a tombstone, which keeps other datacenters from reintroducing a removed one."""
+    dialable: bool = True
+    """False if it cannot be reached from outside, and so opens the connections for both directions itself."""
 
     @property
     def key(self) -> str:
@@ -53,6 +55,12 @@ class Link(Row, frozen=True):
 def is_link_name(name: str) -> bool:
     """Whether a datacenter with this name can be federated."""
     return _NAME.fullmatch(name) is not None
+
+
+def is_server_address(text: str) -> bool:
+    """Whether a text has the form ``host:port``."""
+    address = _ADDRESS.fullmatch(text)
+    return address is not None and 0 < int(address[1]) < 65536
 
 
 def link_problem(link: Link) -> str:
@@ -70,7 +78,6 @@ def link_problem(link: Link) -> str:
     if not {link.acl_default_policy, link.default_intention_policy} <= {"allow", "deny"}:
         return f"the default policies of datacenter {link.name} must be allow or deny"
     for server in link.servers:
-        address = _ADDRESS.fullmatch(server.address)
-        if not (_SERVER_NAME.fullmatch(server.name) and address and 0 < int(address[1]) < 65536):
+        if not (_SERVER_NAME.fullmatch(server.name) and is_server_address(server.address)):
             return f"datacenter {link.name} has an invalid server: {server.name[:80]!r} at {server.address[:80]!r}"
     return ""

@@ -21,6 +21,7 @@ from raftstate.model.intention import Intention
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.kv import Session
 from raftstate.model.link import Link
+from raftstate.model.peering import Peering
 from raftstate.model.prepared_query import PreparedQuery
 from raftstate.model.replication import ObjectChange, ReplicationState
 
@@ -465,6 +466,29 @@ class DeleteLink(Command, frozen=True):
 
     since_level: ClassVar[int] = 2
     name: str
+
+
+class SetPeering(Command, frozen=True):
+    """Write a peering. Result: whether it was written (False if ``cas_index`` did not match)."""
+
+    since_level: ClassVar[int] = 2
+    peering: Peering
+    cas_index: CasIndex = None
+
+
+class DeletePeering(Command, frozen=True):
+    """Delete a peering. ``deleted_at``: seconds since the epoch. Result: whether it existed."""
+
+    since_level: ClassVar[int] = 2
+    name: str
+    deleted_at: int = 0
+
+
+class ForgetPeering(Command, frozen=True):
+    """Delete the tombstone of a peering. Result: whether it existed."""
+
+    since_level: ClassVar[int] = 2
+    id: str
 
 
 class SetReplicationState(Command, frozen=True):

@@ -1,4 +1,4 @@
-"""What a snapshot restore keeps in a federation: the links, and the datacenter's role.
+"""What a snapshot restore keeps in a federation: the links, the datacenter's role, and the peerings.
 
 Other datacenters share this state, so one of them cannot roll it back alone. A snapshot's links are also bound to the
 ID of the cluster that took it, and would be useless in a rebuilt one.
@@ -11,6 +11,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from raftstate.state.links import LINKS, Links
+from raftstate.state.peerings import PEERINGS, DeletedPeerings, Peerings
 from raftstate.state.replication import DISCARDED, RESTORED, STATE
 from raftstate.state.replication_tables import DiscardedChanges, ReplicationStates, replication_state
 from raftstate.state.store import Store
@@ -25,6 +26,11 @@ def keep_federation(restored: Store, replaced: Store, index: int) -> None:
     _copy_rows(replaced.of(Links), restored.of(Links))
     if restored.of(Links).rows:
         restored.changes.record({LINKS: index, RESTORED: index})
+    if replaced.changed_at(PEERINGS):
+        # A restore must not bring back a deleted peering or a used token. A rebuilt cluster gets the backup's.
+        for table in (Peerings, DeletedPeerings):
+            _copy_rows(replaced.of(table), restored.of(table))
+        restored.changes.record({PEERINGS: index})
     state = replication_state(replaced)
     if state is not None:
         _copy_rows(replaced.of(DiscardedChanges), restored.of(DiscardedChanges))

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from raftstate.chain.key_material import sanitized, without_secrets
 from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
+from raftstate.chain.kinds.exported_services import EXPORTED_SERVICES
 from raftstate.model.acl import Bootstrap, Policy, Role, Token
 from raftstate.model.intention import Intention
 from raftstate.model.replication import ObjectKey
@@ -26,7 +27,7 @@ from raftstate.state.setting_tables import ConfigEntries, ConfigEntry
 from raftstate.state.store import Store
 from raftstate.state.table import Table
 
-LOCAL_KINDS = frozenset({ACME_CERTIFICATE.name, "exported-services"})
+LOCAL_KINDS = frozenset({ACME_CERTIFICATE.name, EXPORTED_SERVICES.name})
 """The kinds of configuration entries that are local to each datacenter, and so are not replicated."""
 
 TABLES: dict[str, type[Table[Any, Any]]] = {

@@ -264,6 +264,11 @@ SHAPES: dict[str, dict[str, Shape]] = {
     "proxy-defaults": {
         "config": Shape(130_000, lambda n: [entry("proxy-defaults", Config={"envoy_stats_tags": "x" * n})]),
     },
+    "exported-services": {
+        "services": lambda n: [
+            entry("exported-services", Services=[{"Name": f"s{i}", "Consumers": [{"Peer": "eu"}]} for i in range(n)])
+        ],
+    },
     "request-limits": {
         "regular expressions": Shape(
             49,

@@ -138,7 +138,14 @@ class LocalBackend:
         if rpc_name == "status.leader":
             return self._address
         if rpc_name == rpcs.GetFederation.rpc_name:
-            return {"Datacenter": "dc1", "Server": self._node, "Links": [], "JoinError": "", "ExpectsLink": False}
+            return {
+                "Datacenter": "dc1",
+                "Server": self._node,
+                "Links": [],
+                "JoinError": "",
+                "Dialable": True,
+                "ExpectsLink": False,
+            }
         if rpc_name == "acl.write":
             asked = rpcs.decode_rpc(rpcs.WriteAcl, params or {})
             command = decode_write(asked, self.secrets)

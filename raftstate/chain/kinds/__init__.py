@@ -6,6 +6,7 @@ from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
 from raftstate.chain.kinds.api_gateway import API_GATEWAY
 from raftstate.chain.kinds.certificates import FILE_SYSTEM_CERTIFICATE, INLINE_CERTIFICATE
 from raftstate.chain.kinds.definition import Kind
+from raftstate.chain.kinds.exported_services import EXPORTED_SERVICES
 from raftstate.chain.kinds.http_route import HTTP_ROUTE
 from raftstate.chain.kinds.ingress_gateway import INGRESS_GATEWAY
 from raftstate.chain.kinds.jwt_provider import JWT_PROVIDER
@@ -40,18 +41,17 @@ KINDS: dict[str, Kind] = {
         TERMINATING_GATEWAY,
         JWT_PROVIDER,
         MESH,
+        EXPORTED_SERVICES,
         REQUEST_LIMITS,
         REQUEST_TESTS,
     )
 }
 """By name, in the order of exported files."""
 
-_NO_PEERS = "Lictor has no partitions or peers: remove the entry"
 UNSUPPORTED_KINDS: dict[str, str] = {
     "bound-api-gateway": "",
     "control-plane-request-limit": "servers limit concurrent requests, not the request rate: remove the entry",
-    "exported-services": _NO_PEERS,
-    "sameness-group": _NO_PEERS,
+    "sameness-group": "name each peer in exported-services, intentions and failover targets, and remove the entry",
 }
 """Consul's other kinds, each with advice for the user.
 

@@ -55,8 +55,8 @@ async def test_every_kind_is_validated(tmp_path: Path) -> None:
 
 async def test_an_unsupported_consul_kind_is_rejected_with_an_alternative(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
-        status, text = await put(node, {"Kind": "exported-services", "Name": "default", "Services": []})
-        assert (status, "exported-services entries are not supported: Lictor has no" in text) == (400, True), text
+        status, text = await put(node, {"Kind": "sameness-group", "Name": "all"})
+        assert (status, "sameness-group entries are not supported: name each peer" in text) == (400, True), text
 
 
 async def test_every_kind_is_protected_by_acls(tmp_path: Path) -> None:

@@ -1,0 +1,92 @@
+"""Which services are exported to which peers, according to the ``exported-services`` entry.
+
+Service names are compared without regard to case, as in the catalog.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from raftstate.chain.kinds.exported_services import EXPORTED_SERVICES, NAME, WILDCARD
+from raftstate.model.catalog import KIND_TYPICAL
+from raftstate.state.changes import WatchKey
+from raftstate.state.peerings import PEERINGS, Peerings
+from raftstate.state.result import ReadResult
+from raftstate.state.store import Store
+
+EXPORT_KEYS: tuple[WatchKey, ...] = (("config", EXPORTED_SERVICES.name, NAME), PEERINGS)
+"""The watch keys of the entry and the peerings."""
+NAMES_KEY = ("services",)
+"""The watch key of the names that the wildcard stands for."""
+SERVERS_SERVICE = "consul"
+
+
+def _exports(store: Store) -> Iterator[tuple[str, list[dict[str, Any]]]]:
+    row = store.config_entries.rows.get((EXPORTED_SERVICES.name, NAME))
+    for export in (row.entry.get("Services") or ()) if row is not None else ():
+        yield export["Name"], export["Consumers"]
+
+
+def _matches_wildcard(store: Store, service: str) -> bool:
+    """Whether ``*`` exports a service. It leaves out the servers, proxies and gateways."""
+    services = store.services
+    rows = (row for name in services.spellings.of(service) for row in services.by_name.get(name, {}).values())
+    return service.lower() != SERVERS_SERVICE and all(row.kind == KIND_TYPICAL for row in rows)
+
+
+def _consumers(store: Store, service: str) -> set[str]:
+    names = (service.lower(), WILDCARD) if _matches_wildcard(store, service) else (service.lower(),)
+    return {item["Peer"] for name, consumers in _exports(store) if name.lower() in names for item in consumers}
+
+
+def _is_established(store: Store, peer: str) -> bool:
+    row = store.of(Peerings).rows.get(peer)
+    return row is not None and row.is_established
+
+
+def peers_of(store: Store, service: str) -> list[str]:
+    """Return the established peers to which a service is exported, sorted."""
+    return sorted(peer for peer in _consumers(store, service) if _is_established(store, peer))
+
+
+def is_exported(store: Store, service: str, peer: str) -> bool:
+    """Whether a peer is established, and the service is exported to it."""
+    return _is_established(store, peer) and peer in _consumers(store, service)
+
+
+def _resolved(store: Store) -> dict[str, set[str]]:
+    """Return the consumers of each service, with the wildcard replaced by the registered services."""
+    spellings: dict[str, str] = {}
+    resolved: dict[str, set[str]] = {}
+    for name, consumers in _exports(store):
+        if name == WILDCARD:
+            services = [service for service in sorted(store.services.by_name) if _matches_wildcard(store, service)]
+        else:
+            services = [name]
+        for service in services:
+            peers = resolved.setdefault(spellings.setdefault(service.lower(), service), set())
+            peers.update(item["Peer"] for item in consumers)
+    return resolved
+
+
+def exported_to(store: Store, peer: str) -> list[str]:
+    """Return the services that are exported to an established peer, sorted."""
+    if not _is_established(store, peer):
+        return []
+    return sorted(service for service, peers in _resolved(store).items() if peer in peers)
+
+
+def consumers(store: Store, service: str) -> ReadResult:
+    """The established peers to which a service is exported."""
+    has_wildcard = any(name == WILDCARD for name, _ in _exports(store))
+    return store.result(peers_of(store, service), *EXPORT_KEYS, *([NAMES_KEY] if has_wildcard else []))
+
+
+def list_all(store: Store) -> ReadResult:
+    """The exported services with their consumers, established or not, as ``/v1/exported-services`` returns them."""
+    rows = [
+        {"Service": service, "Consumers": {"Peers": sorted(peers)}}
+        for service, peers in sorted(_resolved(store).items())
+    ]
+    return store.result(rows, *EXPORT_KEYS, NAMES_KEY)
