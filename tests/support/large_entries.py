@@ -265,9 +265,14 @@ SHAPES: dict[str, dict[str, Shape]] = {
         "config": Shape(130_000, lambda n: [entry("proxy-defaults", Config={"envoy_stats_tags": "x" * n})]),
     },
     "exported-services": {
-        "services": lambda n: [
-            entry("exported-services", Services=[{"Name": f"s{i}", "Consumers": [{"Peer": "eu"}]} for i in range(n)])
-        ],
+        "services": Shape(
+            512,
+            lambda n: [
+                entry(
+                    "exported-services", Services=[{"Name": one, "Consumers": [{"Peer": "eu"}]} for one in _many(n)]
+                )
+            ],
+        ),
     },
     "request-limits": {
         "regular expressions": Shape(

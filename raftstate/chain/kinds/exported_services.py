@@ -8,7 +8,6 @@ from raftstate.model.peering import peer_name_problem
 
 NAME = "default"
 WILDCARD = "*"
-SERVICES_MAX = 4096
 
 
 class Consumer(Schema, frozen=True):
@@ -51,8 +50,7 @@ class ExportedServicesEntry(Entry, frozen=True):
     services: tuple[Export, ...] = ()
 
     def problems(self) -> Problems:
-        if len(self.services) > SERVICES_MAX:
-            yield "Services", f"has {len(self.services)} items; the maximum is {SERVICES_MAX}"
+        yield from count_problems(self.services, "Services")
 
 
 EXPORTED_SERVICES = Kind(
@@ -62,6 +60,7 @@ EXPORTED_SERVICES = Kind(
     write="mesh",
     level=2,
     only_name=NAME,
+    destination_fields=("Services.Name",),
     editor=EditorHelp(
         label="Exported services",
         description="The services that each cluster peer may discover and, if an intention allows it, call.",
