@@ -200,8 +200,7 @@ class XdsServer:
         """
         token_hash = self._access.hash_for(_acl_token(context)) if self._access is not None else ""
         if token_error := self._agent.sidecar_tokens.error(first.node.id, token_hash):
-            removal = messages.DeltaResponse(type_url=types.LISTENER, removed_resources=[types.MESH_LISTENER])
-            await context.write(removal)
+            await context.write(_mesh_listener_removal())
             advice = "incoming calls are rejected; restart this sidecar with a valid token"
             await _abort(context, grpc.StatusCode.PERMISSION_DENIED, f"{error}: {token_error}; {advice}")
 
@@ -285,6 +284,10 @@ class XdsServer:
 _COMPILER = WorkerThread("xds")
 
 
+class _CompileError(Exception):
+    """Compiling a configuration raised an unexpected exception, which is this one's cause."""
+
+
 class _Stream:
     """One Envoy's stream."""
 
@@ -321,7 +324,19 @@ class _Stream:
         self._wake.set()
 
     async def run(self, known: KnownCallers) -> None:
-        """Serve until either side ends the stream."""
+        """Serve until either side ends the stream. Raises NodeError if the configuration cannot be compiled."""
+        try:
+            await self._serve(known)
+        except _CompileError as error:
+            # Envoy would otherwise keep enforcing intentions that may since have been revoked.
+            log.exception("cannot compile the configuration for Envoy of %s", _log_id(self._first))
+            await self._send(_mesh_listener_removal())
+            raise NodeError(
+                "the agent cannot compile this Envoy's configuration, so incoming calls are rejected; "
+                "see the agent's log, and please report this bug"
+            ) from error
+
+    async def _serve(self, known: KnownCallers) -> None:
         self._session.request(self._first)
         work = [self._read(), self._apply_updates(), self._write(known)]
         if self._token_rejected is not None:
@@ -391,7 +406,10 @@ class _Stream:
     async def _compile(self, change: Callable[..., Any], *args: Any) -> Any:
         """Change the session in a thread, because that takes seconds for the largest configurations."""
         self._compiling = asyncio.ensure_future(_COMPILER.run(change, *args))
-        return await asyncio.shield(self._compiling)
+        try:
+            return await asyncio.shield(self._compiling)
+        except Exception as error:
+            raise _CompileError from error
 
     async def _read(self) -> None:
         async for request in self._requests:
@@ -427,6 +445,11 @@ class _Stream:
                 deadline = self._session.next_deadline
             await self._send_in_order(responses)
             self._report()
+
+
+def _mesh_listener_removal() -> Any:
+    """Return the response that closes an Envoy's inbound listener, whatever the state of its session."""
+    return messages.DeltaResponse(type_url=types.LISTENER, removed_resources=[types.MESH_LISTENER])
 
 
 def _log_id(first: Any) -> str:

@@ -1,4 +1,4 @@
-"""Closing an Envoy's stream does not interrupt a gRPC operation in progress."""
+"""How an Envoy's stream ends, and what it reports."""
 
 from __future__ import annotations
 
@@ -6,6 +6,10 @@ import asyncio
 from collections.abc import AsyncIterator
 from typing import Any, cast
 
+import pytest
+
+from node.errors import NodeError
+from node.xds import types
 from node.xds.server import _Stream
 from raftstate.model.intention import ENFORCE, RECORD
 from tests.support.promises import PATIENCE_S
@@ -121,3 +125,21 @@ async def test_an_envoy_is_reported_as_not_recording_or_limiting_requests() -> N
         "Meta['lictor-intentions'] = 'record': Envoy cannot record requests; request-limits 'web': not applied, "
         "because rate limits, fault injection and mirroring require a Lictor sidecar"
     ]
+
+
+async def test_the_inbound_listener_is_removed_if_an_update_cannot_be_compiled() -> None:
+    class BrokenSession(Session):
+        def receive(self, update: Any) -> bool:
+            raise KeyError("a bug")
+
+    class FeedWithUpdate(Feed):
+        async def updates(self) -> AsyncIterator[Any]:
+            yield "an intention was deleted"
+
+    context = Context()
+    context.may_leave.set()
+    stream = _Stream(First, nothing(), context, cast(Any, FeedWithUpdate()), cast(Any, BrokenSession()), lambda: False)
+    with pytest.raises(NodeError, match="incoming calls are rejected"):
+        await asyncio.wait_for(stream.run(cast(Any, Known())), PATIENCE_S)
+    [removal] = cast(Any, context.sent)
+    assert (removal.type_url, list(removal.removed_resources)) == (types.LISTENER, [types.MESH_LISTENER])
