@@ -16,7 +16,7 @@ from typing import Any
 from cli.commands.apply_rows import INTENTION, KEY, POLICY, ROLE, DesiredState, Row, batch_operation
 from cli.errors import UsageError
 from raftstate.chain import INTENTIONS
-from raftstate.chain.gateway_routes import ROUTES
+from raftstate.chain.gateway_routes import ROUTE_KINDS
 
 ADD, CHANGE, DELETE = "+", "~", "-"
 BATCH_BYTES_MAX, BATCH_ROWS_MAX = 256 * 1024, 1000
@@ -132,7 +132,7 @@ def _safe_order(change: Change) -> tuple[int, tuple[bool, int, str, str]]:
         rank = (6 if denies else 5) if is_deletion else (2 if denies else 3)
     elif row.kind == INTENTIONS:  # its top-level JWT
         rank = 4 if row.fields else 1
-    elif is_deletion and all(row.kind != route.name for route in ROUTES.values()):
+    elif is_deletion and row.kind not in ROUTE_KINDS:
         # Routes are deleted together with the entry writes, so that none outlives its listener's access checks.
         rank = 7
     else:

@@ -16,6 +16,7 @@ Listing = Callable[[str], Iterable[tuple[str, Entry]]]
 """Returns the (name, entry) pairs of a kind."""
 ROUTES = {"http": HTTP_ROUTE, "tcp": TCP_ROUTE}
 """The kind of routes that a listener accepts, by its protocol."""
+ROUTE_KINDS = frozenset(kind.name for kind in ROUTES.values())
 
 
 def listing_of(entries: Mapping[tuple[str, str], Entry]) -> Listing:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from itertools import chain, islice
 
-from raftstate.chain.gateway_routes import ROUTES, common_hosts, covers
+from raftstate.chain.gateway_routes import ROUTE_KINDS, ROUTES, common_hosts, covers
 from raftstate.chain.gateway_rules import compiled_match
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, Listener
 from raftstate.chain.kinds.http_route import HTTP_ROUTE, HttpRouteEntry, Parent, RouteMatch
@@ -26,7 +26,6 @@ Scope = frozenset[Binding]
 """All the (gateway, listener, hostname) combinations on which a route is served."""
 AFFECTED_MAX = 1000
 """The maximum number of stored routes that are checked again after a write."""
-_ROUTE_KINDS = frozenset(kind.name for kind in ROUTES.values())
 
 
 @dataclass(frozen=True)
@@ -80,7 +79,7 @@ class GatewayRoutes:
 
     def problems(self, key: EntryKey) -> Problems:
         """Yield the problems of a route; none for other kinds."""
-        if key[0] not in _ROUTE_KINDS:
+        if key[0] not in ROUTE_KINDS:
             return
         parents = self._view.parsed(key).parents
         if not parents:
@@ -181,7 +180,7 @@ class GatewayRoutes:
 
     @cached_property
     def _routes(self) -> list[EntryKey]:
-        return sorted(key for key in self._view.entries if key[0] in _ROUTE_KINDS)
+        return sorted(key for key in self._view.entries if key[0] in ROUTE_KINDS)
 
     @cached_property
     def _by_binding(self) -> dict[Binding, list[EntryKey]]:
