@@ -82,3 +82,15 @@ async def test_a_narrow_token_sees_the_catalog_of_another_datacenter(fed: Federa
         if path == "services/shop":
             await expect(page.get_by_text("Live traffic of another datacenter requires")).to_have_count(2)
         await expect(page.locator(".state.bad")).to_have_count(0)
+
+
+@pytest.mark.parametrize(("path", "text"), [("intentions", "shop"), ("cluster", "server-1")])
+async def test_pages_of_another_datacenter_work_without_its_traffic(
+    fed: Federation, page: Page, path: str, text: str
+) -> None:
+    await fed["dc1"].request("PUT", "/v1/acl/policy?dc=dc2", {"Name": "operator", "Rules": 'operator = "read"'})
+    ui = await sign_in(page, fed, "dc2", {"Policies": [{"Name": "shop"}, {"Name": "operator"}]})
+    await page.goto(f"{ui}/{path}?dc=dc1")
+    await expect(page.get_by_text("Live traffic of another datacenter requires")).to_be_visible()
+    await expect(page.locator("main")).to_contain_text(text)
+    await expect(page.locator(".state.bad")).to_have_count(0)

@@ -138,7 +138,9 @@ async def test_the_inbound_listener_is_removed_if_an_update_cannot_be_compiled()
 
     context = Context()
     context.may_leave.set()
-    stream = _Stream(First, nothing(), context, cast(Any, FeedWithUpdate()), cast(Any, BrokenSession()), lambda: False)
+    stream = _Stream(
+        First, nothing(), context, cast(Any, FeedWithUpdate()), cast(Any, BrokenSession()), lambda: False
+    )
     with pytest.raises(NodeError, match="incoming calls are rejected"):
         await asyncio.wait_for(stream.run(cast(Any, Known())), PATIENCE_S)
     [removal] = cast(Any, context.sent)

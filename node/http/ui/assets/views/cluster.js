@@ -1,6 +1,6 @@
 // The cluster view: links to other datacenters, servers and Raft status, the CA, certificates that expire soon, and live events.
 import { datacenterLinks } from "../datacenters/links.js";
-import { selected as selectedDatacenter } from "../datacenters/selected.js";
+import { selected as selectedDatacenter, TRAFFIC_DENIED } from "../datacenters/selected.js";
 import { fill, h } from "../dom.js";
 import { badge, health } from "../parts/badge.js";
 import { ago, count, plural } from "../parts/format.js";
@@ -66,7 +66,7 @@ export async function show(page) {
       const then = new Set(old?.map((one) => one.ID));
       for (const one of now) if (old && !then.has(one.ID)) addEvent("note", "Event ", h("b", { dir: "auto" }, one.Name), one.Payload && h("code", { dir: "auto" }, ` ${decoded(one.Payload)}`));
     })),
-    page.follow("/v1/mesh/traffic", ({ Sidecars }) => fill(leaves, certificates(Sidecars)), { block: false, everyS: 10 }),
+    page.follow("/v1/mesh/traffic", ({ Sidecars }) => fill(leaves, certificates(Sidecars)), { block: false, everyS: 10, onRemoteDenied: () => leaves.append(h("p", { class: "faint" }, TRAFFIC_DENIED)) }),
   ]);
 }
 

@@ -1,6 +1,6 @@
 // The intentions view: a matrix and a list, both editable.
 import { get } from "../api.js";
-import { selected as selectedDatacenter } from "../datacenters/selected.js";
+import { selected as selectedDatacenter, TRAFFIC_DENIED } from "../datacenters/selected.js";
 import { fill, h } from "../dom.js";
 import { ANY, PAIR, decider, effect } from "../intentions/decide.js";
 import { edit, pairOf } from "../intentions/editor.js";
@@ -107,6 +107,6 @@ export async function show(page) {
     page.follow("/v1/mesh/traffic", (traffic) => {
       state.traffic = traffic;
       draw();
-    }),
+    }, { onRemoteDenied: () => page.root.append(h("p", { class: "faint" }, `${TRAFFIC_DENIED} So does its default policy, which this page assumes to be deny.`)) }),
   ]);
 }

@@ -1,6 +1,7 @@
 // One service: its instances and checks, its last hour, its callers, upstreams and intentions, and a live tap.
 import { path } from "../api.js";
 import { go } from "../app.js";
+import { TRAFFIC_DENIED } from "../datacenters/selected.js";
 import { fill, h } from "../dom.js";
 import { allowButton } from "../mesh/allow.js";
 import { chainPicture } from "../mesh/chain.js";
@@ -14,8 +15,6 @@ import { empty } from "../parts/states.js";
 import { onStatus } from "../status.js";
 import { historyCharts } from "../traffic/history.js";
 import { liveTap } from "../traffic/tap.js";
-
-const TRAFFIC_DENIED = "Live traffic of another datacenter requires read access to all services and nodes.";
 
 export async function show(page) {
   const { service } = page.params;
