@@ -4,7 +4,9 @@
 
 Each product runs two federated servers from the same configuration files, in network namespaces, with and without
 ACLs. The client connects to the server of dc1 and reads a service of dc2 that has ten instances. Reads alternate
-between the products and with a probe of the network's round-trip time, which is subtracted from their latency.
+between the products in runs of ten, and with two probes of the network. One exchanges a single packet. The other
+exchanges as many bytes as a read does over a bare TCP connection, because the emulated link adds time for each
+packet. A read is timed until its response arrives, which excludes the client's parsing.
 
 Needs root, and what ``tests/hosts`` needs. Consul runs only if ``CONSUL_PROGRAM`` names its executable.
 """
@@ -20,6 +22,7 @@ import os
 import re
 import socket
 import statistics
+import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -32,7 +35,10 @@ from tests.hosts.datacenters import Datacenter, federation
 PATH = "/v1/health/service/web?dc=dc2"
 INSTANCES = 10
 CLOSED_PORT = 9
-WARM_UP_READS = 20
+READS_PER_RUN = 10
+REQUEST_BYTES = 200
+HEADER_BYTES = 66
+"""Ethernet, IP and TCP headers of one packet."""
 SETTLE_S = 3.0
 """How long the watchers' requests are given to reach dc2. Neither product reports that."""
 _CLONE_NEWNET = 0x40000000
@@ -51,6 +57,26 @@ def on_host_of(datacenter: Datacenter) -> Iterator[None]:
             libc.setns(home.fileno(), _CLONE_NEWNET)
 
 
+@contextlib.contextmanager
+def bare_connection(pair: Pair, response_bytes: int) -> Iterator[socket.socket]:
+    """Yield a TCP connection from dc1 to dc2, on which each request gets a response of this size."""
+    with on_host_of(pair.remote):
+        listener = socket.create_server((pair.remote.host.address, 0))
+    with listener, on_host_of(pair.local):
+        client = socket.create_connection(listener.getsockname())
+        server, _ = listener.accept()
+
+    def serve() -> None:
+        with server:
+            server.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            while server.recv(REQUEST_BYTES, socket.MSG_WAITALL):
+                server.sendall(bytes(response_bytes))
+
+    threading.Thread(target=serve, daemon=True).start()
+    with client:
+        yield client
+
+
 class Pair:
     """Two federated servers of one product, and the measurements of reads through the first."""
 
@@ -59,6 +85,7 @@ class Pair:
         self.headers = {"X-Consul-Token": self._read_only_token()} if acl else {}
         self.reads_ms: list[float] = []
         self.probes_ms: list[float] = []
+        self.exchanges_ms: list[float] = []
         self._port = 8000
         for number in range(INSTANCES):
             self.register(number)
@@ -90,9 +117,10 @@ class Pair:
         """Read the service once, record the latency, and return the index."""
         started_at = time.perf_counter()
         connection.request("GET", PATH, headers=self.headers)
+        connection.sock.recv(1, socket.MSG_PEEK)
+        self.reads_ms.append((time.perf_counter() - started_at) * 1000)
         response = connection.getresponse()
         body = response.read()
-        self.reads_ms.append((time.perf_counter() - started_at) * 1000)
         assert response.status == 200, body
         assert len(json.loads(body)) == INSTANCES, (self.label, body)
         return response.headers["X-Consul-Index"]
@@ -104,11 +132,31 @@ class Pair:
             sock.connect_ex((self.remote.host.address, CLOSED_PORT))
             self.probes_ms.append((time.perf_counter() - started_at) * 1000)
 
+    def exchange(self, connection: socket.socket, response_bytes: int) -> None:
+        """Record one request and response on a `bare_connection`."""
+        started_at = time.perf_counter()
+        connection.sendall(bytes(REQUEST_BYTES))
+        connection.recv(response_bytes, socket.MSG_WAITALL)
+        self.exchanges_ms.append((time.perf_counter() - started_at) * 1000)
+
+    def response_bytes(self, connection: http.client.HTTPConnection) -> int:
+        """Return the TCP payload that dc2 sends for one read: the minimum of several, to exclude idle traffic."""
+        sizes = []
+        for _ in range(2 * READS_PER_RUN):
+            before = self._link_counters()
+            self.read(connection)
+            after = self._link_counters()
+            sizes.append(after[8] - before[8] - HEADER_BYTES * (after[9] - before[9]))
+        return min(sizes)
+
+    def _link_counters(self) -> list[int]:
+        lines = Path(f"/proc/{self.remote.pid}/net/dev").read_text().splitlines()
+        return next(list(map(int, line.partition(":")[2].split())) for line in lines if "eth0:" in line)
+
     def link_bytes(self) -> int:
         """Return the bytes that dc2 has sent to the network and received from it."""
-        lines = Path(f"/proc/{self.remote.pid}/net/dev").read_text().splitlines()
-        counters = next(line.partition(":")[2].split() for line in lines if "eth0:" in line)
-        return int(counters[0]) + int(counters[8])
+        counters = self._link_counters()
+        return counters[0] + counters[8]
 
     def remote_calls(self) -> int | None:
         """Return how many calls and streams dc2 has received over the link. Only Lictor reports that."""
@@ -123,21 +171,27 @@ class Pair:
 
 def measure_reads(pairs: list[Pair], count: int) -> None:
     """Print the time that a read takes beyond one round trip, and the CPU time of both servers."""
-    cpu_ms = dict.fromkeys(pairs, 0.0)
+    cpu_ms, runs = dict.fromkeys(pairs, 0.0), max(1, count // READS_PER_RUN)
     connections = {pair: pair.connect() for pair in pairs}
-    for number in range(-WARM_UP_READS, count):
-        for pair in pairs:
-            pair.probe()
-            before = sum(pair.cpu_ms())
-            pair.read(connections[pair])
-            cpu_ms[pair] += sum(pair.cpu_ms()) - before if number >= 0 else 0
-    print(f"{'':18}{'network':>9}{'read':>9}{'added':>9}{'added, minimum':>16}{'CPU':>8}   (ms; medians)")
+    sizes = {pair: pair.response_bytes(connections[pair]) for pair in pairs}
+    with contextlib.ExitStack() as stack:
+        bare = {pair: stack.enter_context(bare_connection(pair, sizes[pair])) for pair in pairs}
+        for _ in range(runs):
+            for pair in pairs:
+                pair.probe()
+                for _ in range(READS_PER_RUN):
+                    pair.exchange(bare[pair], sizes[pair])
+                before = sum(pair.cpu_ms())
+                for _ in range(READS_PER_RUN):
+                    pair.read(connections[pair])
+                cpu_ms[pair] += sum(pair.cpu_ms()) - before
+    count = runs * READS_PER_RUN
+    print(f"{'':14}{'bytes':>7}{'packet':>8}{'bare TCP':>10}{'read':>8}{'added to bare TCP':>19}{'CPU':>7}")
     for pair in pairs:
-        probes, reads = pair.probes_ms[-count:], pair.reads_ms[-count:]
-        network, read = statistics.median(probes), statistics.median(reads)
+        packet, bare_ms, read = map(statistics.median, (pair.probes_ms, pair.exchanges_ms, pair.reads_ms[-count:]))
         print(
-            f"{pair.label:18}{network:9.2f}{read:9.2f}{read - network:9.2f}{min(reads) - min(probes):16.2f}"
-            f"{cpu_ms[pair] / count:8.2f}",
+            f"{pair.label:14}{sizes[pair]:7}{packet:8.2f}{bare_ms:10.2f}{read:8.2f}{read - bare_ms:19.2f}"
+            f"{cpu_ms[pair] / count:7.2f}",
             flush=True,
         )
 
@@ -174,7 +228,7 @@ def run(round_trip_ms: float, reads: int, watchers: int) -> None:
             for name, program in programs.items():
                 running = federation(program, ["dc1", "dc2"], round_trip_ms=round_trip_ms, acl=acl)
                 pairs.append(Pair(f"{name}, ACLs" if acl else name, *stack.enter_context(running), acl=acl))
-        print(f"\nDatacenters {round_trip_ms:g} ms apart")
+        print(f"\nDatacenters {round_trip_ms:g} ms apart (medians in ms)")
         measure_reads(pairs, reads)
         if watchers:
             print(f"{'':26}{'watchers':>9}{'new calls':>11}{'KiB on link':>13}{'CPU-ms dc1':>12}{'CPU-ms dc2':>12}")

@@ -156,11 +156,13 @@ def canonical(name: str, params: Mapping[str, Any] | None) -> str:
     """Return the key of a shared view: the same string for equal queries, regardless of parameter order."""
 
     def normalize(value: Any) -> Any:
+        if isinstance(value, (str, bytes, int)):
+            return value
         if isinstance(value, Mapping):
             return {str(key): normalize(value[key]) for key in sorted(value, key=str)}
         if isinstance(value, (set, frozenset)):
             return sorted(str(item) for item in value)
-        if isinstance(value, Iterable) and not isinstance(value, (str, bytes)):
+        if isinstance(value, Iterable):
             return [normalize(item) for item in value]
         return value
 
