@@ -11,7 +11,7 @@ from aiohttp import web
 
 from node.backend import QueryResult, ReadMode
 from node.errors import NodeError
-from node.http.body import Body, Parked, record_query
+from node.http.body import Body, Parked, RemoteRead, record_query
 from node.http.context import Context
 from node.http.errors import BadRequest
 from node.http.options import ReadOptions, read_options
@@ -36,7 +36,8 @@ class ReadResult:
     headers: dict[str, str]
     options: ReadOptions
     query: tuple[str, dict[str, Any], Any] | None = None
-    """Set for a non-blocking stale read: the query's name and parameters, and its result before ACL filtering."""
+    """Set if the response can be cached: the query's name and parameters, and its result before local filtering."""
+    remote: RemoteRead | None = None
 
     def decode(self, kind: type[T]) -> T:
         """Return the value as a model type."""
@@ -100,13 +101,14 @@ async def read(
 async def _read_remote(
     ctx: Context, request: web.Request, name: str, params: dict[str, Any], options: ReadOptions
 ) -> ReadResult:
-    """Read from another datacenter. Remote watches replace local views, and responses are not cached."""
+    """Read from another datacenter. Remote watches replace local views."""
     backend, body = ctx.unfiltered, cast(Any, request.content)
     mode = "stale" if options.cached and options.max_age_s != 0 else cast(ReadMode, options.mode)
     was_cached = mode == "stale" and backend.query_now(name, params) is not None
     can_park = isinstance(body, Body) and request.method == "GET" and options.min_index > 0
     wait_s = 0.0 if can_park else options.wait_s
-    result = await backend.query(name, params, mode=mode, min_index=options.min_index, wait_s=wait_s)
+    result = body.take_prefetched(name, params) if isinstance(body, Body) else None
+    result = result or await backend.query(name, params, mode=mode, min_index=options.min_index, wait_s=wait_s)
     age_s = result.last_contact_ms / 1000
     age_limits_s = (options.max_stale_s, options.max_age_s if options.cached else None)
     is_too_old = any(limit_s is not None and age_s > limit_s for limit_s in age_limits_s)
@@ -119,7 +121,10 @@ async def _read_remote(
         headers |= {"X-Cache": "HIT" if was_cached else "MISS", "Age": str(result.last_contact_ms // 1000)}
     if ctx.agent.options.translate_wan_addrs:
         return ReadResult(translate_result(name, result.raw), result.index, headers | TRANSLATED_HEADER, options)
-    return ReadResult(result.raw, result.index, headers, options)
+    if options.min_index or options.cached or options.max_stale_s is not None:
+        return ReadResult(result.raw, result.index, headers, options)
+    remote = RemoteRead(backend, mode, result.filtered)
+    return ReadResult(result.raw, result.index, headers, options, (name, params, result.raw), remote)
 
 
 async def _read_view(ctx: Context, name: str, params: dict[str, Any] | None, options: ReadOptions) -> ReadResult:
@@ -235,7 +240,7 @@ async def rows_response(
     # Sorting by distance from another node also depends on that node's row, so it is not cached.
     is_cacheable = result.options.near in ("", "_agent")
     if is_cacheable and result.query is not None:
-        record_query(request, *result.query)
+        record_query(request, *result.query, result.remote)
     body = ctx.rendered.get(request.path_qs, result.raw) if is_cacheable else None
     if body is None:
         body = await json_list(rows(), shape, matches)

@@ -13,6 +13,7 @@ import pytest_asyncio
 
 from node import protocol
 from node.errors import BadRequest, NoPath, Refused
+from node.federation.access import RemoteAccess
 from node.federation.messages import HOPS_MAX, PING, RemoteRequest, hops
 from node.protocol import ApplyRequest, encode
 from node.rpc.server import Call
@@ -43,6 +44,26 @@ async def test_a_write_is_applied_only_in_the_named_datacenter(fed: Federation, 
     for options in ("", "&stale", "&consistent", "&cached"):
         response = await fed["dc1"].request("GET", f"/v1/kv/only/{node}?dc=DC2&raw{options}", node=node)
         assert (response.status, response.body) == (200, b"there"), options
+
+
+@through
+async def test_a_repeated_read_crosses_the_link_once_and_sees_every_change(
+    fed: Federation, node: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    service, queries, query = f"repeated-{node}", [], RemoteAccess.query
+
+    async def counted(self: RemoteAccess, request: Any, mode: Any) -> Any:
+        queries.append(request.params.get("service"))
+        return await query(self, request, mode)
+
+    monkeypatch.setattr(RemoteAccess, "query", counted)
+    for count in (1, 2, 3):
+        await fed["dc2"].put("/v1/catalog/register", instance(f"host-{count}", service))
+        for _ in range(3):
+            response = await fed["dc1"].request("GET", f"/v1/health/service/{service}?dc=dc2", node=node)
+            assert len(msgspec.json.decode(response.body)) == count
+            assert response.headers["X-Consul-Effective-Consistency"] == "leader"
+    assert queries.count(service) == 9
 
 
 @through

@@ -259,6 +259,11 @@ class Connection(asyncio.Protocol):
         """
         listener = self._listener
         try:
+            if (remote := head.cached_remote_response) is not None and not listener.closing:
+                if (cached := await repeats.cached_remote_response(remote, body)) is not None:
+                    self.log_shared(head, cached)
+                    return cached, False
+                head.cached_remote_response = None
             response = await listener.handle(head, listener.request(head, body, self))
             encoded = encode(response, closing=listener.closing)
             if listener.caches_reads:

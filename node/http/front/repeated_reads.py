@@ -1,28 +1,30 @@
-"""Caches responses to repeated stale reads for as long as their rows are unchanged.
+"""Caches responses to repeated stale and remote reads for as long as their rows are unchanged.
 
 A handler records (`node.http.body.record_query`) which query it ran and which rows it found. The body depends only on
 the request line, the headers and those rows, so an identical request runs just the query, and gets the cached body if
 the rows are the same.
 
-Only non-blocking `?stale` reads are recorded. With ACLs, a response also depends on the token's permissions, so it
-is cached with a function that checks whether they have changed.
+Only non-blocking reads are recorded: those with `?stale`, and those in another datacenter. With ACLs, a response also
+depends on the token's permissions, so it is cached with a function that checks whether they have changed.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextvars import copy_context
-from typing import Any
+from typing import Any, NamedTuple
 
 from aiohttp import web
 from aiohttp.helpers import rfc822_formatted_time
 from aiohttp.http import SERVER_SOFTWARE
 
+from node.acl_tokens import caller_token
 from node.backend import QueryResult
 from node.errors import NodeError
 from node.http.acl.anonymous import RESTRICTED_HEADER
-from node.http.body import Body
+from node.http.body import Body, RemoteRead
 from node.http.front.heads import Head
+from node.http.reading import consistency_name
 from node.http.request_metrics import response_counter
 from node.http.respond import FILTERED_HEADER, JSON_TYPE, query_headers
 from raftstate.metrics import Counter
@@ -57,6 +59,14 @@ class CachedResponse:
         self.tail = f"{extra_headers}Content-Type: {JSON_TYPE}\r\nContent-Length: {len(body)}\r\nDate: "
 
 
+class CachedRemoteResponse(NamedTuple):
+    """A cached response to a read in another datacenter, with what is needed to run its query there."""
+
+    response: CachedResponse
+    read: RemoteRead
+    token: str
+
+
 CACHED_HEADERS = (FILTERED_HEADER, RESTRICTED_HEADER, "X-Consul-Default-ACL-Policy", "Content-Encoding", "Vary")
 """Headers that show how ACLs or compression changed a response."""
 
@@ -70,13 +80,17 @@ def store(head: Head, body: Body, response: web.Response, *, acls_enabled: bool)
         extra_headers = "".join(
             [f"{name}: {response.headers[name]}\r\n" for name in CACHED_HEADERS if name in response.headers]
         )
-        head.cached_response = CachedResponse(
+        cached = CachedResponse(
             *body.recorded_query,
             content,
             response_counter(head.method, head.match, "200"),
             body.still_authorized,
             extra_headers,
         )
+        if body.remote_read is None:
+            head.cached_response = cached
+        else:
+            head.cached_remote_response = CachedRemoteResponse(cached, body.remote_read, caller_token.get())
 
 
 _SERVER = f"\r\nServer: {SERVER_SOFTWARE}\r\n\r\n"
@@ -95,9 +109,33 @@ def cached_response(cached: CachedResponse, stale_read: StaleRead) -> bytes | No
         )
     except NodeError:
         return None  # the handler will get the same error and send the response
-    if result is None or not (result.raw is cached.raw or result.raw == cached.raw):
+    return None if result is None else _if_unchanged(cached, result, "stale")
+
+
+async def cached_remote_response(remote: CachedRemoteResponse, body: Body) -> bytes | None:
+    """Run the query in its datacenter, and return the cached response if nothing has changed.
+
+    Otherwise the handler finds the outcome in ``body``, so the request still takes one round trip.
+    """
+    cached, read = remote.response, remote.read
+    caller_token.set(remote.token)
+    if cached.still_authorized is not None and not cached.still_authorized():
+        return None
+    try:
+        result = await read.backend.query(cached.name, cached.params, mode=read.mode)
+    except NodeError as error:
+        body.prefetched = cached.name, cached.params, error
+        return None
+    body.prefetched = cached.name, cached.params, result
+    if result.filtered != read.filtered:
+        return None
+    return _if_unchanged(cached, result, consistency_name(result.consistency))
+
+
+def _if_unchanged(cached: CachedResponse, result: QueryResult, consistency: str) -> bytes | None:
+    if not (result.raw is cached.raw or result.raw == cached.raw):
         return None
     cached.counter.add()
-    headers = query_headers(result.index, result.known_leader, result.last_contact_ms, "stale")
+    headers = query_headers(result.index, result.known_leader, result.last_contact_ms, consistency)
     lines = "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
     return f"HTTP/1.1 200 OK\r\n{lines}{cached.tail}{rfc822_formatted_time()}{_SERVER}".encode() + cached.body
