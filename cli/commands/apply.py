@@ -58,6 +58,8 @@ def apply(args: Args) -> int:
     if changes and args.boolean("dry-run"):
         _check(api, changes)
     elif changes:
+        if len(split_batches(changes)) > 1:
+            _check(api, changes)  # so that an invalid last part does not leave the others written
         write(api, changes)
         if not args.boolean("json"):
             echo("Applied.")

@@ -160,6 +160,8 @@ Handler = Callable[[Context, web.Request], Awaitable[web.StreamResponse]]
 CONTEXT: web.AppKey[Context] = web.AppKey("lictor", Context)
 REQUEST_BODY = web.RequestKey("lictor.body", bytes)
 """The JSON body that a handler has read, for the request log."""
+FAILURE_REASON = web.RequestKey("lictor.failure", str)
+"""For the request log: why a request failed, if its response is not plain text."""
 REQUEST_CONTEXT = web.RequestKey("lictor.context", Context)
 """The filtered context for a request. If it is absent, the handler gets the application's context."""
 

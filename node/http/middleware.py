@@ -20,7 +20,7 @@ from node.agent.definitions import BadDefinition
 from node.errors import Busy, NodeError, NoLeader, TimedOut, UnknownOutcome
 from node.host.logs import escape_unprintable
 from node.http.body import Parked
-from node.http.context import CONTEXT, LOCAL_NAMES, REQUEST_BODY, Context
+from node.http.context import CONTEXT, FAILURE_REASON, LOCAL_NAMES, REQUEST_BODY, Context
 from node.http.errors import UNKNOWN_PATH, HttpError, OtherDatacenter
 from node.http.options import check_scope
 from node.http.redaction import without_private_keys
@@ -82,7 +82,7 @@ def _log(request: web.Request, response: web.StreamResponse, warnings: list[str]
     route, peer, body = path_of(request.match_info), request.remote or "local", request.get(REQUEST_BODY, b"")
     exchange = Exchange(request.method, request.path, route, peer, response.status, body)
     is_text = exchange.failed and isinstance(response, web.Response) and response.content_type == "text/plain"
-    reason = cast(web.Response, response).text if is_text else ""
+    reason = cast(web.Response, response).text if is_text else request.get(FAILURE_REASON)
     request.app[CONTEXT].request_log.record(exchange, reason or "", warnings)
 
 

@@ -236,7 +236,8 @@ def _conform(value: Any, hint: Any, depth: int, problems: list[str]) -> Any:
     if hint is str and isinstance(value, bool | int | float):
         raise ValueError(f'expected a string: write "{json.dumps(value)}"')
     if hint is int and isinstance(value, str):
-        raise ValueError(f"expected a number: write {value[:80]} without quotes")
+        advice = f": write {value[:80]} without quotes" if value.isdecimal() else f", not {value[:80]!r}"
+        raise ValueError(f"expected a number{advice}")
     return value
 
 

@@ -8,7 +8,7 @@ from typing import Any, NotRequired, TypedDict
 import msgspec
 from aiohttp import web
 
-from node.http.context import BODY, Context, Routes
+from node.http.context import BODY, FAILURE_REASON, Context, Routes
 from node.http.endpoints.kv import RESERVED_PREFIX, check_writable, decoded_value
 from node.http.endpoints.registrations import CheckBody, NodeBody, ServiceBody
 from node.http.errors import BadRequest, HttpError
@@ -159,6 +159,7 @@ async def txn(ctx: Context, request: web.Request) -> web.StreamResponse:
         outcome["Results"] = [_result(result) for result in outcome["Results"]]
     for error in outcome["Errors"] or ():
         error["What"] = error["What"].replace('invalid session ""', "missing session")  # Consul's words
+    request[FAILURE_REASON] = "; ".join(f"operation {e['OpIndex']}: {e['What']}" for e in outcome["Errors"] or ())
     headers = {}
     if not any(op.verb in _WRITES for op in ops):
         # Consul includes query metadata for a read-only transaction.

@@ -105,18 +105,22 @@ async def test_removing_the_jwt_requirement_prints_only_the_removed_fields(
     assert "{}" not in printed
 
 
-async def test_a_dry_run_rejects_deleting_a_provider_in_use(
-    cluster: Cluster, capsys: pytest.CaptureFixture[str]
+@pytest.mark.parametrize(("flags", "rows_max"), [(["-dry-run"], 1000), ([], 1)], ids=["dry run", "split plan"])
+async def test_deleting_a_provider_in_use_is_rejected_before_anything_is_written(
+    cluster: Cluster, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, flags, rows_max
 ) -> None:
     keys = {"Remote": {"URI": "https://login.example/keys"}}
     people, robots = ({"Kind": "jwt-provider", "Name": name, "JSONWebKeySet": keys} for name in ("people", "robots"))
     await cluster.apply({"ConfigEntries": [people, robots]})
     await cluster.apply({**ENTRY, "Sources": SOURCES[:1], "JWT": PEOPLE})
     cluster.file.write_text(
-        json.dumps({"ConfigEntries": [robots, {**ENTRY, "Kind": "service-defaults", "Protocol": "http"}]})
+        json.dumps({"ConfigEntries": [robots, {**ENTRY, "Kind": "service-defaults", "Protocol": "http2"}]})
     )
-    assert await cluster.run("apply", "-f", str(cluster.file), "-prune", "-dry-run") == 1
-    assert "cannot delete jwt-provider 'people': it is in use" in capsys.readouterr().err
+    monkeypatch.setattr("cli.commands.apply_plan.BATCH_ROWS_MAX", rows_max)
+    assert await cluster.run("apply", "-f", str(cluster.file), "-prune", *flags) == 1
+    errors = capsys.readouterr().err
+    assert "cannot delete jwt-provider 'people': it is in use" in errors
+    assert "changes were written" not in errors
     cluster.file.write_text(
         json.dumps({"ConfigEntries": [people, {**ENTRY, "Kind": "service-defaults", "Protocol": "http"}]})
     )

@@ -31,6 +31,16 @@ async def test_a_rejected_registration_is_logged(tmp_path: Path, caplog: pytest.
     assert SECRET not in line
 
 
+async def test_a_rejected_transaction_is_logged_with_its_errors(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with serving(tmp_path) as node:
+        operation = {"Service": {"Verb": "set", "Node": "nope", "Service": {"ID": "shop", "Service": "shop"}}}
+        await text(node, "PUT", "/v1/txn", json=[operation])
+    (line,) = logged(caplog)
+    assert "failed with status 409: operation 0: Missing node registration of 'nope'" in line
+
+
 async def test_a_write_that_fails_on_the_fast_path_is_logged(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
