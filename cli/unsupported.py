@@ -12,7 +12,6 @@ _NO_PEERS = (
 COMMANDS = {
     "acl translate-rules": "legacy ACL rules (before Consul 1.4) are not supported. See docs/tasks/acl.md",
     "connect envoy pipe-bootstrap": "lictor connect envoy starts Envoy itself",
-    "connect redirect-traffic": "there is no transparent proxy: apps connect to localhost. See lictor connect env",
     "exec": "agents do not run remote commands. Use ssh, or run on each host: lictor watch -type event PROGRAM",
     "keyring": "there is no gossip. To control which hosts may join, change `encrypt` in the agent configuration",
     "license": "Lictor needs no license",

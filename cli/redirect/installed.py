@@ -1,0 +1,75 @@
+"""Installs and removes a sidecar's table, next to those of other sidecars in the same network namespace."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+
+from cli.redirect import nft
+from cli.redirect.nft import RedirectError
+from cli.redirect.rules import TABLE_PREFIX, VIRTUAL_NETWORKS, Redirection, removal, render
+
+ROUTE_PROTOCOL = "176"
+"""The routing protocol number that marks our route. iproute2 assigns it to no routing daemon."""
+_ROUTE = (str(VIRTUAL_NETWORKS[0]), "dev", "lo", "proto", ROUTE_PROTOCOL)
+
+
+@dataclass(frozen=True)
+class Table:
+    """What an installed table redirects."""
+
+    name: str
+    app_match: str
+    outbound_port: int
+
+
+def table_names(netns: str = "") -> list[str]:
+    """Return the names of all sidecars' tables. Raises RedirectError, as do the other functions."""
+    return re.findall(rf"^table inet ({TABLE_PREFIX}\S+)$", nft.run("nft", "list tables inet", netns=netns), re.M)
+
+
+def read_table(name: str, netns: str = "") -> Table | None:
+    """Return an installed table; None if it redirects nothing."""
+    text = nft.run("nft", f"list table inet {name}", netns=netns)
+    match = re.search(r"^\s*(.*?) ?jump outbound$", text, re.M)
+    port = re.search(r"chain outbound \{.*?meta l4proto tcp redirect to :(\d+)", text, re.S)
+    return Table(name, match[1], int(port[1])) if match and port else None
+
+
+def install(rules: Redirection, netns: str = "") -> None:
+    """Create or replace a table, unless it would compete with another sidecar's."""
+    for name in table_names(netns):
+        if name != rules.table and (other := read_table(name, netns)) and (problem := conflict(rules, other)):
+            raise RedirectError(f"{problem}. To delete that table, use -remove with its sidecar's -proxy-id")
+    nft.load(render(rules), netns)
+    try:
+        nft.run("ip", "route", "get", str(VIRTUAL_NETWORKS[0][1]), netns=netns)
+    except RedirectError:  # without a route, connect() fails before any rule sees the packet
+        nft.run("ip", "route", "replace", *_ROUTE, "src", "127.0.0.1", netns=netns)
+
+
+def conflict(rules: Redirection, other: Table) -> str:
+    """Return why two tables cannot coexist; empty if they can. An app would otherwise get another's identity."""
+    if not other.app_match or not rules.app_match:
+        return (
+            f"the table {other.name} already redirects traffic here, and rules for every process cannot be combined "
+            "with other rules: give each sidecar -app-uid or -app-cgroup"
+        )
+    if other.app_match == rules.app_match:
+        return f"the table {other.name} already redirects this app ({other.app_match}): run each app as its own user"
+    if other.outbound_port == rules.outbound_port:
+        return (
+            f"the table {other.name} already redirects to port {other.outbound_port}: give each sidecar its own "
+            "TransparentProxy.OutboundListenerPort"
+        )
+    return ""
+
+
+def uninstall(table: str, netns: str = "") -> bool:
+    """Delete a table, and the route with the last one. Return whether the table existed."""
+    names = table_names(netns)
+    if table in names:
+        nft.load(removal(table), netns)
+    if set(names) <= {table} and nft.run("ip", "route", "show", "table", "all", *_ROUTE, netns=netns).strip():
+        nft.run("ip", "route", "delete", *_ROUTE, netns=netns)
+    return table in names
