@@ -1,0 +1,135 @@
+"""`lictor connect redirect-traffic` and `consul-cni`: what the kernel does with their rules, without a mesh."""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from tests.hosts.cluster import LICTOR, environment, wait_until
+from tests.support.hosts import Host, Network
+
+APP, OTHER_APP, SIDECAR = 61001, 61002, 61003
+SERVER = """
+import select, socket, sys
+ports = [int(port) for port in sys.argv[1:]]
+servers = [socket.create_server(("::", port), family=socket.AF_INET6, dualstack_ipv6=True) for port in ports]
+dns = socket.socket(type=socket.SOCK_DGRAM)
+dns.bind(("", 8600))
+while True:
+    for ready in select.select([*servers, dns], [], [])[0]:
+        if ready is dns:
+            dns.sendto(b"dns", dns.recvfrom(99)[1])
+        else:
+            with ready.accept()[0] as client:
+                client.sendall(b"%d" % ready.getsockname()[1])
+"""
+"""Responds with the port that a connection arrived at."""
+CLIENT = """
+import os, socket, sys
+os.setuid(int(sys.argv[1]))
+for target in sys.argv[2:]:
+    host, _, port = target.rpartition(":")
+    kind = socket.SOCK_DGRAM if port == "53" else socket.SOCK_STREAM
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, kind) as sock:
+            sock.settimeout(10)
+            sock.connect((host, int(port)))
+            if port == "53":
+                sock.send(b"?")
+            print(sock.recv(99).decode())
+    except OSError as error:
+        print(type(error).__name__)
+"""
+REFUSED = "ConnectionRefusedError"
+
+
+def reach(host: Host, uid: int, *targets: str) -> list[str]:
+    """Return the port at which each connection arrives, or its error."""
+    return host.run(sys.executable, "-S", "-c", CLIENT, str(uid), *targets).stdout.split()
+
+
+def redirect(host: Host, flags: str, *, check: bool = True) -> str:
+    done = host.run(*LICTOR, "connect", "redirect-traffic", *flags.split(), env=environment(), check=check)
+    return done.stdout + done.stderr
+
+
+def state(host: Host) -> str:
+    return host.run("sh", "-c", "nft -a list ruleset; ip -4 route show table all").stdout
+
+
+@pytest.fixture
+def hosts() -> Iterator[tuple[Host, Host]]:
+    with Network() as network:
+        pair = network.add("a"), network.add("b")
+        for number, host in enumerate(pair, 1):
+            host.ip(f"address add 2001:db8::{number}/64 dev eth0 nodad")
+            host.start(sys.executable, "-S", "-c", SERVER, "22", "80", "81", "15001", "15002", "20000")
+        wait_until(lambda: all(reach(host, 0, "127.0.0.1:20000") == ["20000"] for host in pair))
+        yield pair
+
+
+def test_a_whole_host_is_redirected_and_restored_exactly(hosts: tuple[Host, Host]) -> None:
+    a, b = hosts
+    a.run("nft", "add table inet theirs; add chain inet theirs input { type filter hook input priority 0; }")
+    before = state(a)
+    flags = f"-proxy-uid {SIDECAR} -proxy-inbound-port 20000 -exclude-inbound-port 20:22 -consul-dns-port 8600"
+    redirect(a, f"{flags} -exclude-outbound-port 81 -exclude-uid {OTHER_APP} -exclude-outbound-cidr 2001:db8::9/128")
+    targets = f"{b.address}:80", "2001:db8::2:80", "240.0.0.7:80", f"{b.address}:81", "127.0.0.1:80", "127.0.0.1:53"
+    assert reach(a, APP, *targets) == ["15001", "15001", "15001", "81", "80", "dns"]
+    assert reach(a, SIDECAR, *targets[:3]) == reach(a, OTHER_APP, *targets[:3]) == ["80", "80", REFUSED]
+    assert reach(b, 0, f"{a.address}:80", "2001:db8::1:80", f"{a.address}:22") == ["20000", "20000", "22"]
+
+    redirect(a, f"{flags} -proxy-outbound-port 15009 -exclude-outbound-cidr 2001:db8::/64")  # nothing listens there
+    assert reach(a, APP, *targets[:2], targets[3]) == [REFUSED, "80", REFUSED]
+
+    assert "Removed" in redirect(a, "-proxy-inbound-port 20000 -remove")
+    assert state(a) == before
+    assert reach(a, APP, *targets[:2]) == ["80", "80"]
+
+
+def test_each_user_gets_its_own_sidecar(hosts: tuple[Host, Host]) -> None:
+    a, b = hosts
+    redirect(a, f"-proxy-inbound-port 20000 -app-uid {APP} -app-port 80")
+    second = f"-proxy-inbound-port 20001 -app-uid {OTHER_APP}"
+    assert "its own TransparentProxy.OutboundListenerPort" in redirect(a, second, check=False)
+    redirect(a, f"{second} -proxy-outbound-port 15002")
+    targets = f"{b.address}:80", "240.0.0.7:80"
+    arrived = [reach(a, uid, *targets) for uid in (APP, OTHER_APP, 0)]
+    assert arrived == [["15001", "15001"], ["15002", "15002"], ["80", REFUSED]]
+    assert reach(b, 0, f"{a.address}:80", f"{a.address}:81") == ["20000", "81"]
+    redirect(a, "-proxy-inbound-port 20000 -remove")
+    assert [reach(a, uid, *targets) for uid in (APP, OTHER_APP)] == [["80", REFUSED], ["15002", "15002"]]
+
+
+def test_the_cni_plugin_adds_checks_and_deletes_rules_in_a_namespace(hosts: tuple[Host, Host]) -> None:
+    a, b = hosts
+    settings = {"ProxyUserID": str(SIDECAR), "ProxyInboundPort": 20000, "ExcludeInboundPorts": ["22", "-1"]}
+    previous = {"cniVersion": "0.4.0", "ips": [{"address": f"{a.address}/24"}]}
+    holder = a.start("sleep", "600")
+    wait_until(lambda: str(holder.pid) in a.run("sh", "-c", "ip netns pids $(ip netns identify)").stdout.split())
+
+    def plugin(command: str, netns: str = f"/proc/{holder.pid}/ns/net") -> Any:
+        variables = {"CNI_COMMAND": command, "CNI_NETNS": netns}
+        variables["CNI_ARGS"] = f"IgnoreUnknown=true;CONSUL_IPTABLES_CONFIG={json.dumps(settings)}"
+        network = json.dumps({"cniVersion": "0.4.0", "prevResult": previous})
+        words = sys.executable, "-P", "-m", "cli.redirect.cni"
+        done = b.run(*words, env=environment() | variables, input=network, check=False)
+        result = json.loads(done.stdout or "null")
+        assert bool(done.returncode) == ("code" in (result or {})), done.stderr
+        return result
+
+    before = state(a), state(b)
+    assert plugin("ADD") == previous
+    assert reach(a, APP, f"{b.address}:80") + reach(b, APP, f"{a.address}:80", f"{a.address}:22") == [
+        "15001", "20000", "22",
+    ]  # fmt: skip
+    assert plugin("CHECK") is None
+    assert plugin("DEL") is None
+    assert (state(a), state(b)) == before
+    assert "is missing" in plugin("CHECK")["msg"]
+    assert plugin("DEL", "/run/netns/gone") is None
+    assert plugin("ADD", "/proc/self/ns/net")["code"] == 4

@@ -1,0 +1,78 @@
+"""The inputs of traffic redirection. `tests/hosts/test_redirect.py` tests the rules against the kernel."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from cli.errors import UsageError
+from cli.main import run
+from cli.redirect import cni, nft
+from cli.redirect.installed import Table, conflict
+from cli.redirect.registration import SidecarPorts, ports_of
+from cli.redirect.rules import Redirection, render, table_name
+
+
+@pytest.mark.parametrize(
+    ("flags", "message"),
+    [
+        ("-proxy-uid 1", "either -proxy-id or -proxy-inbound-port"),
+        ("-proxy-inbound-port 1", "-proxy-uid is required"),
+        ("-proxy-id web -proxy-uid 1 -proxy-outbound-port 9", "cannot be combined with -proxy-id"),
+        ("-proxy-inbound-port 1 -proxy-uid 1 -node-name n", "-node-name requires -proxy-id"),
+        ("-proxy-inbound-port 1 -proxy-uid 7 -app-uid 7", "different users"),
+        ("-proxy-inbound-port 1 -proxy-uid 7 -app-port 80", "-app-port requires"),
+        ("-proxy-inbound-port 1 -proxy-uid no-such-user", "the name of a user"),
+        ("-proxy-inbound-port 1 -proxy-uid 1 -exclude-inbound-port 90-80", "a port, or a range"),
+        ("-proxy-inbound-port 1 -proxy-uid 1 -exclude-outbound-cidr fe80::1%;flush", "an IP address or a CIDR"),
+    ],
+)
+def test_invalid_flags_are_explained(flags: str, message: str) -> None:
+    with pytest.raises(UsageError, match=message):
+        run(["connect", "redirect-traffic", "-dry-run", *flags.split()])
+
+
+def test_a_missing_nft_names_the_package_and_the_alternative(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("shutil.which", lambda *args, **options: None)
+    with pytest.raises(nft.RedirectError, match="install the nftables package, or declare upstreams"):
+        nft.load("")
+
+
+def test_names_cannot_change_the_script() -> None:
+    names = [table_name(sidecar) for sidecar in ("a b", "a_b", "a;b")]
+    assert len(set(names)) == 3
+    assert all(name.isidentifier() for name in names)
+    with pytest.raises(ValueError, match="cgroup"):
+        render(Redirection(1, app_cgroup='a" accept'))
+
+
+@pytest.mark.parametrize(
+    ("match", "port", "message"),
+    [("", 2, "every process"), ("meta skuid 5", 2, "its own user"), ("meta skuid 6", 1, "to port 1")],
+)
+def test_tables_that_would_swap_identities_conflict(match: str, port: int, message: str) -> None:
+    assert message in conflict(Redirection(1, app_uid=5), Table("other", match, port))
+
+
+def test_the_registration_overrides_the_entries() -> None:
+    row = {"Port": 21000, "Proxy": {"LocalServicePort": 81, "Config": {"bind_port": "21001"}, "TransparentProxy": {}}}
+    defaults = {"TransparentProxy": {"OutboundListenerPort": 15002}, "Expose": {"Paths": [{"ListenerPort": 9000}]}}
+    config = {"bind_port": 1, "envoy_prometheus_bind_addr": "0.0.0.0:9102", "transparent_dns_port": 5353}
+    ports = ports_of(row, defaults, {"Mode": "transparent", "Config": config}, app_port=80, check_ports=[21500, None])
+    assert ports == SidecarPorts(21001, 15002, 5353, (80, 81), (9000, 9102, 21500), is_transparent=True)
+    assert not ports_of(row, defaults, {}).is_transparent
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [{}, {"ProxyUserID": "1", "ProxyInboundPort": 0}, {"ProxyUserID": "1; flush ruleset", "ProxyInboundPort": 1}],
+)
+def test_the_plugin_rejects_invalid_settings(settings: dict[str, object]) -> None:
+    with pytest.raises(cni.CniError) as raised:
+        cni.rules_of(f"{cni.ARGUMENT}={json.dumps(settings)}")
+    assert raised.value.code == cni.BAD_CONFIGURATION
+
+
+def test_the_plugin_reports_its_specification_versions() -> None:
+    assert "0.4.0" in cni.handle({"CNI_COMMAND": "VERSION"}, {})["supportedVersions"]
