@@ -122,17 +122,17 @@ def _read_network() -> dict[str, Any]:
 def main() -> int:
     """Entry point: print the result or the error as JSON, and return the exit code."""
     if not os.environ.get("CNI_COMMAND"):
-        print(ABOUT, file=sys.stderr)
+        sys.stderr.write(ABOUT + "\n")
         return 0
     network: dict[str, Any] = {}
     try:
         network = _read_network()
         if (result := handle(os.environ, network)) is not None:
-            print(json.dumps(result))
+            json.dump(result, sys.stdout)
     except (CniError, RedirectError) as error:
         code = error.code if isinstance(error, CniError) else RULES_FAILED
-        print(
-            json.dumps({"cniVersion": network.get("cniVersion", SPEC_VERSIONS[-1]), "code": code, "msg": str(error)})
+        json.dump(
+            {"cniVersion": network.get("cniVersion", SPEC_VERSIONS[-1]), "code": code, "msg": str(error)}, sys.stdout
         )
         return 1
     return 0

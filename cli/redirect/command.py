@@ -46,7 +46,7 @@ commands = Commands()
     Flag("remove", "delete the sidecar's rules; needs no agent", switch=True),
     Flag("dry-run", "print the nftables script instead of applying it", switch=True),
     *API_FLAGS,
-    example="-proxy-id web-1 -app-uid web",
+    example="-proxy-id web-1 -app-uid 1001",
 )
 def redirect_traffic(args: Args) -> None:
     """Redirect inbound and outbound TCP traffic to a sidecar, with nftables.
