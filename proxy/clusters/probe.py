@@ -14,12 +14,13 @@ from typing import Final
 
 from proxy.errors import BadCertificate, BadConfiguration, MuxError
 from proxy.identity.contexts import build_material, explain_handshake_failure, handshake_result
-from proxy.identity.peer import Revoked, check_expected, check_trusted
+from proxy.identity.peer import Revoked, check_expected
 from proxy.mux import ALPN, frames
 from proxy.mux.probes import probe_name
 from raftstate.model.address import host_port
 from raftstate.model.caller_name import caller_name
 from raftstate.model.certificates import Leaf
+from raftstate.model.clusters import LinkedTrust
 from raftstate.model.sidecar import PROBE_TARGETS_MAX, Endpoint, ProbeResult
 
 TIMEOUT_S: Final = 4.0
@@ -28,21 +29,21 @@ _NONE_REVOKED: Final = Revoked()
 
 
 async def probe_instances(
-    leaf: Leaf, roots: Sequence[str], callees: Sequence[Endpoint], revoked: Revoked = _NONE_REVOKED
+    leaf: Leaf, roots: Sequence[str], callees: Sequence[Endpoint], revoked: Revoked = _NONE_REVOKED, linked: Sequence[LinkedTrust] = ()
 ) -> tuple[ProbeResult, ...]:
     """Probe each instance. ``roots`` is the trust bundle in PEM format."""
     targets = callees[:PROBE_TARGETS_MAX]
-    return tuple(await asyncio.gather(*(probe_instance(leaf, roots, item, time.time(), revoked) for item in targets)))
+    return tuple(await asyncio.gather(*(probe_instance(leaf, roots, item, time.time(), revoked, linked) for item in targets)))
 
 
 async def probe_instance(
-    leaf: Leaf, roots: Sequence[str], callee: Endpoint, now_s: float, revoked: Revoked = _NONE_REVOKED
+    leaf: Leaf, roots: Sequence[str], callee: Endpoint, now_s: float, revoked: Revoked = _NONE_REVOKED, linked: Sequence[LinkedTrust] = ()
 ) -> ProbeResult:
     """Probe one instance."""
     address = host_port(callee.address, callee.port)
     try:
         async with asyncio.timeout(TIMEOUT_S):
-            cause, text = await _probe(leaf, roots, callee, now_s, revoked)
+            cause, text = await _probe(leaf, roots, callee, now_s, revoked, linked)
     except TimeoutError:
         cause, text = "timeout", f"no response in {TIMEOUT_S:g} s"
     except (ssl.SSLError, BadCertificate) as error:
@@ -59,10 +60,10 @@ async def probe_instance(
 
 
 async def _probe(
-    leaf: Leaf, roots: Sequence[str], callee: Endpoint, now_s: float, revoked: Revoked
+    leaf: Leaf, roots: Sequence[str], callee: Endpoint, now_s: float, revoked: Revoked, linked: Sequence[LinkedTrust]
 ) -> tuple[str, str]:
     """Make the probe call; return the cause of its failure and a message. An empty cause means no failure."""
-    material = await asyncio.to_thread(build_material, leaf, roots)
+    material = await asyncio.to_thread(build_material, leaf, roots, linked)
     if now_s < material.not_before_s:
         return "certificate", "the caller's own certificate is not valid yet, according to its host's clock"
     if now_s > material.not_after_s:
@@ -75,9 +76,9 @@ async def _probe(
         server_hostname=name or callee.service,
     )
     try:
-        handshake = handshake_result(writer.get_extra_info("ssl_object"))
-        check_trusted(handshake.chain_der, material.bundle, now_s)
-        check_expected(handshake.identity, callee.gateway or callee.service, callee.service_id)
+        handshake = material.identify(handshake_result(writer.get_extra_info("ssl_object")))
+        material.check_trusted(handshake, now_s)
+        check_expected(handshake.identity, callee.gateway or callee.service, callee.service_id, callee.cluster)
         if reason := revoked.reason(handshake.identity) or revoked.reason(material.identity):
             return "revoked", reason
         if handshake.alpn != ALPN:

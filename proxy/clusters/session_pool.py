@@ -23,7 +23,7 @@ from proxy.clusters.balancer import Key
 from proxy.config.configuration import GRACE_PERIOD_S
 from proxy.errors import BadCertificate, ConnectFailed, StreamClosed
 from proxy.identity.contexts import HandshakeResult, TlsMaterial, explain_handshake_failure, handshake_result
-from proxy.identity.peer import Revoked, Validity, check_expected, check_peer, check_trusted
+from proxy.identity.peer import Revoked, Validity, check_expected, check_peer
 from proxy.identity.resumption import CachedSession, CacheKey, SessionCache
 from proxy.mux import ALPN, frames
 from proxy.mux.core import MAX_STREAMS
@@ -301,6 +301,7 @@ class SessionPool:
         try:
             ssl_object = transport.get_extra_info("ssl_object")
             handshake = handshake_result(ssl_object, cached.origin.chain_der if cached is not None else ())
+            handshake = material.identify(handshake)
             if not handshake.identity.instance:  # assume that the peer is the instance registered at this address
                 handshake = handshake._replace(
                     identity=msgspec.structs.replace(handshake.identity, instance=hop.instance)
@@ -352,10 +353,10 @@ class SessionPool:
         certificate.
         """
         check_peer(handshake.identity, self._trust_domain, self._revoked)
-        check_expected(handshake.identity, hop.service, hop.instance)
+        check_expected(handshake.identity, hop.service, hop.instance, hop.cluster)
         if self._material is None:
             raise BadCertificate("not-ready", "our own certificate was removed during the handshake")
-        return check_trusted(handshake.chain_der, self._material.bundle, time.time())
+        return self._material.check_trusted(handshake, time.time())
 
     def _lost(self, session: MuxSession, error: Exception | None) -> None:
         key, _ = self._live.pop(session)

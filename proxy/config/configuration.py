@@ -17,6 +17,7 @@ from proxy.identity.peer import Revoked
 from proxy.limits.rate_limiter import RequestLimiter
 from proxy.message.headers import folded
 from raftstate.model.certificates import Leaf, Revocation
+from raftstate.model.clusters import LinkedTrust
 from raftstate.model.external import ExternalService
 from raftstate.model.intention import ENFORCE, Intention
 from raftstate.model.request_limits import LimitShare, RequestLimits
@@ -84,6 +85,7 @@ class Configuration:
         """The addresses of the mesh's hosts. An external service's hostname must not resolve to one of them."""
         self.leaf: Leaf | None = None
         self.roots: tuple[str, ...] = ()
+        self.linked_trust: tuple[LinkedTrust, ...] = ()
         self.intentions: tuple[Intention, ...] | None = None
         self.default_allow: bool | None = None
         self.mode = ENFORCE
@@ -111,15 +113,19 @@ class Configuration:
         self.version = update.version
         if self._store_sections(update, "self"):
             changed.add(SELF)
-        if (self._store_sections(update, "leaf", "roots") or self.tls_retry_pending) and self._renew_material():
+        linked_before = self.linked_trust
+        new_links = self._store_sections(update, "linked_trust")
+        new_linked_roots = new_links and _roots_of(linked_before) != _roots_of(self.linked_trust)
+        new_tls = self._store_sections(update, "leaf", "roots") or new_linked_roots
+        if (new_tls or self.tls_retry_pending) and self._renew_material():
             changed.add(TLS)
         if update.jwt_providers is not None:
             self.jwt_verifier.set_providers(update.jwt_providers)
         if self._store_sections(update, "trust") or update.jwt_providers is not None:
             changed |= self._update_claim_headers()
         changed |= self._apply_policy(update, update.default_allow)
-        if self._store_sections(update, "revocations"):
-            self.revoked = Revoked(self.revocations or ())
+        if self._store_sections(update, "revocations") or new_links:
+            self.revoked = Revoked(self.revocations or (), self.linked_trust)
             changed.add(REVOCATIONS)
         if self._store_sections(update, "shares"):
             changed.add(SHARES)
@@ -177,7 +183,7 @@ class Configuration:
         if self.leaf is None or not self.roots:
             return False
         try:
-            self.material = build_material(self.leaf, self.roots)
+            self.material = build_material(self.leaf, self.roots, self.linked_trust)
         except BadConfiguration as error:
             consequence = (
                 "the previous one stays in use" if self.material else "calls can be neither accepted nor made"
@@ -202,3 +208,8 @@ class Configuration:
             self.policy = compile_policy(self.intentions, bool(self.default_allow), self.jwt_verifier)
         except ValueError as error:
             log.warning("the intentions cannot be used, so every call is denied until they are corrected: %s", error)
+
+
+def _roots_of(linked: tuple[LinkedTrust, ...]) -> list[tuple[str, str, str, tuple[str, ...]]]:
+    """Return the part of the linked clusters' trust that the TLS contexts are built from."""
+    return [(row.cluster, row.trust_domain, row.datacenter, row.roots) for row in linked]

@@ -22,11 +22,13 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from proxy.errors import BadCertificate, BadConfiguration
-from proxy.identity.peer import Revoked, TrustBundle, check_peer, identity_of
+from proxy.identity.peer import UNTRUSTED_ROOT, Revoked, TrustBundle, Validity, check_peer, check_trusted, identity_of
 from proxy.identity.resumption import ServerContext
+from proxy.identity.trust_domains import TrustDomains
 from proxy.mux import ALPN
 from proxy.net.memory_file import memory_file
 from raftstate.model.certificates import Leaf
+from raftstate.model.clusters import LinkedTrust, describe_cluster
 from raftstate.model.identity import Identity
 
 _CLIENT_ALPN: Final = {(True, False): (ALPN,), (True, True): (ALPN, "h2"), (False, False): (), (False, True): ("h2",)}
@@ -34,14 +36,14 @@ _CLIENT_ALPN: Final = {(True, False): (ALPN,), (True, True): (ALPN, "h2"), (Fals
 
 
 class TlsMaterial(NamedTuple):
-    """Contexts for both directions, the trust bundle, and our own identity."""
+    """Contexts for both directions, the trust bundles, and our own identity."""
 
     server: ServerContext
     server_http2: ServerContext
     """Like ``server``, but for an app that speaks HTTP/2: it also offers ``h2`` to non-Lictor peers."""
     clients: Mapping[tuple[bool, bool], ssl.SSLContext]
     """Keyed by whether to offer Lictor's multiplexing protocol (mux) in ALPN, and whether to offer HTTP/2."""
-    bundle: TrustBundle
+    domains: TrustDomains
     identity: Identity
     not_after_s: float
     """Unix time at which the certificate expires."""
@@ -52,16 +54,28 @@ class TlsMaterial(NamedTuple):
         """Return the client context with these application protocols."""
         return self.clients[mux, http2]
 
+    def identify(self, handshake: HandshakeResult) -> HandshakeResult:
+        """Return the result with the linked cluster that the peer's certificate names, if it names one."""
+        identity = self.domains.attribute(handshake.identity)
+        return handshake if identity is handshake.identity else handshake._replace(identity=identity)
+
+    def check_trusted(self, handshake: HandshakeResult, now_s: float) -> Validity:
+        """Verify the peer's chain against the roots of its own cluster. Raises :class:`BadCertificate`."""
+        return check_trusted(handshake.chain_der, self.domains.bundle_for(handshake.identity), now_s)
+
     def peer_error(self, handshake: HandshakeResult, trust_domain: str, revoked: Revoked) -> BadCertificate | None:
         """Return why a connection with this peer must be closed; None if it may continue."""
         if reason := revoked.reason(self.identity):
             return BadCertificate("revoked", f"our own {reason}")
+        identity = handshake.identity
+        if identity.cluster and self.domains.cluster_of(identity) != identity.cluster:
+            return BadCertificate("trust-domain", f"the link to {describe_cluster(identity.cluster)} was removed")
         try:
-            check_peer(handshake.identity, trust_domain, revoked)
+            check_peer(identity, trust_domain, revoked)
         except BadCertificate as error:
             return error
-        if not self.bundle.trusts_chain(handshake.chain_der):
-            return BadCertificate("untrusted-certificate", "peer's root CA is no longer in the trust bundle")
+        if not self.domains.bundle_for(identity).trusts_chain(handshake.chain_der):
+            return BadCertificate("untrusted-certificate", UNTRUSTED_ROOT)
         return None
 
     def invalidate_sessions(self) -> None:
@@ -87,7 +101,7 @@ class HandshakeResult(NamedTuple):
         return hashlib.sha256(self.chain_der[0]).hexdigest()
 
 
-def build_material(leaf: Leaf, roots_pem: Sequence[str]) -> TlsMaterial:
+def build_material(leaf: Leaf, roots_pem: Sequence[str], linked: Sequence[LinkedTrust] = ()) -> TlsMaterial:
     """Create the contexts. Raises :class:`BadConfiguration` naming the invalid part."""
     try:
         certificate = x509.load_pem_x509_certificate(leaf.cert_pem.encode())
@@ -101,6 +115,8 @@ def build_material(leaf: Leaf, roots_pem: Sequence[str]) -> TlsMaterial:
     if not len(bundle):
         raise BadConfiguration("the trust bundle is empty; the cluster has no certificate authority yet")
     leaf = msgspec.structs.replace(leaf, cert_pem=presented_chain(leaf.cert_pem, bundle))
+    domains = TrustDomains(bundle, linked)
+    roots_pem = (*roots_pem, *domains.linked_roots)
     try:
         server = ServerContext(partial(_server_context, leaf, roots_pem, (ALPN, "http/1.1")))
         server_http2 = ServerContext(partial(_server_context, leaf, roots_pem, (ALPN, "h2", "http/1.1")))
@@ -111,7 +127,7 @@ def build_material(leaf: Leaf, roots_pem: Sequence[str]) -> TlsMaterial:
     except (ssl.SSLError, ValueError) as error:
         raise BadConfiguration(f"the leaf or its key cannot be used: {error}") from error
     lifetime = certificate.not_valid_after_utc.timestamp(), certificate.not_valid_before_utc.timestamp()
-    return TlsMaterial(server, server_http2, clients, bundle, identity, *lifetime)
+    return TlsMaterial(server, server_http2, clients, domains, identity, *lifetime)
 
 
 def presented_chain(chain_pem: str, bundle: TrustBundle) -> str:

@@ -19,10 +19,12 @@ from cryptography.x509.oid import NameOID
 
 from proxy.errors import BadCertificate
 from raftstate.model.certificates import Revocation
+from raftstate.model.clusters import LinkedTrust, describe_cluster, describe_service
 from raftstate.model.identity import Identity, InvalidSpiffeId, SpiffeId
 
 CHAINS_MAX: Final = 1024
 """Maximum number of cached chains per trust bundle, at 1 to 2 KiB each."""
+UNTRUSTED_ROOT: Final = "peer's root CA is not, or no longer, in the trust bundle of the cluster that it names"
 
 
 class Validity(NamedTuple):
@@ -72,9 +74,10 @@ def format_serial(number: int) -> str:
 
 
 class Revoked:
-    """The current revocations, indexed for a lookup in each handshake."""
+    """The current revocations, indexed for a lookup in each handshake. A cluster revokes only its own identities."""
 
-    def __init__(self, revocations: Iterable[Revocation] = ()) -> None:
+    def __init__(self, revocations: Iterable[Revocation] = (), linked: Iterable[LinkedTrust] = ()) -> None:
+        self._linked = {row.cluster: Revoked(row.revocations) for row in linked}
         self._instances: dict[str, set[str]] = {}
         """By instance ID: the services for which it is revoked; ``""`` means all."""
         self._services: set[str] = set()
@@ -89,6 +92,15 @@ class Revoked:
 
     def reason(self, identity: Identity) -> str:
         """Return why an identity is revoked; empty if it is not."""
+        if not identity.cluster:
+            return self._own_reason(identity)
+        linked = self._linked.get(identity.cluster)
+        if linked is None:
+            return f"the link to {describe_cluster(identity.cluster)} was removed"
+        reason = linked._own_reason(identity)
+        return f"{reason} in {describe_cluster(identity.cluster)}" if reason else ""
+
+    def _own_reason(self, identity: Identity) -> str:
         if identity.service in self._services:
             return f"service {identity.service} is revoked"
         services = self._instances.get(identity.instance)
@@ -100,22 +112,22 @@ class Revoked:
 
 
 def check_peer(identity: Identity, trust_domain: str, revoked: Revoked) -> None:
-    """Raise :class:`BadCertificate` unless the identity is in our trust domain and not revoked."""
-    if identity.trust_domain != trust_domain.lower():
+    """Raise :class:`BadCertificate` unless the identity is of this or a linked cluster, and not revoked."""
+    if not identity.cluster and identity.trust_domain != trust_domain.lower():
         text = f"certificate belongs to trust domain {identity.trust_domain}, not {trust_domain}"
         raise BadCertificate("trust-domain", text)
     if reason := revoked.reason(identity):
         raise BadCertificate("revoked", reason)
 
 
-def check_expected(identity: Identity, service: str, instance: str) -> None:
-    """Raise :class:`BadCertificate` if the certificate is not for the service and instance that were dialed.
+def check_expected(identity: Identity, service: str, instance: str, cluster: str = "") -> None:
+    """Raise :class:`BadCertificate` if the certificate is not for the service, instance and cluster that were dialed.
 
     Certificates of Consul's proxies name only the service.
     """
-    if identity.service != service or identity.instance not in ("", instance):
-        actual = f"{identity.service} ({identity.instance or 'no instance'})"
-        text = f"dialed {service} ({instance}), but the peer is {actual}"
+    if identity.service != service or identity.instance not in ("", instance) or identity.cluster != cluster:
+        actual = describe_service(f"{identity.service} ({identity.instance or 'no instance'})", identity.cluster)
+        text = f"dialed {describe_service(f'{service} ({instance})', cluster)}, but the peer is {actual}"
         raise BadCertificate("wrong-identity", text)
 
 
@@ -183,7 +195,7 @@ def check_trusted(chain_der: Sequence[bytes], bundle: TrustBundle, now_s: float)
     """
     validity = bundle.validity(chain_der)
     if validity is None:
-        raise BadCertificate("untrusted-certificate", "peer's root CA is no longer in the trust bundle")
+        raise BadCertificate("untrusted-certificate", UNTRUSTED_ROOT)
     if now_s > validity.until_s:
         raise BadCertificate("expired-certificate", "peer's certificate has expired, or its issuer's has")
     if now_s < validity.from_s:

@@ -22,7 +22,6 @@ from proxy.clusters.pools import HTTP2_PROTOCOLS
 from proxy.config.configuration import Configuration
 from proxy.errors import BadCertificate, StreamClosed
 from proxy.identity.contexts import HandshakeResult, explain_handshake_failure, handshake_result
-from proxy.identity.peer import check_trusted
 from proxy.listeners.mesh_port import MeshPort
 from proxy.logs.limited_log import BurstLog
 from proxy.mux import ALPN, frames
@@ -140,7 +139,7 @@ class MeshListener:
             return
         source = ""
         try:
-            handshake = handshake_result(transport.get_extra_info("ssl_object"))
+            handshake = material.identify(handshake_result(transport.get_extra_info("ssl_object")))
             source = handshake.identity.service
             self._check(handshake)
         except BadCertificate as error:
@@ -203,7 +202,7 @@ class MeshListener:
             raise failure
         material = self._config.material
         if material is not None:
-            check_trusted(handshake.chain_der, material.bundle, time.time())
+            material.check_trusted(handshake, time.time())
 
     def _peer_error(self, handshake: HandshakeResult) -> BadCertificate | None:
         """Return the reason to disconnect an established peer, if there is one."""

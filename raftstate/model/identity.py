@@ -75,3 +75,7 @@ class Identity(Wire, frozen=True):
     """Certificate serial number as Consul prints it: lower-case hex bytes joined by ``:``."""
     trust_domain: str = ""
     datacenter: str = ""
+    cluster: str = ""
+    """The linked cluster whose CA issued the certificate (`raftstate.model.clusters`); empty for a local one."""
+    peer: str = ""
+    """The name of that cluster, if it is a peer. Only intentions that name this peer match the identity."""

@@ -15,6 +15,7 @@ from typing import Any, ClassVar
 
 import msgspec
 
+from raftstate.model.clusters import describe_service, peer_of
 from raftstate.model.gateway_filters import GRPC_WEB, ClientAddresses, Compression, ForwardAuth
 from raftstate.model.intention import HeaderMatch
 from raftstate.model.jwt import JwtRequirement
@@ -210,11 +211,14 @@ class Target(Wire, frozen=True):
     """Instances with a warning count as unhealthy."""
     protocol: str = ""
     """The service's protocol. Set only in gateway plans, whose targets may have different protocols."""
+    cluster: str = ""
+    """The linked cluster that the instances are in (`raftstate.model.clusters`); empty for local ones."""
 
     @property
     def description(self) -> str:
         """A description of the target for messages."""
-        return f"subset {self.subset} of {self.service}" if self.subset else self.service
+        service = describe_service(self.service, self.cluster)
+        return f"subset {self.subset} of {service}" if self.subset else service
 
 
 class Backend(Wire, frozen=True, omit_defaults=True):
@@ -312,6 +316,8 @@ def without_tables(plan: Plan) -> Plan:
     return msgspec.structs.replace(plan, **{table: {} for table in TABLES})
 
 
-def target_id(service: str, datacenter: str, subset: str = "") -> str:
-    """Return a target's id, as Consul spells it: ``v1.web.default.default.dc1``."""
+def target_id(service: str, datacenter: str, subset: str = "", cluster: str = "") -> str:
+    """Return a target's id, as Consul spells it: ``v1.web.default.default.dc1``, or ``….default.external.PEER``."""
+    if cluster:
+        datacenter = f"external.{peer}" if (peer := peer_of(cluster)) else cluster
     return f"{subset}.{service}.default.default.{datacenter}" if subset else f"{service}.default.default.{datacenter}"

@@ -19,6 +19,7 @@ import msgspec
 
 from raftstate.model.acme import AcmeChallenge
 from raftstate.model.certificates import Leaf, Revocation
+from raftstate.model.clusters import LinkedTrust
 from raftstate.model.expose import ExposedPath
 from raftstate.model.external import ExternalService, ExternalState
 from raftstate.model.intention import Intention
@@ -86,6 +87,8 @@ class Endpoint(Wire, frozen=True):
 
     ``service_id`` then names an instance of that gateway. Empty if the next hop is the service's own sidecar.
     """
+    cluster: str = ""
+    """The linked cluster that the instance is in (`raftstate.model.clusters`); empty for a local instance."""
 
 
 class NextHop(NamedTuple):
@@ -95,6 +98,7 @@ class NextHop(NamedTuple):
     port: int
     service: str
     instance: str
+    cluster: str = ""
 
 
 class Destination(NamedTuple):
@@ -117,11 +121,12 @@ class Key(NamedTuple):
     service: str
     instance: str
     gateway: str = ""
+    cluster: str = ""
 
     @property
     def next_hop(self) -> NextHop:
         """The address to connect to, and the identity that the peer must present."""
-        return NextHop(self.address, self.port, self.gateway or self.service, self.instance)
+        return NextHop(self.address, self.port, self.gateway or self.service, self.instance, self.cluster)
 
     @property
     def destination(self) -> Destination:
@@ -139,11 +144,11 @@ def drains_after_deregistration(gateway_instance: str) -> bool:
 
 def key_of(endpoint: Endpoint) -> Key:
     """Return the endpoint's key."""
-    return Key(endpoint.address, endpoint.port, endpoint.service, endpoint.service_id, endpoint.gateway)
+    return Key(endpoint.address, endpoint.port, endpoint.service, endpoint.service_id, endpoint.gateway, endpoint.cluster)
 
 
 Instances = dict[Key, Endpoint]
-_key_fields: Callable[[Endpoint], Any] = attrgetter("address", "port", "service", "service_id", "gateway")
+_key_fields: Callable[[Endpoint], Any] = attrgetter("address", "port", "service", "service_id", "gateway", "cluster")
 """A faster :func:`key_of` for thousands of endpoints. It returns a plain tuple, which equals the Key."""
 
 
@@ -452,6 +457,8 @@ class SidecarUpdate(Wire, frozen=True, omit_defaults=True):
     """With ``registered`` False: the sidecar is still registered, but its ACL token was rejected for this reason."""
     trust: CallerTrust | None = None
     """Which headers the service can trust, and from whom. Agents before 0.4.0 do not send this."""
+    linked_trust: tuple[LinkedTrust, ...] | None = None
+    """The roots and revocations of federated datacenters and peers."""
 
 
 def settings_of(config: object) -> dict[str, Any]:

@@ -1,0 +1,80 @@
+"""How the mesh refers to other clusters, and what it trusts of them.
+
+A *cluster* is a string: empty for the local cluster, ``dc2`` for a federated datacenter, and ``peer:eu`` for a peer.
+Neither kind of name can contain a colon, and both are in lower case.
+"""
+
+from __future__ import annotations
+
+from raftstate.model.certificates import Revocation
+from raftstate.model.wire import Row, Wire
+
+_PEER = "peer:"
+_SEPARATOR = "\x00"
+
+
+def cluster_of(datacenter: str = "", peer: str = "", local: str = "") -> str:
+    """Return the cluster that a ``Datacenter`` or ``Peer`` field selects. ``local`` is the own datacenter."""
+    if peer:
+        return _PEER + peer.lower()
+    name = datacenter.lower()
+    return "" if name == local.lower() else name
+
+
+def peer_of(cluster: str) -> str:
+    """Return the peer's name; empty if the cluster is not a peer."""
+    return cluster[len(_PEER) :] if cluster.startswith(_PEER) else ""
+
+
+def datacenter_of(cluster: str) -> str:
+    """Return the federated datacenter's name; empty if the cluster is local or a peer."""
+    return "" if cluster.startswith(_PEER) else cluster
+
+
+def describe_cluster(cluster: str) -> str:
+    """Return ``datacenter dc2`` or ``peer eu``, for messages."""
+    if peer := peer_of(cluster):
+        return f"peer {peer}"
+    return f"datacenter {cluster}" if cluster else "this datacenter"
+
+
+def describe_service(service: str, cluster: str) -> str:
+    """Return ``api``, ``api in datacenter dc2`` or ``api in peer eu``, for messages."""
+    return f"{service} in {describe_cluster(cluster)}" if cluster else service
+
+
+def service_key(service: str, cluster: str) -> str:
+    """Return a dictionary key for a service of any cluster. A local service's key is its name."""
+    return cluster + _SEPARATOR + service if cluster else service
+
+
+def split_service_key(key: str) -> tuple[str, str]:
+    """Return the service and the cluster of a `service_key`."""
+    cluster, _, service = key.rpartition(_SEPARATOR)
+    return service, cluster
+
+
+class MeshTrust(Wire, frozen=True):
+    """What a cluster publishes to the clusters that it is linked to."""
+
+    trust_domain: str
+    datacenter: str
+    roots: tuple[str, ...]
+    """In PEM format, the active root first."""
+    revocations: tuple[Revocation, ...] = ()
+    acknowledged_root: str = ""
+    """The fingerprint of the reader's active root, as this cluster has stored it."""
+
+
+class LinkedTrust(Row, frozen=True):
+    """The stored `MeshTrust` of a linked cluster. Its roots and revocations apply only to its own identities."""
+
+    cluster: str
+    trust_domain: str
+    datacenter: str
+    roots: tuple[str, ...]
+    revocations: tuple[Revocation, ...] = ()
+    link_id: str = ""
+    """The datacenter's cluster ID, or the peering's ID. A later link with the same name does not inherit this row."""
+    acknowledged_root: str = ""
+    """The fingerprint of the newest local root that the other cluster is known to trust."""
