@@ -224,3 +224,8 @@ class Backend(Reads, Protocol):
 
         Raises Refused (409) for a snapshot from another trust domain, unless ``foreign`` is set.
         """
+
+
+def backend_of(backend: Backend, cluster: str) -> Backend:
+    """Return the backend of a cluster, as `raftstate.model.clusters` names it."""
+    return backend.at(cluster)

@@ -214,6 +214,7 @@ ACL_COMMANDS = frozenset({
 """ACL commands. They are written with the RPC ``acl.write``, which checks the caller's token."""
 SERVERS_ONLY = frozenset({
     "AddCARoot", "RetireCARoot", "ForgetRequests", "Batch", "SetPublicCertificate", "DeletePublicCertificate",
+    "SetLinkedTrust", "DeleteLinkedTrust",
     "SetAcmeAccount", "SetLink", "DeleteLink", "SetReplicationState", "ReplicateObjects", *ACL_COMMANDS,
     "SetPeering", "DeletePeering", "ForgetPeering",
 })  # fmt: skip

@@ -26,7 +26,8 @@ _DETAILS = """
 -upstreams is a comma-separated list of NAME[=SERVICE][:PORT]. NAME resolves to the service of that name or, if
 there is none, to the only service registered on PORT that this one may call. The app reaches the upstream at
 127.0.0.1:21000 (or the next free port), and gets the address from NAME_ADDR and NAME_PORT. If PORT is the
-service's own port and no service is called NAME, the upstream is the app itself.
+service's own port and no service is called NAME, the upstream is the app itself. SERVICE@DATACENTER and
+SERVICE@PEER.peer name a service in another cluster.
 
 A sidecar that is already registered (Connect.SidecarService) keeps its port, its settings and, without -upstreams,
 its upstreams. It stays registered when it exits.

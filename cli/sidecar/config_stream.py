@@ -33,6 +33,8 @@ CHANGES_HEADER = "X-Lictor-Changes"
 """Indicates that the sidecar accepts incremental updates of instances."""
 ROUTES_HEADER = "X-Lictor-Routes"
 """Indicates that it also accepts incremental updates of routes, certificates and external services."""
+CLUSTERS_HEADER = "X-Lictor-Clusters"
+"""Tells the agent that this sidecar can verify the certificates of other clusters."""
 GATEWAYS_HEADER = "X-Lictor-Gateways"
 """Indicates that the sidecar can call external services through terminating gateways."""
 REPLACES_HEADER = "X-Lictor-Replaces"
@@ -353,6 +355,7 @@ class UpdateStream:
             CHANGES_HEADER: "1",
             ROUTES_HEADER: "1",
             GATEWAYS_HEADER: "1",
+            CLUSTERS_HEADER: "1",
             **({} if self._configured else {STARTING_HEADER: "1"}),
             **replaces,
             **self._api.credentials,

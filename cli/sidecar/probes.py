@@ -32,7 +32,9 @@ class Prober:
                 request.callees
             )
         else:
-            results = await probe_instances(config.leaf, config.roots, request.callees, config.revoked, config.linked_trust)
+            results = await probe_instances(
+                config.leaf, config.roots, request.callees, config.revoked, config.linked_trust
+            )
         self._reports.append(ProbeReport(request.id, results))
         self.on_outcome()
 

@@ -131,11 +131,11 @@ class _Reader:
             return None
         config = self.settings(f"{path}.config", entry.get("config", {}))
         try:
-            parse_upstream(f"{name}={service}" if service else name)
+            spec = parse_upstream(f"{name}={service}" if service else name)
         except UsageError as error:
             self.fail(path, str(error))
             return None
-        return UpstreamSpec(name, service, port, bind_port, config, bind_address or LOOPBACK)
+        return UpstreamSpec(spec.name, spec.service, port, bind_port, config, bind_address or LOOPBACK, spec.cluster)
 
     def service(self, path: str, value: Any) -> ProxyService:
         entry = self.keys(path, value, _SERVICE_KEYS)

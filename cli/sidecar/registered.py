@@ -6,7 +6,9 @@ Consul clients register a sidecar inside its service (``Connect.SidecarService``
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any
 
 from cli.client import Api, quote
@@ -15,6 +17,7 @@ from cli.sidecar.proxyfile import ProxyService
 from cli.sidecar.upstreams import UpstreamSpec
 from raftstate.model.address import LOOPBACK, is_loopback
 from raftstate.model.catalog import SIDECAR_SUFFIX
+from raftstate.model.clusters import cluster_of, peer_of
 
 PRESERVED_FIELDS = ("Tags", "Meta", "Weights", "Locality")
 """Registration fields that the sidecar does not use, but preserves when it registers again."""
@@ -28,6 +31,13 @@ def as_proxy_service(row: Mapping[str, Any], *, with_upstreams: bool = True) -> 
     config = dict(proxy.get("Config") or {})
     rows = (proxy.get("Upstreams") or ()) if with_upstreams else ()
     upstreams = [_upstream(f"{row['ID']}: Upstreams[{n}]", item) for n, item in enumerate(rows)]
+    names = Counter(spec.name for spec in upstreams)
+    upstreams = [  # the agent names such upstreams in the same way (`with_distinct_labels`)
+        replace(spec, name=f"{spec.name}-{peer_of(spec.cluster) or spec.cluster}")
+        if spec.cluster and names[spec.name] > 1
+        else spec
+        for spec in upstreams
+    ]
     return ProxyService(
         name=str(proxy.get("DestinationServiceName") or ""),
         port=int(proxy.get("LocalServicePort") or 0),
@@ -62,6 +72,7 @@ def _upstream(where: str, row: Mapping[str, Any]) -> UpstreamSpec:
         bind_port=int(row.get("LocalBindPort") or 0),
         config=dict(row.get("Config") or {}),
         bind_address=host,
+        cluster=cluster_of(str(row.get("Datacenter") or ""), str(row.get("DestinationPeer") or ""), "default"),
     )
 
 

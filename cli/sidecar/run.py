@@ -41,6 +41,7 @@ from proxy.runtime.proxy import Proxy
 from proxy.workers.supervisor import WorkerGroup
 from raftstate.model.address import LOOPBACK, host_port
 from raftstate.model.catalog import GATEWAYS
+from raftstate.model.clusters import describe_service
 from raftstate.model.external import ExternalService
 from raftstate.model.sidecar import Endpoint, SidecarUpdate, SidecarUpstream, by_key
 from raftstate.model.sidecar_changes import difference
@@ -424,7 +425,7 @@ class Runner:
                 line = f"upstream {spec.name} is this service's own port {spec.loopback_port}"
             else:
                 count = len(by_key(_instances(spec)))
-                line = f"upstream {spec.name} routes to {spec.service}, {count} instance{'' if count == 1 else 's'}"
+                line = f"upstream {spec.name} routes to {_destination_of(spec)}, {count} instance{'' if count == 1 else 's'}"
             self._print_upstream_line(spec.name, line)
 
     def _print_upstream_line(self, upstream: str, line: str) -> None:
@@ -525,3 +526,9 @@ def run_sidecar(plan: SidecarPlan, api: Api, *, verbose: bool = False) -> int:
 
     with asyncio.Runner(loop_factory=SidecarLoop) as runner:
         return runner.run(main())
+
+
+def _destination_of(spec: SidecarUpstream) -> str:
+    """Return an upstream's service, with its cluster if all its targets are in the same one."""
+    clusters = {target.cluster for target in spec.plan.targets.values()} if spec.plan is not None else set()
+    return describe_service(spec.service, clusters.pop() if len(clusters) == 1 else "")

@@ -1,4 +1,7 @@
-"""Parses ``-upstreams``, a comma-separated list of ``NAME[=SERVICE][:PORT]``: the services that an app calls."""
+"""Parses ``-upstreams``, a comma-separated list of ``NAME[=SERVICE][:PORT]``: the services that an app calls.
+
+A service in another cluster is written ``SERVICE@DATACENTER`` or ``SERVICE@PEER.peer``.
+"""
 
 from __future__ import annotations
 
@@ -9,6 +12,13 @@ from typing import Any
 
 from cli.errors import UsageError
 from raftstate.model.address import LOOPBACK, host_port
+from raftstate.model.clusters import (
+    cluster_name_problem,
+    federated_datacenter,
+    peer_of,
+    qualified_name,
+    split_qualified_name,
+)
 
 _SPEC = re.compile(r"(?P<name>[^=:,\s]+)(?:=(?P<service>[^=:,\s]+))?(?::(?P<port>[^=:,\s]+))?")
 _NAME = re.compile(r"[^\W_]([\w.-]*[^\W_])?")
@@ -31,6 +41,8 @@ class UpstreamSpec:
     """Settings for calls to this upstream; see :mod:`proxy.clusters.settings`."""
     bind_address: str = LOOPBACK
     """Address of the local listener."""
+    cluster: str = ""
+    """The datacenter or peer of ``service`` (`raftstate.model.clusters`); empty for the local cluster."""
 
     @property
     def variable(self) -> str:
@@ -45,11 +57,14 @@ class UpstreamSpec:
             "UpstreamName": self.name,
             "LocalBindAddress": self.bind_address,
             "LocalBindPort": port,
+            **({"DestinationPeer": peer} if (peer := peer_of(self.cluster)) else {}),
+            **({"Datacenter": datacenter} if (datacenter := federated_datacenter(self.cluster)) else {}),
             **({"Config": self.config} if self.config else {}),
         }
 
     def __str__(self) -> str:
-        return self.name + (f"={self.service}" if self.service else "") + (f":{self.port}" if self.port else "")
+        service = f"={qualified_name(self.service, self.cluster)}" if self.service else ""
+        return self.name + service + (f":{self.port}" if self.port else "")
 
 
 def parse_upstreams(text: str) -> tuple[UpstreamSpec, ...]:
@@ -62,15 +77,19 @@ def parse_upstream(text: str) -> UpstreamSpec:
     match = _SPEC.fullmatch(text)
     if not match:
         raise UsageError(f"upstream {text!r}: expected NAME, NAME:PORT, NAME=SERVICE or NAME=SERVICE:PORT")
-    for part in (match["name"], match["service"]):
-        if part is not None and not _NAME.fullmatch(part):
+    service, cluster = split_qualified_name(match["service"] or match["name"])
+    name = match["name"] if match["service"] else service
+    if problem := cluster_name_problem(peer_of(cluster) or cluster):
+        raise UsageError(f"upstream {text!r}: the datacenter or peer {problem}")
+    for part in (name, service):
+        if not _NAME.fullmatch(part):
             raise UsageError(
                 f"upstream {text!r}: {part!r} is not a valid name (use letters and digits, with - _ . between them)"
             )
     port = match["port"]
     if port is not None and not (port.isascii() and port.isdigit() and 0 < int(port) <= 65535):
         raise UsageError(f"upstream {text!r}: {port!r} is not a port from 1 to 65535")
-    return UpstreamSpec(match["name"], match["service"] or "", int(port or 0))
+    return UpstreamSpec(name, service if match["service"] or cluster else "", int(port or 0), cluster=cluster)
 
 
 def merge(*groups: tuple[UpstreamSpec, ...]) -> tuple[UpstreamSpec, ...]:
@@ -80,7 +99,7 @@ def merge(*groups: tuple[UpstreamSpec, ...]) -> tuple[UpstreamSpec, ...]:
         earlier = merged.get(spec.variable)
         if earlier is None:
             merged[spec.variable] = spec
-        elif (earlier.name, earlier.service, earlier.port) != (spec.name, spec.service, spec.port):
+        elif str(earlier) != str(spec):
             raise UsageError(f"upstreams {earlier} and {spec} conflict: both would set {spec.variable}_ADDR")
         elif spec.bind_port or spec.config or spec.bind_address != LOOPBACK:
             merged[spec.variable] = spec

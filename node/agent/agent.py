@@ -50,7 +50,7 @@ class LocalAgent:
         self.backend, self.options = backend, options
         directory = options.data_dir / "agent"
         self.store = AgentStore(directory)
-        self.local = LocalState(options.node)
+        self.local = LocalState(options.node, options.datacenter)
         self.views = Views(backend)
         self.leaves = LeafManager(backend, self.views, directory / "leaves", datacenter=options.datacenter)
         self.renamer = NodeRenamer(backend, options.node, lambda: self.node_id)

@@ -232,8 +232,8 @@ class ServiceDefinition(Wire, frozen=True):
         address = {"Address": self.address, "Port": self.port}
         return {f"lan_ipv{version}": address, f"wan_ipv{version}": address} | addresses
 
-    def to_row(self, node: str) -> ServiceInstance:
-        """Return the catalog row of this instance."""
+    def to_row(self, node: str, datacenter: str = "") -> ServiceInstance:
+        """Return the catalog row of this instance, on a node of this datacenter."""
         proxy = self.proxy
         if proxy is not None and self.kind == KIND_CONNECT_PROXY:
             proxy = msgspec.structs.replace(
@@ -252,7 +252,7 @@ class ServiceDefinition(Wire, frozen=True):
             service=self.name,
             weights=self.weights or Weights(),
             tagged_addresses=self._tagged_addresses(),
-            proxy=proxy.to_row() if proxy is not None else None,
+            proxy=proxy.to_row(datacenter) if proxy is not None else None,
             connect_native=bool(self.connect and self.connect.native),
         )
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
+from raftstate.model.clusters import service_key
 from raftstate.model.sidecar import (
     FORMER_ENDPOINTS_MAX,
     Endpoint,
@@ -34,8 +35,8 @@ class Departures:
 
     @property
     def services(self) -> set[str]:
-        """The services whose instances must be watched."""
-        return {endpoint.service for endpoint in self._unrouted.values()}
+        """The services whose instances must be watched, by `service_key`."""
+        return {_service_of(endpoint) for endpoint in self._unrouted.values()}
 
     @property
     def deregistered(self) -> tuple[Endpoint, ...]:
@@ -49,11 +50,11 @@ class Departures:
             key = key_of(endpoint)
             if key in self._routed_to or key in self._unrouted or key in self._deregistered:
                 continue
-            if endpoint.service not in services and len(services) >= DEPARTED_SERVICES_MAX:
+            if _service_of(endpoint) not in services and len(services) >= DEPARTED_SERVICES_MAX:
                 continue
             if len(self._unrouted) >= FORMER_ENDPOINTS_MAX:
                 return
-            services.add(endpoint.service)
+            services.add(_service_of(endpoint))
             self._unrouted[key] = endpoint
 
     def update(self, routed_to: Instances, registered: Mapping[str, Instances]) -> None:
@@ -71,7 +72,7 @@ class Departures:
         for key, endpoint in unrouted.items():
             if key in routed_to or (endpoint.gateway and drains_after_deregistration(endpoint.service_id)):
                 continue
-            if endpoint.service in registered and key not in registered_keys:
+            if _service_of(endpoint) in registered and key not in registered_keys:
                 self._deregistered[key] = endpoint
             else:
                 self._unrouted[key] = endpoint
@@ -79,3 +80,7 @@ class Departures:
             del self._deregistered[key]
         while len(self._deregistered) > DEREGISTERED_MAX:
             del self._deregistered[next(iter(self._deregistered))]
+
+
+def _service_of(endpoint: Endpoint) -> str:
+    return service_key(endpoint.service, endpoint.cluster)

@@ -5,8 +5,11 @@ from __future__ import annotations
 from operator import itemgetter
 from typing import Any, NamedTuple
 
+import msgspec
+
 from node.agent.traffic import endpoint_of, endpoint_sort_key, protocol_of, selector
 from node.agent.views import View
+from node.queries.wan_addresses import translate_instance
 from raftstate.model.catalog import InstanceHealth
 from raftstate.model.plan import Target
 from raftstate.model.sidecar import Endpoint, Instances, Key, key_of
@@ -37,20 +40,23 @@ def _instances(view: View, target: Target = ALL_INSTANCES) -> list[_Instance]:
     destination = str(view.params.get("service", ""))
 
     def convert(key: str, _: Any) -> _Instance | None:
-        endpoint, proxy = endpoint_of(rows[key], target, destination), rows[key].service.proxy
+        row = translate_instance(rows[key]) if view.cluster else rows[key]
+        endpoint, proxy = endpoint_of(row, target, destination), row.service.proxy
+        if view.cluster:  # zones of different clusters are unrelated
+            endpoint = msgspec.structs.replace(endpoint, cluster=view.cluster, zone="")
         if not matches(rows[key]):
             return None
         protocol = protocol_of(proxy.config) if proxy is not None else None
         return _Instance(endpoint_sort_key(endpoint), key_of(endpoint), endpoint, protocol)
 
-    name = ("instances", target.filter, target.only_passing)
+    name = ("instances", target.subset_filter, target.only_passing)
     return view.memo(name, lambda: [item for item in view.mapped(name, convert).values() if item is not None])
 
 
 def endpoints_in(view: View, target: Target = ALL_INSTANCES) -> tuple[Endpoint, ...]:
     """Return a target's endpoints in the order in which they are sent to sidecars. Raises BadFilter."""
     return view.memo(
-        ("endpoints", target.filter, target.only_passing),
+        ("endpoints", target.subset_filter, target.only_passing),
         lambda: tuple(map(_endpoint, sorted(_instances(view, target), key=_sort_key))),
     )
 

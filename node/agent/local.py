@@ -77,8 +77,8 @@ class LocalCheck:
 class LocalState:
     """The node's services and checks."""
 
-    def __init__(self, node: str) -> None:
-        self.node = node
+    def __init__(self, node: str, datacenter: str = "") -> None:
+        self.node, self._datacenter = node, datacenter
         self.services: dict[str, LocalService] = {}
         self.checks: dict[str, LocalCheck] = {}
         self.ports: Counter[int] = Counter()
@@ -102,7 +102,9 @@ class LocalState:
         service_id = definition.service_id()
         if (before := self.services.get(service_id)) is not None:
             self.ports[before.row.port] -= 1
-        self.services[service_id] = LocalService(definition, definition.to_row(self.node), token, origin)
+        self.services[service_id] = LocalService(
+            definition, definition.to_row(self.node, self._datacenter), token, origin
+        )
         self.ports[definition.port] += 1
         self.changed(("service", service_id))
 

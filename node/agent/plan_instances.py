@@ -1,6 +1,7 @@
 """The instances of the targets in one upstream's plan, updated one service at a time.
 
-A gateway's plan may have thousands of targets, so a change to one service recomputes only that service.
+A gateway's plan may have thousands of targets, so a change to one service recomputes only that service. Services
+are identified by `service_key`, which includes their cluster.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from node.agent.listed_instances import endpoints_in, instances_by_key, register
 from node.agent.views import View, ViewSet
 from node.backend import ViewEvent
 from raftstate.chain.listener_name import is_listener
+from raftstate.model.clusters import peer_of, service_key, split_service_key
 from raftstate.model.filter import BadFilter
 from raftstate.model.keyed_changes import changed_items, with_items
 from raftstate.model.plan import Target
@@ -53,13 +55,28 @@ class PlanInstances:
     @property
     def protocol(self) -> str:
         """The protocol that the instances of all targets have registered, or ``""``."""
-        protocols = set(self._protocols.values())
+        protocols = {
+            protocol
+            for service, protocol in self._protocols.items()
+            if not self._views[service][0].cluster or self._views[service][0].rows  # an outage must not change it
+        }
         return protocols.pop() if len(protocols) == 1 else ""
 
     @property
     def bad_filter(self) -> str:
         """Why the filter of a subset cannot be applied; empty if all can."""
         return next(iter(self._bad_filters.values()), "")
+
+    @property
+    def remote_error(self) -> str:
+        """Why there are no endpoints, if all targets are in linked clusters and one of them cannot be read."""
+        error = ""
+        for service in self._by_service:
+            view = self._views[service][0]
+            if not view.cluster or view.rows:
+                return ""
+            error = error or view.error
+        return error
 
     def prefetch(self, service: str) -> None:
         """Start watching a service that the plan will probably route to, before the plan is known."""
@@ -130,13 +147,13 @@ class PlanInstances:
             if (old := before.get(id)) is not None:
                 self._dropped.add(id)
                 self._bad_filters.pop(id, None)
-                del self._by_service[old.service][id]
-                if not self._by_service[old.service]:
-                    del self._by_service[old.service]
-                    self._protocols.pop(old.service, None)
+                del self._by_service[_service_of(old)][id]
+                if not self._by_service[_service_of(old)]:
+                    del self._by_service[_service_of(old)]
+                    self._protocols.pop(_service_of(old), None)
             if target is not None:
-                self._by_service.setdefault(target.service, {})[id] = target
-                self._acquire(target.service)
+                self._by_service.setdefault(_service_of(target), {})[id] = target
+                self._acquire(_service_of(target))
 
     def _endpoints_of(self, id: str, target: Target, view: View) -> tuple[Endpoint, ...]:
         self._bad_filters.pop(id, None)
@@ -148,12 +165,16 @@ class PlanInstances:
 
     def _routed_to(self) -> Instances:
         if len(self._plan_targets) == 1 and not (target := next(iter(self._plan_targets.values()))).subset:
-            return self._registered[target.service]  # already keyed, which matters with thousands of instances
+            return self._registered[_service_of(target)]  # already keyed, which matters with thousands of instances
         return by_key(chain.from_iterable(self.endpoints.values()))
 
     def _acquire(self, service: str) -> None:
         if service not in self._views:
-            if is_listener(service):  # a synthetic service, which never has instances
+            name, cluster = split_service_key(service)
+            if cluster:
+                query = "health.connect" if peer_of(cluster) else "link.instances"
+                view = self._view_set.acquire(query, {"service": name}, cluster=cluster)
+            elif is_listener(service):  # a synthetic service, which never has instances
                 view = View("health.connect", {"service": service})
                 view.apply(ViewEvent(0, True, {}))
             else:
@@ -167,3 +188,7 @@ class PlanInstances:
         self._view_set.release(view)
         self._stale.discard(service)
         self._registered.pop(service, None)
+
+
+def _service_of(target: Target) -> str:
+    return service_key(target.service, target.cluster)

@@ -6,30 +6,26 @@ from collections.abc import Mapping
 
 import msgspec
 
-from raftstate.model.catalog import ServiceProxy, Upstream
+from raftstate.model.catalog import ServiceProxy, Upstream, with_distinct_labels
+from raftstate.model.clusters import cluster_name_problem
 from raftstate.model.expose import Expose
 from raftstate.model.input_warnings import warn_if_lenient
 from raftstate.model.wire import from_fields_of
 
 
-class UpstreamDefinition(Upstream, frozen=True):
-    """An upstream as registered."""
-
-    datacenter: str = ""
-    """Must be empty or the agent's own datacenter."""
-
-
 class ProxyDefinition(ServiceProxy, frozen=True):
     """A sidecar's service, upstreams and exposed paths."""
 
-    upstreams: tuple[UpstreamDefinition, ...] = ()
     expose: Expose = Expose()
 
-    def to_row(self) -> ServiceProxy:
-        """Return the fields that are stored in the catalog."""
-        return from_fields_of(
-            ServiceProxy, self, upstreams=tuple(from_fields_of(Upstream, upstream) for upstream in self.upstreams)
+    def to_row(self, datacenter: str = "") -> ServiceProxy:
+        """Return the fields that are stored in the catalog. Older servers cannot store an upstream's datacenter, so
+        it is omitted if it is the local ``datacenter``."""
+        upstreams = (
+            item if item.cluster(datacenter) else msgspec.structs.replace(item, datacenter="")
+            for item in with_distinct_labels(self.upstreams)
         )
+        return from_fields_of(ServiceProxy, self, upstreams=tuple(upstreams))
 
     def problem(self) -> str:
         """Validate the mode, upstreams (with Consul's messages) and exposed paths. Return the error, or ``""``."""
@@ -47,6 +43,8 @@ class ProxyDefinition(ServiceProxy, frozen=True):
         for upstream in self.upstreams:
             if not upstream.destination_name and not upstream.destination_port:
                 return "upstream destination name cannot be empty"
+            if problem := _cluster_problem(upstream):
+                return f"upstream {upstream.label[:80]!r}: {problem}"
             if upstream.destination_type.lower() not in ("", "service"):
                 problem = (
                     f"upstream {upstream.destination_name!r}: "
@@ -81,7 +79,16 @@ class ProxyDefinition(ServiceProxy, frozen=True):
         )
         return self if upstreams == self.upstreams else msgspec.structs.replace(self, upstreams=upstreams)
 
-    def foreign_datacenter(self, local: str) -> str:
-        """Return the first upstream datacenter that differs from ``local``, or an empty string."""
-        datacenters = (upstream.datacenter for upstream in self.upstreams)
-        return next((name for name in datacenters if name.lower() not in ("", "default", local.lower())), "")
+
+def _cluster_problem(upstream: Upstream) -> str:
+    if upstream.destination_peer and upstream.datacenter:
+        return "DestinationPeer cannot be combined with Datacenter"
+    if problem := cluster_name_problem(upstream.destination_peer):
+        return f"DestinationPeer {problem}"
+    if problem := cluster_name_problem(upstream.datacenter):
+        return f"Datacenter {problem}"
+    return (
+        "DestinationPeer requires DestinationName"
+        if upstream.destination_peer and not upstream.destination_name
+        else ""
+    )

@@ -263,12 +263,6 @@ class Registrations:
         problem = definition.problem()
         if problem:
             raise BadDefinition(problem)
-        local_dc = self._options.datacenter
-        if definition.proxy is not None and (other_dc := definition.proxy.foreign_datacenter(local_dc)):
-            raise BadDefinition(
-                f"an upstream's Datacenter is {other_dc[:80]!r}, "
-                f"but upstreams must be in the local datacenter, {local_dc!r}"
-            )
         for check in definition.all_checks():
             self._require_valid_check(check)
 

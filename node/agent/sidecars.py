@@ -27,6 +27,7 @@ from node.agent.jwt_providers import JwtProviders, required_by_intentions, requi
 from node.agent.key_sets import KeySets
 from node.agent.leaf import LeafEntry, LeafManager
 from node.agent.options import AgentOptions
+from node.agent.remote_upstreams import remote_targets, without_remote_endpoints
 from node.agent.request_rules import RequestRules
 from node.agent.traffic import default_protocol, exposed_paths, mode_of, normalize_config, protocol_of, sidecar_config
 from node.agent.upstream_feed import UpstreamFeed, UpstreamSet
@@ -36,6 +37,7 @@ from raftstate.chain.kinds.mesh import normalization_of
 from raftstate.model.address import listen_address
 from raftstate.model.catalog import KIND_TERMINATING_GATEWAY, ServiceInstance, Upstream
 from raftstate.model.certificates import CARoots, Revocation
+from raftstate.model.clusters import LinkedTrust
 from raftstate.model.expose import ExposedPath
 from raftstate.model.external import ExternalService
 from raftstate.model.identity import Identity
@@ -114,6 +116,10 @@ class SidecarFeed:
         """What the sidecar is asked to report; None if the sidecar sends no reports."""
         self.supports_gateways = False
         """Whether the sidecar supports terminating gateways. Older releases do not."""
+        self.supports_clusters = False
+        """Whether the sidecar can verify the certificates of other clusters. Older releases cannot."""
+        self._unreachable_targets: dict[str, str] = {}
+        """By upstream: a target in another cluster, if the sidecar does not support those."""
         self.is_older_release = False
         """Whether the sidecar runs an older release."""
         self.accepts = Accepts.NONE
@@ -158,6 +164,7 @@ class SidecarFeed:
         self._rules: RequestRules
         self._intentions: View
         self._revocations: View
+        self._linked_trust: View
         self._trust: CallerTrustFeed
         self._identity = Identity(
             service=self._proxy.destination_service_name, instance=self._proxy.destination_service_id
@@ -204,6 +211,13 @@ class SidecarFeed:
             "requests that require a JWT are rejected" if requires_jwt else "",
         )
         return "; ".join(filter(None, problems))
+
+    @property
+    def unsupported_clusters(self) -> str:
+        """The calls between clusters that fail because the sidecar does not support them; empty if there are none."""
+        if not self._unreachable_targets:
+            return ""
+        return f"cannot call {', '.join(sorted(set(self._unreachable_targets.values())))}"
 
     def dependencies(self) -> Dependencies:
         """Return the state of the upstreams, listeners and JWT providers in the sidecar's configuration."""
@@ -310,6 +324,7 @@ class SidecarFeed:
             self._rules = RequestRules(self._view_set)
             self._intentions = self._view_set.acquire("intentions.match", self._match_params("destination"))
             self._revocations = self._view_set.acquire("connect.revocations")
+            self._linked_trust = self._view_set.acquire("connect.linked_trust")
             is_ingress = bool(self._gateway) and self._gateway != KIND_TERMINATING_GATEWAY
             self._trust = CallerTrustFeed(service, self._options.datacenter, self._view_set, is_ingress=is_ingress)
             if self._gateway == KIND_TERMINATING_GATEWAY:
@@ -421,6 +436,7 @@ class SidecarFeed:
         bundle = next(iter(self._roots.typed(CARoots)), None)
         intentions, revocations = self._intentions, self._revocations
         self._upstreams = self._current_upstreams()
+        self._unreachable_targets.clear()
         upstreams: list[SidecarUpstream | None] = [self._upstream(item, partial) for item in self._upstreams]
         if self._listeners is not None and not self._listeners.is_loaded:
             upstreams.append(None)
@@ -459,7 +475,14 @@ class SidecarFeed:
             **({"watch": self.watch} if self.watch is not None else {}),
             **({"trust": trust} if trust is not None else {}),
             **external,
+            **self._linked_trust_section(partial),
         }
+
+    def _linked_trust_section(self, partial: bool) -> dict[str, Any]:
+        view = self._linked_trust
+        if not self.supports_clusters or (partial and not view.is_loaded):
+            return {}
+        return {"linked_trust": view.typed(LinkedTrust) if view.is_loaded else None}
 
     @property
     def _loaded_rules(self) -> RequestRules | None:
@@ -533,6 +556,9 @@ class SidecarFeed:
         config = upstream.configuration(self._defaults.row, flat=self.accepts < Accepts.ALL, partial=partial)
         if config is not None and not self.supports_gateways:
             config = without_gateways(config)
+        if config is not None and not self.supports_clusters:
+            self._unreachable_targets.update((config.name, item.description) for item in remote_targets(config.plan))
+            config = without_remote_endpoints(config)
         if config is None or upstream not in self._mirrors.feeds:
             return config
         return msgspec.structs.replace(config, mirror_only=True)

@@ -172,7 +172,7 @@ def endpoint_of(row: InstanceHealth, target: Target | None = None, destination: 
     status = row.status()
     own_name = proxy.destination_service_name if proxy is not None else service.service
     is_gateway = bool(destination) and own_name != destination and own_name.lower() != destination.lower()
-    if is_gateway and target is not None and target.filter:
+    if is_gateway and target is not None and target.subset_filter:
         raise BadFilter(
             f"the terminating gateway {own_name} does not support subsets; register each subset as a separate service"
         )
@@ -192,9 +192,9 @@ def endpoint_of(row: InstanceHealth, target: Target | None = None, destination: 
 
 def selector(target: Target) -> Callable[[InstanceHealth], bool]:
     """Return a predicate for a target's instances. Raises :class:`raftstate.model.filter.BadFilter`."""
-    if not target.filter:
+    if not target.subset_filter:
         return lambda row: True
-    predicate = compile_filter(target.filter)
+    predicate = compile_filter(target.subset_filter)
     return lambda row: bool(predicate(msgspec.to_builtins(row)))
 
 

@@ -22,6 +22,7 @@ from node.agent.views import View, ViewSet
 from proxy.authz import compile_policy
 from raftstate.chain.listener_name import is_listener
 from raftstate.model.catalog import CatalogService, ServiceInstance, Upstream
+from raftstate.model.clusters import service_key
 from raftstate.model.identity import Identity
 from raftstate.model.intention import Intention
 from raftstate.model.plan import Plan
@@ -46,10 +47,11 @@ class UpstreamFeed:
         """The proxies that serve this name. An external service may have a gateway but no catalog instance."""
         self._on_port: View | None = None
         name = upstream.destination_name or upstream.upstream_name
-        if not upstream.destination_name or upstream.destination_port:
+        self._cluster = upstream.cluster(options.datacenter)
+        if not self._cluster and (not upstream.destination_name or upstream.destination_port):
             self._by_name = view_set.acquire("catalog.service", {"service": name})
             self._proxies = view_set.acquire("health.connect", {"service": name})
-        if upstream.destination_port:
+        if not self._cluster and upstream.destination_port:
             self._on_port = view_set.acquire("catalog.services_by_port", {"port": upstream.destination_port})
         self._resolution = Resolution()
         self._is_resolved = False
@@ -91,9 +93,11 @@ class UpstreamFeed:
             self._release_plan()
             if resolution.service and not resolution.loopback_port:
                 params = {"service": resolution.service, "datacenter": self._options.datacenter}
+                if self._cluster:
+                    params["cluster"] = self._cluster
                 query = "gateway.plan" if is_listener(resolution.service) else "discovery.chain"
                 self._chain = PlanView(self._view_set.acquire(query, params))
-                self._instances.prefetch(resolution.service)
+                self._instances.prefetch(service_key(resolution.service, self._cluster))
         self._resolution = resolution
         return True
 
@@ -140,6 +144,9 @@ class UpstreamFeed:
         if instances.bad_filter:
             text = f"a subset of {result.service!r} has no instances: {instances.bad_filter}"
             return msgspec.structs.replace(result, error=text)
+        if error := instances.remote_error:
+            protocol = upstream_protocol(result.config, "", plan)
+            return msgspec.structs.replace(result, protocol=protocol, error=error)
         protocol = upstream_protocol(result.config, instances.protocol, plan)
         if plan.default:
             (endpoints,) = instances.endpoints.values()
@@ -164,6 +171,8 @@ class UpstreamFeed:
 
     def _resolution_with(self, sources: View | None) -> Resolution:
         upstream = self._upstream
+        if self._cluster:
+            return Resolution(service=upstream.destination_name or upstream.upstream_name)
         names = (
             {row.service_name for row in self._by_name.typed(CatalogService)} if self._by_name is not None else set()
         )
@@ -184,14 +193,14 @@ class UpstreamSet:
 
     def __init__(self, new_feed: Callable[[Upstream], UpstreamFeed]) -> None:
         self._new_feed = new_feed
-        self._feeds: dict[tuple[str, int, str, int], UpstreamFeed] = {}
+        self._feeds: dict[tuple[str, int, str, str, int], UpstreamFeed] = {}
 
     def update(self, upstreams: Iterable[Upstream], app_port: int) -> list[UpstreamFeed]:
         """Return the feeds of these upstreams, and close all others. ``app_port`` is the app's port."""
         before, self._feeds = self._feeds, {}
-        occurrences = Counter[tuple[str, int, str]]()
+        occurrences = Counter[tuple[str, int, str, str]]()
         for item in upstreams:
-            destination = item.destination_name, item.destination_port, item.upstream_name
+            destination = item.destination_name, item.destination_port, item.upstream_name, item.cluster("")
             occurrences[destination] += 1
             key = (*destination, occurrences[destination])
             feed = self._feeds[key] = before.pop(key) if key in before else self._new_feed(item)

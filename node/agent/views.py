@@ -14,12 +14,14 @@ from typing import Any, Protocol, TypeVar, cast
 
 import msgspec
 
+from node.acl_tokens import using_token
 from node.agent.observable import Observable
-from node.backend import Backend, ViewEvent
-from node.errors import BadRequest, NodeError
+from node.backend import Backend, ViewEvent, backend_of
+from node.errors import BadRequest, NodeError, NoPath
 from node.operator_rpcs import A, OperatorRpc, call_operator
 from node.reads.views import Rows, canonical, merge
 from node.tasks import Tasks
+from raftstate.model.clusters import describe_cluster
 
 log = logging.getLogger("lictor.agent.views")
 
@@ -28,10 +30,14 @@ IDLE_TIMEOUT_S = 60.0
 RETRY_DELAY_S = 0.5
 FALLBACK_QUERIES = {"gateway.plan": "discovery.chain"}
 """Fallbacks for queries that 0.3.0 servers do not support. Each has the same parameters and equivalent rows."""
-OPTIONAL_QUERIES = frozenset({"gateway.trust"})
+OPTIONAL_QUERIES = frozenset({"connect.linked_trust", "gateway.trust"})
 """Queries that older servers do not support and that have no fallback. Their views keep their rows, or stay empty."""
 UNSUPPORTED_RETRY_S = 60.0
 """Delay before retrying a query that a server did not support."""
+CLUSTER = "@cluster"
+"""The parameter that selects a linked cluster. It is not passed to the query."""
+REMOTE_WAIT_S = 1.0
+"""How long a view of a linked cluster may delay its readers. After that it is empty until its rows arrive."""
 T = TypeVar("T")
 
 
@@ -41,6 +47,10 @@ class View(Observable):
     def __init__(self, name: str, params: Mapping[str, Any]) -> None:
         super().__init__()
         self.name, self.params = name, dict(params)
+        self.cluster = str(params.get(CLUSTER, ""))
+        """The linked cluster that is read; empty for the local one."""
+        self.error = ""
+        """Why a linked cluster cannot be read."""
         self.rows: Rows = {}
         self.index = 0
         self.connected = False
@@ -127,6 +137,14 @@ class View(Observable):
         else:
             self.wake()
 
+    def fail(self, error: str, *, keep_rows: bool = True) -> None:
+        """Record that a linked cluster cannot be read. Readers do not wait for it any longer."""
+        changed, self.error = error != self.error, error
+        if not (keep_rows and self.is_loaded):
+            self.apply(ViewEvent(0, True, {}))
+        if changed:
+            self.notify()
+
 
 def _typed(row: Any, kind: type[T]) -> T:
     return row if type(row) is kind else msgspec.convert(row, kind, from_attributes=False)
@@ -157,7 +175,7 @@ class Views:
         existing = self._views.get(key)
         if existing is None:
             view = View(name, params or {})
-            existing = (view, self._tasks.spawn(self._watch(view)))
+            existing = (view, self._tasks.spawn(self._watch_remote(view) if view.cluster else self._watch(view)))
             self._views[key] = existing
         existing[0].refcount += 1
         return existing[0]
@@ -216,6 +234,33 @@ class Views:
             view.connected = False
             await asyncio.sleep(RETRY_DELAY_S)
 
+    async def _watch_remote(self, view: View) -> None:
+        params = {key: value for key, value in view.params.items() if key != CLUSTER}
+        text = f"waiting for {describe_cluster(view.cluster)}"
+        timer = asyncio.get_running_loop().call_later(REMOTE_WAIT_S, view.fail, text)
+        try:
+            while True:
+                try:
+                    with using_token(""):  # the view is shared, so it must not depend on its first reader's token
+                        events = backend_of(self._backend, view.cluster).subscribe(view.name, params)
+                        async with aclosing(cast("Any", events)):
+                            async for event in events:
+                                timer.cancel()
+                                view.connected, had_error, view.error = True, bool(view.error), ""
+                                view.apply(event)
+                                if had_error:
+                                    view.notify()
+                except NodeError as error:
+                    timer.cancel()
+                    if str(error) != view.error:
+                        log.warning("view %s %s: %s; retrying", view.name, params, error)
+                    is_unlinked = isinstance(error, NoPath) and error.reason == NoPath.UNKNOWN
+                    view.fail(str(error), keep_rows=not is_unlinked)
+                view.connected = False
+                await asyncio.sleep(RETRY_DELAY_S)
+        finally:
+            timer.cancel()
+
     async def _subscribe_with_fallback(self, view: View) -> None:
         try:
             await self._subscribe(view, view.name)
@@ -257,9 +302,9 @@ class ViewSet:
         self._unsubscribers: dict[View, list[Callable[[], None]]] = {}
         """One unsubscribe function for each time that a view was acquired."""
 
-    def acquire(self, name: str, params: dict[str, Any] | None = None) -> View:
-        """Watch a query. A view that is acquired twice must be released twice."""
-        view = self._views.acquire(name, params)
+    def acquire(self, name: str, params: dict[str, Any] | None = None, *, cluster: str = "") -> View:
+        """Watch a query, optionally in a linked cluster. A view that is acquired twice must be released twice."""
+        view = self._views.acquire(name, {**(params or {}), CLUSTER: cluster} if cluster else params)
         self._unsubscribers.setdefault(view, []).append(view.listen(self._listener))
         return view
 

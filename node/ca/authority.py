@@ -28,9 +28,11 @@ from raftstate.clock import utc_now
 from raftstate.metrics import counter
 from raftstate.model.catalog import GATEWAYS, CatalogNode, ServiceInstance
 from raftstate.model.certificates import CAConfig, CARoot, CARoots, Revocation, SigningMaterial
+from raftstate.model.clusters import describe_cluster
 from raftstate.model.durations import format_duration, parse_duration_s
 from raftstate.state.certificate_authority import active_root
 from raftstate.state.commands import AddCARoot, Command, RetireCARoot, SetCAConfig
+from raftstate.state.linked_trust import fingerprint
 from raftstate.state.store import Store
 
 log = logging.getLogger("lictor.ca")
@@ -39,6 +41,8 @@ _SIGNED = counter("lictor_leaf_certificates_total", "Service certificates that t
 
 RETIRE_MARGIN_S = 3600.0
 """An old root stays trusted this much longer than the longest leaf that it may have signed."""
+ACKNOWLEDGEMENT_WAIT_S = 7 * 24 * 3600.0
+"""How long after a rotation the old roots are kept for a linked cluster that has not stored the new one."""
 
 
 class Apply(Protocol):
@@ -180,12 +184,31 @@ class MeshCa:
         if active is None:
             return
         active_since = x509.load_pem_x509_certificate(active.root_cert.encode()).not_valid_before_utc
-        if (utc_now() - active_since).total_seconds() < self.leaf_ttl_s() + RETIRE_MARGIN_S:
+        age_s = (utc_now() - active_since).total_seconds()
+        if len(roots) == 1 or age_s < self.leaf_ttl_s() + RETIRE_MARGIN_S:
             return
+        if behind := self._clusters_without(active):
+            if age_s < ACKNOWLEDGEMENT_WAIT_S:
+                return
+            names = ", ".join(map(describe_cluster, behind))
+            log.warning("ca: calls to and from %s will fail until the new root can be sent there", names)
         for root in roots:
             if not root.active:
                 (await self._apply(RetireCARoot(root_id=root.id))).unwrap()
                 log.warning("ca: retired root %s", root.id)
+
+    def _clusters_without(self, root: CARoot) -> list[str]:
+        """Return the linked clusters that have not acknowledged a root."""
+        linked = self._run_query("connect.linked_trust", {}).value
+        return [row.cluster for row in linked if row.acknowledged_root != fingerprint(root.root_cert)]
+
+    def _intermediates(self, roots: tuple[CARoot, ...]) -> str:
+        """Return the cross-signed certificates that a new leaf needs. ``roots`` has the newest first.
+
+        A linked cluster may have missed several rotations. The chain then reaches back to the oldest root.
+        """
+        needed = roots[:-1] if len(roots) > 2 and self._clusters_without(roots[0]) else roots[:-1][:1]
+        return "".join(pem for root in needed for pem in root.intermediate_certs)
 
     # -- leaves ----------------------------------------------------------------------------------------------------
 
@@ -214,7 +237,7 @@ class MeshCa:
         leaf = sign_leaf(plan, signer, now=now, ttl_s=self.leaf_ttl_s(), serial=serial)
         log.info("ca: signed a leaf for %s/%s on %s at %s", service, instance or "-", node, rfc3339(now))
         _SIGNED.labels().add()
-        return leaf + "".join(signer.root.intermediate_certs if len(roots.roots) > 1 else ())
+        return leaf + self._intermediates(roots.roots)
 
     def _hosts_of(self, gateway: str) -> tuple[str, ...]:
         """Return the hostnames of a gateway whose ``ingress-gateway`` entry enables TLS.

@@ -40,6 +40,9 @@ CATALOG_RPCS = frozenset({mesh.TRAFFIC, mesh.ROUTES, mesh.HISTORY, mesh.PROBE, L
 """Operator RPCs whose results name any service or node. A local agent filters them; the servers cannot."""
 PUBLIC_QUERIES = frozenset({"acl.bootstrap", "prepared_query.resolve"})
 """As in Consul, anyone who knows a prepared query's name or ID may execute it."""
+MESH_QUERIES = frozenset({"link.trust", "link.instances"})
+"""What the proxies of a federated datacenter need for their calls. Agents read it without a token, as they do locally.
+"""
 CATALOG_QUERIES = frozenset({
     "catalog.node_name", "catalog.node_rows", "catalog.services_by_port", "catalog.services_by_address",
     "gateway.plan", "gateway.trust",
@@ -87,7 +90,7 @@ class RemoteAccess:
                 # This server's acl_token_file is valid without a stored token, for example on a new secondary.
                 return result.with_value(Grants("", rules=(MANAGEMENT_RULES,)), filtered=False)
             return result
-        if self._tokens is not None:
+        if self._tokens is not None and name not in MESH_QUERIES:
             reader = await self._reader(token)
             if self._key_list_policy and (permission := list_permission(name, params)):
                 reader.require(permission)

@@ -56,7 +56,6 @@ UNSUPPORTED_FIELDS: dict[str, str] = {
     "SamenessGroup": _ONE_DATACENTER,
     "DestinationNamespace": "only the namespace 'default' exists",
     "DestinationPartition": "there is one partition, 'default'",
-    "DestinationPeer": _ONE_DATACENTER,
     "SourcePartition": "there is one partition, 'default'",
     "SourcePeer": _ONE_DATACENTER,
     "SourceSamenessGroup": _ONE_DATACENTER,

@@ -15,6 +15,7 @@ import msgspec
 from node.backend import ViewEvent
 from raftstate.model.catalog import Check, InstanceHealth, Node, ServiceInstance
 from raftstate.model.certificates import CARoots, Revocation
+from raftstate.model.clusters import LinkedTrust
 from raftstate.model.external import GatewayLink
 from raftstate.model.gateway_trust import TrustRow
 from raftstate.model.intention import Intention
@@ -50,6 +51,8 @@ ROW_KEYS: dict[str, Callable[[Any], str]] = {
     "intentions.list": _INTENTION,
     "intentions.match": _INTENTION,
     "connect.revocations": _keyed_by("kind", "service", "value"),
+    "connect.linked_trust": attrgetter("cluster"),
+    "link.instances": _keyed_by("service.node", "service.id"),
     "kv.list": attrgetter("key"),
     "session.list": attrgetter("id"),
     "session.node": attrgetter("id"),
@@ -70,6 +73,8 @@ VALUE_TYPES: dict[str, Any] = {
     "health.agents": list[Check],
     "intentions.list": list[Intention],
     "connect.roots": CARoots,
+    "connect.linked_trust": list[LinkedTrust],
+    "link.instances": list[InstanceHealth],
     "discovery.chain": Plan,
     "gateway.plan": Plan,
     "connect.revocations": list[Revocation],

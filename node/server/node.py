@@ -16,6 +16,7 @@ from node.access.agent_calls import RpcAuthorizer
 from node.acl_tokens import TokenResolver, create_token_resolver, initial_management_token
 from node.acme.orders import CertificateOrders
 from node.ca.authority import MeshCa
+from node.ca.linked_trust import TrustFollower
 from node.config import SERVER, ClusterConfig, NodeConfig
 from node.errors import NodeError, OlderRelease, PkiError
 from node.external.rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
@@ -175,6 +176,7 @@ class ServerNode:
         route = LeaderRoute(self.replica, self.peers, unreachable=self.transport.unreachable)
         self.backend = ServerBackend(self.replica, route, node=node.name, datacenter=config.datacenter)
         self.backend.authority = authority = self._make_ca(cluster_key)
+        self._trust_follower = TrustFollower(self.replica, self.backend, self.config.datacenter)
         self.backend.handlers = handlers = OperatorHandlers(
             self.replica,
             route,
@@ -234,6 +236,7 @@ class ServerNode:
         self.rpc.start()
         self.duties.start()
         self.federation.start()
+        self._trust_follower.start()
         await self._open_wan_port()
         for work in (
             self._send_own_heartbeats(await asyncio.to_thread(node_id, node.data_dir)),
@@ -487,6 +490,7 @@ class ServerNode:
             return
         self._listening = self._running = False
         await self._tasks.close()
+        await self._trust_follower.stop()
         await self.federation.stop()
         await self._queries.close()
         if self._wan_listener is not None:

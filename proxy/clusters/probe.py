@@ -29,15 +29,26 @@ _NONE_REVOKED: Final = Revoked()
 
 
 async def probe_instances(
-    leaf: Leaf, roots: Sequence[str], callees: Sequence[Endpoint], revoked: Revoked = _NONE_REVOKED, linked: Sequence[LinkedTrust] = ()
+    leaf: Leaf,
+    roots: Sequence[str],
+    callees: Sequence[Endpoint],
+    revoked: Revoked = _NONE_REVOKED,
+    linked: Sequence[LinkedTrust] = (),
 ) -> tuple[ProbeResult, ...]:
     """Probe each instance. ``roots`` is the trust bundle in PEM format."""
     targets = callees[:PROBE_TARGETS_MAX]
-    return tuple(await asyncio.gather(*(probe_instance(leaf, roots, item, time.time(), revoked, linked) for item in targets)))
+    return tuple(
+        await asyncio.gather(*(probe_instance(leaf, roots, item, time.time(), revoked, linked) for item in targets))
+    )
 
 
 async def probe_instance(
-    leaf: Leaf, roots: Sequence[str], callee: Endpoint, now_s: float, revoked: Revoked = _NONE_REVOKED, linked: Sequence[LinkedTrust] = ()
+    leaf: Leaf,
+    roots: Sequence[str],
+    callee: Endpoint,
+    now_s: float,
+    revoked: Revoked = _NONE_REVOKED,
+    linked: Sequence[LinkedTrust] = (),
 ) -> ProbeResult:
     """Probe one instance."""
     address = host_port(callee.address, callee.port)

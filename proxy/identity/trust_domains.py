@@ -33,7 +33,9 @@ class TrustDomains:
             try:
                 self._bundles[row.cluster] = TrustBundle(row.roots)
             except ValueError as error:
-                log.warning("%s is not trusted, because its roots are invalid: %s", describe_cluster(row.cluster), error)
+                log.warning(
+                    "%s is not trusted, because its roots are invalid: %s", describe_cluster(row.cluster), error
+                )
                 continue
             self._clusters[row.trust_domain.lower(), row.datacenter.lower()] = row.cluster
             self.linked_roots += row.roots

@@ -48,25 +48,26 @@ def affected_by(changes: Changes, entries: Entries) -> list[str]:
     return sorted(affected)
 
 
-def combined_problem(changes: Changes, entries: Entries, datacenter: str) -> str:
+def combined_problem(changes: Changes, entries: Entries, datacenter: str, *, local_only: bool = False) -> str:
     """Return why the changes, applied together, would break a plan that compiles now; empty if they would not.
 
     In ``changes``, None deletes an entry. A plan that is already broken may stay broken, so that it can be fixed in
-    several steps.
+    several steps. ``local_only``: see `compile_plan`.
     """
     after = apply_changes(changes, entries)
     for service in affected_by(changes, entries):
-        if (problem := _problem(service, after, datacenter)) and not _problem(service, entries, datacenter):
+        problem = _problem(service, after, datacenter, local_only)
+        if problem and not _problem(service, entries, datacenter, local_only):
             return f"{problem} (this would break the routing of {service!r})"
     return ""
 
 
-def _problem(service: str, entries: Entries, datacenter: str) -> str:
+def _problem(service: str, entries: Entries, datacenter: str, local_only: bool) -> str:
     def lookup(kind: str, name: str) -> Mapping[str, Any] | None:
         return entries.get((kind, name))
 
     try:
-        compile_plan(service, lookup, datacenter, strict=True)
+        compile_plan(service, lookup, datacenter, local_only=local_only)
     except BadEntry as error:
         return str(error)
     return ""

@@ -4,8 +4,8 @@ A route or split names a service and optionally a subset. With a subset, it poin
 one, it points to the splitter if there is one. A splitter that names its own service points to that service's
 resolver. A resolver may redirect to another service, and may have a default subset.
 
-Two things differ from Consul: a ``tcp`` service may have a splitter, which splits connections, and all targets must
-be in the local datacenter. A replicated entry may still name the primary: such a failover target is skipped.
+A redirect or failover target may be in another datacenter, where the same entries apply to it, or in a peer, where none
+do. Unlike in Consul, a ``tcp`` service may have a splitter, which splits connections.
 
 The state machine stores this module's error messages: see `raftstate.state.refusal` before changing one.
 """
@@ -27,12 +27,14 @@ from raftstate.chain.kinds.service_resolver import (
     Redirect,
     ResolverEntry,
     RingConfig,
+    Subset,
 )
 from raftstate.chain.kinds.service_router import SERVICE_ROUTER, Destination, RouterEntry, RouteSchema
 from raftstate.chain.kinds.service_splitter import SERVICE_SPLITTER, SplitterEntry
 from raftstate.chain.listener_name import is_listener
 from raftstate.chain.schema import BadEntry, NamespacedSchema
 from raftstate.model import plan as model
+from raftstate.model.clusters import cluster_of, describe_cluster, peer_of
 from raftstate.model.durations import parse_duration_s
 from raftstate.model.plan import Balancing, HashPolicy, HeaderChange, Match, Plan, Route, Split, Target, target_id
 from raftstate.model.sidecar import settings_of
@@ -50,10 +52,6 @@ ROUTER, SPLITTER, RESOLVER = SERVICE_ROUTER.name, SERVICE_SPLITTER.name, SERVICE
 
 class OverBudget(Exception):
     """Compiling a plan takes more steps than its budget allows."""
-
-
-class _RemoteTarget(BadEntry):
-    """A target is in another datacenter."""
 
 
 class Budget:
@@ -76,14 +74,31 @@ def compile_plan(
     *,
     at_gateway: bool = False,
     budget: Budget | None = None,
-    strict: bool = False,
+    cluster: str = "",
+    local_only: bool = False,
 ) -> Plan:
     """Compile the plan of ``service``. Raises :class:`BadEntry`, which names the entry and field at fault.
 
     ``at_gateway``: the plan is for a gateway, which serves several protocols on one port. With a ``budget`` it may
-    raise :class:`OverBudget`. ``strict``: reject a failover target in another datacenter instead of skipping it.
+    raise :class:`OverBudget`. ``cluster``: the linked cluster in which the service is called. ``local_only``: reject
+    targets in other clusters, as servers below feature level 2 do.
     """
-    return _Compiler(service, lookup, datacenter, at_gateway or is_listener(service), budget, strict).plan()
+    if peer_of(cluster):
+        target = _new_target(service, datacenter, cluster)
+        node = f"resolver:{target.id}"
+        return Plan(service, "", node, {node: model.ResolverNode(target.id)}, {target.id: target}, default=False)
+    at_gateway = at_gateway or is_listener(service)
+    return _Compiler(service, lookup, datacenter, cluster, at_gateway, budget, local_only).plan()
+
+
+def _new_target(
+    service: str, datacenter: str, cluster: str, subset: str = "", part: Subset | None = None, protocol: str = ""
+) -> Target:
+    filter, only_passing = (part.filter, part.only_passing) if part is not None else ("", False)
+    id = target_id(service, datacenter, subset, cluster)
+    if cluster:
+        return Target(id, service, subset, model.NO_INSTANCES, only_passing, protocol, cluster, filter)
+    return Target(id, service, subset, filter, only_passing, protocol)
 
 
 def route_to(next_node: str, match: Match, destination: Destination) -> Route:
@@ -106,10 +121,18 @@ def route_to(next_node: str, match: Match, destination: Destination) -> Route:
 
 class _Compiler:
     def __init__(
-        self, service: str, lookup: Lookup, datacenter: str, at_gateway: bool, budget: Budget | None, strict: bool
+        self,
+        service: str,
+        lookup: Lookup,
+        datacenter: str,
+        cluster: str,
+        at_gateway: bool,
+        budget: Budget | None,
+        local_only: bool,
     ) -> None:
         self._service, self._lookup, self._datacenter = service, lookup, datacenter
-        self._at_gateway, self._budget, self._strict = at_gateway, budget, strict
+        self._at_gateway, self._budget, self._local_only = at_gateway, budget, local_only
+        self._cluster = cluster
         self._parsed: dict[tuple[str, str], Any] = {}
         self._nodes: dict[str, model.Node] = {}
         self._targets: dict[str, Target] = {}
@@ -244,7 +267,7 @@ class _Compiler:
     # Resolver
 
     def _resolver(self, service: str, subset: str, kind: str, name: str, path: str) -> str:
-        target, entry = self._target(service, subset, kind, name, path)
+        target, entry = self._target(service, subset, self._cluster, kind, name, path)
         node = f"resolver:{target.id}"
         if node in self._nodes:
             return node
@@ -261,15 +284,18 @@ class _Compiler:
         return self._add(node, resolver, RESOLVER, target.service)
 
     def _target(
-        self, service: str, subset: str, kind: str, name: str, path: str
+        self, service: str, subset: str, cluster: str, kind: str, name: str, path: str
     ) -> tuple[Target, ResolverEntry | None]:
         """Resolve a reference to its target, following redirects and default subsets."""
         visited = {service: None}
         self._spend(1)
         entry: ResolverEntry | None = self._entry(RESOLVER, service)
-        while entry is not None and (redirect := entry.redirect) is not None:
-            self._require_local(redirect.datacenter, service, "Redirect.Datacenter")
+        while not peer_of(cluster) and entry is not None and (redirect := entry.redirect) is not None:
+            cluster = self._cluster_in(redirect, cluster, service, "Redirect")
             target_service = redirect.service or service
+            if peer_of(cluster):
+                service = target_service
+                break
             if target_service == service and redirect.service_subset in ("", subset):
                 break  # the redirect points to the same target
             subset = redirect.service_subset
@@ -282,6 +308,10 @@ class _Compiler:
             visited[target_service] = None
             self._spend(1)
             service, entry = target_service, self._entry(RESOLVER, target_service)
+        if peer_of(cluster):  # the peer's service is unrelated to a local one with the same name
+            target = _new_target(service, self._datacenter, cluster, protocol=self._gateway_protocol(self._service))
+            self._targets[target.id] = target
+            return target, entry if entry is not None and entry.redirect is not None else None
         if entry is not None:
             subset = subset or entry.default_subset
         part = ((entry.subsets if entry is not None else None) or {}).get(subset)
@@ -294,16 +324,12 @@ class _Compiler:
                 f"service {service!r} has no subset {subset!r} (its service-resolver defines: {names})",
             )
         self._require_same_protocol(service, kind, name, path)
-        target = Target(
-            target_id(service, self._datacenter, subset),
-            service,
-            subset,
-            part.filter if part is not None else "",
-            part.only_passing if part is not None else False,
-            self._protocol_of(service) if self._at_gateway and not is_listener(service) else "",
-        )
+        target = _new_target(service, self._datacenter, cluster, subset, part, self._gateway_protocol(service))
         self._targets[target.id] = target
         return target, entry
+
+    def _gateway_protocol(self, service: str) -> str:
+        return self._protocol_of(service) if self._at_gateway and not is_listener(service) else ""
 
     def _require_same_protocol(self, service: str, kind: str, name: str, path: str) -> None:
         ours, theirs = self._protocol or "tcp", self._protocol_of(service) or "tcp"
@@ -322,35 +348,34 @@ class _Compiler:
         if item is None:
             return ()
         path = f"Failover[{subset!r}]"
-        self._spend(len(item.datacenters or ()) // 8)
-        if self._strict:
-            for datacenter in item.datacenters or ():
-                self._require_local(datacenter, target.service, f"{path}.Datacenters")
-        elif item.datacenters and {"", self._datacenter}.isdisjoint(item.datacenters):
-            return ()
         references = [(f"{path}.Targets[{n}]", part) for n, part in enumerate(item.targets or ())] or [
-            (path, Redirect(service=item.service, service_subset=item.service_subset))
+            (path, Redirect(service=item.service, service_subset=item.service_subset, datacenter=datacenter))
+            for datacenter in dict.fromkeys(item.datacenters or ("",))
         ]
+        self._spend(len(item.datacenters or ()) // 8)
         target_ids: dict[str, None] = {}
         for where, part in references:
             service = part.service or target.service
             # A failover to the service itself keeps the current subset, so it adds no target.
             subset = part.service_subset or (target.subset if service == target.service else "")
-            try:
-                self._require_local(part.datacenter, target.service, f"{where}.Datacenter")
-                failover_target, _ = self._target(service, subset, RESOLVER, target.service, where)
-            except _RemoteTarget:
-                if self._strict:
-                    raise
-                continue
+            cluster = self._cluster_in(part, target.cluster, target.service, where)
+            failover_target, _ = self._target(service, subset, cluster, RESOLVER, target.service, where)
             if failover_target.id != target.id:
                 target_ids[failover_target.id] = None
         return tuple(target_ids)
 
-    def _require_local(self, datacenter: str, service: str, field: str) -> None:
-        if datacenter not in ("", self._datacenter):
-            text = f"mesh traffic cannot go to datacenter {datacenter!r}; it stays within {self._datacenter!r}"
-            raise _RemoteTarget(RESOLVER, service, field, text)
+    def _cluster_in(self, reference: Redirect, default: str, service: str, path: str) -> str:
+        """Return the cluster that a redirect or a failover target selects."""
+        if not (reference.datacenter or reference.peer):
+            return default
+        cluster = cluster_of(reference.datacenter, reference.peer, self._datacenter)
+        if self._local_only and (reference.peer or reference.datacenter != self._datacenter):
+            text = (
+                f"calls to {describe_cluster(cluster or reference.datacenter)} need feature level 2: upgrade all "
+                "servers first"
+            )
+            raise BadEntry(RESOLVER, service, path, text)
+        return cluster
 
 
 def _balancing(balancer: LoadBalancer | None, locality: dict[str, Any] | None) -> Balancing:

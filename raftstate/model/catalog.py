@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import Any, ClassVar
 
 from msgspec.structs import replace
 
 from raftstate.model.clean import Address, Host, Name
+from raftstate.model.clusters import cluster_of
 from raftstate.model.wire import Row, Wire
 
 PASSING, WARNING, CRITICAL = "passing", "warning", "critical"
@@ -66,6 +69,15 @@ class Upstream(Wire, frozen=True):
     """The stem of the environment variables (``backend`` -> ``BACKEND_ADDR``); defaults to ``destination_name``."""
     destination_port: int = 0
     config: dict[str, Any] = {}
+    datacenter: str = ""
+    destination_peer: str = ""
+
+    field_levels: ClassVar[Mapping[str, int]] = {"datacenter": 2, "destination_peer": 2}
+
+    def cluster(self, local: str) -> str:
+        """Return the destination's cluster. ``local`` is the sidecar's datacenter."""
+        datacenter = "" if self.datacenter.lower() == "default" else self.datacenter
+        return cluster_of(datacenter, self.destination_peer, local)
 
     @property
     def label(self) -> str:
@@ -76,6 +88,17 @@ class Upstream(Wire, frozen=True):
     def bind_address(self) -> str:
         """The address of the local listener."""
         return self.local_bind_address or "127.0.0.1"
+
+
+def with_distinct_labels(upstreams: Sequence[Upstream]) -> list[Upstream]:
+    """Rename upstreams to the same service in several clusters: ``api`` in ``dc2`` becomes ``api-dc2``."""
+    counts = Counter(upstream.label for upstream in upstreams)
+    return [
+        replace(item, upstream_name=f"{item.label}-{suffix}")
+        if counts[item.label] > 1 and (suffix := item.destination_peer or item.datacenter)
+        else item
+        for item in upstreams
+    ]
 
 
 class ServiceProxy(Wire, frozen=True):

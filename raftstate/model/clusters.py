@@ -7,9 +7,11 @@ Neither kind of name can contain a colon, and both are in lower case.
 from __future__ import annotations
 
 from raftstate.model.certificates import Revocation
+from raftstate.model.link import is_link_name
 from raftstate.model.wire import Row, Wire
 
 _PEER = "peer:"
+_PEER_SUFFIX = ".peer"
 _SEPARATOR = "\x00"
 
 
@@ -21,12 +23,19 @@ def cluster_of(datacenter: str = "", peer: str = "", local: str = "") -> str:
     return "" if name == local.lower() else name
 
 
+def cluster_name_problem(name: str) -> str:
+    """Return why the value of a ``Datacenter`` or ``Peer`` field is invalid; empty if it is valid or unset."""
+    if not name or is_link_name(name):
+        return ""
+    return f"{name[:80]!r} must be at most 64 letters, digits, dashes, dots or underscores"
+
+
 def peer_of(cluster: str) -> str:
     """Return the peer's name; empty if the cluster is not a peer."""
     return cluster[len(_PEER) :] if cluster.startswith(_PEER) else ""
 
 
-def datacenter_of(cluster: str) -> str:
+def federated_datacenter(cluster: str) -> str:
     """Return the federated datacenter's name; empty if the cluster is local or a peer."""
     return "" if cluster.startswith(_PEER) else cluster
 
@@ -41,6 +50,22 @@ def describe_cluster(cluster: str) -> str:
 def describe_service(service: str, cluster: str) -> str:
     """Return ``api``, ``api in datacenter dc2`` or ``api in peer eu``, for messages."""
     return f"{service} in {describe_cluster(cluster)}" if cluster else service
+
+
+def qualified_name(service: str, cluster: str) -> str:
+    """Return ``api``, ``api@dc2`` or ``api@eu.peer``, as in ``-upstreams``, metrics and logs."""
+    if not cluster:
+        return service
+    return f"{service}@{peer}{_PEER_SUFFIX}" if (peer := peer_of(cluster)) else f"{service}@{cluster}"
+
+
+def split_qualified_name(name: str) -> tuple[str, str]:
+    """Return the service and the cluster of a `qualified_name`. A local service's name may also contain ``@``."""
+    service, _, suffix = name.rpartition("@")
+    if not service or not suffix:
+        return name, ""
+    is_peer = suffix.lower().endswith(_PEER_SUFFIX)
+    return service, cluster_of(peer=suffix[: -len(_PEER_SUFFIX)]) if is_peer else cluster_of(suffix)
 
 
 def service_key(service: str, cluster: str) -> str:
@@ -58,7 +83,6 @@ class MeshTrust(Wire, frozen=True):
     """What a cluster publishes to the clusters that it is linked to."""
 
     trust_domain: str
-    datacenter: str
     roots: tuple[str, ...]
     """In PEM format, the active root first."""
     revocations: tuple[Revocation, ...] = ()

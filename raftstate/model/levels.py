@@ -92,6 +92,8 @@ def without_unused_fields(value: Any) -> Any:
 
     A server that does not know these fields stores the same content, so a table's digest should use this form.
     """
+    if isinstance(value, tuple):
+        return tuple(map(without_unused_fields, value))
     if not isinstance(value, msgspec.Struct):
         return value
     levels = _field_levels(type(value))

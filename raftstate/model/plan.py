@@ -26,6 +26,8 @@ PROTOCOLS = ("tcp", "http", "http2", "grpc")
 HTTP_PROTOCOLS = ("http", "http2", "grpc")
 POLICIES = ("random", "round_robin", "least_request", "ring_hash", "maglev")
 CONNECT_TIMEOUT_S = 5.0
+NO_INSTANCES = "Service.ID is empty"
+"""The filter of a target in another cluster. An older agent ignores the cluster, and must not use local instances."""
 
 
 class HeaderChange(Wire, frozen=True):
@@ -213,6 +215,13 @@ class Target(Wire, frozen=True):
     """The service's protocol. Set only in gateway plans, whose targets may have different protocols."""
     cluster: str = ""
     """The linked cluster that the instances are in (`raftstate.model.clusters`); empty for local ones."""
+    remote_filter: str = ""
+    """Replaces ``filter`` in a linked cluster, where ``filter`` is `NO_INSTANCES`."""
+
+    @property
+    def subset_filter(self) -> str:
+        """The filter that selects the target's instances in its own cluster."""
+        return self.remote_filter if self.cluster else self.filter
 
     @property
     def description(self) -> str:

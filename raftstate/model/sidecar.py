@@ -144,7 +144,9 @@ def drains_after_deregistration(gateway_instance: str) -> bool:
 
 def key_of(endpoint: Endpoint) -> Key:
     """Return the endpoint's key."""
-    return Key(endpoint.address, endpoint.port, endpoint.service, endpoint.service_id, endpoint.gateway, endpoint.cluster)
+    return Key(
+        endpoint.address, endpoint.port, endpoint.service, endpoint.service_id, endpoint.gateway, endpoint.cluster
+    )
 
 
 Instances = dict[Key, Endpoint]

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Any
 
 from raftstate.model.catalog import KIND_CONNECT_PROXY, KIND_TYPICAL, Check, Node, ServiceInstance
+from raftstate.model.levels import without_unused_fields
 from raftstate.state.recent import InstanceKey, RecentInstances
 from raftstate.state.table import Group, Table, UndoLog
 
@@ -102,6 +104,9 @@ class Services(Table[InstanceKey, ServiceInstance]):
         """How many instances of a service have each tag; services without tags are omitted."""
         self.listing: tuple[int, dict[str, list[str]]] = (-1, {})
         """The cached result of ``catalog.services`` and its index. Only that query writes it."""
+
+    def digest_input(self, key: InstanceKey, row: ServiceInstance) -> Any:
+        return row if row.proxy is None else without_unused_fields(row)
 
     def groups(self, row: ServiceInstance) -> Iterable[Group[InstanceKey, ServiceInstance]]:
         typical = row.kind == KIND_TYPICAL

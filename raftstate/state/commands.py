@@ -17,6 +17,7 @@ from raftstate.model.auth_method import AuthMethod, BindingRule
 from raftstate.model.autopilot import AutopilotConfig
 from raftstate.model.catalog import Check, Node, ServiceInstance
 from raftstate.model.certificates import CARoot
+from raftstate.model.clusters import LinkedTrust
 from raftstate.model.intention import Intention
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.kv import Session
@@ -459,6 +460,20 @@ class SetLink(Command, frozen=True):
     since_level: ClassVar[int] = 2
     link: Link
     cas_index: CasIndex = None
+
+
+class SetLinkedTrust(Command, frozen=True):
+    """Store the mesh roots and revocations of a linked cluster."""
+
+    since_level: ClassVar[int] = 2
+    trust: LinkedTrust
+
+
+class DeleteLinkedTrust(Command, frozen=True):
+    """Delete the mesh roots and revocations of a cluster. Result: whether they were stored."""
+
+    since_level: ClassVar[int] = 2
+    cluster: str
 
 
 class DeleteLink(Command, frozen=True):

@@ -90,7 +90,7 @@ def all_entries(store: Store) -> dict[tuple[str, str], dict[str, Any]]:
 
 def require_valid_chains(step: Step, changes: Changes, entries: Entries) -> None:
     """Reject changes that would break a discovery chain that is valid under the current ``entries``."""
-    if problem := combined_problem(changes, entries, datacenter_of(step.store)):
+    if problem := combined_problem(changes, entries, datacenter_of(step.store), local_only=level_of(step.store) < 2):
         raise Refused(INVALID, problem)
 
 
@@ -127,18 +127,18 @@ class StoredEntries:
                 yield name
 
 
-def chain(store: Store, service: str, datacenter: str = "") -> ReadResult:
+def chain(store: Store, service: str, datacenter: str = "", cluster: str = "") -> ReadResult:
     """The discovery chain of a service. It watches exactly the entries that it was compiled from.
 
     For a gateway listener, this returns the flat plan that release 0.3.0 reads; `gateway_plan` returns the compact
-    form.
+    form. ``cluster``: the linked cluster that an upstream selects.
     """
     if is_listener(service):
         result = gateway_plan(store, service, datacenter)
         return ReadResult(result.index, flat_plan(result.value), result.watch)
     source = StoredEntries(store)
     try:
-        plan = compile_plan(service, source.lookup, datacenter or datacenter_of(store))
+        plan = compile_plan(service, source.lookup, datacenter or datacenter_of(store), cluster=cluster)
     except BadEntry as error:
         plan = Plan(service, default=False, error=str(error))
     return store.result(plan, *source.watch)

@@ -30,6 +30,7 @@ from raftstate.state import (
     external,
     intentions,
     kv,
+    linked_trust,
     links,
     peerings,
     prepared_queries,
@@ -214,6 +215,14 @@ FAMILIES: dict[str, Family] = {
     "exports": Family(
         queries={"exports.list": exports.list_all, "exports.consumers": exports.consumers},
         read="mesh",
+    ),
+    "linked trust": Family(
+        tables=(linked_trust.LinkedTrusts,),
+        commands={c.SetLinkedTrust: linked_trust.put, c.DeleteLinkedTrust: linked_trust.delete},
+        queries={
+            "connect.linked_trust": linked_trust.list_all, "link.trust": linked_trust.published,
+            "link.instances": linked_trust.instances,
+        },
     ),
     "replication": Family(
         tables=(replication_tables.ReplicationStates, replication_tables.DiscardedChanges),

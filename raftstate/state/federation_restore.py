@@ -10,6 +10,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from raftstate.state.linked_trust import LINKED_TRUST, LinkedTrusts
 from raftstate.state.links import LINKS, Links
 from raftstate.state.peerings import PEERINGS, DeletedPeerings, Peerings
 from raftstate.state.replication import DISCARDED, RESTORED, STATE
@@ -31,6 +32,9 @@ def keep_federation(restored: Store, replaced: Store, index: int) -> None:
         for table in (Peerings, DeletedPeerings):
             _copy_rows(replaced.of(table), restored.of(table))
         restored.changes.record({PEERINGS: index})
+    _copy_rows(replaced.of(LinkedTrusts), restored.of(LinkedTrusts))
+    if restored.of(LinkedTrusts).rows:
+        restored.changes.record({LINKED_TRUST: index})
     state = replication_state(replaced)
     if state is not None:
         _copy_rows(replaced.of(DiscardedChanges), restored.of(DiscardedChanges))

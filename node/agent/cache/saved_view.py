@@ -13,7 +13,7 @@ from node.backend import ViewEvent
 from node.reads.views import canonical, difference
 
 FOLDER = "views"
-VOLATILE_QUERY_PREFIXES = ("health.", "catalog.")
+VOLATILE_QUERY_PREFIXES = ("health.", "catalog.", "link.")
 """The queries that return instances. Their files may lag by seconds; all other files are written immediately."""
 
 
@@ -55,6 +55,11 @@ class SavedView:
         self.refcount = 0
         self.key = restored.key if restored is not None else None
         self.live = views.acquire(name, params)
+        if restored is not None and self.live.cluster:
+            # The cluster's servers may be unreachable while its proxies are not, and local servers keep no copy.
+            self._restored = None
+            if not self.live.is_loaded:
+                self.live.apply(ViewEvent(0, True, restored.rows))
         self._fallback: View | None = None
         """Serves the file's rows until a server sends current ones, then mirrors ``live``."""
         self._stop_listening = self.live.listen(self._changed)

@@ -92,7 +92,9 @@ class StreamHealth:
             self._set(sidecar.id, PASSING, _healthy_output(sidecar))
             self._publish(sidecar.id)
         problem = ack.error
-        if sidecar.feed.is_older_release and (text := sidecar.feed.unsupported_configuration):
+        feed = sidecar.feed
+        unsupported = (feed.unsupported_configuration if feed.is_older_release else "", feed.unsupported_clusters)
+        if text := "; ".join(filter(None, unsupported)):
             problem = f"{text}, because this sidecar runs an older release; restart it"
         if problem != sidecar.config_error:
             sidecar.config_error = problem

@@ -44,6 +44,8 @@ ROUTES_HEADER = "X-Lictor-Routes"
 """``1``: it also supports ``Plan.HTTPRoutes``, and incremental updates of plans, certificates and external services.
 """
 
+CLUSTERS_HEADER = "X-Lictor-Clusters"
+"""Sent by a sidecar that can verify the certificates of other clusters."""
 GATEWAYS_HEADER = "X-Lictor-Gateways"
 """``1``: the sidecar can call external services through terminating gateways."""
 
@@ -141,6 +143,7 @@ async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
     async with feed_context as feed:
         feed.accepts = _accepts(request)
         feed.supports_gateways = request.headers.get(GATEWAYS_HEADER, "") == "1"
+        feed.supports_clusters = request.headers.get(CLUSTERS_HEADER, "") == "1"
         feed.is_older_release = not feed.supports_gateways
         if request.headers.get(STARTING_HEADER, "") == "1":
             feed.mark_starting(takes_over=bool(replaces))

@@ -13,6 +13,7 @@ from node.http.responses.chain import (
     ChainSplit,
     ChainTarget,
 )
+from raftstate.model.clusters import peer_of
 from raftstate.model.durations import format_duration
 from raftstate.model.plan import (
     Balancing,
@@ -34,7 +35,6 @@ _HASHING = ("maglev", "ring_hash")
 
 def chain_response(plan: Plan, datacenter: str, trust_domain: str) -> Chain:
     """Return a plan as the ``Chain`` of Consul's response. An invalid plan also has ``Error``."""
-    domain = f"default.{datacenter}.internal.{trust_domain}"
     resolvers = {node.target: node for node in plan.nodes.values() if isinstance(node, ResolverNode)}
     rendered: Chain = {
         "ServiceName": plan.service,
@@ -46,7 +46,7 @@ def chain_response(plan: Plan, datacenter: str, trust_domain: str) -> Chain:
         "StartNode": plan.start,
         "Nodes": {name: _node(plan, name, node) for name, node in plan.nodes.items()},
         "Targets": {
-            id: _target(target, resolvers.get(id), datacenter, domain) for id, target in plan.targets.items()
+            id: _target(target, resolvers.get(id), datacenter, trust_domain) for id, target in plan.targets.items()
         },
     }
     if plan.error:
@@ -158,19 +158,24 @@ def _changes(request: HeaderChange, response: HeaderChange) -> dict[str, Any]:
     return {name: to_plain(change) for name, change in pairs if change}
 
 
-def _target(target: Target, resolver: ResolverNode | None, datacenter: str, domain: str) -> ChainTarget:
-    subset = {"Filter": target.filter, "OnlyPassing": target.only_passing} if target.subset else {}
-    sni = f"{target.service}.{domain}"
-    return {
+def _target(target: Target, resolver: ResolverNode | None, datacenter: str, trust_domain: str) -> ChainTarget:
+    subset = {"Filter": target.subset_filter, "OnlyPassing": target.only_passing} if target.subset else {}
+    peer = peer_of(target.cluster)
+    scope = f"{peer}.external" if peer else f"{target.cluster or datacenter}.internal"
+    sni = f"{target.service}.default.{scope}.{trust_domain}"
+    rendered: ChainTarget = {
         "ID": target.id,
         "Service": target.service,
         "ServiceSubset": target.subset,
         "Namespace": "default",
         "Partition": "default",
-        "Datacenter": datacenter,
+        "Datacenter": "" if peer else target.cluster or datacenter,
         "MeshGateway": {},
         "Subset": {name: value for name, value in subset.items() if value},
         "ConnectTimeout": format_duration(resolver.connect_timeout_s) if resolver is not None else "5s",
         "SNI": f"{target.subset}.{sni}" if target.subset else sni,
         "Name": f"{target.subset}.{sni}" if target.subset else sni,
     }
+    if peer:
+        rendered["Peer"] = peer
+    return rendered

@@ -29,6 +29,7 @@ class UpstreamRow(ResponseBody, frozen=True, kw_only=True):
 
     destination_type: str
     datacenter: str = ""
+    destination_peer: str = ""
     destination_name: str
     local_bind_address: str = ""
     local_bind_port: int

@@ -66,6 +66,7 @@ class ChainTarget(TypedDict):
     ConnectTimeout: str
     SNI: str
     Name: str
+    Peer: NotRequired[str]
 
 
 class Chain(TypedDict):

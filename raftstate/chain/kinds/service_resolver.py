@@ -10,8 +10,10 @@ import msgspec
 from raftstate.chain.http_validation import TOKEN
 from raftstate.chain.kinds.definition import EditorHelp, Kind
 from raftstate.chain.schema import Duration, Entry, NamespacedSchema, Problems, Schema, count_problems
-from raftstate.chain.unsupported import NO_LOCALITY, NO_PEERING
+from raftstate.chain.unsupported import NO_LOCALITY, NO_SAMENESS_GROUPS
+from raftstate.model.clusters import cluster_name_problem
 from raftstate.model.filter import BadFilter, compile_filter
+from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.model.plan import POLICIES
 from raftstate.model.wire import Wire
 
@@ -39,9 +41,20 @@ class Redirect(NamespacedSchema, frozen=True):
     sameness_group: str = ""
 
     def problems(self) -> Problems:
-        for field, value in (("Peer", self.peer), ("SamenessGroup", self.sameness_group)):
-            if value:
-                yield field, NO_PEERING
+        if self.sameness_group:
+            yield "SamenessGroup", NO_SAMENESS_GROUPS
+        for field, value in (("Datacenter", self.datacenter), ("ServiceSubset", self.service_subset)):
+            if self.peer and value:
+                yield field, "cannot be combined with Peer"
+
+    def input_problems(self) -> Problems:
+        for field, name in (("Datacenter", self.datacenter), ("Peer", self.peer)):
+            if problem := cluster_name_problem(name):
+                yield field, problem
+
+    def needed_level(self) -> RequiredLevel:
+        """Return the feature level that a peer as the target requires."""
+        return RequiredLevel(2, "Peer") if self.peer else NO_LEVEL
 
 
 class Failover(NamespacedSchema, frozen=True):
@@ -58,12 +71,16 @@ class Failover(NamespacedSchema, frozen=True):
 
     def problems(self) -> Problems:
         if self.sameness_group:
-            yield "SamenessGroup", NO_PEERING
+            yield "SamenessGroup", NO_SAMENESS_GROUPS
         if self.targets and (self.service or self.service_subset or self.datacenters):
             yield "Targets", "cannot be combined with Service, ServiceSubset or Datacenters"
         if not (self.targets or self.service or self.service_subset or self.datacenters):
             yield "", "is empty: set Service, ServiceSubset or Targets"
         yield from count_problems(self.targets, "Targets")
+
+    def input_problems(self) -> Problems:
+        for problem in filter(None, map(cluster_name_problem, self.datacenters or ())):
+            yield "Datacenters", problem
 
 
 class CookieConfig(Schema, frozen=True):
@@ -163,7 +180,7 @@ class ResolverEntry(Entry, frozen=True):
         if (name := self.default_subset) and name not in subsets:
             yield "DefaultSubset", f"{name!r} is not one of the Subsets ({', '.join(subsets) or 'none are defined'})"
         if (redirect := self.redirect) is not None:
-            if not (redirect.service or redirect.service_subset or redirect.datacenter):
+            if not (redirect.service or redirect.service_subset or redirect.datacenter or redirect.peer):
                 yield "Redirect", "is empty: set Service or ServiceSubset"
             conflicting = {"Subsets": subsets and redirect.service, "DefaultSubset": name, "Failover": self.failover}
             for field in (field for field, value in conflicting.items() if value):

@@ -1,0 +1,94 @@
+"""Mesh calls between federated datacenters, with real agents and sidecars."""
+
+from __future__ import annotations
+
+import time
+from contextlib import AsyncExitStack
+from pathlib import Path
+
+from tests.support.federation import federation
+from tests.support.linked_mesh import Workload, allow
+from tests.support.rpc import eventually
+
+
+async def test_calls_follow_intentions_revocations_and_the_link(tmp_path: Path) -> None:
+    async with federation(tmp_path, clients=1, acl=True) as fed, AsyncExitStack() as stack:
+        dc1, dc2 = fed["dc1"], fed["dc2"]
+        await Workload(stack, dc1, "api").start()
+        await Workload(stack, dc2, "api").start()
+        web = await Workload(stack, dc1, "web", "client-1").start("api,far=api@dc2,lost=api@dc9")
+        await allow(dc1, "web", "api")
+        await web.until_reply("api", "api@dc1")
+        assert await web.call("far") == "", "the destination's intentions decide"
+        await allow(dc2, "web", "api")
+        await web.until_reply("far", "api@dc2")
+        assert await web.call("lost") == ""
+        assert "No path to datacenter 'dc9'" in web.config.upstreams[2].error
+
+        # The instances have the same ID in both datacenters, and a revocation applies only to the issuer's.
+        near, far = await web.connect("api"), await web.connect("far")
+        assert (await near.ask(), await far.ask()) == ("api@dc1", "api@dc2")
+        await dc2.put("/v1/connect/revocations", {"Kind": "instance", "Value": "api-1"})
+        await far.closed()
+        await eventually(lambda: any(row.revocations for row in web.config.linked_trust))
+        assert await near.ask() == "api@dc1"
+        await dc2.request("DELETE", "/v1/connect/revocations?kind=instance&value=api-1")
+        await web.until_reply("far", "api@dc2")
+
+        far = await web.connect("far")
+        assert await far.ask() == "api@dc2"
+        await dc1.put("/v1/agent/force-leave/dc2?wan=1")
+        await far.closed()
+        await eventually(lambda: not web.config.linked_trust)
+        assert (await web.call("far"), await near.ask()) == ("", "api@dc1")
+
+
+async def test_failover_and_redirect_with_replicated_entries(tmp_path: Path) -> None:
+    settings = dict.fromkeys(("dc1", "dc2"), 'primary_datacenter = "dc1"')
+    async with federation(tmp_path, settings=settings) as fed, AsyncExitStack() as stack:
+        dc1, dc2 = fed["dc1"], fed["dc2"]
+        await allow(dc1, "web", "api")
+        failover = {"*": {"Datacenters": ["dc9", "dc1", "dc2"]}}
+        await dc1.put("/v1/config", {"Kind": "service-resolver", "Name": "api", "Failover": failover})
+        await Workload(stack, dc1, "api").start()
+        local = await Workload(stack, dc2, "api").start()
+        web = await Workload(stack, dc2, "web").start("api")
+        await web.until_reply("api", "api@dc2")
+
+        await local.stop()
+        started = time.monotonic()
+        await web.until_reply("api", "api@dc1")
+        assert time.monotonic() - started < 1
+        await local.start()
+        await web.until_reply("api", "api@dc2")
+
+        await dc1.put("/v1/config", {"Kind": "service-resolver", "Name": "api", "Redirect": {"Datacenter": "dc1"}})
+        await web.until_reply("api", "api@dc1")
+
+
+async def test_rotations_and_restarts_while_the_link_is_down_break_no_call(tmp_path: Path) -> None:
+    async with federation(tmp_path) as fed, AsyncExitStack() as stack:
+        dc1, dc2 = fed["dc1"], fed["dc2"]
+        await allow(dc2, "web", "api")
+        api = await Workload(stack, dc2, "api").start()
+        web = await Workload(stack, dc1, "web").start("api@dc2")
+        await web.until_reply("api", "api@dc2")
+        live = await web.connect("api")
+        await fed.partition("dc2")
+        for datacenter, workload in ((dc1, web), (dc2, api), (dc2, api)):
+            config, leaf = workload.config, workload.config.leaf
+            await datacenter.put("/v1/connect/ca/rotate")
+            await eventually(lambda: config.leaf != leaf)  # noqa: B023 - awaited within the iteration
+            assert (await web.call("api"), await live.ask()) == ("api@dc2", "api@dc2")
+        assert len(web.config.linked_trust[0].roots) == 1
+
+        await web.stop()
+        await dc1.stop()
+        await dc1.start()
+        await web.start("api@dc2")
+        assert await web.call("api") == "api@dc2"
+        assert len(web.config.linked_trust[0].roots) == 1
+
+        await fed.heal()
+        await eventually(lambda: len(web.config.linked_trust[0].roots) == 3)
+        assert await web.call("api") == "api@dc2"
