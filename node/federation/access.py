@@ -41,8 +41,7 @@ CATALOG_RPCS = frozenset({mesh.TRAFFIC, mesh.ROUTES, mesh.HISTORY, mesh.PROBE, L
 PUBLIC_QUERIES = frozenset({"acl.bootstrap", "prepared_query.resolve"})
 """As in Consul, anyone who knows a prepared query's name or ID may execute it."""
 MESH_QUERIES = frozenset({"link.trust", "link.instances"})
-"""What the proxies of a federated datacenter need for their calls. Agents read it without a token, as they do locally.
-"""
+"""What the proxies of a federated datacenter need for their calls. As locally, agents need no token to read it."""
 CATALOG_QUERIES = frozenset({
     "catalog.node_name", "catalog.node_rows", "catalog.services_by_port", "catalog.services_by_address",
     "gateway.plan", "gateway.trust",

@@ -4,8 +4,8 @@ A route or split names a service and optionally a subset. With a subset, it poin
 one, it points to the splitter if there is one. A splitter that names its own service points to that service's
 resolver. A resolver may redirect to another service, and may have a default subset.
 
-A redirect or failover target may be in another datacenter, where the same entries apply to it, or in a peer, where none
-do. Unlike in Consul, a ``tcp`` service may have a splitter, which splits connections.
+A redirect or failover target may be in another datacenter, where the same entries apply to it, or in a peer, where
+none do. Unlike in Consul, a ``tcp`` service may have a splitter, which splits connections.
 
 The state machine stores this module's error messages: see `raftstate.state.refusal` before changing one.
 """

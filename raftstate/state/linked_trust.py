@@ -118,7 +118,7 @@ def published(store: Store, cluster: str) -> ReadResult:
 
 
 def instances(store: Store, service: str) -> ReadResult:
-    """A service's mesh endpoints for the proxies of federated datacenters: ``health.connect`` without check details."""
+    """For the proxies of federated datacenters: ``health.connect`` without check details."""
     result = catalog_queries.health_connect(store, service)
     return ReadResult(result.index, [_without_check_details(row) for row in result.value], result.watch)
 
