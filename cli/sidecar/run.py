@@ -425,7 +425,8 @@ class Runner:
                 line = f"upstream {spec.name} is this service's own port {spec.loopback_port}"
             else:
                 count = len(by_key(_instances(spec)))
-                line = f"upstream {spec.name} routes to {_destination_of(spec)}, {count} instance{'' if count == 1 else 's'}"
+                instances = f"{count} instance{'' if count == 1 else 's'}"
+                line = f"upstream {spec.name} routes to {_destination_of(spec)}, {instances}"
             self._print_upstream_line(spec.name, line)
 
     def _print_upstream_line(self, upstream: str, line: str) -> None:
