@@ -224,8 +224,11 @@ async def test_an_upstream_may_name_the_agents_own_datacenter(tmp_path: Path) ->
         await node.put("/v1/agent/service/register", web("dc1"))
         (shown,) = (await node.get("/v1/agent/service/web-sidecar-proxy"))["Proxy"]["Upstreams"]
         assert shown["Datacenter"] == "dc1"
-        said = await node.put("/v1/agent/service/register", web("dc2"), status=400)
-        assert "'dc2', but upstreams must be in the local datacenter, 'dc1'" in str(said)
+        await node.put("/v1/agent/service/register", web("dc2"))
+        (row,) = await node.get("/v1/catalog/service/web-sidecar-proxy")
+        assert row["ServiceProxy"]["Upstreams"][0]["Datacenter"] == "dc2"
+        said = await node.put("/v1/agent/service/register", web("dc 2"), status=400)
+        assert "Datacenter 'dc 2' must be at most 64 letters" in str(said)
 
 
 async def test_an_upstream_is_a_service(tmp_path: Path) -> None:

@@ -7,6 +7,8 @@ from typing import Any
 import pytest
 
 from raftstate.chain import BadEntry, check_entry, check_new_entry, combined_problem, compile_plan
+from raftstate.model.clusters import qualified_name
+from raftstate.model.filter import compile_filter
 from raftstate.model.plan import Plan, ResolverNode, RouterNode, SplitterNode
 from raftstate.state import commands as c
 from tests.support.state_log import Log
@@ -163,11 +165,6 @@ def test_failover_to_the_service_itself_keeps_the_subset(failover: dict[str, Any
              (ROUTER, "a"): {"Routes": [{"Destination": {"Service": "b"}}]}},
             "Routes[0].Destination.Service: 'b' has the protocol 'tcp', but 'a' has 'http'",
         ),
-        (
-            "a",
-            {(RESOLVER, "a"): {"Redirect": {"Datacenter": "dc2"}}},
-            "Redirect.Datacenter: mesh traffic cannot go to datacenter 'dc2'",
-        ),
     ],
 )  # fmt: skip
 def test_invalid_references_are_reported(
@@ -178,24 +175,42 @@ def test_invalid_references_are_reported(
     assert said in str(error.value)
 
 
-@pytest.mark.parametrize(
-    ("failover", "services"),
-    [
-        ({"Datacenters": ["dc2"]}, []),
-        ({"Service": "b", "Datacenters": ["dc2"]}, []),
-        ({"Service": "b", "Datacenters": ["dc2", "dc1"]}, ["b"]),
-        ({"Targets": [{"Service": "c", "Datacenter": "dc2"}, {"Service": "b"}]}, ["b"]),
-        ({"Targets": [{"Service": "remote"}, {"Service": "b"}]}, ["b"]),
-    ],
-)
-def test_a_remote_failover_target_is_skipped_once_stored(failover: dict[str, Any], services: list[str]) -> None:
-    stored = {(RESOLVER, "remote"): {"Redirect": {"Service": "a", "Datacenter": "dc2"}}}
-    change = {(RESOLVER, "a"): {"Failover": {"*": failover}}}
-    found = plan("a", stored | change)
+def targets_of(found: Plan) -> list[str]:
     node = found.nodes[found.start]
     assert isinstance(node, ResolverNode)
-    assert [found.targets[target].service for target in (node.target, *node.failover)] == ["a", *services]
-    assert "mesh traffic cannot go to datacenter 'dc2'" in combined_problem(change, stored, "dc1")
+    targets = (found.targets[id] for id in (node.target, *node.failover))
+    return [qualified_name(target.service, target.cluster) for target in targets]
+
+
+@pytest.mark.parametrize(
+    ("failover", "expected"),
+    [
+        ({"Datacenters": ["dc1", "DC2"]}, ["a@dc2"]),
+        ({"Service": "b", "Datacenters": ["dc2", "dc1"]}, ["b@dc2", "b"]),
+        ({"Targets": [{"Peer": "eu"}, {"Service": "c", "Datacenter": "dc2"}]}, ["a@eu.peer", "c@dc2"]),
+        ({"Targets": [{"Service": "remote"}, {"Service": "b"}]}, ["a@dc2", "b"]),
+        ({"Targets": [{"Service": "remote", "Peer": "eu"}]}, ["remote@eu.peer"]),
+    ],
+)
+def test_failover_to_other_clusters(failover: dict[str, Any], expected: list[str]) -> None:
+    stored = {(RESOLVER, "remote"): {"Redirect": {"Service": "a", "Datacenter": "dc2"}}}
+    change = {(RESOLVER, "a"): {"Failover": {"*": failover}}}
+    assert targets_of(plan("a", stored | change)) == ["a", *expected]
+    assert combined_problem(change, stored, "dc1") == ""
+    assert "need feature level 2" in combined_problem(change, stored, "dc1", local_only=True)
+
+
+def test_an_upstream_in_another_cluster() -> None:
+    resolver = {"DefaultSubset": "v1", "Subsets": SUBSETS, "Failover": {"*": {"Datacenters": ["dc1"]}}}
+    entries = {(RESOLVER, "a"): check_entry(RESOLVER, "a", resolver)}
+    in_dc2, in_peer = (
+        compile_plan("a", lambda *key: entries.get(key), "dc1", cluster=cluster) for cluster in ("dc2", "peer:eu")
+    )
+    assert (targets_of(in_dc2), targets_of(in_peer)) == (["a@dc2", "a"], ["a@eu.peer"])
+    remote = in_dc2.targets["v1.a.default.default.dc2"]
+    assert remote.subset_filter == SUBSETS["v1"]["Filter"]
+    # An older agent ignores the cluster, and applies Filter to the local instances.
+    assert not compile_filter(remote.filter)({"Service": {"ID": "a-1", "Meta": {"version": "v1"}}})
 
 
 @pytest.mark.parametrize(
@@ -230,7 +245,7 @@ def test_a_remote_failover_target_is_skipped_once_stored(failover: dict[str, Any
         (RESOLVER, {"DefaultSubset": "v1"}, "DefaultSubset"),
         (RESOLVER, {"Subsets": {"V_1": {}}}, "Subsets['V_1']"),
         (RESOLVER, {"Redirect": {"Service": "b"}, "Failover": {"*": {"Service": "c"}}}, "Failover"),
-        (RESOLVER, {"Redirect": {"Peer": "b"}}, "Redirect.Peer"),
+        (RESOLVER, {"Redirect": {"Peer": "b", "Datacenter": "dc2"}}, "Redirect.Datacenter"),
         (RESOLVER, {"LoadBalancer": {"Policy": "best"}}, "LoadBalancer.Policy"),
         (RESOLVER, {"LoadBalancer": {"Policy": "random", "HashPolicies": [{"SourceIP": True}]}},
          "LoadBalancer.HashPolicies"),
