@@ -10,9 +10,10 @@ from pathlib import Path
 from typing import Any
 
 from cli.client import API_FLAGS, QUERY_FLAGS, Api
+from cli.commands.apply_batches import separates_related, split_batches
 from cli.commands.apply_entry_jwt import plan_with_entry_jwts
 from cli.commands.apply_formats import SUFFIXES, EmptyFile, read_documents, write_document
-from cli.commands.apply_plan import Change, batch_body, diff_lines, merge_states, split_batches, summary
+from cli.commands.apply_plan import Change, batch_body, diff_lines, merge_states, summary
 from cli.commands.apply_rows import KEY, POLICY, ROLE, DesiredState, IsStored, Row, parse_rows, to_document
 from cli.commands.apply_secrets import changed_secrets
 from cli.commands.apply_state import EXPORTED, StoredRows, current_rows, export_rows
@@ -21,9 +22,15 @@ from cli.commands.files import HCL, expand_paths, source_name
 from cli.errors import CliError, Rejected, UsageError
 from cli.flags import Args, Commands, Flag
 from cli.output import Styled, echo, note, output_name, print_json
+from raftstate.chain.key_material import without_private_keys
 
 EXIT_DIFFERENT = 2
 _COLOURS = {"+": "green", "~": "yellow", "-": "red"}
+SEPARATED = (
+    "this plan is too large to write its configuration entries and their intentions in one transaction, so the "
+    "entries go first. If it moves an access check from a gateway to intentions, or changes a service to tcp, apply "
+    "the intentions on their own first"
+)
 
 commands = Commands()
 
@@ -55,6 +62,8 @@ def apply(args: Args) -> int:
     if not args.boolean("json"):
         print_changes(changes)
     _warn(api, desired, changes)
+    if separates_related(changes):
+        note(f"Warning: {SEPARATED}")
     if changes and args.boolean("dry-run"):
         _check(api, changes)
     elif changes:
@@ -152,7 +161,7 @@ def print_changes(changes: list[Change]) -> None:
 
 def _json(change: Change) -> dict[str, Any]:
     def fields(row: Row | None) -> dict[str, Any] | None:
-        return None if row is None else row.public_fields()
+        return None if row is None else without_private_keys(row.public_fields())
 
     action = {"+": "add", "~": "change", "-": "delete"}[change.sign]
     row = change.row
@@ -184,7 +193,7 @@ def _with_hint(error: Rejected) -> CliError:
     if error.status == 409:
         text += ". Run the command again to compute a new plan"
     elif error.status == 413:
-        text += ". Apply the files one after another, without -prune, or raise limits.command_bytes_max"
+        text = f"{text.rstrip('.')}. Apply the files one after another, without -prune"
     return Rejected(text, error.status)
 
 

@@ -7,20 +7,16 @@ from __future__ import annotations
 
 import dataclasses
 import difflib
-import itertools
 import json
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
 from cli.commands.apply_rows import INTENTION, KEY, POLICY, ROLE, DesiredState, Row, batch_operation
 from cli.errors import UsageError
-from raftstate.chain import INTENTIONS
-from raftstate.chain.gateway_routes import ROUTE_KINDS
+from raftstate.model.private_keys import redacted
 
 ADD, CHANGE, DELETE = "+", "~", "-"
-BATCH_BYTES_MAX, BATCH_ROWS_MAX = 256 * 1024, 1000
-"""The size limits of one write, below the server's ``limits.command_bytes_max``."""
 DIFF_CHARS_MAX = 160
 """The maximum length of a value in a diff."""
 
@@ -98,48 +94,6 @@ def _order(change: Change) -> tuple[bool, int, str, str]:
     return change.after is None, rank, kind, change.row.name
 
 
-def split_batches(changes: Sequence[Change]) -> list[list[Change]]:
-    """Split changes into atomic batches; a single batch if they fit into one write.
-
-    After any batch, intentions allow no call that both the old state and the files deny: deny rules are written
-    before allow rules and deleted after them. Configuration entries refer to each other, so they stay together.
-    """
-    if len(changes) <= BATCH_ROWS_MAX and sum(map(_size, changes)) <= BATCH_BYTES_MAX:
-        return [list(changes)] if changes else []
-    batches: list[list[Change]] = []
-    for _, group in itertools.groupby(sorted(changes, key=_safe_order), key=lambda change: _safe_order(change)[0]):
-        free_bytes = 0
-        for change in group:
-            keep_together = change.row.kind not in (INTENTION, KEY, POLICY, ROLE) and free_bytes != 0
-            size = _size(change)
-            if not keep_together and (size > free_bytes or len(batches[-1]) >= BATCH_ROWS_MAX):
-                batches.append([])
-                free_bytes = BATCH_BYTES_MAX
-            batches[-1].append(change)
-            free_bytes = max(free_bytes - size, 1)
-    return batches
-
-
-def _size(change: Change) -> int:
-    return len(json.dumps(_operation(change)))
-
-
-def _safe_order(change: Change) -> tuple[int, tuple[bool, int, str, str]]:
-    """Return the sort key that gives the order described in `split_batches`."""
-    row, is_deletion = change.row, change.after is None
-    if row.kind == INTENTION:
-        denies = row.fields.get("Action") == "deny"
-        rank = (6 if denies else 5) if is_deletion else (2 if denies else 3)
-    elif row.kind == INTENTIONS:  # its top-level JWT
-        rank = 4 if row.fields else 1
-    elif is_deletion and row.kind not in ROUTE_KINDS:
-        # Routes are deleted together with the entry writes, so that none outlives its listener's access checks.
-        rank = 7
-    else:
-        rank = {POLICY: 0, ROLE: 0, KEY: 4}.get(row.kind, 1)
-    return rank, _order(change)
-
-
 def batch_body(changes: Iterable[Change]) -> list[dict[str, Any]]:
     """Return the body for ``/v1/batch``. If any row has changed since it was read, the whole batch fails."""
     return [_operation(change) for change in changes]
@@ -195,13 +149,13 @@ def _flatten(value: Any, prefix: str = "") -> dict[str, Any]:
 
 
 def _text_lines(old: str, new: str) -> Iterator[str]:
-    for line in difflib.ndiff(old.splitlines(), new.splitlines()):
+    for line in difflib.ndiff(redacted(old).splitlines(), redacted(new).splitlines()):
         if not line.startswith("?"):
             yield _truncate(line).rstrip()
 
 
 def _format_value(value: Any) -> str:
-    return _truncate(json.dumps(value, ensure_ascii=False))
+    return _truncate(json.dumps(redacted(value) if isinstance(value, str) else value, ensure_ascii=False))
 
 
 def _truncate(text: str) -> str:

@@ -49,7 +49,7 @@ def current_rows(api: Api, desired: DesiredState, *, prune: bool) -> list[Row]:
             for folder in {folder_of(name) for name in names}:
                 names.update(name for name in _names_in(api, folder) if not name.endswith("/"))
         rows += keys(api, sorted(names))
-    return rows
+    return list(map(without_pasted_keys, rows))
 
 
 class StoredRows:
@@ -156,7 +156,7 @@ def without_pasted_keys(row: Row) -> Row:
     """Remove the private keys that an agent before 0.4.0 returns in an entry or intention, and warn about them."""
     if row.kind not in (INTENTION, *stored_kinds()) or without_private_keys(row.fields) == row.fields:
         return row
-    note(f"Warning: {row.kind} {row.name!r} contains a private key, which is not exported. Replace that key")
+    note(f"Warning: {row.kind} {row.name!r} contains a private key, which is omitted here. Replace that key")
     return dataclasses.replace(row, fields=sanitized(row.kind, row.fields))
 
 

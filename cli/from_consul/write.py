@@ -6,8 +6,9 @@ from collections.abc import Sequence
 from typing import Any
 
 from cli.client import Api, quote
+from cli.commands.apply_batches import split_batches
 from cli.commands.apply_entry_jwt import shared_jwt_changes
-from cli.commands.apply_plan import Change, batch_body, split_batches
+from cli.commands.apply_plan import Change, batch_body
 from cli.commands.apply_rows import KEY, Row
 from cli.errors import Rejected
 from cli.from_consul.rows import METHOD, NODE, QUERY, RULE, TOKEN, Skipped, node_writes

@@ -9,8 +9,9 @@ from typing import Any
 
 import pytest
 
+from cli.commands.apply_batches import BATCH_ROWS_MAX, separates_related, split_batches
 from cli.commands.apply_formats import read_documents, write_document
-from cli.commands.apply_plan import BATCH_ROWS_MAX, Change, batch_body, diff_lines, merge_states, plan, split_batches
+from cli.commands.apply_plan import Change, batch_body, diff_lines, merge_states, plan
 from cli.commands.apply_rows import DesiredState, Row, entry_from_api, parse_rows, to_document
 from cli.commands.apply_state import without_pasted_keys
 from cli.errors import UsageError
@@ -222,7 +223,47 @@ def test_a_split_plan_deletes_routes_together_with_the_change_of_their_gateway()
     gateway = Row("api-gateway", "edge", {})
     entries = [Change(gateway, gateway), Change(Row("http-route", "old", {}), None)]
     adds = [Change(None, _intention(f"a{n} => b", "allow")) for n in range(BATCH_ROWS_MAX)]
-    assert split_batches([*entries, *adds])[0] == entries
+    assert entries in split_batches([*entries, *adds])
+
+
+PERMISSIONS = {"Permissions": [{"Action": "allow", "HTTP": {"PathPrefix": "/"}}]}
+JWT = {"Action": "allow", "JWT": {"Providers": [{"Name": "people"}]}}
+
+
+@pytest.mark.parametrize(
+    ("entry", "intention", "fields"),
+    [
+        (Row("service-defaults", "db", {"Protocol": "tcp"}), "web => db", PERMISSIONS),
+        (Row("service-defaults", "db", {"Protocol": "tcp"}), "web => db:db-1", PERMISSIONS),
+        (Row("proxy-defaults", "global", {}), "web => db", PERMISSIONS),
+        (Row("http-route", "shop", {"Parents": [{"Name": "edge"}]}), "edge => db", {"Action": "allow"}),
+        (Row("api-gateway", "edge", {}), "* => db", {"Action": "allow"}),
+        (Row("jwt-provider", "people", {}), "web => db", JWT),
+    ],
+)
+def test_a_split_plan_writes_entries_together_with_the_intentions_that_they_affect(entry, intention, fields) -> None:
+    related = [
+        Change(entry, None),
+        Change(Row("intention", intention, fields), _intention(intention, "deny")),
+        Change(_intention("other => db", "deny"), None),
+    ]
+    others = [Change(None, _intention(f"a{n} => b", "allow")) for n in range(BATCH_ROWS_MAX)]
+    assert split_batches([*related, *others]) == [others, related]
+    assert not separates_related([*related, *others])
+
+
+def test_entries_go_first_if_their_intentions_do_not_fit_into_one_transaction() -> None:
+    entry = Change(None, Row("service-defaults", "b", {"Protocol": "http"}))
+    changes = [entry, *(Change(None, Row("intention", f"a{n} => b", PERMISSIONS)) for n in range(5000))]
+    assert split_batches(changes)[0] == [entry]
+    assert separates_related(changes)
+
+
+def test_a_diff_never_shows_a_private_key() -> None:
+    key = "-----BEGIN PRIVATE KEY-----\nTWFkZVVwS2V5TWFkZVVwS2V5TWFkZVVwS2V5\n-----END PRIVATE KEY-----\n"
+    with_key, *others = (Row("service-defaults", "api", {"Meta": meta}) for meta in ({"a": key}, {"a": "b\nc"}, {}))
+    for change in (Change(a, b) for other in others for a, b in ((with_key, other), (other, with_key))):
+        assert "TWFkZVVw" not in "".join(diff_lines(change))
 
 
 def test_an_export_omits_private_keys_that_an_older_agent_returns(capsys: pytest.CaptureFixture[str]) -> None:
