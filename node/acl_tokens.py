@@ -196,7 +196,7 @@ class TokenResolver:
             return self._principal(secret_hash, result)
         cached = self._cache.get(secret_hash)
         in_outage = time.monotonic() < self._failed_at + OUTAGE_S and not self._backend.contact().known_leader
-        if in_outage and (last_known := self._last_known(secret_hash)) is not None:
+        if in_outage and (last_known := self.last_known(secret_hash)) is not None:
             return last_known
         try:
             async with asyncio.timeout(CACHED_TIMEOUT_S if cached is not None else UNCACHED_TIMEOUT_S):
@@ -206,14 +206,15 @@ class TokenResolver:
                     result = await self._backend.query("acl.resolve", params)
         except (NodeError, TimeoutError) as error:
             self._failed_at = time.monotonic()
-            if (last_known := self._last_known(secret_hash)) is not None:
+            if (last_known := self.last_known(secret_hash)) is not None:
                 return last_known
             log.warning("cannot look up an ACL token: %s", error or "the servers do not respond")
             text = "Permission denied: the token cannot be checked now because no server responds; try again"
             raise Refused(text, reason=TOKEN_UNVERIFIED, http_status=403) from error
         return self._principal(secret_hash, result)
 
-    def _last_known(self, secret_hash: str) -> Principal | None:
+    def last_known(self, secret_hash: str) -> Principal | None:
+        """Return the principal as it was last resolved, or as it was saved for a sidecar."""
         if (cached := self._cache.get(secret_hash)) is not None:
             return cached[1]
         grants = self.saved_grants(secret_hash)

@@ -24,6 +24,7 @@ from node.agent.renaming import Certificate
 from node.backend import Backend
 from node.config import ClusterConfig, DnsSettings, NodeConfig
 from node.consul_fallback.client import ConsulFallback
+from node.dns.answers import served_domains
 from node.dns.server import DnsServer
 from node.errors import NodeError
 from node.http.app import create_app, create_runner
@@ -96,6 +97,8 @@ class HostServices:
                 http_port=node.http_port,
                 dns_port=node.dns_port,
                 dns_addresses=(node.dns_address, *node.dns_more_addresses) if node.dns_port else (),
+                dns_domains=served_domains((config.dns_domain, config.dns.alt_domain)),
+                api_ports=tuple(filter(None, (node.http_port, node.https_port, node.grpc_port, node.grpc_tls_port))),
                 grpc_port=node.grpc_port if xds_available() else 0,
                 grpc_tls_port=node.grpc_tls_port if xds_available() else 0,
                 default_allow=config.default_intention_policy == "allow",

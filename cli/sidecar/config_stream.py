@@ -20,6 +20,7 @@ from cli.sidecar.former_instances import FormerInstances
 from cli.sidecar.probes import Prober
 from cli.sidecar.startup import waiting_message
 from cli.sidecar.traffic_reports import TrafficReports
+from cli.sidecar.upstream_requests import UpstreamRequests
 from proxy.net.light_aiohttp import aiohttp
 from raftstate.model.reason_codes import REASON_HEADER, STREAM_IN_USE, TOKEN_UNVERIFIED, reason_code
 from raftstate.model.sidecar import SidecarAck, SidecarUpdate
@@ -37,6 +38,8 @@ CLUSTERS_HEADER = "X-Lictor-Clusters"
 """Tells the agent that this sidecar can verify the certificates of other clusters."""
 GATEWAYS_HEADER = "X-Lictor-Gateways"
 """Indicates that the sidecar can call external services through terminating gateways."""
+TRANSPARENT_HEADER = "X-Lictor-Transparent"
+"""Indicates that the sidecar supports transparent mode."""
 REPLACES_HEADER = "X-Lictor-Replaces"
 """In a hot restart, the PID of the process that this one replaces."""
 REPLACED_HEADER = "X-Lictor-Replaced"
@@ -97,6 +100,8 @@ class UpdateStream:
         self._api = api
         self._url = f"{api.endpoint.url}/v1/agent/connect/proxy/{quote(sidecar_id)}/stream"
         self._ack_url = f"{api.endpoint.url}/v1/agent/connect/answer/{quote(sidecar_id)}"
+        self._upstreams_url = f"{api.endpoint.url}/v1/agent/connect/upstreams/{quote(sidecar_id)}"
+        self.on_demand = UpstreamRequests(self._request_upstreams)
         self._ack_task: asyncio.Task[None] | None = None
         self._body = msgspec.json.encode(definition)
         self._log = log
@@ -163,12 +168,13 @@ class UpdateStream:
                 self._response = None
                 self._former_sent = self._upstreams_known = False
                 self._version, reopened = 0, False
+                self.on_demand.reset()
                 async with aclosing(self._lines(response)) as lines:
                     async for line in lines:
                         if last_logged:
                             self._log("reconnected to the agent")
                         last_logged, backoff_s = "", BACKOFF_MIN_S
-                        update = self.read(line)
+                        update = self.on_demand.complete(self.read(line))
                         self._configured |= update.upstreams is not None
                         self.token_error = update.token_error or ""
                         deregistered = update.registered is False and not update.token_error
@@ -261,6 +267,7 @@ class UpdateStream:
     async def close(self) -> None:
         """Close the connection. Idempotent."""
         await self._prober.close()
+        await self.on_demand.close()
         if self._failure_timer is not None:
             self._failure_timer.cancel()
         if self._ack_task is not None:
@@ -345,6 +352,23 @@ class UpdateStream:
                 self._former_sent = accepted
                 return
 
+    async def _request_upstreams(self, names: list[str]) -> bool:
+        """Ask the agent for these on-demand upstreams, and return whether it has accepted the request."""
+        if self._session is None:
+            return False
+        try:
+            async with self._session.put(
+                self._upstreams_url,
+                data=to_json(names),
+                headers=self._headers(),
+                timeout=aiohttp.ClientTimeout(total=ACK_TIMEOUT_S),
+                server_hostname=self._api.tls.server_name or None,
+            ) as response:
+                await response.read()
+                return response.status == 200
+        except (aiohttp.ClientError, TimeoutError, OSError):
+            return False
+
     def _headers(self) -> dict[str, str]:
         replaces = {REPLACES_HEADER: self._replaces} if self._replaces else {}
         if self.replaced:
@@ -356,6 +380,7 @@ class UpdateStream:
             ROUTES_HEADER: "1",
             GATEWAYS_HEADER: "1",
             CLUSTERS_HEADER: "1",
+            TRANSPARENT_HEADER: "1",
             **({} if self._configured else {STARTING_HEADER: "1"}),
             **replaces,
             **self._api.credentials,

@@ -128,6 +128,7 @@ class Runner:
             deregistration_delay_s=self.plan.deregistration_delay_s,
         )
         self.sidecar.on_unknown_key(stream.schedule_ack)
+        stream.on_demand.attach(self.sidecar)
         self._backlog.on_pending(stream.schedule_ack)
         self._handle_signals()
         proxy_task: asyncio.Task[None] | None = None
@@ -291,7 +292,8 @@ class Runner:
         await self._announce_drain(stream)
         # A service manager stops the app at the same time, and the app may still make calls until it exits. In a
         # terminal, only the sidecar is stopped.
-        app_running = bool(self.ports.upstreams) and not self.plan.command and self._signals == [signal.SIGTERM]
+        has_upstreams = bool(self.ports.upstreams or self.sidecar.config.destinations.config.outbound_port)
+        app_running = has_upstreams and not self.plan.command and self._signals == [signal.SIGTERM]
         app_watcher = asyncio.ensure_future(self._watch_app()) if app_running else None
         await self.sidecar.drain(self.plan.drain_s, app_runs=app_running)
         if app_watcher is not None:

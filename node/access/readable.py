@@ -195,6 +195,7 @@ FILTER_RULES: Mapping[str, Rule] = {
     "catalog.service": _INSTANCES,
     "catalog.connect": _proxy_rule(_flat_rows),
     "catalog.node": Rule(_NODE_AND_SERVICE, value=_node_and_services),
+    "catalog.virtual_addresses": _rule_by_field("service", "name"),
     "health.service": _HEALTH,
     "health.services": _HEALTH,
     "health.connect": _proxy_rule(_health),

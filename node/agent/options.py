@@ -33,6 +33,9 @@ class AgentOptions:
     dns_port: int = 8600
     dns_addresses: tuple[str, ...] = ()
     """IP addresses at which DNS is served."""
+    dns_domains: tuple[str, ...] = ("consul", "lictor")
+    api_ports: tuple[int, ...] = ()
+    """The ports of the HTTP API and xDS, with and without TLS."""
     grpc_port: int = 0
     """The plaintext xDS port for this host's Envoys; 0 disables it."""
     grpc_tls_port: int = 0

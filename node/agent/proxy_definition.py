@@ -10,6 +10,7 @@ from raftstate.model.catalog import ServiceProxy, Upstream, with_distinct_labels
 from raftstate.model.clusters import cluster_name_problem
 from raftstate.model.expose import Expose
 from raftstate.model.input_warnings import warn_if_lenient
+from raftstate.model.transparent import MODES, TransparentProxy
 from raftstate.model.wire import from_fields_of
 
 
@@ -25,14 +26,15 @@ class ProxyDefinition(ServiceProxy, frozen=True):
             item if item.cluster(datacenter) else msgspec.structs.replace(item, datacenter="")
             for item in with_distinct_labels(self.upstreams)
         )
-        return from_fields_of(ServiceProxy, self, upstreams=tuple(upstreams))
+        transparent = self.transparent if self.transparent != TransparentProxy() else msgspec.UNSET
+        return from_fields_of(ServiceProxy, self, upstreams=tuple(upstreams), transparent_proxy=transparent)
 
     def problem(self) -> str:
         """Validate the mode, upstreams (with Consul's messages) and exposed paths. Return the error, or ``""``."""
-        if self.mode not in ("", "direct"):
-            return (
-                f"Proxy.Mode {self.mode[:80]!r} is not supported: Lictor has no transparent proxy; list the upstreams"
-            )
+        if self.mode not in ("", *MODES):
+            return f"Proxy.Mode {self.mode[:80]!r} is not one of {', '.join(MODES)}"
+        if problem := self.transparent.problem():
+            return f"Proxy.TransparentProxy: {problem}"
         if problem := self._upstream_problem():
             return problem
         problem = self.expose.problem()

@@ -30,6 +30,7 @@ from node.agent.options import AgentOptions
 from node.agent.remote_upstreams import remote_targets, without_remote_endpoints
 from node.agent.request_rules import RequestRules
 from node.agent.traffic import default_protocol, exposed_paths, mode_of, normalize_config, protocol_of, sidecar_config
+from node.agent.transparent import TransparentFeed
 from node.agent.upstream_feed import UpstreamFeed, UpstreamSet
 from node.agent.views import View, ViewSet
 from node.tasks import wait_for_event
@@ -154,6 +155,10 @@ class SidecarFeed:
 
         self._registered_upstreams, self._mirrors = UpstreamSet(feed_of), UpstreamSet(feed_of)
         """The registered upstreams, and the targets of mirrored requests."""
+        self.transparent = TransparentFeed(options, self._view_set, feed_of, self._wake.set)
+        self.transparent.want(views.on_demand)
+        self.is_replaced = False
+        """Whether the process is draining after a reload. Its configuration is then not cached."""
         self._sources: View | None = None
         """The intentions with this sidecar as their source; watched only if an upstream is specified by port."""
         # Views that `updates` acquires:
@@ -301,7 +306,7 @@ class SidecarFeed:
 
     def add_former_endpoints(self, departed: Mapping[str, Iterable[Endpoint]]) -> None:
         """Record the instances that the sidecar used before this stream opened, by upstream."""
-        for upstream in self._upstreams:
+        for upstream in (*self._upstreams, *self.transparent.feeds):
             if endpoints := departed.get(upstream.name):
                 upstream.add_former_endpoints(endpoints)
                 self._wake.set()
@@ -359,7 +364,8 @@ class SidecarFeed:
                 self._log_missing(missing)
                 complete = not missing and all(value is not None for value in sections.values())
                 if complete:
-                    self._views.complete()
+                    if not self.is_replaced:
+                        self._views.complete(self.transparent.wanted)
                     self._was_complete = True
                 if not self._sent and (not complete or (self._certificates and self._certificates.pending)):
                     if now < deadline:
@@ -402,7 +408,7 @@ class SidecarFeed:
             stop_leaf()
             leaf.refcount -= 1
             self._providers.close()
-            for source in (*self._upstreams, self._external):
+            for source in (*self._upstreams, *self.transparent.feeds, self._external):
                 if source is not None:
                     source.close()
             self._view_set.release_all()
@@ -440,6 +446,8 @@ class SidecarFeed:
         upstreams: list[SidecarUpstream | None] = [self._upstream(item, partial) for item in self._upstreams]
         if self._listeners is not None and not self._listeners.is_loaded:
             upstreams.append(None)
+        transparent = self._transparent_section()
+        upstreams += self.transparent.upstreams(self._proxy, lambda item: self._upstream(item, partial))
         ordered_intentions = (
             intentions.memo("by precedence", lambda: by_precedence(intentions.typed(Intention)))
             if intentions.is_loaded
@@ -475,6 +483,7 @@ class SidecarFeed:
             **({"watch": self.watch} if self.watch is not None else {}),
             **({"trust": trust} if trust is not None else {}),
             **external,
+            **transparent,
             **self._linked_trust_section(partial),
         }
 
@@ -483,6 +492,12 @@ class SidecarFeed:
         if not self.supports_clusters or (partial and not view.is_loaded):
             return {}
         return {"linked_trust": view.typed(LinkedTrust) if view.is_loaded else None}
+
+    def _transparent_section(self) -> dict[str, Any]:
+        if self._gateway or not self.transparent.enabled:
+            return {}
+        entries = self._defaults.row, self._proxy_defaults.row, self._mesh.row
+        return {"transparent": self.transparent.config(self._proxy, *entries) if self._entries_loaded else None}
 
     @property
     def _loaded_rules(self) -> RequestRules | None:

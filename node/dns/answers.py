@@ -32,6 +32,7 @@ from node.dns.recursion import Recursors
 from node.dns.response_cache import rebuild_with
 from node.errors import NoPath
 from raftstate.model.durations import parse_duration_s
+from raftstate.model.transparent import ipv6_of
 
 REFRESH_S, RETRY_S, EXPIRE_S, NEGATIVE_TTL_S = 3600, 600, 86400, 0
 BUILTIN_DOMAINS = ("consul", "lictor")
@@ -42,7 +43,13 @@ CNAMES_MAX = 3
 _ANY_CLASS = 255
 _ANY_TYPE = int(QTYPE.ANY)
 _NAME = re.compile(r"[a-z0-9_.-]{1,253}")
-_LOOKUP_TYPES = ("service", "connect", "ingress", "node", "addr", "query")
+_LOOKUP_TYPES = ("service", "connect", "ingress", "node", "addr", "query", "virtual")
+
+
+def served_domains(configured: Iterable[str]) -> tuple[str, ...]:
+    """Return the configured and built-in domains, the longest first."""
+    domains = {*filter(None, (domain.strip(".").lower() for domain in configured)), *BUILTIN_DOMAINS}
+    return tuple(sorted(domains, key=lambda item: (-len(item), item)))
 
 
 class Zone:
@@ -65,7 +72,7 @@ class Zone:
         custom_domains = [domain.strip(".").lower() for domain in domains if domain.strip(".")]
         self.domain = (custom_domains or list(BUILTIN_DOMAINS))[0]
         """The domain used in our own records when the query does not include one."""
-        self.domains = tuple(sorted({*custom_domains, *BUILTIN_DOMAINS}, key=lambda item: (-len(item), item)))
+        self.domains = served_domains(custom_domains)
 
     async def answer(self, request: DNSRecord, *, udp: bool, cname_depth: int = 0, client: str = "") -> bytes:
         """Return the reply to a request, within the size limit of its transport.
@@ -150,6 +157,8 @@ class Zone:
         name_labels, lookup_type = labels[:position], labels[position]
         if lookup_type == "addr":
             return self._hex_address(question, name_labels)
+        if lookup_type == "virtual":
+            return datacenter == self._datacenter and await self._virtual(question, ".".join(name_labels))
         directory = self._directory if datacenter == self._datacenter else await self._other_directory(datacenter)
         if lookup_type == "node":
             return await self._node(question, directory, ".".join(name_labels))
@@ -176,6 +185,15 @@ class Zone:
         else:
             await self._addresses(question, instances, ttl_s)
         return True
+
+    async def _virtual(self, question: _Question, service: str) -> bool:
+        """Answer with a service's virtual address."""
+        address, ttl_s = await self._directory.virtual_address(service), self._settings.service_ttl_s(service)
+        if address and question.wants(QTYPE.A):
+            question.reply.answer(QTYPE.A, ipaddress.ip_address(address).packed, ttl_s)
+        if address and question.wants(QTYPE.AAAA):
+            question.reply.answer(QTYPE.AAAA, ipaddress.ip_address(ipv6_of(address)).packed, ttl_s)
+        return bool(address)
 
     async def _other_directory(self, datacenter: str) -> Directory:
         if self._others is None:

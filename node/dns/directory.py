@@ -27,6 +27,7 @@ from node.queries.prepared_queries import (
 from raftstate.acl import ALLOW_ALL, READ, Authorizer
 from raftstate.model.catalog import InstanceHealth, Node, ServiceInstance
 from raftstate.model.prepared_query import ServiceQuery
+from raftstate.model.transparent import MeshService
 
 VIEW_LOAD_TIMEOUT_S = 2.0
 """How long a query may wait for a view that has not been loaded yet."""
@@ -123,6 +124,14 @@ class ViewDirectory:
                 )
 
             return view.memo((key, tag), select) if visible is None else select()
+
+    async def virtual_address(self, service: str) -> str:
+        """Return the virtual IPv4 address of a service, given in lower case; empty if it has none."""
+        async with self._views.acquired("catalog.virtual_addresses", timeout_s=VIEW_LOAD_TIMEOUT_S) as view:
+            authorizer = await self._authorizer()
+            depend_on(view.unchanged_check())
+            row = view.by_key(MeshService).get(service)
+            return row.address if row is not None and authorizer.allows("service", row.name, READ) else ""
 
     def _target(self, _: str, row: Any) -> Target | None:
         return target_of(_health(row), self._datacenter, self._location, only_passing=self.only_passing)

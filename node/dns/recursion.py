@@ -5,14 +5,14 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
-import struct
 from collections.abc import Sequence
 
 from dnslib import QTYPE, RCODE, DNSLabel, DNSQuestion, DNSRecord
 
-from node.dns.message import HEADER_BYTES, Address, addresses_in
+from node.dns.message import Address, addresses_in
 from node.dns.response_cache import always_stale, depend_on
 from node.host.datagrams import connect_udp
+from proxy.net.dns_exchange import exchange_tcp, exchange_udp
 
 log = logging.getLogger("lictor.dns")
 DNS_PORT = 53
@@ -33,7 +33,7 @@ class Recursors:
         for host, port in self._servers:
             try:
                 async with asyncio.timeout(self._timeout_s):
-                    query = _query_udp if udp else _query_tcp
+                    query = _query_udp if udp else exchange_tcp
                     reply = await query(host, port, query_id + data[2:])
             except (OSError, TimeoutError, asyncio.IncompleteReadError) as error:
                 log.warning("DNS server %s does not reply: %s", host, error or "timeout")
@@ -66,22 +66,5 @@ def _endpoint(server: str) -> tuple[str, int]:
 
 
 async def _query_udp(host: str, port: int, data: bytes) -> bytes:
-    loop = asyncio.get_running_loop()
     with await connect_udp(host, port) as sock:
-        await loop.sock_sendall(sock, data)
-        while True:
-            reply = await loop.sock_recv(sock, 65535)
-            if reply[:2] == data[:2] and len(reply) >= HEADER_BYTES and reply[2] & 0x80:  # ignore unrelated datagrams
-                return reply
-
-
-async def _query_tcp(host: str, port: int, data: bytes) -> bytes:
-    reader, writer = await asyncio.open_connection(host, port)
-    try:
-        writer.write(struct.pack("!H", len(data)) + data)
-        (length,) = struct.unpack("!H", await reader.readexactly(2))
-        if length < HEADER_BYTES:
-            raise ConnectionError("the reply is not a DNS message")
-        return await reader.readexactly(length)
-    finally:
-        writer.close()
+        return await exchange_udp(sock, data)

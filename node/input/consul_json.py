@@ -75,7 +75,7 @@ UNSUPPORTED_FIELDS: dict[str, str] = {
     "LocalBindSocketPath": "set LocalBindAddress and LocalBindPort",
     "LocalBindSocketMode": "set LocalBindAddress and LocalBindPort",
     "MeshGateway": "its Mode must be none, local or remote",
-    "TransparentProxy": "there is no transparent proxy: list the upstreams explicitly",
+    "TransparentProxy": "set it in Proxy",
     "Expose": "set it in an agent service registration, whose sidecar serves the paths",
     "DefaultAddr": "register the address with the service",
     "DefaultPort": "register the port with the service",

@@ -20,6 +20,7 @@ from raftstate.model.external import GatewayLink
 from raftstate.model.gateway_trust import TrustRow
 from raftstate.model.intention import Intention
 from raftstate.model.plan import ROW_PREFIXES, Plan, without_tables
+from raftstate.model.transparent import MeshService
 
 Rows = dict[str, Any]
 SEPARATOR = "\x00"
@@ -42,6 +43,7 @@ ROW_KEYS: dict[str, Callable[[Any], str]] = {
     "catalog.connect": _SERVICE,
     "catalog.node_rows": lambda row: row.id if isinstance(row, ServiceInstance) else SINGLE_ROW_KEY,
     "catalog.services_by_port": _keyed_by("node", "id"),
+    "catalog.virtual_addresses": attrgetter("key"),
     "health.service": _keyed_by("service.node", "service.id"),
     "health.connect": _keyed_by("service.node", "service.id"),
     "health.node": _CHECK,
@@ -64,6 +66,7 @@ ROW_KEYS: dict[str, Callable[[Any], str]] = {
 
 VALUE_TYPES: dict[str, Any] = {
     "catalog.nodes": list[Node],
+    "catalog.virtual_addresses": list[MeshService],
     "health.service": list[InstanceHealth],
     "health.connect": list[InstanceHealth],
     "health.services": list[InstanceHealth],

@@ -10,6 +10,7 @@ import logging
 import time
 
 from proxy.authz import JwtVerifier, Policy, compile_policy
+from proxy.config.destinations import Destinations
 from proxy.config.listeners import ListenerSpecs, listener_specs
 from proxy.errors import BadConfiguration
 from proxy.identity.contexts import TlsMaterial, build_material
@@ -23,12 +24,13 @@ from raftstate.model.intention import ENFORCE, Intention
 from raftstate.model.request_limits import LimitShare, RequestLimits
 from raftstate.model.request_tests import RequestTests
 from raftstate.model.sidecar import CallerTrust, SidecarSelf, SidecarUpdate, SidecarUpstream
+from raftstate.model.transparent import TransparentConfig
 
 log = logging.getLogger("lictor.proxy")
 
 SELF, TLS, POLICY, REVOCATIONS, UPSTREAMS = "self", "tls", "policy", "revocations", "upstreams"
 REGISTERED, LIMITS, SHARES, TESTS = "registered", "limits", "shares", "tests"
-EXTERNAL_SERVICES, JWT = "external-services", "jwt"
+EXTERNAL_SERVICES, JWT, TRANSPARENT = "external-services", "jwt", "transparent"
 GRACE_PERIOD_S = 0.5
 """Grace period for calls in flight after their instance is deregistered. All of them end within a second."""
 
@@ -79,6 +81,8 @@ class Configuration:
         self.upstreams_known = False
         self.listeners = ListenerSpecs()
         """The listeners that ``upstreams`` describes."""
+        self.destinations = Destinations(TransparentConfig())
+        """Where intercepted connections go."""
         self.external: tuple[ExternalService, ...] | None = None
         """For a terminating gateway: its external services."""
         self.hosts: tuple[str, ...] = ()
@@ -135,6 +139,9 @@ class Configuration:
             changed.add(UPSTREAMS)
         if self._store_sections(update, "hosts", "external"):
             changed.add(EXTERNAL_SERVICES)
+        if update.transparent is not None and update.transparent != self.destinations.config:
+            self.destinations = Destinations(update.transparent)
+            changed.add(TRANSPARENT)
         if update.registered is not None:
             changed |= self.set_registered(update.registered)
         return changed

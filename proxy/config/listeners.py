@@ -108,7 +108,7 @@ def listener_specs(upstreams: Iterable[SidecarUpstream]) -> ListenerSpecs:
                     gateway.also_ipv6,
                 )
             )
-        else:
+        elif not upstream.on_demand:
             specs.local.append(LocalListenerSpec(name, host, port))
     return specs
 

@@ -101,6 +101,10 @@ class SocketStore:
         if self._started:
             self._notify(kind, before)
 
+    def current(self, kind: str) -> Mapping[str, socket.socket]:
+        """Return the sockets that were last passed to :meth:`keep`."""
+        return self._current.get(kind, {})
+
     def _notify(self, kind: str, before: Mapping[str, socket.socket]) -> None:
         current = self._current[kind]
         for name, sock in before.items():

@@ -53,6 +53,8 @@ class SidecarOptions:
     """The proxy through which a terminating gateway reaches external services."""
     ticket_secret: TicketSecret = field(default_factory=TicketSecret, repr=False)
     """The secret from which a gateway derives its TLS session ticket keys. All its workers share it."""
+    intercepted: bool = False
+    """Whether the sockets of transparent mode are passed to ``intercept``, so that the sidecar binds none itself."""
 
     def __post_init__(self) -> None:
         if self.ticket_keys:

@@ -12,6 +12,7 @@ from raftstate.model.observations import ProxyObservations, merged_observations
 from raftstate.model.request_tests import MirrorCounts, merged_mirror_counts
 from raftstate.model.route_traffic import RouteCounts, merged_route_counts
 from raftstate.model.traffic import CallerCounts, EjectedInstance
+from raftstate.model.transparent import EgressCounts, merged_egress
 
 
 class ProxyReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -35,6 +36,8 @@ class ProxyReport(msgspec.Struct, frozen=True, kw_only=True):
     observations: ProxyObservations = msgspec.field(default_factory=ProxyObservations)
     routes: tuple[RouteCounts, ...] = ()
     """The requests to an ingress gateway, by listener and route, and the outbound requests by destination."""
+    egress: tuple[EgressCounts, ...] = ()
+    """In transparent mode, the connections to destinations outside the mesh."""
 
 
 def merged(reports: Sequence[ProxyReport]) -> ProxyReport:
@@ -51,4 +54,5 @@ def merged(reports: Sequence[ProxyReport]) -> ProxyReport:
         mesh_connections=sum(report.mesh_connections for report in reports),
         observations=merged_observations(report.observations for report in reports),
         routes=merged_route_counts(counts for report in reports for counts in report.routes),
+        egress=merged_egress(tuple(counts for report in reports for counts in report.egress)),
     )

@@ -52,6 +52,7 @@ class Drain:
                 )
                 if not replaced:
                     self._context.ports.close()
+                    roles.transparent.stop_listening()
                     self._context.upstreams.drain()
                 # Also wait for peers to close their sessions, so that a late call is rejected instead of lost.
                 await _wait_until(lambda: not roles.live_calls() and not (mesh is not None and mesh.sessions))
@@ -62,6 +63,7 @@ class Drain:
     def _hand_over(self) -> None:
         """Leave new connections to the next process. Idle connections are closed after :data:`HANDOVER_IDLE_S`."""
         self._context.ports.close()
+        self._roles.transparent.stop_listening()
         self._context.upstreams.retire()
         self._context.tasks.spawn(self._close_idle())
 

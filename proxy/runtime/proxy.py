@@ -12,16 +12,19 @@ import msgspec
 from proxy.config import configuration as sections
 from proxy.config.stream import apply_updates_until
 from proxy.errors import PortUnavailable, ProxyError
+from proxy.listeners.intercepted import InterceptedSockets
 from proxy.listeners.mesh import MeshListener
 from proxy.listeners.mesh_port import MeshPort
 from proxy.listeners.socket_store import SocketStore
 from proxy.listeners.sockets import FIRST_PUBLIC_PORT
+from proxy.listeners.transparent import OnUse
 from proxy.net.malloc import keep_freed_memory, tune_collector
 from proxy.roles.context import ProxyContext
 from proxy.roles.options import BoundPorts, SidecarOptions, bind_admin
 from proxy.roles.report import ProxyReport
 from proxy.runtime.drain import Drain
 from proxy.runtime.gauges import register_gauges
+from proxy.runtime.interception import Interception
 from proxy.runtime.roles import Roles
 from proxy.telemetry.admin import AdminServer
 from proxy.telemetry.tap import OnCall
@@ -45,6 +48,9 @@ class Proxy:
         self.config, self.metrics, self.upstreams = self.context.config, self.context.metrics, self.context.upstreams
         self.roles = Roles(self.context)
         self._inbound = self.roles.sidecar.inbound
+        self._interception = Interception(
+            self.config, self.sockets, self._listen, self.add_names, binds=not (options.intercepted or options.shared)
+        )
         self._mesh: MeshListener | None = None
         self._admin: AdminServer | None = None
         self._drain = Drain(self.context, self.roles)
@@ -79,6 +85,21 @@ class Proxy:
             context.ports.adopt(name, sock)
             self.roles.sidecar.listen(name)
 
+    def intercept(self, sockets: InterceptedSockets) -> None:
+        """Serve the app's redirected traffic on duplicates of these sockets, instead of the previous ones."""
+        self._interception.intercept(sockets)
+
+    def _listen(self, listeners: Sequence[socket.socket], host_ports: frozenset[int]) -> None:
+        self.roles.transparent.listen([sock.dup() for sock in listeners], host_ports)
+
+    async def add_names(self, names: dict[bytes, tuple[str, ...]]) -> None:
+        """Record the hostnames that the app has resolved, by packed address."""
+        self.roles.transparent.listener.egress.names.update(names)
+
+    def on_upstream_use(self, call: OnUse) -> None:
+        """Register a callback for the on-demand upstreams that are needed: at once if one is missing."""
+        self.roles.transparent.listener.on_use = call
+
     async def run(self, updates: AsyncIterator[SidecarUpdate]) -> None:
         """Serve and apply ``updates`` until cancelled or drained. Raises :class:`ProxyError` if not bound."""
         if self._mesh is None:
@@ -102,6 +123,7 @@ class Proxy:
         """Apply one update. Revocations take effect before anything is added."""
         config, mesh = self.config, self._mesh
         changed = config.apply(update)
+        self._interception.update()
         if not changed or mesh is None:
             return
         if changed & {sections.TLS, sections.REVOCATIONS, sections.SELF}:
@@ -125,6 +147,7 @@ class Proxy:
     def _serve_ports(self) -> None:
         if self._running and self._may_serve:
             self.context.ports.serve()
+            self.roles.transparent.serve()
 
     async def _run_timers(self) -> None:
         loop = asyncio.get_running_loop()
@@ -165,6 +188,7 @@ class Proxy:
         serves the same sockets.
         """
         self._drain.app_runs = app_runs
+        self._interception.stop(replaced=replaced)
         if replaced and self._admin is not None:
             self.context.tasks.spawn(self._admin.close())
         await self._drain.run(self._mesh, timeout_s, replaced=replaced)
@@ -184,6 +208,7 @@ class Proxy:
             self._mesh.close()
         context.pool.close()
         await self.roles.close()
+        await self._interception.close()
         if self._admin is not None:
             await self._admin.close()
         await context.telemetry.flush_spans()
@@ -218,7 +243,7 @@ class Proxy:
         mesh = self._mesh
         if mesh is None:
             return report
-        error = "; ".join(filter(None, (mesh.port.error, report.error)))
+        error = "; ".join(filter(None, (mesh.port.error, self._interception.error, report.error)))
         return msgspec.structs.replace(report, error=error, mesh_connections=mesh.connection_count)
 
     def take_demands(self) -> tuple[Demand, ...]:

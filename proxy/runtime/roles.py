@@ -17,6 +17,7 @@ from proxy.roles.report import ProxyReport, merged
 from proxy.roles.role import Role
 from proxy.roles.sidecar import SidecarRole
 from proxy.roles.terminating_gateway import TerminatingGatewayRole
+from proxy.roles.transparent import TransparentRole
 from raftstate.model.observations import ProxyObservations
 from raftstate.model.request_limits import Demand
 from raftstate.model.request_tests import MirrorCounts, merged_mirror_counts
@@ -30,7 +31,8 @@ class Roles:
         self.sidecar = SidecarRole(context)
         self.ingress = IngressGatewayRole(context)
         self.terminating = TerminatingGatewayRole(context, self.sidecar.inbound)
-        self._all: tuple[Role, ...] = (self.sidecar, self.terminating, self.ingress)
+        self.transparent = TransparentRole(context)
+        self._all: tuple[Role, ...] = (self.sidecar, self.transparent, self.terminating, self.ingress)
 
     def apply(self, changed: set[str]) -> None:
         """Act on the configuration sections that changed."""
@@ -77,7 +79,8 @@ class Roles:
 
     def live_calls(self) -> int:
         """Return the number of calls in flight, in both directions."""
-        return self.inbound_call_count() + self._context.upstreams.live_calls()
+        outbound = self._context.upstreams.live_calls() + self.transparent.listener.live_calls
+        return self.inbound_call_count() + outbound
 
     def report(self) -> ProxyReport:
         """Return the merged report of all roles."""

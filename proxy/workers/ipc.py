@@ -24,6 +24,8 @@ from raftstate.model.sidecar import LogLine, SidecarUpdate
 from raftstate.model.traffic import Tap, TappedCall
 
 MAX_MESSAGE_BYTES = 256 << 20
+SOCKETS_MAX = 253
+"""The most descriptors that Linux passes in one message."""
 _LENGTH = struct.Struct(">I")
 
 
@@ -36,6 +38,8 @@ class Init(msgspec.Struct, tag="begin"):
     log_level: int = 20
     forward_log: bool = False
     """Whether the parent accepts :class:`Logged`."""
+    sockets_fd: int = -1
+    """A datagram socket over which the parent passes the sockets for :class:`Intercept`."""
 
 
 class Configure(msgspec.Struct, tag="configure"):
@@ -43,6 +47,25 @@ class Configure(msgspec.Struct, tag="configure"):
 
     number: int
     update: SidecarUpdate
+
+
+class Intercept(msgspec.Struct, tag="intercept"):
+    """Replace the listeners of transparent mode with those in the next datagram on ``Init.sockets_fd``."""
+
+    host_ports: frozenset[int]
+
+
+class Resolved(msgspec.Struct, tag="resolved"):
+    """The hostnames that the app has resolved, by packed address. Acknowledged by :class:`Applied`."""
+
+    number: int
+    names: dict[bytes, tuple[str, ...]]
+
+
+class UpstreamsUsed(msgspec.Struct, tag="upstreams-used"):
+    """The on-demand upstreams that the worker needs."""
+
+    names: tuple[str, ...]
 
 
 class Drain(msgspec.Struct, tag="drain"):
@@ -116,8 +139,8 @@ class UnknownKeys(msgspec.Struct, tag="unknown-keys"):
     providers: tuple[str, ...]
 
 
-ToWorker = Init | Configure | Drain | AppEnded | ReportRequest | Reopen | Observe
-FromWorker = Started | Applied | Report | Observed | Logged | UnknownKeys
+ToWorker = Init | Configure | Drain | AppEnded | ReportRequest | Reopen | Observe | Intercept | Resolved
+FromWorker = Started | Applied | Report | Observed | Logged | UnknownKeys | UpstreamsUsed
 
 
 class Link:

@@ -13,11 +13,24 @@ from dataclasses import replace
 from pathlib import Path
 
 from proxy.errors import ProxyError
+from proxy.listeners.transparent import OnUse
 from proxy.logs.backlog import printed
 from proxy.roles.options import SidecarOptions
 from proxy.telemetry.metrics import Snapshot
 from proxy.telemetry.tap import OnCall
-from proxy.workers.ipc import Applied, FromWorker, Init, Link, Logged, Observed, Report, Started, UnknownKeys
+from proxy.workers.ipc import (
+    Applied,
+    FromWorker,
+    Init,
+    Intercept,
+    Link,
+    Logged,
+    Observed,
+    Report,
+    Started,
+    UnknownKeys,
+    UpstreamsUsed,
+)
 from raftstate.model.request_limits import Demand, merge_demands
 
 log = logging.getLogger("lictor.proxy")
@@ -29,7 +42,8 @@ _ROOT = str(Path(__file__).resolve().parents[2])
 class WorkerProcess:
     """A worker process, and the link over which it is configured and reports."""
 
-    def __init__(self, index: int, process: subprocess.Popen[bytes], link: Link) -> None:
+    def __init__(self, index: int, process: subprocess.Popen[bytes], link: Link, sockets: socket.socket) -> None:
+        self._sockets = sockets
         self.index = index
         self.process = process
         self.link = link
@@ -47,6 +61,7 @@ class WorkerProcess:
         """Called with the calls that a tap matches."""
         self.on_unknown_keys: Callable[[Sequence[str]], None] = lambda providers: None
         """Called with the JWT providers whose JWKS lacked a token's key."""
+        self.on_upstream_use: OnUse = lambda names: None
 
     @classmethod
     async def start(
@@ -54,24 +69,40 @@ class WorkerProcess:
     ) -> WorkerProcess:
         """Start a process that serves on these listening sockets. Raises OSError."""
         parent_sock, worker_sock = socket.socketpair()
+        sockets, worker_sockets = socket.socketpair(type=socket.SOCK_DGRAM)
+        sockets.setblocking(False)
+        sockets_fd = worker_sockets.fileno()
         path = os.environ.get("PYTHONPATH")
         try:
             process = subprocess.Popen(  # noqa: ASYNC220 - blocks for milliseconds, once per worker
                 [sys.executable, "-P", "-m", "proxy.workers.worker", str(worker_sock.fileno())],
                 stdin=subprocess.DEVNULL,
-                pass_fds=(worker_sock.fileno(), public_fd, *upstream_fds.values()),
+                pass_fds=(worker_sock.fileno(), sockets_fd, public_fd, *upstream_fds.values()),
                 env={**os.environ, "PYTHONPATH": _ROOT + (os.pathsep + path if path else "")},
             )
         finally:
             worker_sock.close()
+            worker_sockets.close()
         reader, writer = await asyncio.open_connection(sock=parent_sock)
-        worker = cls(index, process, Link(reader, writer, FromWorker))
+        worker = cls(index, process, Link(reader, writer, FromWorker), sockets)
         worker_options, log_level = (
             replace(options, shared=True, worker=index),
             logging.getLogger().getEffectiveLevel(),
         )
-        worker.link.send(Init(public_fd, upstream_fds, worker_options, log_level, forward_log=True))
+        worker.link.send(
+            Init(public_fd, upstream_fds, worker_options, log_level, forward_log=True, sockets_fd=sockets_fd)
+        )
         return worker
+
+    def listen(self, listeners: Sequence[socket.socket], host_ports: frozenset[int]) -> None:
+        """Pass the listeners of transparent mode to the worker."""
+        try:
+            socket.send_fds(self._sockets, [b"."], [sock.fileno() for sock in listeners])
+        except OSError as error:
+            log.warning("replacing worker %d: cannot pass sockets to it: %s", self.index, error)
+            self.process.kill()
+        else:
+            self.link.send(Intercept(host_ports))
 
     async def receive_messages(self) -> None:
         """Receive the worker's messages until it ends."""
@@ -105,6 +136,9 @@ class WorkerProcess:
         if isinstance(message, UnknownKeys):
             self.on_unknown_keys(message.providers)
             return
+        if isinstance(message, UpstreamsUsed):
+            self.on_upstream_use(message.names)
+            return
         self.report = message
         self.demands = merge_demands(self.demands, message.demands)
         waiter = self.reports.pop(message.number, None)
@@ -119,6 +153,7 @@ class WorkerProcess:
             waiter.cancel()
         self.reports.clear()
         self.link.close()
+        self._sockets.close()
 
     async def wait_applied(self, number: int) -> None:
         """Wait until the worker has applied an update, or has ended."""

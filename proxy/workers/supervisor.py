@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import socket
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 
@@ -16,13 +17,16 @@ import msgspec
 from proxy.config.configuration import Configuration
 from proxy.config.stream import apply_updates_until
 from proxy.errors import PortUnavailable, ProxyError
+from proxy.listeners.intercepted import InterceptedSockets
 from proxy.listeners.socket_store import SocketStore
+from proxy.listeners.transparent import OnUse
 from proxy.net.tasks import Tasks
 from proxy.roles.options import BoundPorts, SidecarOptions, bind_admin
 from proxy.roles.report import ProxyReport
+from proxy.runtime.interception import Interception
 from proxy.telemetry.admin import AdminServer
 from proxy.telemetry.tap import OnCall
-from proxy.workers.ipc import AppEnded, Configure, Drain, Observe, Reopen
+from proxy.workers.ipc import AppEnded, Configure, Drain, Observe, Reopen, Resolved
 from proxy.workers.pool import START_TIMEOUT_S, WorkerPool
 from proxy.workers.process import WorkerProcess
 from proxy.workers.reports import WorkerReports
@@ -53,6 +57,10 @@ class WorkerGroup:
         self._worker_sockets = WorkerSockets(self.sockets, workers)
         self.pool = WorkerPool(workers, options, self._worker_sockets, self._tasks)
         self.reports = WorkerReports(self.pool)
+        self._interception = Interception(
+            self.config, self.sockets, self._listen, self._share_names, binds=not options.intercepted
+        )
+        self._on_upstream_use: OnUse = lambda names: None
         self._admin: AdminServer | None = None
         self._full_config = SidecarUpdate(version=0)
         """All sections as last received, for workers that start later."""
@@ -112,6 +120,29 @@ class WorkerGroup:
         """Bring a new worker up to date."""
         worker.link.send(Configure(self._sequence, self._full_config))
         self._attach_observers(worker)
+        worker.on_upstream_use = self._on_upstream_use
+        if (sockets := self._interception.sockets).listeners:
+            worker.link.send(Resolved(self._sequence, self._interception.names.by_address))
+            worker.listen(sockets.listeners, sockets.host_ports)
+
+    # Transparent mode
+
+    def intercept(self, sockets: InterceptedSockets) -> None:
+        """Serve the app's redirected traffic, like :meth:`Proxy.intercept`. All workers accept on each listener."""
+        self._interception.intercept(sockets)
+
+    def on_upstream_use(self, call: OnUse) -> None:
+        """Register a callback like :meth:`Proxy.on_upstream_use`, before :meth:`run`."""
+        self._on_upstream_use = call
+
+    def _listen(self, listeners: Sequence[socket.socket], host_ports: frozenset[int]) -> None:
+        for worker in self.pool.workers.values():
+            worker.listen(listeners, host_ports)
+
+    async def _share_names(self, names: dict[bytes, tuple[str, ...]]) -> None:
+        self._sequence += 1
+        self.pool.broadcast(Resolved(self._sequence, names))
+        await self._await_applied(self._sequence)
 
     # Configuration
 
@@ -123,6 +154,7 @@ class WorkerGroup:
         sections = {name: value for name in update.__struct_fields__ if (value := getattr(update, name)) is not None}
         self._full_config = msgspec.structs.replace(self._full_config, **sections)
         self.config.apply(update)
+        self._interception.update()
         if len(sections) == 1 and not is_first:
             return  # a heartbeat
         self._sequence += 1
@@ -172,6 +204,7 @@ class WorkerGroup:
         log.info("draining: calls in flight have %g s to finish", timeout_s)
         self.pool.broadcast(Drain(timeout_s, app_runs, replaced))
         self._worker_sockets.close()
+        self._interception.stop(replaced=replaced)
         if replaced and self._admin is not None:
             await self._admin.close()
         await self.pool.wait(timeout_s)
@@ -187,6 +220,7 @@ class WorkerGroup:
         self._worker_sockets.close()
         if self._admin is not None:
             await self._admin.close()
+        await self._interception.close()
         self._closed.set()
         await self.pool.kill()
         await self._tasks.close()
@@ -205,7 +239,10 @@ class WorkerGroup:
 
     def report(self) -> ProxyReport:
         """Return the workers' latest reports, merged."""
-        return self.reports.merged()
+        report = self.reports.merged()
+        return msgspec.structs.replace(
+            report, error="; ".join(filter(None, (self._interception.error, report.error)))
+        )
 
     def status(self) -> ProxyReport:
         """Return the same as :meth:`report`."""

@@ -22,11 +22,13 @@ from proxy.net.descriptors import raise_limit
 from proxy.net.event_loop import SidecarLoop
 from proxy.runtime.proxy import Proxy
 from proxy.workers.ipc import (
+    SOCKETS_MAX,
     AppEnded,
     Applied,
     Configure,
     Drain,
     Init,
+    Intercept,
     Link,
     Logged,
     Observe,
@@ -34,9 +36,11 @@ from proxy.workers.ipc import (
     Reopen,
     Report,
     ReportRequest,
+    Resolved,
     Started,
     ToWorker,
     UnknownKeys,
+    UpstreamsUsed,
 )
 from raftstate.model.sidecar import SidecarUpdate
 from raftstate.model.sidecar_changes import DeltaDecoder
@@ -55,11 +59,13 @@ class Worker:
             {name: socket.socket(fileno=fd) for name, fd in init.upstream_fds.items()},
         )
         self._delta_decoder = DeltaDecoder()
+        self._sockets_fd = init.sockets_fd
 
     async def run(self) -> None:
         """Serve until drained, or until the parent has ended. Raises :class:`ProxyError` for invalid messages."""
         proxy = self._proxy
         proxy.on_unknown_key(lambda: self._link.send(UnknownKeys(proxy.providers_to_refresh())))
+        proxy.on_upstream_use(lambda names: self._link.send(UpstreamsUsed(tuple(names))))
         self._link.send(Started())
         first = await self._link.receive()
         if not isinstance(first, Configure):
@@ -85,6 +91,11 @@ class Worker:
             if isinstance(message, Configure):
                 await self._proxy.apply(self._delta_decoder.apply_delta(message.update))
                 self._link.send(Applied(message.number))
+            elif isinstance(message, Intercept):
+                self._proxy.roles.transparent.listen(self._receive_sockets(), message.host_ports)
+            elif isinstance(message, Resolved):
+                await self._proxy.add_names(message.names)
+                self._link.send(Applied(message.number))
             elif isinstance(message, Drain):
                 self._proxy.start_drain(message.timeout_s, app_runs=message.app_runs, replaced=message.replaced)
             elif isinstance(message, AppEnded):
@@ -95,6 +106,10 @@ class Worker:
                 self._proxy.tap(message.taps, lambda call: self._link.send(Observed(call)))
             elif isinstance(message, ReportRequest):
                 self._link.send(self._report(message.number))
+
+    def _receive_sockets(self) -> list[socket.socket]:
+        with socket.fromfd(self._sockets_fd, socket.AF_UNIX, socket.SOCK_DGRAM) as channel:
+            return [socket.socket(fileno=fd) for fd in socket.recv_fds(channel, 1, SOCKETS_MAX)[1]]
 
     def _report(self, number: int) -> Report:
         proxy = self._proxy

@@ -13,15 +13,12 @@ from typing import Any
 from raftstate.chain.schema import UnsupportedFields
 from raftstate.model.sidecar import GATEWAY_MODES
 
-_NO_TRANSPARENT_PROXY = "transparent proxy mode is not supported: configure upstreams explicitly"
 CONNECTION_BALANCE = (
     "the only supported value is 'exact_balance', which applies to Envoy's threads",
     ("exact_balance",),
 )
 MESH_GATEWAY = ("Mode must be none, local or remote", GATEWAY_MODES)
 PROXY_FIELDS: UnsupportedFields = {
-    "Mode": (_NO_TRANSPARENT_PROXY, ("direct",)),
-    "TransparentProxy": (_NO_TRANSPARENT_PROXY, ()),
     "MutualTLSMode": ("connections between sidecars always use mutual TLS", ("strict",)),
     "MeshGateway": MESH_GATEWAY,
     "EnvoyExtensions": (

@@ -6,10 +6,12 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar
 
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
 from raftstate.model.clean import Address, Host, Name
 from raftstate.model.clusters import cluster_of
+from raftstate.model.transparent import TransparentProxy
 from raftstate.model.wire import Row, Wire
 
 PASSING, WARNING, CRITICAL = "passing", "warning", "critical"
@@ -111,6 +113,14 @@ class ServiceProxy(Wire, frozen=True):
     mode: str = ""
     config: dict[str, Any] = {}
     upstreams: tuple[Upstream, ...] = ()
+    transparent_proxy: TransparentProxy | UnsetType = UNSET
+
+    field_levels: ClassVar[Mapping[str, int]] = {"transparent_proxy": 2}
+
+    @property
+    def transparent(self) -> TransparentProxy:
+        """``transparent_proxy``, or its defaults."""
+        return TransparentProxy() if self.transparent_proxy is UNSET else self.transparent_proxy
 
 
 class ServiceInstance(Row, frozen=True):

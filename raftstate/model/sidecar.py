@@ -29,6 +29,7 @@ from raftstate.model.plan import GatewayRoute, Node, Plan, Target
 from raftstate.model.request_limits import Demand, LimitShare, RequestLimits
 from raftstate.model.request_tests import MirrorCounts, RequestTests
 from raftstate.model.traffic import SidecarTraffic, Tap, TappedCall
+from raftstate.model.transparent import TransparentConfig
 from raftstate.model.wire import Wire
 
 HANDSHAKE_TIMEOUT_S = 10.0
@@ -262,6 +263,8 @@ class SidecarUpstream(Wire, frozen=True):
     """The upstream receives only mirrored requests, and has no listener."""
     overrides: dict[str, dict[str, object]] = {}
     """For a gateway's listener: per-service settings that replace ``config``."""
+    on_demand: bool = False
+    """The sidecar has asked for the upstream to route intercepted connections. It has no listener of its own."""
 
 
 class Splice(Wire, frozen=True, omit_defaults=True):
@@ -461,6 +464,8 @@ class SidecarUpdate(Wire, frozen=True, omit_defaults=True):
     """Which headers the service can trust, and from whom. Agents before 0.4.0 do not send this."""
     linked_trust: tuple[LinkedTrust, ...] | None = None
     """The roots and revocations of federated datacenters and peers."""
+    transparent: TransparentConfig | None = None
+    """Sent only to a sidecar that supports transparent mode."""
 
 
 def settings_of(config: object) -> dict[str, Any]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from raftstate.model.catalog import KIND_CONNECT_PROXY, KIND_TYPICAL, Check, Node, ServiceInstance
+from raftstate.model.catalog import ALL_GATEWAYS, KIND_CONNECT_PROXY, KIND_TYPICAL, Check, Node, ServiceInstance
 from raftstate.model.levels import without_unused_fields
 from raftstate.state.recent import InstanceKey, RecentInstances
 from raftstate.state.table import Group, Table, UndoLog
@@ -100,6 +100,10 @@ class Services(Table[InstanceKey, ServiceInstance]):
         """Only instances of Consul's "typical" kind, so no proxies or gateways."""
         self.by_address: dict[str, dict[InstanceKey, ServiceInstance]] = {}
         """Instances with an address of their own."""
+        self.gateways: dict[str, dict[InstanceKey, ServiceInstance]] = {}
+        """Gateways by name."""
+        self.dialed_directly: dict[str, dict[InstanceKey, ServiceInstance]] = {}
+        """Proxies that are registered with ``DialedDirectly``, by their destination."""
         self.tags: dict[str, dict[str, int]] = {}
         """How many instances of a service have each tag; services without tags are omitted."""
         self.listing: tuple[int, dict[str, list[str]]] = (-1, {})
@@ -117,6 +121,11 @@ class Services(Table[InstanceKey, ServiceInstance]):
             (self.by_address, row.address),
             (self.by_id, row.id if typical else ""),
             (self.by_port, row.port if typical else 0),
+            (self.gateways, row.service if row.kind in ALL_GATEWAYS else ""),
+            (
+                self.dialed_directly,
+                destination_of(row) if row.proxy and row.proxy.transparent.dialed_directly else "",
+            ),
         )
 
     def reindex(self, key: InstanceKey, old: ServiceInstance | None, new: ServiceInstance | None) -> None:

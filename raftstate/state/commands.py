@@ -531,6 +531,14 @@ class ClearDiscardedChanges(Command, frozen=True):
     since_level: ClassVar[int] = 2
 
 
+class SetManualAddresses(Command, frozen=True):
+    """Replace a service's manual virtual addresses. Result: ``Found``, and the names in ``UnassignedFrom``."""
+
+    since_level: ClassVar[int] = 2
+    service: str
+    addresses: tuple[str, ...]
+
+
 class ForgetRequests(Command, frozen=True):
     """Forget the outcome of requests older than ``before`` (RFC 3339). Result: how many were forgotten."""
 

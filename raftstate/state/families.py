@@ -40,6 +40,7 @@ from raftstate.state import (
     requests,
     sessions,
     txn,
+    virtual_addresses,
 )
 from raftstate.state import certificate_authority as ca
 from raftstate.state import commands as c
@@ -233,6 +234,12 @@ FAMILIES: dict[str, Family] = {
         queries={"replication.state": replication.state, "replication.discarded": replication.discarded},
         write="acl",
         read="acl",
+    ),
+    "virtual addresses": Family(
+        tables=(virtual_addresses.VirtualAddresses,),
+        commands={c.SetManualAddresses: virtual_addresses.set_manual},
+        queries={"catalog.virtual_addresses": virtual_addresses.list_all},
+        write="mesh",
     ),
     "transactions and batches": Family(
         commands={c.Txn: txn.txn, c.Batch: batch.batch},

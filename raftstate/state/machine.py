@@ -22,6 +22,7 @@ from raftstate.state.snapshot import Restorer, Snapshot
 from raftstate.state.step import Step
 from raftstate.state.store import Store
 from raftstate.state.table import undo
+from raftstate.state.virtual_addresses import track_services, update_all
 
 REQUESTS_MAX = 131_072
 REQUESTS_MIN = 4_096
@@ -110,6 +111,7 @@ class StateMachine:
         try:
             value = self._handlers[type(command)](step, command)
             track_changes(step, command)
+            track_services(step, command)
             return value, None
         except Refused as refused:
             refusal = refused.refusal
@@ -164,6 +166,10 @@ class StateMachine:
             restored.offset = max(old_store.offset, restored.index - at)
             keep_level(restored, old_store)
             keep_federation(restored, old_store, at + restored.offset)
+            step = Step(restored, at + restored.offset, "")
+            update_all(step)  # the backup may predate virtual addresses
+            step.commit()
+            restored.undo_log.clear()
         self.store = restored
         return old_store
 

@@ -42,6 +42,8 @@ class SidecarFile(msgspec.Struct, frozen=True):
     """The gateway kind; empty for a sidecar."""
     views: frozenset[str] = frozenset()
     """IDs of the views that its last complete configuration was built from."""
+    on_demand: tuple[str, ...] = ()
+    """The on-demand upstreams in that configuration."""
 
 
 @dataclass(slots=True)
@@ -107,7 +109,7 @@ class SidecarCache:
         """Return the source of views for one stream of a sidecar."""
         cached = self._sidecars.setdefault(sidecar_id, _Sidecar(SidecarFile(sidecar_id, service, gateway)))
         cached.unused_s = 0.0
-        return SidecarViews(self, SidecarFile(sidecar_id, service, gateway))
+        return SidecarViews(self, SidecarFile(sidecar_id, service, gateway, on_demand=cached.file.on_demand))
 
     def gateway_kind(self, sidecar_id: str, service: str) -> str:
         """Return the kind that a gateway last ran as; empty if that is not known."""
@@ -195,6 +197,11 @@ class SidecarViews:
         self._changed = False
 
     @property
+    def on_demand(self) -> tuple[str, ...]:
+        """The on-demand upstreams that the sidecar had last, possibly in another process."""
+        return self._file.on_demand
+
+    @property
     def is_starting_offline(self) -> bool:
         """Whether the sidecar is starting without servers, so that waiting for missing views is futile."""
         return self.is_starting and not self._cache.has_leader
@@ -227,10 +234,10 @@ class SidecarViews:
             del self._refcounts[view], self._saved[view]
             self._changed = True
 
-    def complete(self) -> None:
+    def complete(self, on_demand: tuple[str, ...] = ()) -> None:
         """Record that the views held now form a complete configuration, to be cached after the stream ends."""
-        if self._changed:
-            self._changed = False
+        if self._changed or on_demand != self._file.on_demand:
+            self._changed, self._file = False, msgspec.structs.replace(self._file, on_demand=on_demand)
             views = frozenset({saved.id for saved in self._saved.values()})
             self._cache.retain(msgspec.structs.replace(self._file, views=views))
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager
 
 from node.agent.definitions import ServiceDefinition
@@ -132,6 +132,7 @@ class SidecarStreams:
         if registered is None or registered.definition.proxy is None:
             raise UnknownTarget(f'unknown service ID: "{sidecar_id}"')
         feed = self._new_feed(registered.definition)
+        feed.is_replaced = True
         draining_feed = sidecar_id, feed
         self._draining_feeds.append(draining_feed)
         try:
@@ -172,6 +173,17 @@ class SidecarStreams:
         self.traffic.record_ack(sidecar, ack)
         self.health.record_ack(sidecar, ack)
         return True
+
+    def want_upstreams(self, sidecar_id: str, pid: str, names: Sequence[str]) -> bool:
+        """Set the on-demand upstreams of a sidecar process. Return whether it may have a stream."""
+        sidecar = self._connected.get(sidecar_id)
+        if sidecar is not None and sidecar.owner.pid == pid:
+            sidecar.feed.transparent.want(names)
+            return True
+        feeds = [feed.transparent for draining_id, feed in self._draining_feeds if draining_id == sidecar_id]
+        for feed in feeds:  # several replaced processes may be draining, so only add
+            feed.want((*names, *feed.wanted))
+        return bool(feeds)
 
     def update_registration(self, sidecar_id: str) -> None:
         """Send a connected sidecar its current registration."""

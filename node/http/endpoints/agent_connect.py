@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Callable
 
 import msgspec
 from aiohttp import web
 
 from node.access.permissions import service_write
+from node.acl_tokens import AccessControl, Principal
 from node.agent.definitions import ServiceDefinition
 from node.agent.sidecars import SidecarFeed
 from node.http.acl.middleware import request_token
@@ -22,6 +24,7 @@ from node.http.respond import empty, json_response, query_headers
 from node.http.responses.connect import Authorization, Roots
 from node.http.writing import body_as
 from proxy.authz import compile_policy
+from raftstate.acl import Authorizer
 from raftstate.model.certificates import Leaf, Revocation
 from raftstate.model.identity import Identity, InvalidSpiffeId, SpiffeId
 from raftstate.model.intention import Intention
@@ -48,6 +51,9 @@ CLUSTERS_HEADER = "X-Lictor-Clusters"
 """Sent by a sidecar that can verify the certificates of other clusters."""
 GATEWAYS_HEADER = "X-Lictor-Gateways"
 """``1``: the sidecar can call external services through terminating gateways."""
+
+TRANSPARENT_HEADER = "X-Lictor-Transparent"
+"""``1``: the sidecar supports transparent mode."""
 
 STARTING_HEADER = "X-Lictor-Starting"
 """``1``: the sidecar has no configuration yet."""
@@ -145,6 +151,9 @@ async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
         feed.supports_gateways = request.headers.get(GATEWAYS_HEADER, "") == "1"
         feed.supports_clusters = request.headers.get(CLUSTERS_HEADER, "") == "1"
         feed.is_older_release = not feed.supports_gateways
+        feed.transparent.enabled = request.headers.get(TRANSPARENT_HEADER, "") == "1"
+        if ctx.access is not None:
+            feed.transparent.authorizer = _current_authorizer(ctx.access, request)
         if request.headers.get(STARTING_HEADER, "") == "1":
             feed.mark_starting(takes_over=bool(replaces))
         if ctx.access is not None and not is_replaced:
@@ -169,6 +178,29 @@ async def answer(ctx: Context, request: web.Request) -> web.StreamResponse:
     if not ctx.agent.streams.on_ack(sidecar_id, _pid(request), ack):
         raise NotFound(f"this process does not hold the configuration stream of sidecar {sidecar_id!r}")
     return empty()
+
+
+@routes.add("PUT", "/v1/agent/connect/upstreams/{id:.*}", access=SERVICE_WRITE, body=list[str])
+async def want_upstreams(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """Set the on-demand upstreams of a sidecar in transparent mode (Lictor extension)."""
+    sidecar_id = request.match_info["id"]
+    names = await body_as(ctx, request, list[str])
+    if not ctx.agent.streams.want_upstreams(sidecar_id, _pid(request), names):
+        raise NotFound(f"this process does not hold the configuration stream of sidecar {sidecar_id!r}")
+    return empty()
+
+
+def _current_authorizer(access: AccessControl, request: web.Request) -> Callable[[], Authorizer]:
+    """Return a function that yields the latest known permissions of a stream's token."""
+    principal: Principal = request[PRINCIPAL]
+    token_hash = access.hash_for(request_token(request))
+
+    def current() -> Authorizer:
+        nonlocal principal
+        principal = access.tokens.last_known(token_hash) or principal
+        return principal.authorizer
+
+    return current
 
 
 def _accepts(request: web.Request) -> Accepts:

@@ -20,6 +20,7 @@ from raftstate.model.catalog import CRITICAL, KIND_CONNECT_PROXY, PASSING, WARNI
 from raftstate.model.identity import Identity
 from raftstate.model.intention import Intention
 from raftstate.model.kv import KVEntry
+from raftstate.model.transparent import TRANSPARENT
 
 
 class ServiceSummary(TypedDict):
@@ -164,7 +165,8 @@ async def topology(ctx: Context, request: web.Request) -> web.StreamResponse:
             downstreams.append(_neighbour(other, rows, inbound, "specific-intention"))
     body = {
         "Protocol": "tcp",
-        "TransparentProxy": False,
+        "TransparentProxy": bool(proxies)
+        and all(row.service.proxy and row.service.proxy.mode == TRANSPARENT for row in proxies),
         "Upstreams": upstreams,
         "Downstreams": downstreams,
         # Based only on the token's permissions, because the body must not reveal whether hidden data exists.

@@ -13,8 +13,8 @@ ENDPOINT_MODULES = (
     "gateways", "intentions", "certificate_authority", "operator", "kv", "session", "txn", "batch", "config", "event",
     "coordinate", "snapshot", "prepared_queries", "acl.policies", "acl.templated_policies", "acl.auth_methods",
     "acl.login", "replication", "acl.tokens", "node_certificates", "internal", "discovery", "mesh", "mesh_status",
-    "why", "ingress", "dashboard", "external", "acme", "federation", "ports", "sidecar_startup", "openapi",
-    "unsupported",
+    "why", "ingress", "dashboard", "external", "acme", "federation", "ports", "sidecar_startup",
+    "virtual_addresses", "openapi", "unsupported",
 )  # fmt: skip
 """The modules of this package that define ``routes``."""
 

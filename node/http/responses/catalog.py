@@ -12,6 +12,7 @@ from msgspec import UNSET, UnsetType, field
 from node.http.responses.common import Empty, ResponseBody
 from raftstate.model.catalog import CatalogService, Check, Node, Weights
 from raftstate.model.expose import ExposedPath
+from raftstate.model.transparent import TransparentProxy
 from raftstate.model.wire import Wire
 
 AggregatedStatus = Literal["passing", "warning", "critical", "maintenance"]
@@ -57,6 +58,7 @@ class ProxyRow(ResponseBody, frozen=True, kw_only=True):
     local_service_port: int | UnsetType = UNSET
     config: dict[str, Any] = {}
     upstreams: tuple[UpstreamRow, ...] = ()
+    transparent_proxy: TransparentProxy | UnsetType = UNSET
 
 
 class ConnectRow(ResponseBody, frozen=True, kw_only=True):

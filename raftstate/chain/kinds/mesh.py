@@ -1,6 +1,7 @@
 """``mesh``: mesh-wide settings.
 
-Except for request normalization, only values that match the sidecars' fixed behavior are accepted.
+Except for request normalization and ``MeshDestinationsOnly``, only values that match the sidecars' fixed behavior are
+accepted.
 """
 
 from __future__ import annotations
@@ -15,7 +16,6 @@ from raftstate.chain.schema import Entry, Problems, Schema
 from raftstate.model.normalization import ESCAPED_SLASH_ACTIONS, UNDERSCORE_ACTIONS, RequestNormalization
 from raftstate.model.wire import Wire
 
-_NO_TRANSPARENT_PROXY = "transparent proxy mode is not supported: applications call their sidecar's upstreams"
 _TLS = "sidecars always use TLS 1.3 with each other"
 _DEFAULT = "IMPLEMENTATION_SPECIFIC_DEFAULT"
 
@@ -24,8 +24,6 @@ class TransparentProxy(Schema, frozen=True):
     """``TransparentProxy``"""
 
     mesh_destinations_only: bool = False
-
-    unsupported_fields = {"MeshDestinationsOnly": (_NO_TRANSPARENT_PROXY, ())}
 
 
 class DirectionalTls(Schema, frozen=True):
@@ -137,10 +135,11 @@ MESH = Kind(
     only_name="mesh",
     editor=EditorHelp(
         label="Mesh",
-        description=(
-            "Mesh-wide settings. Request normalization can be changed; other settings must match what Lictor does."
-        ),
-        fields={"TLS.Incoming.TLSMinVersion": "up to TLSv1_3, which all sidecars use"},
+        description=("Mesh-wide settings, such as request normalization and egress control."),
+        fields={
+            "TransparentProxy.MeshDestinationsOnly": "true blocks intercepted connections that leave the mesh",
+            "TLS.Incoming.TLSMinVersion": "up to TLSv1_3, which all sidecars use",
+        },
         template={"TLS": {"Incoming": {"TLSMinVersion": "TLSv1_3"}}},
     ),
 )

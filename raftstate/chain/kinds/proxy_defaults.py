@@ -10,14 +10,17 @@ import msgspec
 from raftstate.chain.exposed import exposed_problems
 from raftstate.chain.kinds.definition import EditorHelp, Kind
 from raftstate.chain.schema import Entry, Problems, Schema
+from raftstate.chain.transparent import transparent_problems
 from raftstate.chain.unsupported import CONNECTION_BALANCE, NO_LOCALITY, PROXY_FIELDS, is_non_default
 from raftstate.model.input_warnings import warn
 from raftstate.model.plan import PROTOCOLS
 from raftstate.model.sidecar import settings_of
 from raftstate.model.suggestions import most_similar
+from raftstate.model.transparent import DNS_PORT_KEY
 
 _NUMBERS = (
     "max_inbound_connections", "handshake_timeout_ms", "local_connect_timeout_ms", "local_request_timeout_ms",
+    DNS_PORT_KEY,
 )  # fmt: skip
 _JSON = (
     "envoy_extra_static_clusters_json", "envoy_extra_static_listeners_json", "envoy_extra_stats_sinks_json",
@@ -84,6 +87,7 @@ class GlobalEntry(Entry, frozen=True):
 
     def input_problems(self) -> Problems:
         yield from exposed_problems({"Expose": self.expose})
+        yield from transparent_problems(self.mode, self.transparent_proxy)
         for name, value in (self.config or {}).items():
             at, key = f"Config[{str(name)[:80]!r}]", str(name).lower()
             if key not in _CONFIG and not key.startswith(_GATEWAY_PREFIXES) and is_non_default(value, ()):

@@ -11,6 +11,7 @@ from raftstate.chain.exposed import exposed_problems
 from raftstate.chain.kinds.definition import EditorHelp, Kind
 from raftstate.chain.rate_limits import rate_limit_problems
 from raftstate.chain.schema import Duration, Entry, NamespacedSchema, Problems, Schema
+from raftstate.chain.transparent import transparent_problems
 from raftstate.chain.unsupported import CONNECTION_BALANCE, MESH_GATEWAY, PROXY_FIELDS
 from raftstate.model.plan import PROTOCOLS
 
@@ -141,6 +142,7 @@ class DefaultsEntry(Entry, frozen=True):
         except BadDestination as error:
             yield f"Destination.{error.field}".rstrip("."), str(error)
         yield from exposed_problems({"Expose": self.expose})
+        yield from transparent_problems(self.mode, self.transparent_proxy)
         yield from rate_limit_problems({"RateLimits": self.rate_limits})
 
 

@@ -95,13 +95,13 @@ async def test_a_duration_stored_as_a_number_keeps_its_meaning(
 
 
 async def test_new_checks_apply_only_to_entries_that_change(node: Node, lictor: Lictor) -> None:
-    (await node.backend.apply(c.SetConfigEntry("service-defaults", "web", {"Mode": "transparent"}))).unwrap()
-    entry = {"Kind": "service-defaults", "Name": "web", "Mode": "transparent"}
+    (await node.backend.apply(c.SetConfigEntry("service-defaults", "web", {"Mode": "opaque"}))).unwrap()
+    entry = {"Kind": "service-defaults", "Name": "web", "Mode": "opaque"}
     code, _, err = await lictor("apply", write("web.json", json.dumps(entry)))
     assert (code, "left unchanged, but it would be rejected" in err) == (0, True)
     for change in ({"Protocol": "http"}, {"Name": "other"}):
         code, _, err = await lictor("apply", write("web.json", json.dumps(entry | change)))
-        assert (code, "transparent proxy mode is not supported" in err) == (2, True)
+        assert (code, "is not one of direct, transparent" in err) == (2, True)
 
 
 async def test_an_export_may_be_larger_than_other_input(lictor: Lictor) -> None:

@@ -87,8 +87,8 @@ async def test_loosely_spelled_registration(tmp_path: Path) -> None:
         ({"Name": "x", "Kind": "connect-proxy", "Port": 1}, "DestinationServiceName"),
         ({"Name": "x", "Check": {"TTL": "soon"}}, "duration"),
         (
-            {"Name": "x", "Connect": {"SidecarService": {"Proxy": {"Mode": "transparent"}}}},
-            "Proxy.Mode 'transparent'",
+            {"Name": "x", "Connect": {"SidecarService": {"Proxy": {"Mode": "opaque"}}}},
+            "Proxy.Mode 'opaque'",
         ),
     ],
 )

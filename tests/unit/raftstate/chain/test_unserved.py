@@ -29,12 +29,12 @@ def served(kind: str, entry: dict[str, Any]) -> None:
 @pytest.mark.parametrize(
     ("kind", "entry", "field"),
     [
-        (DEFAULTS, {"Mode": "transparent"}, "Mode"),
+        (DEFAULTS, {"Mode": "opaque"}, "Mode"),
         (DEFAULTS, {"Meta": {"lictor-intentions": "off"}}, "Meta['lictor-intentions']"),
         (GLOBAL, {"meta": {"lictor-intentions": ""}}, "Meta['lictor-intentions']"),
         (RESOLVER, {"Meta": {"lictor-intentions": "audit"}}, "Meta['lictor-intentions']"),
         (DEFAULTS, {"mutual_tls_mode": "permissive"}, "MutualTLSMode"),
-        (DEFAULTS, {"TransparentProxy": {"DialedDirectly": True}}, "TransparentProxy"),
+        (DEFAULTS, {"TransparentProxy": {"OutboundListenerPort": 70000}}, "TransparentProxy"),
         (DEFAULTS, {"MeshGateway": {"Mode": "nearest"}}, "MeshGateway"),
         (DEFAULTS, {"Expose": {"Paths": [{"Path": "/health", "ListenerPort": 21500}]}}, "Expose"),
         (DEFAULTS, {"expose": {"checks": True}}, "Expose"),

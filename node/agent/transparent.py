@@ -1,0 +1,141 @@
+"""The transparent proxy part of a sidecar's configuration: its settings, and the upstreams created on demand."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from msgspec.structs import replace
+
+from node.agent.options import AgentOptions
+from node.agent.upstream_feed import UpstreamFeed, UpstreamSet
+from node.agent.views import View, ViewSet
+from raftstate.acl import ALLOW_ALL, READ, Authorizer
+from raftstate.chain.transparent import transparent_proxy_of
+from raftstate.model.address import LOOPBACK
+from raftstate.model.catalog import ServiceProxy, Upstream
+from raftstate.model.sidecar import SidecarUpstream, settings_of
+from raftstate.model.transparent import (
+    DEFAULT_OUTBOUND_PORT,
+    DNS_PORT_KEY,
+    ON_DEMAND_MAX,
+    TRANSPARENT,
+    MeshService,
+    TransparentConfig,
+    parse_upstream_name,
+)
+
+Entry = dict[str, Any] | None
+_WILDCARDS = {"0.0.0.0": LOOPBACK, "::": "::1"}
+
+
+def outbound_port(proxy: ServiceProxy, defaults: Entry, proxy_defaults: Entry) -> int:
+    """Return a proxy's outbound listener port, or 0 in direct mode. The registration overrides the entries."""
+    entries = [entry for entry in (defaults, proxy_defaults) if entry]
+    if next(filter(None, (proxy.mode, *(entry.get("Mode") for entry in entries))), "") != TRANSPARENT:
+        return 0
+    settings = (proxy.transparent, *map(transparent_proxy_of, entries))
+    return next(filter(None, (item.outbound_listener_port for item in settings)), DEFAULT_OUTBOUND_PORT)
+
+
+class TransparentFeed:
+    """Watches the virtual addresses and the on-demand upstreams, while the proxy is in transparent mode."""
+
+    def __init__(
+        self,
+        options: AgentOptions,
+        view_set: ViewSet,
+        new_feed: Callable[[Upstream], UpstreamFeed],
+        wake: Callable[[], None],
+    ) -> None:
+        self._options, self._view_set, self._wake = options, view_set, wake
+        self.enabled = False
+        """Whether the proxy supports transparent mode. Gateways and older sidecars do not."""
+        self.authorizer: Callable[[], Authorizer] = lambda: ALLOW_ALL
+        """Returns the current permissions of the sidecar's ACL token."""
+        self.wanted: tuple[str, ...] = ()
+        """The names of the on-demand upstreams."""
+        self._upstreams = UpstreamSet(new_feed)
+        self._addresses: View | None = None
+        self._visible: tuple[object, object, tuple[MeshService, ...]] = (None, None, ())
+        """The services that the token may read, and the rows and authorizer that they were selected from."""
+
+    def want(self, names: Iterable[str]) -> None:
+        """Replace the on-demand upstreams; see :func:`raftstate.model.transparent.upstream_name`."""
+        wanted = tuple(dict.fromkeys(names))[:ON_DEMAND_MAX]
+        if wanted != self.wanted:
+            self.wanted = wanted
+            self._wake()
+
+    def config(
+        self, proxy: ServiceProxy, defaults: Entry, proxy_defaults: Entry, mesh: Entry
+    ) -> TransparentConfig | None:
+        """Return the section; None while the addresses are not known."""
+        port = outbound_port(proxy, defaults, proxy_defaults) if self.enabled else 0
+        if not port:
+            if self._addresses is not None:
+                self._view_set.release(self._addresses)
+            self._addresses = None
+            return TransparentConfig()
+        if self._addresses is None:
+            self._addresses = self._view_set.acquire("catalog.virtual_addresses")
+        if not self._addresses.is_loaded:
+            return None
+        options = self._options
+        dns_port = str(
+            {**settings_of((proxy_defaults or {}).get("Config")), **settings_of(proxy.config)}.get(DNS_PORT_KEY)
+        )
+        address = next(iter(options.dns_addresses), "")
+        return TransparentConfig(
+            outbound_port=port,
+            dns_port=int(dns_port) if dns_port.isdecimal() and int(dns_port) <= 65535 else 0,
+            mesh_destinations_only=bool(((mesh or {}).get("TransparentProxy") or {}).get("MeshDestinationsOnly")),
+            services=self._visible_services(self._addresses.typed(MeshService)),
+            domains=options.dns_domains,
+            agent_dns=(_WILDCARDS.get(address, address), options.dns_port) if address else None,
+            agent_ports=options.api_ports,
+        )
+
+    def _visible_services(self, rows: tuple[MeshService, ...]) -> tuple[MeshService, ...]:
+        token = self.authorizer()
+        if self._visible[0] is not rows or self._visible[1] is not token:
+            visible = (row for row in rows if token.allows("service", row.name, READ))
+            self._visible = rows, token, tuple(replace(row, create_index=0, modify_index=0) for row in visible)
+        return self._visible[2]
+
+    @property
+    def feeds(self) -> list[UpstreamFeed]:
+        """The feeds of the on-demand upstreams."""
+        return self._upstreams.feeds
+
+    def upstreams(
+        self, proxy: ServiceProxy, configure: Callable[[UpstreamFeed], SidecarUpstream | None]
+    ) -> list[SidecarUpstream]:
+        """Return the on-demand upstreams that are known. The sidecar keeps its copies of the others."""
+        token, allowed, denied = self.authorizer(), [], []
+        # As in Consul, a declared upstream's settings apply to the transparent calls too.
+        settings = {upstream.destination_name: upstream.config for upstream in proxy.upstreams}
+        for name in self.wanted if self._addresses is not None else ():
+            service = parse_upstream_name(name)[0]
+            if token.allows("service", service, READ):
+                allowed.append(Upstream(service, upstream_name=name, config=settings.get(service, {})))
+            else:
+                error = f"the sidecar's ACL token lacks service:read on {service!r}; add it to the token's policy"
+                denied.append(SidecarUpstream(name, service, "", 0, error=error, on_demand=True))
+        configured = map(configure, self._upstreams.update(allowed, proxy.local_service_port))
+        return [*map(_on_demand, filter(None, configured)), *denied]
+
+
+def _on_demand(upstream: SidecarUpstream) -> SidecarUpstream:
+    """Mark an upstream as on demand. One for a single instance bypasses the discovery chain, as in Consul."""
+    upstream = replace(upstream, on_demand=True)
+    service, instance = parse_upstream_name(upstream.name)
+    if not instance:
+        return upstream
+    candidates = (*upstream.endpoints, *(item for target in upstream.targets.values() for item in target))
+    endpoints = {
+        (item.address, item.port): replace(item, healthy=True)
+        for item in candidates
+        if (item.service.lower(), item.service_id) == (service.lower(), instance)
+    }
+    return replace(upstream, plan=None, targets={}, endpoints=tuple(endpoints.values()))

@@ -1,0 +1,48 @@
+"""Finds the on-demand upstream for an intercepted connection's address or hostname. Pure."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from ipaddress import ip_address
+
+from raftstate.model.address import is_ip
+from raftstate.model.transparent import MeshService, TransparentConfig, ipv6_of, upstream_name
+
+
+class Destinations:
+    """The lookup tables for one version of the ``transparent`` section. Addresses are packed."""
+
+    def __init__(self, config: TransparentConfig) -> None:
+        self.config = config
+        self.services: dict[str, MeshService] = {service.key: service for service in config.services}
+        self.by_address: dict[bytes, str] = {}
+        """Virtual addresses, which match every port."""
+        self.by_endpoint: dict[tuple[bytes, int], str] = {}
+        """The IP addresses of external services, and instances that are dialed directly."""
+        self.hosts_by_port: dict[int, dict[str, str]] = {}
+        """The hostnames and wildcards of external services."""
+        for service in config.services:
+            self._add(service)
+
+    def _add(self, service: MeshService) -> None:
+        name = upstream_name(service.name)
+        for address in (service.address, ipv6_of(service.address), *service.manual_addresses):
+            self.by_address[ip_address(address).packed] = name
+        for host in service.hosts:
+            if is_ip(host):
+                self.by_endpoint.setdefault((ip_address(host).packed, service.port), name)
+            else:
+                self.hosts_by_port.setdefault(service.port, {}).setdefault(host, name)
+        for instance in service.instances:
+            with suppress(ValueError):  # registered with a hostname
+                endpoint = ip_address(instance.address).packed, instance.port
+                self.by_endpoint[endpoint] = upstream_name(service.name, instance.id)
+
+    def for_host(self, host: str, port: int) -> str:
+        """Return the upstream whose ``Destination`` matches a hostname, or ``""``. The longest wildcard wins."""
+        hosts = self.hosts_by_port.get(port)
+        if not hosts or not host:
+            return ""
+        labels = host.split(".")
+        candidates = (host, *(".".join(("*", *labels[start:])) for start in range(1, len(labels))))
+        return next((hosts[candidate] for candidate in candidates if candidate in hosts), "")

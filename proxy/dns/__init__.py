@@ -1,0 +1,1 @@
+"""The DNS resolver that a sidecar in transparent mode provides to its app."""

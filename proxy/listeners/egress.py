@@ -1,0 +1,195 @@
+"""Decides about intercepted connections to addresses outside the mesh: terminating gateway, passthrough or reset."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+from ipaddress import IPv4Address, IPv6Address, ip_address
+from typing import Any
+
+from proxy.config.configuration import Configuration
+from proxy.listeners.intercepted import local_address
+from proxy.listeners.passthrough import Passthrough
+from proxy.listeners.preread import HELLO_PEEK_BYTES, AcceptedSocket, Preread
+from proxy.net.poller import Poller
+from proxy.net.resolved_names import ResolvedNames, requested_host
+from proxy.net.tasks import Tasks
+from proxy.net.tcp import LINGER_RESET, resolve, with_socket
+from proxy.telemetry.egress import EgressTelemetry
+from raftstate.model.transparent import (
+    LOCAL_HOST,
+    MESH_ONLY,
+    UNKNOWN_ADDRESS,
+    VIRTUAL_V4,
+    VIRTUAL_V6,
+    EgressCounts,
+)
+
+FIRST_BYTES_WAIT_S = 0.25
+"""How long a client has to name its host. In some protocols the server speaks first."""
+LOOKUP_TIMEOUT_S = 2.0
+LOOKUP_INTERVAL_S = 5.0
+"""How often the hostnames of the external services on one port may be resolved."""
+IpAddress = IPv4Address | IPv6Address
+
+
+class Egress:
+    """Serves the connections whose address belongs to no service. ``to_upstream`` takes those whose hostname does."""
+
+    def __init__(
+        self,
+        config: Configuration,
+        poller: Poller,
+        tasks: Tasks,
+        to_upstream: Callable[[str, AcceptedSocket], None],
+    ) -> None:
+        self._config, self._poller, self._tasks, self._to_upstream = config, poller, tasks, to_upstream
+        self.names = ResolvedNames()
+        self.host_ports: frozenset[int] = frozenset()
+        """The ports on the host's loopback addresses that the app may reach."""
+        self._telemetry = EgressTelemetry()
+        self._relays: set[Passthrough] = set()
+        self._undecided = 0
+        self._lookups: dict[int, tuple[float, asyncio.Task[None]]] = {}
+
+    @property
+    def live_calls(self) -> int:
+        """The number of open connections."""
+        return len(self._relays) + self._undecided
+
+    def accept(self, fd: int, peer: tuple[Any, ...], packed: bytes, port: int) -> None:
+        """Serve a connection whose original destination is ``packed`` and ``port``. Raises OSError."""
+        accepted, address, destinations = AcceptedSocket(fd, peer), ip_address(packed), self._config.destinations
+        names = self.names.by_address.get(packed, ())
+        if address.is_loopback and port in self.host_ports:
+            self._relay(accepted, address, Passthrough(self._relays, None, str(address), port, is_named=True))
+        elif address in VIRTUAL_V4 or address in VIRTUAL_V6:
+            self.block(accepted, names[0] if names else str(address), port, UNKNOWN_ADDRESS)
+        elif self._is_forbidden(fd, address, port):
+            self.block(accepted, str(address), port, LOCAL_HOST)
+        elif len(names) != 1 and (port in destinations.hosts_by_port or destinations.config.mesh_destinations_only):
+            self._undecided += 1
+            self._tasks.spawn(self._route_by_first_bytes(accepted, address, port))
+        else:
+            self._route(accepted, address, port, names)
+
+    def _is_forbidden(self, fd: int, address: IpAddress, port: int) -> bool:
+        """Whether a destination is the host's loopback, the agent's API, or the listener itself."""
+        if address.is_loopback or not any(address.packed[: 1 if address.version == 4 else 16]):
+            return True
+        with suppress(OSError):
+            if local_address(fd) == (address.packed, port):
+                return True
+        return port in self._config.destinations.config.agent_ports and _is_local(address)
+
+    async def _route_by_first_bytes(self, accepted: AcceptedSocket, address: IpAddress, port: int) -> None:
+        try:
+            try:
+                host = await _read_host(self._poller, accepted)
+                if not host and address.packed not in self.names.by_address:
+                    await self._look_up_destinations(port)
+            except BaseException:
+                accepted.close()
+                raise
+            self._route(accepted, address, port, (host,) if host else self.names.by_address.get(address.packed, ()))
+        except OSError:
+            pass  # the client is gone
+        finally:
+            self._undecided -= 1
+
+    async def _look_up_destinations(self, port: int) -> None:
+        """Resolve the external services on a port, for an app that has not used this sidecar's resolver."""
+        now = asyncio.get_running_loop().time()
+        if port not in self._lookups or now - self._lookups[port][0] > LOOKUP_INTERVAL_S:
+            hosts = [host for host in self._config.destinations.hosts_by_port.get(port, ()) if "*" not in host]
+            if not hosts:
+                return
+            self._lookups[port] = now, self._tasks.spawn(self._look_up(hosts, port))
+        await asyncio.wait([self._lookups[port][1]], timeout=LOOKUP_TIMEOUT_S)
+
+    async def _look_up(self, hosts: list[str], port: int) -> None:
+        async def look_up(host: str) -> None:
+            with suppress(OSError):
+                self.names.add(host, [ip_address(name[0]).packed for _, name in await resolve(host, port)])
+
+        await asyncio.gather(*map(look_up, hosts))
+
+    def _route(self, accepted: AcceptedSocket, address: IpAddress, port: int, names: tuple[str, ...]) -> None:
+        destinations, host = self._config.destinations, names[0] if names else str(address)
+        if upstream := next(filter(None, (destinations.for_host(name, port) for name in names)), ""):
+            self._to_upstream(upstream, accepted)
+        elif destinations.config.mesh_destinations_only:
+            self.block(accepted, host, port, MESH_ONLY)
+        else:
+            relay = Passthrough(self._relays, self._telemetry, host, port, is_named=len(names) == 1)
+            self._relay(accepted, address, relay)
+
+    def _relay(self, accepted: AcceptedSocket, address: IpAddress, relay: Passthrough) -> None:
+        family = socket.AF_INET if address.version == 4 else socket.AF_INET6
+        relay.start(self._poller, accepted.fd, accepted.address, (family, (str(address), relay.port)))
+
+    def block(self, accepted: AcceptedSocket, host: str, port: int, reason: str) -> None:
+        """Reset a connection, and count it."""
+        self._telemetry.blocked(host, port, reason)
+        with suppress(OSError):
+            with_socket(accepted.fd, lambda sock: sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, LINGER_RESET))
+        accepted.close()
+
+    def enforce(self) -> None:
+        """Cut the connections that the configuration no longer allows."""
+        if self._config.destinations.config.mesh_destinations_only:
+            for relay in [relay for relay in self._relays if relay.leaves_mesh]:
+                relay.count()
+                relay.leaves_mesh = False
+                self._telemetry.blocked(relay.host, relay.port, MESH_ONLY)
+                relay.terminate()
+
+    def report(self) -> tuple[EgressCounts, ...]:
+        """Return the counts by destination."""
+        return self._telemetry.report()
+
+    def count_silent(self) -> None:
+        """Count the connections on which nothing has been sent yet."""
+        for relay in self._relays:
+            relay.count()
+
+    def close(self) -> None:
+        """Reset all relayed connections."""
+        for relay in list(self._relays):
+            relay.terminate()
+
+
+class _HostPreread(Preread):
+    """Finds the SNI or the Host header."""
+
+    def _read(self) -> bool:
+        host = requested_host(self._peek(HELLO_PEEK_BYTES))
+        self.accepted.server_name = host or ""
+        return host is not None
+
+
+async def _read_host(poller: Poller, accepted: AcceptedSocket) -> str:
+    """Return the host that a client names in its first bytes, which stay in the socket; empty if it names none."""
+    done = asyncio.Event()
+    preread = _HostPreread(poller, accepted, lambda *_: done.set())
+    preread.start()
+    try:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(FIRST_BYTES_WAIT_S):
+                await done.wait()
+    finally:
+        preread.stop(None)
+    return accepted.server_name
+
+
+def _is_local(address: IpAddress) -> bool:
+    """Whether an address may belong to this host."""
+    try:
+        with socket.socket(socket.AF_INET if address.version == 4 else socket.AF_INET6, socket.SOCK_DGRAM) as sock:
+            sock.bind((str(address), 0))
+    except OSError as error:
+        return error.errno != errno.EADDRNOTAVAIL
+    return True

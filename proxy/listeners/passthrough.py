@@ -1,0 +1,101 @@
+"""Relays an intercepted connection to its original destination outside the mesh."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from proxy.net.poller import Poller
+from proxy.net.protocol import TransportProtocol
+from proxy.net.resolved_names import requested_host
+from proxy.net.tcp import Address, TcpTransport
+from proxy.telemetry.egress import Counters, EgressTelemetry
+
+
+class Passthrough:
+    """One relayed connection. It is a member of ``live`` until both of its sides are closed."""
+
+    def __init__(
+        self, live: set[Passthrough], telemetry: EgressTelemetry | None, host: str, port: int, *, is_named: bool
+    ) -> None:
+        """Unless ``is_named``, the client's SNI or Host replaces ``host``. ``telemetry`` counts it, if given."""
+        self.host, self.port, self.leaves_mesh = host, port, telemetry is not None
+        self._live, self._telemetry, self._is_named = live, telemetry, is_named
+        self._counters: Counters | None = None
+        self._sides: list[_Side] = []
+
+    def start(self, poller: Poller, fd: int, peer: tuple[Any, ...], destination: Address) -> None:
+        """Take over an accepted connection, and connect to the destination. Raises OSError."""
+        client, server = _Side(poller, self, is_client=True), _Side(poller, self, is_client=False)
+        client.transport.accepted(fd, peer)
+        client.other, server.other = server, client
+        self._sides = [client, server]
+        self._live.add(self)
+        server.transport.connect([destination])
+        server.transport.keep_alive()
+
+    def count(self, first_bytes: bytes = b"") -> None:
+        """Count the connection, once. This waits for the client's first bytes, because they may name the host."""
+        if self._counters is None and self._telemetry is not None:
+            if first_bytes and not self._is_named:
+                self.host = requested_host(first_bytes) or self.host
+            self._counters = self._telemetry.opened(self.host, self.port)
+
+    def terminate(self) -> None:
+        """Reset both sides."""
+        for side in self._sides:
+            side.transport.reset()
+
+    def on_closed(self, side: _Side, *, failed: bool) -> None:
+        """Record that one side has ended; ``failed`` if it was never connected."""
+        self.count()
+        self._sides.remove(side)
+        if self._counters is not None:
+            self._counters.failed += failed
+            self._counters.active -= not self._sides
+        if not self._sides:
+            self._live.discard(self)
+
+
+class _Side(TransportProtocol):
+    """Writes what its socket receives to the other side's, with backpressure and half-close."""
+
+    def __init__(self, poller: Poller, relay: Passthrough, *, is_client: bool) -> None:
+        self.transport = TcpTransport(poller, self)
+        self.other: _Side | None = None
+        self.received_eof = False
+        self._relay, self._is_client, self._has_data = relay, is_client, False
+
+    def data_received(self, data: bytes) -> None:
+        if not self._has_data:
+            self._has_data = True
+            self._relay.count(data if self._is_client else b"")
+        if self.other is not None:
+            self.other.transport.write(data)
+
+    def eof_received(self) -> bool:
+        self.received_eof = True
+        if self.other is None:
+            return False
+        self.other.transport.write_eof()
+        return not self.other.received_eof
+
+    def pause_writing(self) -> None:
+        if self.other is not None:
+            self.other.transport.pause_reading()
+
+    def resume_writing(self) -> None:
+        if self.other is not None:
+            self.other.transport.resume_reading()
+
+    def connect_failed(self, error: OSError) -> None:
+        self._end(graceful=False, failed=True)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._end(graceful=self.received_eof and (exc is None or isinstance(exc, BrokenPipeError)), failed=False)
+
+    def _end(self, *, graceful: bool, failed: bool) -> None:
+        other, self.other = self.other, None
+        if other is not None:
+            other.other = None
+            other.transport.close() if graceful else other.transport.reset()
+        self._relay.on_closed(self, failed=failed)

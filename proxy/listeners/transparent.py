@@ -1,0 +1,110 @@
+"""The outbound listener of transparent mode, which routes each connection by its original destination."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
+from typing import Any
+
+from proxy.config.configuration import Configuration
+from proxy.listeners.egress import Egress
+from proxy.listeners.intercepted import original_destination
+from proxy.listeners.preread import AcceptedSocket
+from proxy.listeners.upstream import Upstream
+from proxy.net.poller import Poller
+from proxy.net.tasks import Tasks
+from proxy.net.tcp import TcpTransport
+from raftstate.model.transparent import NO_UPSTREAM
+
+UPSTREAM_WAIT_S = 10.0
+"""How long a connection waits for its upstream to be created. This covers a restart of the agent."""
+WAITING_MAX = 4096
+OnUse = Callable[[Collection[str]], None]
+"""Receives the names of on-demand upstreams that are needed."""
+
+
+class TransparentListener:
+    """Passes connections to on-demand upstreams, which then serve them exactly as a declared upstream does."""
+
+    def __init__(
+        self, config: Configuration, upstreams: Mapping[str, Upstream], poller: Poller, tasks: Tasks
+    ) -> None:
+        self._config, self._upstreams, self._poller = config, upstreams, poller
+        self.egress = Egress(config, poller, tasks, self._to_upstream)
+        self.on_use: OnUse = lambda names: None
+        self._used: set[str] = set()
+        """The upstreams that have received a connection since the last call of ``on_use``."""
+        self._waiting: dict[str, list[tuple[float, AcceptedSocket]]] = {}
+        """By upstream, the connections that wait for it, each with its deadline."""
+
+    @property
+    def live_calls(self) -> int:
+        """The number of open connections that no upstream has."""
+        return self._waiting_count + self.egress.live_calls
+
+    @property
+    def _waiting_count(self) -> int:
+        return sum(map(len, self._waiting.values()))
+
+    def accept(self, fd: int, peer: tuple[Any, ...]) -> None:
+        """Serve an accepted connection. Raises OSError."""
+        try:
+            destination = original_destination(fd, peer)
+        except OSError:
+            os.close(fd)
+            raise
+        destinations = self._config.destinations
+        name = destinations.by_address.get(destination[0]) or destinations.by_endpoint.get(destination)
+        if name is None:
+            self.egress.accept(fd, peer, *destination)
+        elif (upstream := self._upstreams.get(name)) is not None:
+            self._used.add(name)
+            TcpTransport(self._poller, upstream.new_connection()).accepted(fd, peer)
+        else:
+            self._to_upstream(name, AcceptedSocket(fd, peer))
+
+    def _to_upstream(self, name: str, accepted: AcceptedSocket) -> None:
+        if (upstream := self._upstreams.get(name)) is not None:
+            self._used.add(name)
+            TcpTransport(self._poller, upstream.new_connection()).accepted(accepted.fd, accepted.address)
+        elif self._waiting_count >= WAITING_MAX:
+            self.egress.block(accepted, name, 0, NO_UPSTREAM)
+        else:
+            waiting = self._waiting.setdefault(name, [])
+            waiting.append((asyncio.get_running_loop().time() + UPSTREAM_WAIT_S, accepted))
+            if len(waiting) == 1:
+                self.on_use((name,))
+
+    def resume(self) -> None:
+        """Serve the connections whose upstreams have been created."""
+        for name in self._waiting.keys() & self._upstreams.keys():
+            for _, accepted in self._waiting.pop(name):
+                with suppress(OSError):  # the client is gone
+                    self._to_upstream(name, accepted)
+
+    def tick(self, now: float, *, sweep: bool) -> None:
+        """Time out waiting connections. If ``sweep`` is set, also report which upstreams are in use."""
+        for name, waiting in list(self._waiting.items()):
+            while waiting and waiting[0][0] <= now:
+                self.egress.block(waiting.pop(0)[1], name, 0, NO_UPSTREAM)
+            if not waiting:
+                del self._waiting[name]
+        used, self._used = self._used | self._waiting.keys(), set()
+        if sweep:
+            self.egress.count_silent()
+            used.update(
+                name
+                for name, item in self._upstreams.items()
+                if item.connections and item.spec and item.spec.on_demand
+            )
+        if used:
+            self.on_use(used)
+
+    def close(self) -> None:
+        """Close the connections that no upstream has. Idempotent."""
+        self.egress.close()
+        while self._waiting:
+            for _, accepted in self._waiting.popitem()[1]:
+                accepted.close()

@@ -1,0 +1,58 @@
+"""The hostnames behind an app's outbound connections: from DNS responses, the TLS SNI or the Host header. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+from proxy.net.hello import BadClientHello, server_name
+
+ADDRESSES_MAX, NAMES_PER_ADDRESS_MAX = 10_000, 4
+_HOSTNAME = re.compile(r"(?=.{1,253}$)(?:[a-z0-9_-]{1,63}\.)*[a-z0-9_-]*[a-z_][a-z0-9_-]*")
+_REQUEST_LINE = re.compile(rb"[A-Z]{3,16} \S+ HTTP/1\.[01]\r\n")
+_HOST_HEADER = re.compile(rb"\r\nhost:[ \t]*([^\s:]{1,254})[:\s]", re.IGNORECASE)
+
+
+class ResolvedNames:
+    """The names that were last resolved to each packed address. The least recently resolved ones are evicted."""
+
+    def __init__(self) -> None:
+        self.by_address: dict[bytes, tuple[str, ...]] = {}
+        """The latest name is first."""
+
+    def add(self, name: str, addresses: Iterable[bytes]) -> dict[bytes, tuple[str, ...]]:
+        """Record a DNS response, and return the entries that have changed."""
+        changed = {}
+        for address in addresses if is_hostname(name) else ():
+            names = self.by_address.get(address, ())
+            if name not in names:
+                names = changed[address] = (name, *names[: NAMES_PER_ADDRESS_MAX - 1])
+            self.update({address: names})
+        return changed
+
+    def update(self, entries: dict[bytes, tuple[str, ...]]) -> None:
+        """Store entries that :meth:`add` has returned, possibly in another process."""
+        by_address = self.by_address
+        for address, names in entries.items():
+            by_address.pop(address, None)
+            by_address[address] = names
+        while len(by_address) > ADDRESSES_MAX:
+            del by_address[next(iter(by_address))]
+
+
+def is_hostname(text: str) -> bool:
+    """Whether a text is a hostname in lower case, and not an IP address."""
+    return _HOSTNAME.fullmatch(text) is not None
+
+
+def requested_host(data: bytes) -> str | None:
+    """Return the SNI or ``Host`` in a connection's first bytes; empty if there is none, None if more are needed."""
+    try:
+        host = server_name(data)
+    except BadClientHello:
+        if not _REQUEST_LINE.match(data):
+            return ""
+        head, end, _ = data.partition(b"\r\n\r\n")
+        header = _HOST_HEADER.search(head + end)
+        host = header[1].decode("ascii", "replace").lower().rstrip(".") if header else "" if end else None
+    return host if host is None or is_hostname(host) else ""

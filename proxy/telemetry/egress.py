@@ -1,0 +1,57 @@
+"""Counts the connections with which an app in transparent mode leaves the mesh, by host and port."""
+
+from __future__ import annotations
+
+import logging
+import time
+from dataclasses import asdict, dataclass
+
+from proxy.logs.limited_log import BurstLog
+from raftstate.model.address import host_port
+from raftstate.model.transparent import BLOCK_REASONS, EGRESS_MAX, EgressCounts
+
+log = logging.getLogger("lictor.proxy.outbound")
+
+
+@dataclass(slots=True)
+class Counters:
+    """The mutable form of :class:`EgressCounts`."""
+
+    connections: int = 0
+    failed: int = 0
+    blocked: int = 0
+    active: int = 0
+    last_connection: float = 0.0
+    last_blocked: float = 0.0
+    blocked_by: str = ""
+
+
+class EgressTelemetry:
+    """The counters of all destinations. Those beyond the limit share one."""
+
+    def __init__(self) -> None:
+        self._counters: dict[tuple[str, int], Counters] = {}
+        self._log = BurstLog(log)
+
+    def _of(self, host: str, port: int) -> Counters:
+        key = (host, port) if (host, port) in self._counters or len(self._counters) < EGRESS_MAX else ("", 0)
+        return self._counters.setdefault(key, Counters())
+
+    def opened(self, host: str, port: int) -> Counters:
+        """Count a connection that is passed through. The caller decrements ``active`` when it ends."""
+        counters = self._of(host, port)
+        counters.connections += 1
+        counters.active += 1
+        counters.last_connection = time.time()
+        return counters
+
+    def blocked(self, host: str, port: int, reason: str) -> None:
+        """Count and log a connection that is rejected or cut; ``reason`` is a key of ``BLOCK_REASONS``."""
+        counters = self._of(host, port)
+        counters.blocked += 1
+        counters.last_blocked, counters.blocked_by = time.time(), reason
+        self._log.warning(f"blocked a connection to {host_port(host, port)}: {BLOCK_REASONS[reason]}")
+
+    def report(self) -> tuple[EgressCounts, ...]:
+        """Return the counts since the process started."""
+        return tuple(EgressCounts(*key, **asdict(counters)) for key, counters in self._counters.items())

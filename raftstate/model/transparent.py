@@ -1,0 +1,150 @@
+"""Transparent proxy: virtual addresses, and the settings with which a sidecar routes intercepted connections."""
+
+from __future__ import annotations
+
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
+
+from raftstate.model.wire import Row, Wire
+
+DIRECT, TRANSPARENT = "direct", "transparent"
+MODES = (DIRECT, TRANSPARENT)
+"""The values of a proxy's ``Mode``."""
+DEFAULT_OUTBOUND_PORT = 15001
+DNS_PORT_KEY = "transparent_dns_port"
+"""The key in a proxy's ``Config`` for the loopback port of the sidecar's DNS resolver."""
+VIRTUAL_V4 = IPv4Network("240.0.0.0/4")
+VIRTUAL_V6 = IPv6Network("fd6c:6963:746f::/96")
+"""A service's IPv6 address has its IPv4 address in the low 32 bits."""
+TAGGED_ADDRESS = "consul-virtual"
+ON_DEMAND_MAX = 1000
+"""The maximum number of on-demand upstreams of one sidecar."""
+_SUFFIX = ".virtual"
+
+
+def ipv6_of(address: str) -> str:
+    """Return the IPv6 equivalent of a virtual IPv4 address."""
+    return str(IPv6Address(int(VIRTUAL_V6.network_address) | int(IPv4Address(address))))
+
+
+def upstream_name(service: str, instance: str = "") -> str:
+    """Return the name of the on-demand upstream for a service, or for one instance that is dialed directly."""
+    return f"{service}{_SUFFIX}/{instance}" if instance else service + _SUFFIX
+
+
+def parse_upstream_name(name: str) -> tuple[str, str]:
+    """Return the service and instance in the result of :func:`upstream_name`."""
+    service, found, instance = name.partition(_SUFFIX + "/")
+    return (service, instance) if found else (name.removesuffix(_SUFFIX), "")
+
+
+class TransparentProxy(Wire, frozen=True, omit_defaults=True):
+    """``TransparentProxy`` of a registration, ``service-defaults`` or ``proxy-defaults``."""
+
+    outbound_listener_port: int = 0
+    dialed_directly: bool = False
+    """Whether transparent callers may reach one instance at its own address."""
+
+    def problem(self) -> str:
+        """Return why the settings are invalid, or ``""``."""
+        port = self.outbound_listener_port
+        return "" if 0 <= port <= 65535 else f"OutboundListenerPort must be from 1 to 65535, not {port}"
+
+
+class DirectInstance(Wire, frozen=True):
+    """The address and port at which an instance is dialed directly."""
+
+    id: str
+    address: str
+    port: int
+
+
+class MeshService(Row, frozen=True, omit_defaults=True):
+    """A service that can be called through the mesh, and the addresses that lead to it."""
+
+    name: str
+    address: str
+    """The virtual IPv4 address."""
+    manual_addresses: tuple[str, ...] = ()
+    """More addresses, assigned by an operator."""
+    outside_mesh: bool = False
+    """The service has only instances without sidecars, so ``NAME.service.consul`` must still resolve to them."""
+    hosts: tuple[str, ...] = ()
+    """With ``port``: the ``Destination`` of an external service."""
+    port: int = 0
+    dialed_directly: bool = False
+    instances: tuple[DirectInstance, ...] = ()
+    """With ``dialed_directly``: its instances. They are not stored; the query adds them."""
+
+    @property
+    def key(self) -> str:
+        """The name in lower case, because the catalog ignores case."""
+        return self.name.lower()
+
+
+class TransparentConfig(Wire, frozen=True, omit_defaults=True):
+    """The section of a sidecar's configuration that routes intercepted connections."""
+
+    outbound_port: int = 0
+    """0 if the proxy is in direct mode."""
+    dns_port: int = 0
+    """The loopback port of the sidecar's resolver; 0 for none."""
+    mesh_destinations_only: bool = False
+    services: tuple[MeshService, ...] = ()
+    """The services that the sidecar's ACL token may read."""
+    domains: tuple[str, ...] = ()
+    """The DNS domains of the mesh."""
+    agent_dns: tuple[str, int] | None = None
+    agent_ports: tuple[int, ...] = ()
+    """The ports of the agent's APIs, which connections that leave the mesh must not reach."""
+
+
+class EgressCounts(Wire, frozen=True, omit_defaults=True):
+    """An app's connections to one destination outside the mesh, since its sidecar started."""
+
+    host: str
+    """A hostname, or an IP address if no name is known. Empty for all destinations beyond `EGRESS_MAX`."""
+    port: int
+    connections: int = 0
+    """Connections that were passed through."""
+    failed: int = 0
+    """Those of them that could not be established."""
+    blocked: int = 0
+    active: int = 0
+    last_connection: float = 0.0
+    """Seconds since the epoch."""
+    last_blocked: float = 0.0
+    blocked_by: str = ""
+    """The reason code of the last blocked connection."""
+
+
+EGRESS_MAX = 256
+"""The maximum number of destinations that one sidecar reports."""
+MESH_ONLY, LOCAL_HOST, UNKNOWN_ADDRESS, NO_UPSTREAM = "mesh-only", "local-host", "unknown-address", "no-upstream"
+BLOCK_REASONS = {
+    MESH_ONLY: "MeshDestinationsOnly allows no destinations outside the mesh",
+    LOCAL_HOST: "the host's loopback addresses and the agent's API cannot be reached through the sidecar",
+    UNKNOWN_ADDRESS: "no service that the sidecar's ACL token may read has this virtual address",
+    NO_UPSTREAM: "the agent did not configure the upstream in time",
+}
+"""The values of `EgressCounts.blocked_by`, with their descriptions."""
+
+
+def merged_egress(items: tuple[EgressCounts, ...]) -> tuple[EgressCounts, ...]:
+    """Sum the counts of each destination."""
+    merged: dict[tuple[str, int], EgressCounts] = {}
+    for item in items:
+        key = item.host, item.port
+        if key not in merged and len(merged) >= EGRESS_MAX:
+            key = "", 0
+        old = merged.get(key) or EgressCounts(*key)
+        merged[key] = EgressCounts(
+            *key,
+            old.connections + item.connections,
+            old.failed + item.failed,
+            old.blocked + item.blocked,
+            old.active + item.active,
+            max(old.last_connection, item.last_connection),
+            max(old.last_blocked, item.last_blocked),
+            item.blocked_by if item.last_blocked >= old.last_blocked else old.blocked_by,
+        )
+    return tuple(merged.values())

@@ -1,0 +1,191 @@
+"""The virtual address of each service in the mesh, assigned and released as services come and go.
+
+An address is derived from a hash of the service's name. A service that returns therefore gets its old address, also
+after a restore, and a released address is practically never given to another service. The table resolves collisions:
+a service keeps its address for as long as it exists.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable, Iterator
+from ipaddress import IPv4Address, ip_address
+from itertools import count
+from typing import Any
+
+from msgspec.structs import replace
+
+from raftstate.chain.destination import stored_destination
+from raftstate.chain.transparent import transparent_proxy_of
+from raftstate.model.transparent import VIRTUAL_V4, VIRTUAL_V6, DirectInstance, MeshService
+from raftstate.state import levels
+from raftstate.state.changes import WatchKey
+from raftstate.state.commands import SetManualAddresses
+from raftstate.state.external import KIND as TERMINATING_GATEWAY
+from raftstate.state.external import gateways_to
+from raftstate.state.refusal import INVALID, Refused
+from raftstate.state.result import ReadResult
+from raftstate.state.step import Step
+from raftstate.state.store import Store
+from raftstate.state.table import Group, Table, UndoLog, in_order
+
+ADDRESSES = ("virtual-addresses",)
+"""The watch key that every change of the table triggers."""
+MANUAL_ADDRESSES_MAX = 64
+_CHAIN_KINDS = ("service-resolver", "service-router", "service-splitter")
+_SERVICE_KINDS = ("service-defaults", *_CHAIN_KINDS)
+_GLOBAL_KINDS = ("proxy-defaults", TERMINATING_GATEWAY)
+
+
+class VirtualAddresses(Table[str, MeshService]):
+    """The services of the mesh, by name in lower case."""
+
+    name, row_type, keyed_by, since_level = "virtual-addresses", MeshService, "key", 2
+
+    def __init__(self, undo_log: UndoLog) -> None:
+        super().__init__(undo_log)
+        self.by_address: dict[str, dict[str, MeshService]] = {}
+
+    def groups(self, row: MeshService) -> Iterable[Group[str, MeshService]]:
+        return [(self.by_address, address) for address in (row.address, *row.manual_addresses)]
+
+
+def track_services(step: Step, command: Any) -> None:
+    """Update the rows of the services that a command has touched."""
+    names, affects_all = set(), getattr(command, "key", None) == levels.KEY
+    for key in step.marks:
+        if key[0] in ("service", "connect"):
+            names.add(key[1])
+        elif key[0] == "config":
+            affects_all = affects_all or key[1] in _GLOBAL_KINDS
+            if key[1] in _SERVICE_KINDS:
+                names.add(key[2])
+    if affects_all:
+        update_all(step)
+    elif names and levels.level_of(step.store) >= VirtualAddresses.since_level:
+        for name in sorted(names):
+            _update(step, name)
+
+
+def update_all(step: Step) -> None:
+    """Update the rows of all services, if every server knows the table."""
+    store = step.store
+    if levels.level_of(store) < VirtualAddresses.since_level:
+        return
+    names = {*store.services.by_name, *store.services.by_destination}
+    names.update(row.name for row in store.of(VirtualAddresses).rows.values())
+    for (kind, name), row in store.config_entries.rows.items():
+        if kind in _SERVICE_KINDS:
+            names.add(name)
+        elif kind == TERMINATING_GATEWAY:
+            names.update(str(item.get("Name", "")) for item in row.entry.get("Services") or ())
+    for name in sorted(names - {"", "*"}):
+        _update(step, name)
+
+
+def _update(step: Step, name: str) -> None:
+    table = step.store.of(VirtualAddresses)
+    old = table.rows.get(name.lower())
+    row = _describe(step.store, name)
+    if old is not None and old.name != name:  # entries are case-sensitive, so the first spelling wins
+        row = _describe(step.store, old.name) or row
+    if row is None and old is not None and old.manual_addresses:
+        row = MeshService(old.name, "", outside_mesh=True)  # keep what an operator has assigned
+    if row is None:
+        step.remove(table, name.lower(), ADDRESSES)
+    elif old is None:
+        step.put(table, replace(row, address=_free_address(table, row.key)), ADDRESSES)
+    else:
+        step.put(table, replace(row, address=old.address, manual_addresses=old.manual_addresses), ADDRESSES)
+
+
+def _describe(store: Store, name: str) -> MeshService | None:
+    """Return a service's row without its addresses; None if the service cannot be called through the mesh."""
+    services, entries = store.services, store.config_entries.rows
+    spellings = [item for item in services.destination_spellings.of(name) if item in services.by_destination]
+    if spellings and name not in spellings:
+        name = spellings[0]
+    has_endpoints = bool(spellings or gateways_to(store, name)[0])
+    defaults = entries.get(("service-defaults", name))
+    destination = stored_destination(defaults.entry) if defaults is not None and has_endpoints else None
+    if not has_endpoints and not any((kind, name) in entries for kind in _CHAIN_KINDS):
+        return None
+    # Clients call a gateway's listeners, not its proxy.
+    instances = services.by_name.get(name)
+    if instances and name in services.gateways:
+        return None
+    settings = (defaults, entries.get(("proxy-defaults", "global")))
+    return MeshService(
+        name,
+        "",
+        outside_mesh=not has_endpoints and bool(instances),
+        hosts=tuple(host.lower().rstrip(".") for host in destination.addresses) if destination else (),
+        port=destination.port if destination else 0,
+        dialed_directly=bool(spellings)
+        and (
+            name in services.dialed_directly
+            or any(transparent_proxy_of(row.entry).dialed_directly for row in settings if row is not None)
+        ),
+    )
+
+
+def _free_address(table: VirtualAddresses, key: str) -> str:
+    def candidates() -> Iterator[str]:
+        for attempt in count():
+            digest = hashlib.blake2b(f"{attempt} {key}".encode(), digest_size=4).digest()
+            number = int.from_bytes(digest) | int(VIRTUAL_V4.network_address)
+            if number >> 24 != 255 and number & 255 not in (0, 255):  # these look like broadcast addresses
+                yield str(IPv4Address(number))
+
+    return next(address for address in candidates() if address not in table.by_address)
+
+
+def set_manual(step: Step, command: SetManualAddresses) -> dict[str, Any]:
+    """Replace a service's manual addresses, taking them away from other services."""
+    table = step.store.of(VirtualAddresses)
+    if len(command.addresses) > MANUAL_ADDRESSES_MAX:
+        raise Refused(INVALID, f"a service can have at most {MANUAL_ADDRESSES_MAX} manual virtual IPs")
+    addresses = tuple(sorted(set(map(_manual_address, command.addresses))))
+    row = table.rows.get(command.service.lower())
+    if row is None:
+        return {"Found": False, "UnassignedFrom": []}
+    owners = in_order(
+        {key: other for item in addresses for key, other in table.by_address.get(item, {}).items() if key != row.key}
+    )
+    for other in owners:
+        kept = tuple(address for address in other.manual_addresses if address not in addresses)
+        step.put(table, replace(other, manual_addresses=kept), ADDRESSES)
+    step.put(table, replace(row, manual_addresses=addresses), ADDRESSES)
+    for item in (row, *owners):
+        _update(step, item.name)
+    return {"Found": True, "UnassignedFrom": [other.name for other in owners]}
+
+
+def _manual_address(text: str) -> str:
+    try:
+        address = ip_address(text)
+    except ValueError:
+        raise Refused(INVALID, f"{text[:80]!r} is not a valid IP") from None
+    if address in VIRTUAL_V4 or address in VIRTUAL_V6:
+        raise Refused(INVALID, f"manual virtual IP {text} is in the range that is assigned automatically")
+    if address.is_loopback or address.is_unspecified or address.is_multicast or "%" in text:
+        raise Refused(INVALID, f"manual virtual IP {text} must be a unicast address other than loopback")
+    return str(address)
+
+
+def list_all(store: Store) -> ReadResult:
+    """The services of the mesh with their addresses, sorted by name."""
+    rows = in_order(store.of(VirtualAddresses).rows)
+    watch: list[WatchKey] = [ADDRESSES]
+    for number, row in enumerate(rows):
+        if row.dialed_directly:
+            watch += [("connect", row.name), ("service", row.name)]
+            rows[number] = replace(row, instances=tuple(_direct_instances(store, row.name)))
+    return store.result(rows, *watch)
+
+
+def _direct_instances(store: Store, name: str) -> Iterator[DirectInstance]:
+    for sidecar in in_order(store.services.by_destination.get(name, {})):
+        id = sidecar.proxy.destination_service_id if sidecar.proxy is not None else sidecar.id
+        if (app := store.services.rows.get((sidecar.node, id))) is not None and app.port:
+            yield DirectInstance(id, app.address or store.nodes.rows[app.node].address, app.port)
