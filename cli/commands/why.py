@@ -78,7 +78,8 @@ def _explain_ingress(args: Args, service: str) -> int:
         )
     api = Api.of(args)
     routes: list[dict[str, Any]] = api.get(f"/v1/mesh/outside/{quote(service)}").json()
-    status = min((int(route["Status"]) for route in routes), default=CAUSES["route"])
+    codes = [int(route["Status"]) for route in routes]
+    status = min(filter(None, codes), default=0) if routes else CAUSES["route"]
     if print_if_json(args, routes):
         return status
     if not routes and (failing := _failing_objects(api, service)):

@@ -17,10 +17,11 @@ from cli.sidecar.public_address import public_address
 from cli.sidecar.registered import as_proxy_service, fetch_registration, fetch_sidecar, preserved_fields
 from cli.sidecar.serving import SERVING_FLAGS, serving_options
 from cli.sidecar.startup import RetryingApi, fetch_startup
-from cli.sidecar.ttl_check import SIDECAR_CHECK, register_check
+from cli.sidecar.ttl_check import register_check
 from cli.sidecar.upstreams import UpstreamSpec, address_for_app, environment, merge, parse_upstreams, shell_exports
 from proxy.logs.serving_output import serving_output
 from raftstate.model.address import LOOPBACK, is_ip
+from raftstate.model.catalog import SIDECAR_CHECK
 
 _DETAILS = """
 -upstreams is a comma-separated list of NAME[=SERVICE][:PORT]. NAME resolves to the service of that name or, if

@@ -10,9 +10,8 @@ import contextlib
 
 from cli.client import Api, quote
 from cli.errors import CliError
+from raftstate.model.catalog import SIDECAR_CHECK
 
-SIDECAR_CHECK = "Sidecar running"
-"""Name of the check."""
 TTL = "30s"
 INTERVAL_S = 10.0
 

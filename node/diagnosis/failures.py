@@ -22,6 +22,7 @@ from node.diagnosis.routing import rewrites_requests
 from node.mesh.older import Entries
 from node.mesh.pairs import is_noise, refusals_per_s
 from node.mesh.problems import DEGRADED, ERRORS_MIN, FAILING_ERROR_RATE, STOPPED, Problem, protocol_entry
+from node.mesh.why import overflow_reason
 from proxy.message import local_reply
 from raftstate.model.catalog import KIND_API_GATEWAY, KIND_INGRESS_GATEWAY
 from raftstate.model.observations import (
@@ -33,6 +34,7 @@ from raftstate.model.observations import (
     INBOUND,
     INGRESS,
     OUTBOUND,
+    QUEUED,
     REGRESSION_S,
     REQUESTS_MAX,
     FailureStreak,
@@ -60,6 +62,8 @@ _DROP_REMEDIES = {
     "too-many-handshakes": _OVERLOADED,
 }
 """Remedies for connections that a gateway closes before any TLS handshake, by reason code."""
+_NEVER_SCANNERS = ("proxy-protocol", "too-many-connections", "too-many-handshakes", "peer-rejects-us")
+"""Handshake failures that are a problem even at a listener that has had no successful traffic."""
 
 
 @dataclass(frozen=True)
@@ -121,7 +125,10 @@ def failures(
         for pair in pairs
         if refusals_per_s(pair) or not is_noise(pair, now)
     }
+    queued = {(item.source, item.destination) for item in streaks if item.reason == QUEUED}
     for streak in _distinct(streaks):
+        if streak.reason == ABANDONED and (streak.source, streak.destination) in queued:
+            continue  # the clients gave up in the queue
         uses_envoy = streak.destination in envoy_services
         if uses_envoy and (pair := by_pair.get((streak.source, streak.destination))) is not None:
             streak = _attributed_to_envoy(streak, pair)
@@ -151,7 +158,8 @@ def notes(streaks: Sequence[FailureStreak], entries: Entries) -> Iterator[str]:
     for streak in _distinct(streaks):
         is_client_error = streak.direction == INGRESS or streak.reason == APP_CLIENT_ERROR
         if is_client_error and not _is_problem(streak, entries) and 2 * streak.count > streak.attempts:
-            yield f"{_where(streak)} are rejected, which may be harmless: {_evidence(streak)}"
+            limit = " by MaxRequestHeadersKB" if streak.reason == local_reply.HEADER_LIMIT.code else ""
+            yield f"{_where(streak)} are rejected{limit}, which may be harmless: {_evidence(streak)}"
 
 
 def _distinct(streaks: Sequence[FailureStreak]) -> Iterator[FailureStreak]:
@@ -166,14 +174,17 @@ def _distinct(streaks: Sequence[FailureStreak]) -> Iterator[FailureStreak]:
 
 
 def _is_problem(streak: FailureStreak, entries: Entries) -> bool:
-    is_outage = (
-        streak.count >= max(OUTAGE_COUNT, OUTAGE_SHARE * streak.attempts) and streak.last - streak.since >= OUTAGE_S
-    )
+    is_lasting = streak.count >= OUTAGE_COUNT and streak.last - streak.since >= OUTAGE_S
+    is_outage = is_lasting and streak.count >= OUTAGE_SHARE * streak.attempts
     if streak.origin in _DELIBERATE:
         return False
     if streak.reason == ABANDONED:
         is_stranger = (streak.origin, streak.direction) == (CONNECTION, INGRESS) and not streak.is_regression
         return is_outage if is_stranger else streak.count >= OUTAGE_SHARE * streak.attempts
+    if streak.reason == local_reply.HEADER_LIMIT.code:
+        return bool(streak.entry) or (is_lasting and streak.count >= FAILING_ERROR_RATE * streak.attempts)
+    if _is_before_routing(streak) and streak.reason != NO_CERTIFICATE:
+        return is_outage and (streak.succeeded_before or streak.reason in _NEVER_SCANNERS)
     if streak.is_regression:
         return True
     if streak.direction == OUTBOUND and streak.origin == local_reply.DENIED:
@@ -185,15 +196,21 @@ def _is_problem(streak: FailureStreak, entries: Entries) -> bool:
         return is_outage and is_suspect and streak.direction == OUTBOUND
     if streak.direction != INGRESS or streak.reason == NO_CERTIFICATE:
         return True
-    if streak.origin in (HANDSHAKE, local_reply.MALFORMED):
+    if streak.origin == local_reply.MALFORMED:
         return is_outage
     return not 0 < streak.status < 500
+
+
+def _is_before_routing(streak: FailureStreak) -> bool:
+    """Whether a gateway's clients fail before they have sent a valid request, as scanners do."""
+    is_unrouted = streak.direction == INGRESS and not streak.destination
+    return is_unrouted and streak.origin in (HANDSHAKE, local_reply.MALFORMED)
 
 
 def _is_counted(streak: FailureStreak, pairs: Mapping[tuple[str, str], Mapping[str, Any]]) -> bool:
     if streak.origin == local_reply.MALFORMED or streak.entry or streak.reason in _REJECTIONS:
         return False
-    if streak.succeeded_before and streak.status:
+    if streak.reason == QUEUED or (streak.succeeded_before and streak.status):
         return False
     if streak.destination:
         rows = [pairs[key] for key in [(streak.source, streak.destination)] if key in pairs]
@@ -236,6 +253,11 @@ def _evidence(streak: FailureStreak) -> str:
 
 
 def _problem(streak: FailureStreak, entries: Entries, uses_envoy: bool) -> Problem:
+    if streak.reason == QUEUED:
+        breaker = overflow_reason(streak.source, streak.destination, f"{streak.sample} (Limits.MaxConnections)")
+        return Problem(
+            breaker.cause, STOPPED, breaker.text, breaker.remedy, streak.destination, callers=(streak.source,)
+        )
     cause, outcome, remedy = _explanation(streak, entries, uses_envoy)
     level = STOPPED if streak.count >= FAILING_ERROR_RATE * streak.attempts else DEGRADED
     rate = round(streak.count / max(streak.last - streak.since, 1.0), 3)
@@ -248,6 +270,9 @@ def _problem(streak: FailureStreak, entries: Entries, uses_envoy: bool) -> Probl
 
 def _explanation(streak: FailureStreak, entries: Entries, uses_envoy: bool) -> tuple[str, str, str]:
     """Return the cause, a phrase for what happens to the calls, and the remedy."""
+    if streak.reason == local_reply.HEADER_LIMIT.code:
+        remedy = f"raise the limit, or send smaller headers: {read_command(KIND_API_GATEWAY, streak.source)}"
+        return "limited", f"exceed the listener's MaxRequestHeadersKB in {KIND_API_GATEWAY} {streak.source}", remedy
     if streak.entry:
         return _regression(streak, entries)
     if streak.reason in _TIMEOUTS and (timeout := next(_timeouts(streak, entries), None)) is not None:
@@ -256,7 +281,7 @@ def _explanation(streak: FailureStreak, entries: Entries, uses_envoy: bool) -> t
         return "timeout", f"exceed a timeout ({setting} in {kind} {name})", remedy
     if streak.reason == ABANDONED and streak.destination:
         return "errors", "get no response", f"{streak.destination} may be hung: check its log or restart it"
-    if streak.succeeded_before and streak.origin != local_reply.MALFORMED:
+    if streak.succeeded_before and streak.origin not in (HANDSHAKE, local_reply.MALFORMED):
         return _rejection(streak)
     if streak.reason in _REJECTIONS:
         hint = "; a port that expects TLS responds to plain HTTP with 400" if streak.status == 400 else ""
@@ -271,7 +296,7 @@ def _explanation(streak: FailureStreak, entries: Entries, uses_envoy: bool) -> t
         )
         return "protocol", f"are not valid HTTP{suffix}", remedy
     if streak.origin in (HANDSHAKE, local_reply.MALFORMED):
-        remedy = "check that the listener's Protocol, TLS settings and certificates are what its clients expect"
+        remedy = "check that the listener's Protocol, ProxyProtocol, TLS and certificates are what its clients expect"
         return "protocol", "fail", _DROP_REMEDIES.get(streak.reason, remedy)
     if streak.destination:
         return "failures", "fail", f"lictor why {shlex.quote(streak.source)} {shlex.quote(streak.destination)}"

@@ -27,6 +27,7 @@ from node.diagnosis.objects import (
     states_of,
 )
 from node.diagnosis.reachability import unreachable
+from node.diagnosis.resources import exhausted_proxies, with_exhausted
 from node.diagnosis.route_errors import route_errors
 from node.diagnosis.routing import Routing
 from node.diagnosis.services import services, upstreams
@@ -73,6 +74,11 @@ def diagnose(evidence: Evidence) -> Report:
     known_problems += tuple(unreachable(evidence, known_problems))
     access = Access(evidence)
     declared = _declared(evidence, access, known_problems)
+    exhausted = list(exhausted_proxies(evidence))
+    for problem in exhausted:
+        if problem.level == STOPPED and problem.object in declared:
+            finding = failing(problem.cause, problem.text, problem.remedy, None)
+            declared[problem.object] = replace(declared[problem.object], finding=finding)
     states = {state.id: state for state in states_of(declared.values())}
     streaks = failures.sustained_streaks(evidence.proxies)
     traffic = evidence.mesh.traffic
@@ -91,6 +97,7 @@ def diagnose(evidence: Evidence) -> Report:
                 _mark(declared, object_id(SERVICE, destination), failure.problem)
     problems += _route_problems(route_errors(evidence, streaks), declared, problems)
     problems = [_with_routing(problem, evidence, routing, streaks) for problem in problems]
+    problems = with_exhausted(problems, exhausted)
     problems += closed_ports(evidence, declared)
     notes = [*evidence.notes, *_unobserved(evidence), *failures.notes(streaks, evidence.entries)]
     return Report(worst_first(problems), states_of(declared.values()), notes[:NOTES_MAX], evidence.unverified)

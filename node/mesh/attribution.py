@@ -13,7 +13,15 @@ from typing import Any
 
 import msgspec
 
-from node.mesh.pairs import errors_per_s, failing_per_s, failure_reason, is_noise, refusal_of, refusals_per_s
+from node.mesh.pairs import (
+    errors_per_s,
+    failing_per_s,
+    failure_reason,
+    is_noise,
+    overflow_of,
+    refusal_of,
+    refusals_per_s,
+)
 from node.mesh.problems import (
     DEGRADED,
     ERRORS_MIN,
@@ -31,7 +39,7 @@ from node.mesh.problems import (
     percent,
     protocol_entry,
 )
-from node.mesh.why import ENVOY_ERRORS_REMEDY, limit_remedy, tests_remedy
+from node.mesh.why import ENVOY_ERRORS_REMEDY, limit_remedy, overflow_reason, tests_remedy
 from raftstate.model.catalog import (
     GATEWAYS,
 )
@@ -112,6 +120,11 @@ class Attribution:
             key = ("denied", destination, reason["IntentionID"] or source)
             remedy = allow_remedy(self.mesh, source, destination)
             problem = Problem("denied", REFUSED, text or "these calls are denied", remedy, destination, source)
+        elif overflow := overflow_of(pair):
+            key, breaker = ("overflow", source, destination), overflow_reason(source, destination, overflow)
+            share = refusals_per_s(pair) / (refusals_per_s(pair) + pair["CallsPerSecond"])
+            level = STOPPED if share >= FAILING_ERROR_RATE else DEGRADED
+            problem = Problem(breaker.cause, level, breaker.text, breaker.remedy, destination, source)
         elif (known := self._service(destination)) is not None:
             return known
         else:

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from node.external.assignment import EXTERNAL_NODE, is_set
 from node.mesh.restart import restart_command, uses_envoy
-from raftstate.model.catalog import CRITICAL, SERF_HEALTH, TOKEN_CHECK_SUFFIX, Check, InstanceHealth
+from raftstate.model.catalog import CRITICAL, SERF_HEALTH, SIDECAR_CHECK, TOKEN_CHECK_SUFFIX, Check, InstanceHealth
 from raftstate.model.sidecar import ProbeResult
 from raftstate.model.wire import Wire
 
@@ -163,6 +163,10 @@ def health_problem(instance: InstanceStatus, service: str) -> Reason | None:
         )
     if instance.failing:
         text = f"{instance.display_name} is failing health check {instance.failing}"
+        if instance.failing.startswith(repr(SIDECAR_CHECK)):
+            return Reason(
+                "unhealthy", text, f"its proxy has not refreshed this check: read its log on {instance.node}"
+            )
         if instance.external:
             return Reason(
                 "unhealthy",

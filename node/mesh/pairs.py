@@ -62,6 +62,12 @@ def refusal_of(pair: Mapping[str, Any]) -> tuple[str, RefusalCause]:
     return (code, cause) if cause != NO_CAUSE else older.refusal(code, pair["RefusedBy"]["Text"])
 
 
+def overflow_of(pair: Mapping[str, Any]) -> str:
+    """Return which of the caller's circuit breakers is rejecting calls; empty if none is."""
+    code, cause = refusal_of(pair)
+    return cause.detail.removeprefix("has ") if code == "unavailable" and cause.entry and refusals_per_s(pair) else ""
+
+
 def _current_rate(rate: float, failure: str, call: str) -> float:
     if not rate or not failure or not call:
         return rate

@@ -94,6 +94,8 @@ class RecentCalls(Wire, frozen=True):
     """The kind and name of the entry that sets ``limited``."""
     uses_envoy: bool = False
     """Whether the service has an Envoy sidecar."""
+    overflow: str = ""
+    """A description of the caller's circuit breaker that is currently rejecting calls."""
 
 
 class Facts(Wire, frozen=True):
@@ -231,6 +233,7 @@ def _reasons(facts: Facts) -> Iterator[Reason]:
         yield from _cannot_verify_jwts(facts)
     yield from _failed_probes(facts, facts.callees)
     yield from _failing_splits(facts)
+    yield from (overflow_reason(facts.source, item.service, item.overflow) for item in facts.recent if item.overflow)
     yield from _errors(facts)
     for recent in facts.recent:
         if recent.limited:
@@ -302,6 +305,16 @@ def limit_remedy(entry: Sequence[str]) -> str:
     """Return how to raise a rate limit. ``entry``: the kind and name of its entry, if known."""
     command = f": lictor config read -kind {shlex.quote(entry[0])} -name {shlex.quote(entry[-1])}" if entry else ""
     return f"if the limit is too low, raise it{command}"
+
+
+def overflow_reason(source: str, destination: str, detail: str) -> Reason:
+    """Return the diagnosis for calls that one of the caller's circuit breakers rejects or delays."""
+    return Reason(
+        "limited",
+        f"calls from {source} to {destination} exceed a circuit breaker limit: {detail}",
+        "find out why so many calls are open, or raise the limit in UpstreamConfig (or in the upstream's "
+        f"registration): lictor config read -kind service-defaults -name {shlex.quote(source)}",
+    )
 
 
 def _callee_problems(facts: Facts, callees: Sequence[InstanceStatus]) -> Iterator[Reason]:
@@ -410,6 +423,13 @@ def _probe_reason(facts: Facts, callee: InstanceStatus, probe: ProbeResult) -> R
         return Reason(
             "revoked", f"{callee.display_name} does not accept the call: {probe.text}", "lictor identity list"
         )
+    if probe.cause == "no-descriptors":
+        text = f"the proxy of {facts.source} cannot open a connection to {probe.address}: {probe.text}"
+        return Reason("sidecar", text, "check its log, its open file limit, and its host's free ports and memory")
+    if probe.cause == "too-many-streams":
+        service = (facts.routed_to or (facts.destination,))[0]
+        remedy = limit_remedy(("service-defaults", service))
+        return Reason("limited", f"{callee.display_name} does not accept the call: {probe.text}", remedy)
     if probe.cause in _PORT_CAUSES:
         return Reason(
             "port",

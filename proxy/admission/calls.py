@@ -180,7 +180,7 @@ class InboundCalls:
             return frames.APP_DOWN, unavailable, None
         limit = min(CALLS_MAX, self.service.setting("max_inbound_connections", CALLS_MAX))
         if len(self.live.all) >= limit:
-            return frames.TOO_MANY, f"the limit of {limit:g} active calls is reached", None
+            return frames.TOO_MANY, f"the limit of {limit:g} active calls is reached (MaxInboundConnections)", None
         decision = self.service.authorizer.authorize(identity)
         return None if decision.allowed else (frames.DENIED, decision.reason, decision)
 

@@ -40,6 +40,7 @@ class CircuitBreaker:
         """Pending requests of half-closed clients, which may be gone. They are evicted when the queue is full."""
         self._queue: dict[QueuedRequest, None] = {}
         self._admitting = False
+        self._is_stalled = False
 
     @property
     def options(self) -> OutboundOptions:
@@ -81,6 +82,12 @@ class CircuitBreaker:
         del self._queue[request]
         self.pending -= 1
 
+    def check_stalled(self) -> bool:
+        """Return whether requests have been queued since the last check, without any of them getting a slot."""
+        was_stalled = self._is_stalled
+        self._is_stalled = bool(self._queue)
+        return was_stalled and self._is_stalled
+
     def admit_queued(self) -> None:
         """Give free connection slots to queued requests."""
         if self._admitting:
@@ -90,6 +97,7 @@ class CircuitBreaker:
             while self._queue and self.acquire_slot():
                 request = next(iter(self._queue))
                 self.dequeue(request)
+                self._is_stalled = False
                 request.admitted()
         finally:
             self._admitting = False

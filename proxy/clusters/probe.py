@@ -17,6 +17,7 @@ from proxy.identity.contexts import build_material, explain_handshake_failure, h
 from proxy.identity.peer import Revoked, check_expected
 from proxy.mux import ALPN, frames
 from proxy.mux.probes import probe_name
+from proxy.net.descriptors import RESOURCE_ERRORS
 from raftstate.model.address import host_port
 from raftstate.model.caller_name import caller_name
 from raftstate.model.certificates import Leaf
@@ -66,7 +67,8 @@ async def probe_instance(
     except OSError as error:
         # asyncio's message for a refused connection repeats the address.
         number = error.errno or 0
-        cause, text = "refused", os.strerror(number) if number > 0 else str(error) or type(error).__name__
+        cause = "no-descriptors" if number in RESOURCE_ERRORS else "refused"
+        text = os.strerror(number) if number > 0 else str(error) or type(error).__name__
     return ProbeResult(cause, text, address)
 
 

@@ -23,7 +23,7 @@ from proxy.listeners.upstream import Upstream
 from proxy.matching.conditions import DecodedRequest
 from proxy.matching.hostnames import Hostnames
 from proxy.message.head import RequestHead
-from proxy.message.local_reply import ADDRESS_DENIED, NO_ROUTE, LocalReply
+from proxy.message.local_reply import ADDRESS_DENIED, HEADER_LIMIT, MALFORMED, NO_ROUTE, LocalReply
 from proxy.net.address_lists import AddressLists
 from proxy.net.channel import Channel
 from proxy.net.tasks import Tasks
@@ -89,6 +89,13 @@ class IngressUpstream(Upstream):
 
     def update(self, spec: SidecarUpstream | None) -> list[Key]:
         listener = spec.listener if spec is not None else None
+        if (
+            spec is not None
+            and self.spec is not None
+            and (listener != self._listener or spec.protocol != self.spec.protocol)
+        ):
+            self._changes.traffic.record(self.traffic_total(), time.monotonic())
+            self._changes.traffic.listener_changed(time.monotonic())
         if spec is not None and self.spec is not None and spec.bind_port != self.spec.bind_port:
             self._new_connections = None
         if listener is not None and listener is not self._listener:
@@ -112,6 +119,7 @@ class IngressUpstream(Upstream):
         super().tick(now)
         self._history.resume_sampling()
         self._changes.tick(time.monotonic())
+        self._changes.traffic.record(self.traffic_total(), time.monotonic())
 
     def _current_match(self, request: DecodedRequest) -> IndexedMatch | None:
         return self.router.routing.gateway_match(request) if self.router.routing is not None else None
@@ -128,6 +136,10 @@ class IngressUpstream(Upstream):
     def _classify_rejection(
         self, service: str, request: RequestHead, reply: LocalReply
     ) -> tuple[bool, tuple[str, ...]]:
+        if reply.reason is HEADER_LIMIT:
+            return False, self._changes.header_limit_entry(time.monotonic())
+        if not service and reply.reason.origin == MALFORMED:
+            return self._changes.traffic.record_failure(time.monotonic()), ()
         if not service or reply.reason is NO_ROUTE or reply.status == 429:  # these have rules of their own
             return False, ()
         match = self._current_match(DecodedRequest(request)) if self._changes.has_changes else None

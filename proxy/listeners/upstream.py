@@ -225,6 +225,7 @@ class Upstream:
         self._requests.tick(time.monotonic())
         self.http_counters.on_success = self._record_success
         self.router.pools.tick(now)
+        self.router.check_queues()
 
     def sweep(self) -> None:
         """Close connections that have been idle for too long. Called every 30 seconds."""

@@ -40,6 +40,8 @@ class Reason:
 
 
 BAD_REQUEST: Final = Reason("bad-request", MALFORMED, public=True)
+HEADER_LIMIT: Final = Reason("header-limit", MALFORMED, public=True)
+"""The headers exceed a listener's ``MaxRequestHeadersKB``, which is below the default limit."""
 HEADERS_TIMEOUT: Final = Reason("headers-timeout", TIMEOUT, public=True)
 OUT_OF_MEMORY: Final = Reason("out-of-memory", OVERLOADED, public=True)
 FILTER_FAILED: Final = Reason("filter-failed", DENIED, public=True)

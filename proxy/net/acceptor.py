@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Any
 
 from proxy.logs.limited_log import BurstLog
+from proxy.net.descriptors import EXHAUSTION
 from proxy.net.poller import ACCEPT, Handler, Poller
 
 log = logging.getLogger("lictor.proxy")
@@ -53,6 +54,7 @@ class Acceptor(Handler):
                 self._cancel_retry()
 
     def _retry_later(self, error: OSError) -> None:
+        EXHAUSTION.record(error)
         self._log.warning(f"cannot accept connections: {error.strerror}; trying again shortly")
         self._cancel_retry()  # one timer, however often start() is called
         self._retry_timer = asyncio.get_running_loop().call_later(PAUSE_S, self.start)

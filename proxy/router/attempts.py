@@ -90,7 +90,8 @@ class Attempts:
             breaker.enqueue(waiter)
         else:
             return self._router.overflow(
-                f"has {breaker.slots_in_use} connections in use and {breaker.pending} requests waiting for one",
+                f"has {breaker.slots_in_use} connections in use and {breaker.pending} requests waiting for one "
+                "(Limits.MaxConnections, Limits.MaxPendingRequests)",
                 self._route,
             )
         return None
@@ -114,7 +115,11 @@ class Attempts:
         reject = self._reject
         self._forbid_displacement()
         if reject is not None:
-            reject(self._router.overflow("has too many requests waiting for a connection", self._route))
+            reject(
+                self._router.overflow(
+                    "has too many requests waiting for a connection (Limits.MaxPendingRequests)", self._route
+                )
+            )
 
     def _forbid_displacement(self) -> None:
         if self._reject is not None:
@@ -166,7 +171,9 @@ class Attempts:
         """
         breaker = self._breaker
         if not breaker.make_room():
-            return self._router.overflow(f"has {breaker.pending} requests waiting for a connection", self._route)
+            return self._router.overflow(
+                f"has {breaker.pending} requests waiting for a connection (Limits.MaxPendingRequests)", self._route
+            )
         breaker.pending += 1
         self._connecting = True
         return None

@@ -47,7 +47,9 @@ class Router:
             return self.unavailable_reply(error, route, reached=False)
         limits = self.limits_of(route)
         if limits.in_flight >= limits.options.requests_max:
-            return self.overflow(f"has {limits.in_flight} requests in flight already", route)
+            return self.overflow(
+                f"has {limits.in_flight} requests in flight already (Limits.MaxConcurrentRequests)", route
+            )
         return None
 
     def limits_of(self, route: RouteSettings | None) -> CircuitBreaker:
@@ -64,6 +66,14 @@ class Router:
         self._service_limits = {name: item for name, item in self._service_limits.items() if item.in_flight}
         for limits in [self.limits, *self._service_limits.values()]:
             limits.admit_queued()
+
+    def check_queues(self) -> None:
+        """Report the queues in which requests keep waiting for a connection. Called every second."""
+        stalled: dict[str, str] = {}
+        for service, limits in [("", self.limits), *self._service_limits.items()]:
+            if limits.check_stalled():
+                stalled[service] = f"{limits.slots_in_use} connections are in use, and {limits.pending} requests wait"
+        self.telemetry.queues_checked(stalled)
 
     def timeouts(self, route: RouteSettings | None) -> Timeouts | None:
         """Return the timeouts of a new request; None if no limit applies."""
@@ -90,5 +100,5 @@ class Router:
 
     def overflow(self, error: str, route: RouteSettings | None) -> LocalReply:
         """Return the reply to a request that exceeds one of the cluster's limits."""
-        self.telemetry.not_forwarded(error, route.service if route is not None else "")
+        self.telemetry.not_forwarded(error, route.service if route is not None else "", is_overflow=True)
         return LocalReply(503, CIRCUIT_BREAKER, f"{self.cluster.options.http.service!r}: {error}", ENVOY_OVERLOADED)

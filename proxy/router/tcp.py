@@ -170,6 +170,7 @@ class TcpCall:
         """Session on which the stream will be opened, when the app has sent something or a moment has passed."""
         self._stream_full = False
         self._attempts = 0
+        self._is_overflow = False
         self._counted_by_peer = False
         """Whether the last instance's sidecar refused the call and counted the refusal in its own metrics."""
         self._tried: set[Key] = set()
@@ -185,7 +186,7 @@ class TcpCall:
             return
         reason, limit = router.unavailable(), self._cluster.options.connections_max
         if not reason and len(connections) > limit:
-            reason = f"more than {limit} connections"
+            reason, self._is_overflow = f"more than {limit} connections (Limits.MaxConnections)", True
         if reason:
             # Deferred by one iteration, so that the app's connect() succeeds before it sees the reset.
             asyncio.get_running_loop().call_soon(self._fail, "unavailable", reason)
@@ -351,7 +352,7 @@ class TcpCall:
             self._replay = []
             self._calls.router.telemetry.connection_refused(cause, text)
             if not self._counted_by_peer:
-                self._calls.router.telemetry.not_forwarded(text)
+                self._calls.router.telemetry.not_forwarded(text, is_overflow=self._is_overflow)
             self.app.abort(StreamClosed(text))
 
     def terminate(self, reason: str) -> None:

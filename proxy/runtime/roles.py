@@ -11,6 +11,7 @@ import msgspec
 from proxy.admission.calls import InboundCalls
 from proxy.config import configuration as sections
 from proxy.limits.rate_limiter import RequestLimiter
+from proxy.net.descriptors import EXHAUSTION
 from proxy.roles.context import ProxyContext
 from proxy.roles.ingress_gateway import IngressGatewayRole
 from proxy.roles.report import ProxyReport, merged
@@ -88,9 +89,12 @@ class Roles:
         inbound_failures = tuple(
             failure for handler in self._active_inbound_handlers() for failure in handler.service.traffic.failures()
         )
+        error, limit = EXHAUSTION.current()
         own_report = ProxyReport(
             error="; ".join(ports.errors),
-            observations=ProxyObservations(inbound_failures, ports.unbound),
+            observations=ProxyObservations(
+                inbound_failures, ports.unbound, resource_error=error, open_files_max=limit
+            ),
             routes=tuple(self.ingress.route_counts()),
         )
         return merged([own_report, *(role.report() for role in self._all), self._context.upstreams.report()])

@@ -5,8 +5,10 @@ Pure: the time is passed in.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 
+from proxy.telemetry.served_traffic import ServedTraffic
 from raftstate.model.keyed_changes import changed_items
 from raftstate.model.observations import REGRESSION_S
 from raftstate.model.plan import GatewayRoute, Plan
@@ -27,12 +29,18 @@ class ListenerChanges:
         self._served_at: dict[str, float] = {}
         """By client address: the start of its last TCP connection that got a response."""
         self._samples = 0
+        self.traffic = ServedTraffic()
+        self._head_bytes_max = 0.0
+        self._header_limit_lowered_at: float | None = None
 
     def update(self, listener: GatewayListener, plan: Plan, now: float) -> None:
         """Apply the listener's current configuration."""
         proxy_protocol = (listener.trusted_proxies, listener.accept_proxy_protocol, listener.send_proxy_protocol)
         settings = (plan.jwt, plan.client_addresses, listener.tls is None, listener.tls_passthrough, proxy_protocol)
         before, routes = self._routes, plan.http_routes
+        if 0 < listener.head_bytes_max < self._head_bytes_max:
+            self._header_limit_lowered_at = now
+        self._head_bytes_max = listener.head_bytes_max or math.inf
         if self._settings is not None:
             if settings != self._settings:
                 self._changed_at[""] = now
@@ -47,6 +55,11 @@ class ListenerChanges:
         if name not in self._changed_at:
             return 0.0, ()
         return self._changed_at[name], ("http-route", name) if name else ("api-gateway", self.gateway)
+
+    def header_limit_entry(self, now: float) -> tuple[str, ...]:
+        """Return the gateway's entry, if the listener's ``MaxRequestHeadersKB`` was lowered recently."""
+        lowered_at = self._header_limit_lowered_at
+        return ("api-gateway", self.gateway) if lowered_at is not None and now - lowered_at < REGRESSION_S else ()
 
     @property
     def has_changes(self) -> bool:

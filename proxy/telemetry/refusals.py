@@ -28,7 +28,16 @@ class LocalRejections:
         self._only_service = ""
         """The only service that ``_plan`` routes to; empty if it routes to several."""
 
-    def add(self, me: SidecarSelf, upstream: SidecarUpstream, routed_to: str, text: str, now: float) -> None:
+    def add(
+        self,
+        me: SidecarSelf,
+        upstream: SidecarUpstream,
+        routed_to: str,
+        text: str,
+        now: float,
+        *,
+        is_overflow: bool = False,
+    ) -> None:
         """Count a call. ``routed_to``: its route's service, if it has a route. ``text``: why it was rejected."""
         destination = self.destination(upstream, routed_to)
         if not destination:
@@ -40,7 +49,8 @@ class LocalRejections:
             # Keep this wording: agents before 0.4.0 parse the sentence for the detail.
             message = f"The sidecar of {me.service} sent the call to no instance: {text[:TEXT_MAX]}."
             reason = Refusal("revoked" if self.revocation else "unavailable", "", message)
-            cause = RefusalCause((self.revocation or text)[:TEXT_MAX])
+            entry = ("service-defaults", me.service) if is_overflow else ()
+            cause = RefusalCause((self.revocation or text)[:TEXT_MAX], entry=entry)
         self._add(me.service, destination, upstream.protocol, reason, cause, now)
 
     def destination(self, upstream: SidecarUpstream, routed_to: str) -> str:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from proxy.logs.limited_log import LimitedLog
-from proxy.message.local_reply import ADDRESS_DENIED, LocalReply
+from proxy.message.local_reply import ADDRESS_DENIED, LIMITED, LocalReply
 from proxy.telemetry.access_log import OUTBOUND, Entry, IngressInfo, Observer
 from proxy.telemetry.failures import FailureLog
 from proxy.telemetry.listener_changes import ListenerChanges
@@ -34,7 +34,8 @@ class UpstreamTelemetry:
         self.refusals = LocalRejections()
         self._connection_failures, self._handshake_failures = FailureLog(), FailureLog()
         self._abandoned, self._denied = FailureLog(), FailureLog()
-        self._dropped = FailureLog()
+        self._dropped, self._queues = FailureLog(), FailureLog()
+        self._queue_checks = 0
         self._port_totals: Sequence[Callable[[], int]] = ()
         self._port_offset = 0
         self.changes: ListenerChanges | None = None
@@ -94,15 +95,23 @@ class UpstreamTelemetry:
         if cause == "timeout":
             self.connection_dropped(cause, text)
         elif cause != "closed":  # typical of a load balancer's TCP health check
-            self._handshake_failures.add(
-                cause, observations.HANDSHAKE, text, self._handshake_count() + 1, time.time()
-            )
+            self._add_unaccepted(self._handshake_failures, cause, text, self._handshake_count() + 1)
 
     def connection_dropped(self, reason: str, detail: str) -> None:
         """Record an ingress connection that the gateway closed before serving it."""
         if reason not in _ALREADY_COUNTED:
             text = detail or "the gateway closed the connection"
-            self._dropped.add(reason, observations.HANDSHAKE, text, self._port_count() + 1, time.time())
+            self._add_unaccepted(self._dropped, reason, text, self._port_count() + 1)
+
+    def _add_unaccepted(self, failures: FailureLog, reason: str, text: str, calls: int) -> None:
+        had_clients = self.changes is not None and self.changes.traffic.record_failure(time.monotonic())
+        failures.add(reason, observations.HANDSHAKE, text, calls, time.time(), succeeded_before=had_clients)
+
+    def queues_checked(self, stalled: Mapping[str, str]) -> None:
+        """Record the connection queues that have not moved for a tick. ``stalled``: a description, by service."""
+        self._queue_checks += 1
+        for service, text in stalled.items():
+            self._queues.add(observations.QUEUED, LIMITED, text, self._queue_checks, time.time(), 0, service)
 
     def set_port_totals(self, totals: Sequence[Callable[[], int]]) -> None:
         """Set the call counters of all listeners on this port. Dropped connections are compared with their sum."""
@@ -133,12 +142,16 @@ class UpstreamTelemetry:
         yield from self._connection_failures.streaks(self.stats.total, now, *labels, self._name)
         yield from self._abandoned.streaks(self._finished_count(), now, *labels, self._name)
         yield from self._denied.streaks(self.stats.total, now, *labels, self._name)
+        yield from self._queues.streaks(self._queue_checks, now, *labels, self._name)
         yield from requests.streaks(request_count, now, *labels, self._name)
 
-    def not_forwarded(self, text: str, routed_to: str = "") -> None:
-        """Count a call that was not forwarded, for the mesh's topology. ``routed_to``: its route's service."""
+    def not_forwarded(self, text: str, routed_to: str = "", *, is_overflow: bool = False) -> None:
+        """Count a call that was not forwarded, for the mesh's topology. ``routed_to``: its route's service.
+
+        ``is_overflow``: a circuit breaker rejected it.
+        """
         if self._own_config is not None and self._spec is not None and not self._spec.loopback_port:
-            self.refusals.add(self._own_config, self._spec, routed_to, text, time.time())
+            self.refusals.add(self._own_config, self._spec, routed_to, text, time.time(), is_overflow=is_overflow)
 
     def rejected_by_policy(self, destination: str, reply: LocalReply) -> None:
         """Count an ingress request that a rate limit or JWT check rejected, for the mesh's topology."""

@@ -21,6 +21,9 @@ APP_CLIENT_ERROR = "app-client-error"
 """The reason code of a 4xx response, or a gRPC client error, from the application."""
 APP_REGRESSION = "app-regression"
 """The reason code of such a client error if the same requests used to succeed."""
+QUEUED = "queued"
+"""The reason code of a second during which a request kept waiting for a connection, because of ``MaxConnections``."""
+ERROR_CHARS = 200
 REGRESSION_S = 900.0
 """For how long after a configuration change newly failing requests are attributed to that change."""
 REQUESTS_MAX = 8
@@ -117,6 +120,10 @@ class ProxyObservations(Wire, frozen=True, omit_defaults=True):
     """By listener or upstream: why its port is not open."""
     files: tuple[CertificateFile, ...] = ()
     closed_ports: tuple[ClosedPort, ...] = ()
+    resource_error: str = ""
+    """The system's error, if the process cannot accept or open connections for lack of a resource."""
+    open_files_max: int = 0
+    """The process's open file limit, if that is the resource."""
 
 
 class UpstreamState(Wire, frozen=True):
@@ -147,7 +154,9 @@ def merged_observations(parts: Iterable[ProxyObservations]) -> ProxyObservations
     unbound: dict[str, str] = {}
     files: dict[str, CertificateFile] = {}
     closed: list[ClosedPort] = []
+    exhausted = ProxyObservations()
     for part in parts:
+        exhausted = part if part.resource_error else exhausted
         closed += part.closed_ports
         unbound |= part.unbound
         files |= {file.path: file for file in part.files}
@@ -156,7 +165,14 @@ def merged_observations(parts: Iterable[ProxyObservations]) -> ProxyObservations
             streaks[key] = failure.merge(streaks[key]) if key in streaks else failure
     top = sorted(streaks.values(), key=_streak_sort_key)[:STREAKS_MAX]
     by_urgency = sorted(files.values(), key=lambda file: file.expires)
-    return ProxyObservations(tuple(top), unbound, tuple(by_urgency[:FILES_MAX]), merged_closed_ports(closed))
+    return ProxyObservations(
+        tuple(top),
+        unbound,
+        tuple(by_urgency[:FILES_MAX]),
+        merged_closed_ports(closed),
+        exhausted.resource_error[:ERROR_CHARS],
+        exhausted.open_files_max,
+    )
 
 
 def merged_closed_ports(reported: Iterable[ClosedPort]) -> tuple[ClosedPort, ...]:

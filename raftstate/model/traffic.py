@@ -53,7 +53,7 @@ class RefusalCause(Wire, frozen=True):
     detail: str = ""
     """For ``unavailable``, why there was no instance. For ``revoked``, a description of the revocation."""
     entry: tuple[str, ...] = ()
-    """For ``limited``, the kind and name of the entry that sets the limit."""
+    """For ``limited``, or ``unavailable`` because of a circuit breaker: the kind and name of the limit's entry."""
 
 
 NO_CAUSE = RefusalCause()

@@ -56,11 +56,17 @@ class SmallMesh:
         self.app_status = 200
         """For paths under ``/cart``; the app responds to all others with 404."""
         self.app_bytes = 0
+        self.slow_every = 0
+        """If set, the app never responds to one in this many requests."""
+        self._requests = 0
         self.proxies: dict[str, tuple[Runner, asyncio.Task[int]]] = {}
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while head := await reader.read(65536):
             self.app_bytes += len(head)
+            self._requests += 1
+            if self.slow_every and self._requests % self.slow_every == 0:
+                continue
             status = self.app_status if head.startswith(b"GET /cart") else 404
             writer.write(b"HTTP/1.1 %d Status\r\nContent-Length: 0\r\n\r\n" % status)
 

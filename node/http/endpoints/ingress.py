@@ -10,7 +10,9 @@ from msgspec.structs import replace
 
 from node.access.permissions import Permission, intention_permission
 from node.diagnosis.gates import route_gates
-from node.diagnosis.objects import FAILING, LISTENER, ObjectState, object_id
+from node.diagnosis.objects import FAILING, ObjectState
+from node.diagnosis.paths import objects_on, problem_at
+from node.diagnosis.report import Report
 from node.http.context import BODY, Context, Routes
 from node.http.endpoints.gateways import ingress_routes_to
 from node.http.endpoints.mesh_status import report_of
@@ -44,8 +46,14 @@ async def outside(ctx: Context, request: web.Request) -> web.StreamResponse:
             (item.gateway, callee) for item in paths for callee in (item.service, item.auth_service) if callee
         )
     )
+    if paths:
+        await ctx.mesh.refresh()
+    report = await report_of(ctx) if paths else Report()
     diagnoses = await asyncio.gather(
-        *(diagnose_calls(ctx, (gateway, ""), (callee, ""), None, include_jwt=False) for gateway, callee in pairs)
+        *(
+            diagnose_calls(ctx, (gateway, ""), (callee, ""), None, include_jwt=False, problems=report.problems)
+            for gateway, callee in pairs
+        )
     )
     reasons = dict(zip(pairs, (reason for _, reason in diagnoses), strict=True))
     not_issued = {
@@ -55,13 +63,18 @@ async def outside(ctx: Context, request: web.Request) -> web.StreamResponse:
     }
     by_listener = {(path.gateway, path.listener): path for path in paths}
     certificates = {key: _certificate_problem(path, entries, not_issued) for key, path in by_listener.items()}
-    states = {item.id: item for item in (await report_of(ctx)).objects} if paths else {}
+    states = {item.id: item for item in report.objects}
     service_gates = {pair: facts.gates for pair, (facts, _) in zip(pairs, diagnoses, strict=True)}
     gates: dict[tuple[str, str, str, str], tuple[str, ...]] = {}
     rows = []
     for path in paths:
         reason = certificates[path.gateway, path.listener] or _service_problem(path, reasons)
-        reason = (_listener_problem(path, states) if reason.cause == NOTHING else None) or reason
+        if reason.cause == NOTHING:
+            reason = (
+                _listener_problem(path, states)
+                or problem_at(report.problems, path.gateway, objects_on(path))
+                or reason
+            )
         key = (path.gateway, path.listener, path.route, path.service)
         if key not in gates:
             gates[key] = (*route_gates(entries, *key), *service_gates[path.gateway, path.service])
@@ -86,8 +99,7 @@ def _service_problem(path: IngressPath, reasons: Mapping[tuple[str, str], Reason
 
 def _listener_problem(path: IngressPath, states: Mapping[str, ObjectState]) -> Reason | None:
     """Return what is wrong with a path's listener, or with the certificate for its route."""
-    listener = states.get(object_id(LISTENER, path.gateway, path.listener or f"port {path.port}"))
-    route = states.get(object_id(*path.route.split(" ", 1)))
+    listener, route = map(states.get, objects_on(path))
     for item, causes in ((listener, ("port", "certificate")), (route, ("certificate",))):
         if item is not None and item.state == FAILING and item.cause in causes:
             return Reason(item.cause, item.text, item.remedy)

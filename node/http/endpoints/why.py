@@ -9,7 +9,7 @@ from node.diagnosis.request import parse_url
 from node.errors import Refused
 from node.http.context import BODY, Context, Routes
 from node.http.endpoints.intentions import resolve_reference
-from node.http.endpoints.mesh_status import RESTRICTED
+from node.http.endpoints.mesh_status import RESTRICTED, report_of
 from node.http.endpoints.why_calls import diagnose_calls
 from node.http.endpoints.why_url import explain_url
 from node.http.errors import BadRequest
@@ -71,12 +71,15 @@ async def _explain_url(ctx: Context, text: str, method: str) -> web.StreamRespon
     except ValueError as error:
         raise BadRequest(f"url is invalid: {error}") from None
 
-    async def explain_calls(gateway: str, service: str, target: str) -> tuple[Facts, Reason]:
+    await ctx.mesh.refresh()
+    report = await report_of(ctx)
+
+    async def explain_calls(gateway: str, service: str, request: tuple[str, str], sent: str) -> tuple[Facts, Reason]:
         return await diagnose_calls(
-            ctx, (gateway, ""), (service, ""), (method, target), include_jwt=False, sent_target=url.target
+            ctx, (gateway, ""), (service, ""), request, include_jwt=False, sent_target=sent, problems=report.problems
         )
 
-    steps, reason = await explain_url(ctx, url, method, explain_calls)
+    steps, reason = await explain_url(ctx, url, method, report, explain_calls)
     return json_response(
         from_fields_of(Why, reason, status=CAUSES[reason.cause], tried=(), troubles=[], steps=tuple(steps))
     )

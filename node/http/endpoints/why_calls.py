@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -11,6 +11,8 @@ import msgspec
 from node.diagnosis.evidence import proxies_of
 from node.diagnosis.failures import concerns, failures, notes, sustained_streaks
 from node.diagnosis.gates import limit_gates, route_gates
+from node.diagnosis.paths import objects_on, problem_at, problem_between
+from node.diagnosis.resources import exhaustion
 from node.diagnosis.routing import Routing
 from node.diagnosis.services import blocked_upstream
 from node.http.context import Context
@@ -19,15 +21,17 @@ from node.http.endpoints.mesh_status import report_of
 from node.http.endpoints.why_facts import FactCollector
 from node.http.evidence import probe_upstreams
 from node.mesh.instance_status import Reason
-from node.mesh.problems import INFO, envoy_services
+from node.mesh.problems import Problem, envoy_services
 from node.mesh.why import (
-    CAUSES,
     Facts,
     explain,
     first_problem,
 )
 from node.queries.gateways import entries_of, entries_with_indexes
 from raftstate.model.observations import INBOUND, FailureStreak
+
+_PROBE_CAUSES = ("port", "app", "unclear")
+"""The causes of failed probes that a current report from the proxies may explain better."""
 
 
 async def diagnose_calls(
@@ -38,28 +42,45 @@ async def diagnose_calls(
     *,
     include_jwt: bool = True,
     sent_target: str = "",
+    problems: Sequence[Problem] | None = None,
 ) -> tuple[Facts, Reason]:
     """Return the facts about the calls, and the first problem that blocks them.
 
     ``source`` and ``destination``: a service and, optionally, one of its instances. ``request_line``: method and
     path. ``include_jwt``: whether recent requests without a valid JWT count as a problem. ``sent_target``: the
-    request's target before a gateway's route rewrites it.
+    request's target before a gateway's route rewrites it. ``problems``: those of ``lictor status``, if the caller
+    has just refreshed them.
     """
     collector = FactCollector(ctx, source, destination, request_line)
     facts = await collector.facts()
-    if first_problem(facts) is None:
+    reason = first_problem(facts)
+    if problems is None and (reason is None or reason.cause in _PROBE_CAUSES):
         await ctx.mesh.refresh()
     facts = await collector.with_calls(facts, include_jwt=include_jwt)
-    reason = first_problem(facts)
+    if (reason := await _exhausted_proxy(ctx, facts)) is not None:
+        return facts, reason
+    reason, path = first_problem(facts), request_line[1] if request_line else ""
     if reason is None or reason.cause == "errors":
-        target = sent_target or (request_line[1] if request_line else "")
-        failure, elsewhere = await _proxy_failure(ctx, facts, is_failing=reason is not None, target=target)
+        failure, elsewhere = await _proxy_failure(
+            ctx, facts, is_failing=reason is not None, target=sent_target or path
+        )
         facts, reason = msgspec.structs.replace(facts, other_failure=elsewhere), failure or reason
         reason = await _blocked_upstream(ctx, facts) or reason
     if reason is not None:
         return facts, await _with_routing(ctx, facts, reason, request_line)
     facts = msgspec.structs.replace(facts, gates=await _gates(ctx, facts, include_routes=include_jwt))
-    return facts, (None if request_line else await _failing_route(ctx, facts)) or explain(facts)
+    if problems is None:
+        problems = (await report_of(ctx, probe=False)).problems
+    reason = await _reported_between(ctx, facts, problems, sent_target or path, path)
+    if reason is None and facts.is_gateway and include_jwt:
+        reason = await _reported_at_gateway(ctx, facts, problems)
+    return facts, reason or explain(facts)
+
+
+async def _exhausted_proxy(ctx: Context, facts: Facts) -> Reason | None:
+    """Return a problem if a proxy at either end has run out of a resource. Probes and checks then mislead."""
+    instances = {item.id for item in (*facts.callers, *facts.callees)}
+    return exhaustion(item for item in proxies_of((await ctx.mesh.read())[1]) if item.instance in instances)
 
 
 async def _gates(ctx: Context, facts: Facts, *, include_routes: bool) -> tuple[str, ...]:
@@ -80,14 +101,32 @@ async def _gates(ctx: Context, facts: Facts, *, include_routes: bool) -> tuple[s
     return (*gates, *limit_gates(entries, *limited, *(facts.routed_to or [facts.destination])))
 
 
-async def _failing_route(ctx: Context, facts: Facts) -> Reason | None:
-    """Return a problem on one of the router's other routes. ``facts`` covers only its default route."""
-    entries = await entries_of(ctx.backend)
-    others = Routing(entries, {}).reachable("", [facts.destination]) - {facts.destination, *facts.routed_to}
-    for problem in (await report_of(ctx, probe=False)).problems if others else ():
-        if problem.service in others and facts.source in problem.callers and problem.level < INFO:
-            return Reason(problem.cause if problem.cause in CAUSES else "errors", problem.text, problem.remedy)
+async def _reported_between(
+    ctx: Context, facts: Facts, problems: Sequence[Problem], sent_target: str, target: str
+) -> Reason | None:
+    """Return a problem that ``lictor status`` reports for these calls.
+
+    For one request, it counts only if similar requests fail. Otherwise it may be on any of the router's routes.
+    """
+    services = {facts.destination, *facts.routed_to}
+    entries, traffic = await entries_of(ctx.backend), (await ctx.mesh.read())[1]
+    if not target:
+        return problem_between(
+            problems, facts.source, services | Routing(entries, {}).reachable("", [facts.destination])
+        )
+    failing = failures(_streaks(facts, traffic), traffic["Pairs"], entries, time.time(), envoy_services(traffic))
+    if any(concerns(item.streak, target if item.streak.direction == INBOUND else sent_target) for item in failing):
+        return problem_between(problems, facts.source, services)
     return None
+
+
+async def _reported_at_gateway(ctx: Context, facts: Facts, problems: Sequence[Problem]) -> Reason | None:
+    """Return a problem with the listeners, routes and authentication services in front of the destination."""
+    paths = await ingress_routes_to(ctx, facts.destination, await entries_of(ctx.unfiltered))
+    paths = [path for path in paths if path.gateway == facts.source]
+    objects = {id for path in paths for id in objects_on(path)}
+    auth_services = {path.auth_service for path in paths if path.auth_service}
+    return problem_at(problems, facts.source, objects) or problem_between(problems, facts.source, auth_services)
 
 
 async def _with_routing(ctx: Context, facts: Facts, reason: Reason, request: tuple[str, str] | None) -> Reason:
@@ -126,10 +165,12 @@ async def _proxy_failure(ctx: Context, facts: Facts, *, is_failing: bool, target
     for failure in failures(streaks, traffic["Pairs"], entries, time.time(), envoy_services(traffic)):
         streak, problem = failure.streak, failure.problem
         is_other = target and streak.direction != INBOUND and not concerns(streak, target)
-        if is_other or not (problem.cause == "timeout" or streak.entry or not (failure.is_counted or is_failing)):
+        if is_other or not (
+            problem.cause in ("timeout", "limited") or streak.entry or not (failure.is_counted or is_failing)
+        ):
             elsewhere = problem.text if streak.is_regression else elsewhere or problem.text
             continue
         remedy = f"check the log of the sidecar of {facts.source}" if problem.cause == "failures" else ""
-        cause = problem.cause if problem.cause in ("denied", "token") else "errors"
+        cause = problem.cause if problem.cause in ("denied", "token", "limited") else "errors"
         return Reason(cause, problem.text, remedy or problem.remedy), ""
     return None, elsewhere or next(notes(streaks, entries), "")

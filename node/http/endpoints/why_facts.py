@@ -18,7 +18,7 @@ from node.http.evidence import probe_apps
 from node.mesh.instance_status import InstanceStatus, gateways_among, instance_status, proxied_id
 from node.mesh.merge import time_text
 from node.mesh.older import older_sidecars
-from node.mesh.pairs import errors_per_s, failure_reason, is_noise, refusal_of, refusals_per_s
+from node.mesh.pairs import errors_per_s, failure_reason, is_noise, overflow_of, refusal_of, refusals_per_s
 from node.mesh.problems import RECENT_S, envoy_services
 from node.mesh.reports import PROBE, AgentProbeReply, AgentProbeRequest
 from node.mesh.why import (
@@ -398,4 +398,5 @@ def _recent_calls(pair: Mapping[str, Any], uses_envoy: bool) -> RecentCalls:
         failure_reason(pair),
         refusal_of(pair)[1].entry,
         uses_envoy,
+        overflow_of(pair),
     )

@@ -6,8 +6,11 @@ import asyncio
 import shlex
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
+from node.diagnosis.evidence import proxies_of
 from node.diagnosis.gates import connection_gates, rule_gates
-from node.diagnosis.objects import WORKING, ObjectState
+from node.diagnosis.objects import WORKING, ObjectState, object_id
+from node.diagnosis.paths import problem_at
+from node.diagnosis.report import Report
 from node.diagnosis.request import (
     Step,
     Url,
@@ -18,36 +21,45 @@ from node.diagnosis.request import (
     listeners_for,
     rule_for,
 )
+from node.diagnosis.resources import exhaustion
 from node.http.context import Context
-from node.http.endpoints.mesh_status import report_of
 from node.http.evidence import run_probes
 from node.mesh.instance_status import Reason
+from node.mesh.problems import Problem
 from node.mesh.reports import AgentProbeRequest
 from node.mesh.why import CAUSES, NOTHING, Facts, conclusion
 from node.queries.gateways import entries_of
+from raftstate.chain.kinds.http_route import HTTP_ROUTE
 from raftstate.chain.listener_name import listener_service
 from raftstate.model.plan import Plan
 from raftstate.model.sidecar import PROBE_TARGETS_MAX
 
-Explain = Callable[[str, str, str], Awaitable[tuple[Facts, Reason]]]
-"""Diagnoses the calls from a gateway to a service, for a request target."""
+Explain = Callable[[str, str, tuple[str, str], str], Awaitable[tuple[Facts, Reason]]]
+"""Diagnoses the calls from a gateway to a service, given the forwarded method and target, and the sent target."""
 _REQUEST_CAUSES = ("errors", "denied", "token", "timeout")
 """A listener that fails for one of these causes may still serve other requests."""
 
 
-async def explain_url(ctx: Context, url: Url, method: str, explain: Explain) -> tuple[list[Step], Reason]:
+async def explain_url(
+    ctx: Context, url: Url, method: str, report: Report, explain: Explain
+) -> tuple[list[Step], Reason]:
     """Return the stages that a request passes, and what stops it.
 
     If several gateways match the URL, a working gateway is preferred.
     """
-    states = {item.id: item for item in (await report_of(ctx)).objects}
+    states = {item.id: item for item in report.objects}
+    proxies = proxies_of((await ctx.mesh.read())[1])
     by_gateway = {item.parents[0]: item for item in reversed(listeners_for(url, states.values()))}
     entries = await entries_of(ctx.unfiltered)
     traces = []
     for listener in by_gateway.values():
         steps: list[Step] = []
-        gates = list(connection_gates(entries, states[listener.parents[0]].name, listener.name))
-        traces.append((steps, await _trace_request(ctx, url, method, listener, states, steps, explain, gates)))
+        gateway = states[listener.parents[0]].name
+        gates = list(connection_gates(entries, gateway, listener.name))
+        reason = exhaustion(proxy for proxy in proxies if proxy.service == gateway) or await _trace_request(
+            ctx, url, method, listener, states, steps, explain, gates, report.problems
+        )
+        traces.append((steps, reason))
     if not traces:
         text = f"no gateway has an {'HTTPS' if url.is_tls else 'HTTP'} listener for {url.host} on port {url.port}"
         return [], Reason("port", text, "to see the listeners: lictor status -all")
@@ -63,6 +75,7 @@ async def _trace_request(
     steps: list[Step],
     explain: Explain,
     listener_gates: Sequence[str] = (),
+    problems: Sequence[Problem] = (),
 ) -> Reason:
     """Append each stage that the request passes to ``steps``, and return what stops it."""
     gateway = states[listener.parents[0]]
@@ -78,7 +91,8 @@ async def _trace_request(
         if certificate.state != WORKING:
             return _reason(certificate)
         steps.append(Step("certificate", f"{certificate.kind} {certificate.name}: {certificate.text}"))
-    if (failure := await _handshakes(ctx, url, gateway, listener, steps)) is not None:
+    failure = await _handshakes(ctx, url, gateway, listener, steps)
+    if (failure := failure or problem_at(problems, gateway.name, [listener.id])) is not None:
         return failure
     name = "" if listener.name == f"port {url.port}" else listener.name
     params = {"service": listener_service(gateway.name, name), "datacenter": ctx.datacenter}
@@ -97,13 +111,18 @@ async def _trace_request(
         return Reason(NOTHING, "the gateway responds with a redirect")
     if (provider := broken_provider(rule, plan, states)) is not None:
         return Reason("token", provider.text, provider.remedy)
+    if (auth := rule.action.forward_auth) is not None:
+        _, reason = await explain(gateway.name, auth.service, ("GET", auth.path), auth.path)
+        if reason.cause != NOTHING:
+            text = f"the authentication service {auth.service} is failing: {reason.text}"
+            return Reason(reason.cause, text, reason.remedy)
     if not rule.backends:
         return Reason("route", f"rule {number} of the route {route} has no service", "add one to its Services")
     for backend in [item for item in backends if item.redirect is None]:
         if (target := forwarded_target(url, rule, match, backend)) is None:
             text = f"the rewritten path escapes the route's prefix, so the gateway {gateway.name} responds with 400"
             return Reason("route", text, "send the path without .. segments")
-        facts, reason = await explain(gateway.name, backend.service, target)
+        facts, reason = await explain(gateway.name, backend.service, (method, target), url.target)
         if facts.verdict.allowed:
             steps.append(Step("intention", facts.verdict.intention or "allowed by default"))
         if reason.cause != NOTHING:
@@ -112,6 +131,9 @@ async def _trace_request(
         steps.append(
             Step("instances", f"{backend.service}: {', '.join(callee.display_name for callee in facts.callees)}")
         )
+    route_errors = (item for item in problems if item.cause == "errors")
+    if (failure := problem_at(route_errors, gateway.name, [object_id(HTTP_ROUTE.name, route)])) is not None:
+        return failure
     other_failure = other_failure or (listener.text if is_broken else "")
     return Reason(NOTHING, conclusion(f"{method} {url.host}{url.target}", gates, other_failure))
 

@@ -21,9 +21,9 @@ from proxy.http.h1.head_rewriter import (
     may_be_rewritten,
 )
 from proxy.http.h1.scanner import HeadScanner
-from proxy.http.options import HttpOptions
+from proxy.http.options import HEAD_BYTES_MAX, HttpOptions
 from proxy.message.headers import Field
-from proxy.message.local_reply import OUT_OF_MEMORY
+from proxy.message.local_reply import BAD_REQUEST, HEADER_LIMIT, OUT_OF_MEMORY
 from proxy.mux.flow import MemoryBudget
 from proxy.net.channel import Data
 
@@ -367,8 +367,10 @@ class RequestParser:
             return  # the bytes received are within the limits, so the head is too
         if len(fields) > self._options.header_count_max:
             raise BadRequest(431, "request has too many headers or trailers")
-        if sum([len(name) + len(value) + 4 for name, value in fields], len(url)) > self._options.head_bytes_max:
-            raise BadRequest(431, "request headers or trailers are too large")
+        size = sum([len(name) + len(value) + 4 for name, value in fields], len(url))
+        if size > self._options.head_bytes_max:
+            reason = HEADER_LIMIT if size <= HEAD_BYTES_MAX else BAD_REQUEST
+            raise BadRequest(431, "request headers or trailers are too large", reason)
 
     # Callbacks of httptools
 

@@ -32,9 +32,10 @@ from proxy.http.h2.exchange import StreamExchange
 from proxy.http.h2.flood_guard import FloodGuard
 from proxy.http.h2.relay import StreamRelay
 from proxy.http.manager import ConnectionManager
+from proxy.http.options import HEAD_BYTES_MAX
 from proxy.http.pipeline import Pause, Pipeline
 from proxy.http.timeouts import NEVER
-from proxy.message.local_reply import ABORTED, MALFORMED, LocalReply
+from proxy.message.local_reply import ABORTED, HEADER_LIMIT, MALFORMED, LocalReply
 from proxy.net.channel import Channel
 
 log = logging.getLogger("lictor.proxy.http")
@@ -242,6 +243,8 @@ class Http2Connection(StreamRelay):
         elif event.text:
             exchange = self._new_exchange(event.stream_id)
             exchange.pipeline = self._manager.pipeline
+            if event.code == ErrorCodes.ENHANCE_YOUR_CALM and self._manager.options.head_bytes_max < HEAD_BYTES_MAX:
+                exchange.local_reply = LocalReply(431, HEADER_LIMIT, event.text)  # counted, but sent as a reset
             self._record_abort(exchange, MALFORMED)
         if self._guard.record_reset():
             self._terminate_abusive("resets too many of its streams")

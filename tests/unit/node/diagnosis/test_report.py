@@ -150,6 +150,9 @@ def test_a_failure_with_an_unknown_reason_is_reported_with_its_sample() -> None:
         streak("jwt-missing", "denied", 401),
         streak("bad-request", "malformed", 505, attempts=40),
         streak("plain-text", "handshake", 0, attempts=40),
+        streak("header-limit", "malformed", 431, attempts=1000),
+        streak("bad-request", "malformed", 400),
+        *(streak(reason, "handshake", 0) for reason in ("plain-text", "unknown-sni", "tls-version", "timeout")),
     ],
 )
 def test_noise_from_the_internet_raises_no_alarm(noise: FailureStreak) -> None:
@@ -157,7 +160,15 @@ def test_noise_from_the_internet_raises_no_alarm(noise: FailureStreak) -> None:
 
 
 def test_a_listener_at_which_no_handshake_succeeds_fails() -> None:
-    assert not report(failure=streak("plain-text", "handshake", 0)).is_healthy
+    failure = msgspec.structs.replace(streak("plain-text", "handshake", 0), succeeded_before=True)
+    (one,) = report(failure=failure).problems
+    assert (one.cause, "ProxyProtocol" in one.remedy) == ("protocol", True)
+    assert report(failure=msgspec.structs.replace(failure, attempts=40)).is_healthy
+
+
+def test_a_header_limit_that_rejects_many_requests_is_named_without_a_recent_change() -> None:
+    (one,) = report(failure=streak("header-limit", "malformed", 431, attempts=60)).problems
+    assert "MaxRequestHeadersKB" in one.text
 
 
 @pytest.mark.parametrize(("cause", "is_healthy"), [("timeout", False), ("denied", True), ("", True)])

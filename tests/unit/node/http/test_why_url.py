@@ -30,12 +30,14 @@ async def follow(
     async def query(*_: object) -> Any:
         return Fake(decode=lambda _: plan)
 
-    async def explain(_gateway: str, _service: str, target: str) -> Any:
-        targets.append(target)
+    async def explain(_gateway: str, _service: str, request: tuple[str, str], _sent: str) -> Any:
+        targets.append(request[1])
         return Fake(verdict=Fake(allowed=False), callees=(), gates=(), other_failure=""), Reason(NOTHING, "")
 
     ctx: Any = Fake(datacenter="dc1", unfiltered=Fake(query=query))
-    listener: Any = Fake(name="web", state=WORKING, parents=["edge"], details={"Certificates": []})
+    listener: Any = Fake(
+        id="listener/edge/web", name="web", state=WORKING, parents=["edge"], details={"Certificates": []}
+    )
     states: Any = {"edge": Fake(name="edge", state=WORKING, details={"Instances": []})}
     reason = await why_url._trace_request(
         ctx, parse_url(f"http://shop{path}"), "GET", listener, states, steps, explain
