@@ -480,7 +480,8 @@ def instance_problems(statuses: Iterable[InstanceStatus], cause: str) -> list[st
     """
     problems = []
     for instance in statuses:
-        detail = instance.probe.text if instance.probe is not None and instance.probe.cause not in ("", cause) else ""
+        omitted = ("", cause, "no-descriptors")  # the last is a problem of the caller
+        detail = instance.probe.text if instance.probe is not None and instance.probe.cause not in omitted else ""
         descriptions = (
             instance.agent,
             instance.sidecar,
