@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from h2.connection import H2Connection
 
 from node.diagnosis import failures
 from node.mesh.why import CAUSES
@@ -69,6 +70,25 @@ async def test_a_lowered_header_limit_is_named(mesh: SmallMesh) -> None:
     mesh.keep_sending()
     assert "-kind api-gateway -name edge" in (await mesh.problem("MaxRequestHeadersKB"))["Remedy"]
     await every_why_fails(mesh, "MaxRequestHeadersKB")
+
+
+async def test_a_lowered_header_limit_is_named_for_http2_clients(mesh: SmallMesh) -> None:
+    await mesh.listen({"MaxRequestHeadersKB": 2})
+    client = H2Connection()
+    client.initiate_connection()
+    head = {":method": "GET", ":scheme": "http", ":authority": "shop", ":path": "/cart", "cookie": "x" * 3000}
+    client.send_headers(1, list(head.items()), end_stream=True)
+    request = client.data_to_send()
+
+    async def problems() -> str:
+        reader, writer = await asyncio.open_connection("127.0.0.1", mesh.port)
+        writer.write(request)
+        await reader.read(1)
+        status = await mesh.status()
+        writer.close()
+        return str(status["Troubles"])
+
+    await poll(problems, lambda text: "MaxRequestHeadersKB" in text)
 
 
 @pytest.mark.parametrize(
