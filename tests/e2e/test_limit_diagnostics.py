@@ -109,17 +109,21 @@ async def test_an_upstream_limit_is_named(mesh: SmallMesh, settings: dict[str, i
     assert (await why_fails(mesh, named, "web", "shop"))[0] == CAUSES["limited"]
 
 
-async def test_the_connection_limit_of_a_tcp_upstream_is_named(mesh: SmallMesh) -> None:
-    await mesh.write({"Kind": "service-defaults", "Name": "db", "Protocol": "tcp"}, limits(MaxConnections=1))
+@pytest.mark.parametrize(("setting", "owner"), [("MaxConnections", "web"), ("MaxInboundConnections", "db")])
+async def test_a_tcp_connection_limit_is_named(mesh: SmallMesh, setting: str, owner: str) -> None:
+    db = {"Kind": "service-defaults", "Name": "db", "Protocol": "tcp"}
+    await mesh.write(*((db, limits(MaxConnections=1)) if owner == "web" else (db | {setting: 1},)))
     await mesh.run("intentions", "create", "web", "db")
     await mesh.start("db", mesh.app.port)
     await mesh.stop("web")
     port = (await mesh.start("web", upstreams=f"db:{free_ports(1)[0]}")).ports.upstreams["db"]
-    _, held = await asyncio.open_connection("127.0.0.1", port)
+    reader, held = await asyncio.open_connection("127.0.0.1", port)
     try:
+        held.write(b"GET /cart HTTP/1.1\r\n\r\n")
+        assert await reader.read(1)
         mesh.keep_sending(via="web")
-        await mesh.problem("MaxConnections")
-        assert (await why_fails(mesh, "-kind service-defaults -name web", "web", "db"))[0] == CAUSES["limited"]
+        await mesh.problem(setting)
+        assert (await why_fails(mesh, f"-kind service-defaults -name {owner}", "web", "db"))[0] == CAUSES["limited"]
     finally:
         held.close()
 
