@@ -133,6 +133,7 @@ COMPILED = [
     "proxy/matching/method_override.py",
     "proxy/matching/patterns.py",
     "proxy/message/head.py",
+    "proxy/mesh_gateway/relay.py",
     "proxy/message/headers.py",
     "proxy/message/local_reply.py",
     "proxy/message/octets.py",

@@ -64,7 +64,7 @@ class GatewayConfig(msgspec.Struct, frozen=True, kw_only=True):
     """``[gateways.NAME]``: a gateway. Its settings come from the configuration entry of the same name."""
 
     name: str
-    kind: Literal["auto", "api", "ingress", "terminating"] = "auto"
+    kind: Literal["auto", "api", "ingress", "terminating", "mesh"] = "auto"
     node: str = ""
     bind_address: Address = "127.0.0.1"
 

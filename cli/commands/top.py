@@ -55,7 +55,9 @@ def build_view(traffic: dict[str, Any], leader: str) -> View:
         service["Kind"] = sidecar.get("Kind", "")
         service["Sidecars"] += 1
         service["Ready"] += bool(sidecar["Ready"])
-        if sidecar.get("ReportsCalls") is False:
+        if relay := (sidecar.get("Observations") or {}).get("Relay"):  # a mesh gateway sees only connections
+            service["Active"] += relay["Connections"]
+        if relay or sidecar.get("ReportsCalls") is False:
             service["ReportsCalls"] = False
     callers: dict[str, set[str]] = {}
     for receiver, pair in _receivers(traffic):

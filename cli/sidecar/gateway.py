@@ -1,8 +1,9 @@
-"""``lictor gateway``: runs an ingress or egress gateway, configured by the entry with the gateway's name."""
+"""``lictor gateway``: runs an ingress, terminating or mesh gateway."""
 
 from __future__ import annotations
 
 import os
+from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, NamedTuple
 
@@ -12,6 +13,14 @@ from cli.flags import Args, Commands, Flag, port
 from cli.output import echo, note
 from cli.sidecar.forward_proxy import FORWARD_PROXY_FLAGS, forward_proxy_from_args
 from cli.sidecar.gateway_bootstrap import read_bootstrap, render_bootstrap
+from cli.sidecar.mesh_gateway import (
+    EXPOSE_SERVERS_NOTE,
+    MeshAddresses,
+    listen_addresses,
+    parse_address,
+    parse_binds,
+    with_addresses,
+)
 from cli.sidecar.registered import fetch_registration, fetch_sidecar, preserved_fields
 from cli.sidecar.serving import SERVING_FLAGS, serving_options
 from cli.sidecar.startup import RetryingApi, fetch_startup, is_temporary, note_cached, with_short_timeout
@@ -20,20 +29,31 @@ from proxy.logs.serving_output import serving_output
 from raftstate.model.address import is_ip
 from raftstate.model.catalog import (
     ALL_GATEWAYS,
-    GATEWAYS,
     KIND_API_GATEWAY,
     KIND_INGRESS_GATEWAY,
+    KIND_MESH_GATEWAY,
     KIND_TERMINATING_GATEWAY,
 )
+from raftstate.model.mesh_gateway import HostPort
 
 commands = Commands()
 
 _IDENTITY_FLAGS = (
     Flag("name", "the gateway's name, instead of the NAME argument", "NAME"),
-    Flag("kind", "api, ingress or terminating (default: the kind of the configuration entry with its name)", "KIND"),
+    Flag(
+        "kind",
+        "api, ingress, terminating or mesh (default: the kind of the configuration entry with its name)",
+        "KIND",
+    ),
     Flag("id", "this instance's id (default: the name)", "ID"),
     Flag("address", "address advertised to clients (default: the agent's address)", "ADDRESS"),
-    Flag("port", "port to register in the catalog; a terminating gateway also listens on it", "PORT", parse=port),
+    Flag(
+        "port",
+        "port to register in the catalog; terminating and mesh gateways listen on it (mesh: default 8443)",
+        "PORT",
+        parse=port,
+    ),
+    Flag("wan-address", "mesh gateway: address advertised to other clusters (default: its own)", "HOST[:PORT]"),
 )
 
 
@@ -50,13 +70,14 @@ _IDENTITY_FLAGS = (
 )
 @serving_output()
 def gateway(args: Args) -> int:
-    """Run an ingress or egress gateway, configured by the configuration entry with the same name."""
+    """Run a mesh gateway, or the ingress or egress gateway that the configuration entry with its name describes."""
     if args.given("bootstrap-file"):
         return _run_from_bootstrap(args)
     name = args.positional[0] if args.positional else args.text("name")
+    kind_flag = args.text("kind")
+    name = name or (KIND_MESH_GATEWAY if kind_flag == "mesh" else "")
     if not name:
         raise UsageError("lictor gateway: NAME is required; use the name of the gateway's configuration entry")
-    kind_flag = args.text("kind")
     if kind_flag and kind_flag not in _KINDS:
         raise UsageError(f"lictor gateway: -kind {kind_flag}: must be one of {', '.join(_KINDS)}")
     address = Address(args.text("address"), args.number("port"), args.text("bind-address"))
@@ -75,13 +96,14 @@ def _run_from_bootstrap(args: Args) -> int:
 
 
 def _resolve_kind(api: Api, name: str, last_kind: str) -> str:
-    """Return the kind of the configuration entry with this name; an API gateway if there is none.
+    """Return the kind of the configuration entry with this name.
 
+    Without one, a gateway that last ran as a mesh gateway stays one, and any other is an API gateway.
     ``last_kind`` is the kind from the gateway's last run, used while no server is reachable.
     """
     client = with_short_timeout(api) if last_kind else api
     try:
-        for kind in _KINDS.values():
+        for kind in (KIND_API_GATEWAY, KIND_INGRESS_GATEWAY, KIND_TERMINATING_GATEWAY):
             if client.get(f"/v1/config/{kind}/{quote(name)}", allow_404=True).status != 404:
                 return kind
     except CliError as error:
@@ -89,7 +111,7 @@ def _resolve_kind(api: Api, name: str, last_kind: str) -> str:
             raise
         note_cached(f"the kind {last_kind}")
         return last_kind
-    return KIND_API_GATEWAY
+    return KIND_MESH_GATEWAY if last_kind == KIND_MESH_GATEWAY else KIND_API_GATEWAY
 
 
 class Address(NamedTuple):
@@ -100,6 +122,8 @@ class Address(NamedTuple):
     bind_host: str
     bind_port: int = 0
     """The port on which a terminating gateway listens; 0 for the registered one."""
+    mesh_binds: Mapping[str, HostPort] = {}
+    """The addresses on which a mesh gateway listens, by name, instead of ``bind_host``."""
 
 
 def run_gateway(
@@ -138,6 +162,8 @@ def run_gateway(
     elif (forward_proxy := forward_proxy_from_args(args)) is not None:
         serving = replace(serving, forward_proxy=forward_proxy)
         echo(f"Connecting to external services through the forward proxy {forward_proxy}")
+    is_mesh = kind == KIND_MESH_GATEWAY
+    _check_mesh_flags(args, name, kind)
     if registers:
         definition: dict[str, Any] = {"Name": name, "ID": instance, "Kind": kind}
         overrides = {key: value for key, value in (("Address", address.host), ("Port", address.port)) if value}
@@ -146,10 +172,10 @@ def run_gateway(
             for key in ("Address", "Port")
             if registration is not None and registration.get(key)
         }
-        api.put(
-            "/v1/agent/service/register",
-            {**preserved_fields(registration or {}), **existing, **definition, **overrides},
-        )
+        definition = {**preserved_fields(registration or {}), **existing, **definition, **overrides}
+        if is_mesh:
+            definition = with_addresses(definition, registration or {}, _mesh_addresses(args, address))
+        api.put("/v1/agent/service/register", definition)
         echo(f"Registered gateway: {name} ({instance})")
     register_check(api, instance, deregister_after)
     config: dict[str, Any] = {"bind_address": address.bind_host} if address.bind_host else {}
@@ -159,6 +185,13 @@ def run_gateway(
         row = api.get(f"/v1/agent/service/{quote(instance)}")
         host, number = str(row.json().get("Address") or ""), int(row.json().get("Port") or 0)
         public = public_address(config, host, number, row.headers.get("X-Lictor-Node-Address", ""))
+    elif is_mesh:
+        row = api.get(f"/v1/agent/service/{quote(instance)}")
+        given = MeshAddresses(binds=_mesh_addresses(args, address).binds)
+        listed = row.json() if registers else with_addresses(row.json(), row.json(), given)
+        addresses = listen_addresses(listed, row.headers.get("X-Lictor-Node-Address", ""))
+        serving = replace(serving, mesh_gateway_addresses=addresses)
+        config = {}
     plan = SidecarPlan(
         service=name,
         service_id=instance,
@@ -168,7 +201,7 @@ def run_gateway(
         ports=PortChoice(
             startup.reserved_ports,
             registered_ports(fetch_sidecar(api, instance)),
-            ephemeral_public=kind in GATEWAYS,
+            ephemeral_public=kind != KIND_TERMINATING_GATEWAY,
         ),
         serving=serving,
         workers=args.number("workers", 1),
@@ -181,7 +214,29 @@ def run_gateway(
     return run_sidecar(plan, Api.of(args), verbose=args.boolean("verbose"))
 
 
-_KINDS = {"api": KIND_API_GATEWAY, "ingress": KIND_INGRESS_GATEWAY, "terminating": KIND_TERMINATING_GATEWAY}
+def _check_mesh_flags(args: Args, name: str, kind: str) -> None:
+    if kind != KIND_MESH_GATEWAY:
+        if flag := next((flag for flag in ("wan-address", "expose-servers") if args.given(flag)), ""):
+            raise UsageError(f"-{flag} is only for mesh gateways, and {name} is of kind {kind}")
+    elif args.number("workers", 1) > 1:
+        raise UsageError("-workers: a mesh gateway has one process; run several gateways, each with its own -id")
+    elif unused := [f"-{flag}" for flag in ("access-log", "otlp-endpoint") if args.given(flag)]:
+        note(f"A mesh gateway does not see requests; ignoring {', '.join(unused)}")
+
+
+def _mesh_addresses(args: Args, address: Address) -> MeshAddresses:
+    if address.bind_host and not is_ip(address.bind_host):
+        raise UsageError(f"-bind-address {address.bind_host!r}: expected an IP address")
+    wan = parse_address(args.text("wan-address"), "-wan-address") if args.given("wan-address") else None
+    return MeshAddresses(wan, {"default": (address.bind_host, 0)} if address.bind_host else address.mesh_binds)
+
+
+_KINDS = {
+    "api": KIND_API_GATEWAY,
+    "ingress": KIND_INGRESS_GATEWAY,
+    "terminating": KIND_TERMINATING_GATEWAY,
+    "mesh": KIND_MESH_GATEWAY,
+}
 
 _SIDECAR_ONLY_FLAGS = ("sidecar-for", "upstreams", "protocol", "public-addr", "public-port")
 _ENVOY_ONLY_FLAGS = (
@@ -196,12 +251,10 @@ def gateway_as_consul(args: Args, kind: str | None = None) -> int:
     """Run a gateway from ``consul connect envoy -gateway`` flags, ignoring those for Envoy. ``kind`` is set for a
     gateway that is already registered.
     """
-    kind_flag = args.text("gateway")
+    kind_flag = args.text("gateway") or ("mesh" if args.boolean("mesh-gateway") else "")
     kind = kind or _KINDS.get(kind_flag)
     if kind is None:
-        no_mesh_gateways = "mesh gateways are not supported"
-        reason = no_mesh_gateways if kind_flag == "mesh" else "must be api, ingress or terminating"
-        raise UsageError(f"lictor connect envoy: -gateway {kind_flag}: {reason}")
+        raise UsageError(f"lictor connect envoy: -gateway {kind_flag}: must be api, ingress, terminating or mesh")
     if sidecar_flag := next((name for name in _SIDECAR_ONLY_FLAGS if args.given(name)), ""):
         raise UsageError(f"lictor connect envoy: -{sidecar_flag} applies only to sidecars, not to gateways")
     name, proxy_id = args.text("service") or kind, args.text("proxy-id") or os.environ.get("CONNECT_PROXY_ID", "")
@@ -216,15 +269,21 @@ def gateway_as_consul(args: Args, kind: str | None = None) -> int:
     unused = [f"-{flag}" for flag in _ENVOY_ONLY_FLAGS if args.given(flag)]
     if unused or args.rest:
         note(f"Lictor's gateway does not use Envoy; ignoring {', '.join((*unused, *args.rest))}")
-    host, _, number = args.text("address").rpartition(":")
+    if args.boolean("expose-servers") and kind == KIND_MESH_GATEWAY:
+        note(EXPOSE_SERVERS_NOTE)
+    host, number = parse_address(args.text("address"), "-address")
     if not args.boolean("register") and not proxy_id:
         raise UsageError(
             f"lictor connect envoy: -gateway {kind_flag} needs -register, or -proxy-id of a registered gateway"
         )
-    bind_hosts = [text.partition("=")[2].rpartition(":")[0].strip("[]") for text in args.texts("bind-address")]
-    if len(set(bind_hosts)) > 1 or not all(map(is_ip, bind_hosts)):
+    binds = parse_binds(args.texts("bind-address"))
+    bind_hosts = {bind_host for bind_host, _ in binds.values()}
+    if kind == KIND_MESH_GATEWAY:
+        address = Address(host, number, "", mesh_binds=binds)
+    elif len(bind_hosts) > 1:
         raise UsageError("lictor connect envoy: -bind-address must be NAME=IP:PORT, with one IP for all listeners")
-    address = Address(host.strip("[]"), int(number or 0), next(iter(bind_hosts), ""))
+    else:
+        address = Address(host, number, next(iter(bind_hosts), ""))
     deregister_after = args.text("deregister-after-critical")
     return run_gateway(
         args, name, proxy_id or name, address, deregister_after, kind, registers=args.boolean("register")

@@ -19,9 +19,11 @@ from cli.flags import Args
 from cli.output import note
 from cli.sidecar.registered import fetch_registration
 from raftstate.model.address import is_ip
+from raftstate.model.catalog import KIND_MESH_GATEWAY
 
 BIND_ADDRESSES = "envoy_gateway_bind_addresses"
-_SET_BY_NOMAD = (BIND_ADDRESSES, "envoy_gateway_no_default_bind", "connect_timeout_ms")
+NO_DEFAULT_BIND = "envoy_gateway_no_default_bind"
+_SET_BY_NOMAD = (BIND_ADDRESSES, NO_DEFAULT_BIND, "envoy_gateway_bind_tagged_addresses", "connect_timeout_ms")
 
 
 class GatewayBootstrap(msgspec.Struct, frozen=True):
@@ -66,7 +68,10 @@ def render_bootstrap(api: Api, instance: str, kind: str) -> str:
         "tls-server-name": api.tls.server_name,
     }
     flags = {flag: text for flag, text in connection.items() if text}
-    gateway = GatewayBootstrap(instance, kind, flags, *_bind_address(instance, config))
+    if kind == KIND_MESH_GATEWAY:  # it reads its addresses from the registration
+        gateway = GatewayBootstrap(instance, kind, flags)
+    else:
+        gateway = GatewayBootstrap(instance, kind, flags, *_bind_address(instance, config))
     return msgspec.json.format(msgspec.json.encode(_File(gateway))).decode()
 
 
@@ -88,15 +93,21 @@ class _BindAddress(msgspec.Struct, rename="pascal"):
     port: int = 0
 
 
-def _bind_address(instance: str, config: Mapping[str, Any]) -> tuple[str, int]:
-    """Return the IP address and port from a gateway's ``Proxy.Config``. They default to "" and 0."""
-    problem = f"{BIND_ADDRESSES} of {instance} must have the same IP address in every Address"
+def configured_binds(instance: str, config: Mapping[str, Any]) -> list[tuple[str, int]]:
+    """Return the IP addresses and ports in a gateway's ``Proxy.Config``. Raises CliError."""
+    problem = f"{BIND_ADDRESSES} of {instance} must have an IP address in every Address"
     try:
         binds = msgspec.convert(config.get(BIND_ADDRESSES) or {}, dict[str, _BindAddress])
     except msgspec.ValidationError as error:
         raise CliError(f"{problem}: {error}") from None
-    hosts = {bind.address for bind in binds.values()}
-    if len(hosts) > 1 or not all(map(is_ip, hosts)):
+    if not all(is_ip(bind.address) for bind in binds.values()):
         raise CliError(problem)
-    first = next(iter(binds.values()), _BindAddress(""))
-    return first.address, max(first.port, 0)  # Nomad sets -1 if the job uses a named port
+    return [(bind.address, max(bind.port, 0)) for bind in binds.values()]  # Nomad sets -1 for a named port
+
+
+def _bind_address(instance: str, config: Mapping[str, Any]) -> tuple[str, int]:
+    """Return the only IP address and the first port in a gateway's ``Proxy.Config``. They default to "" and 0."""
+    binds = configured_binds(instance, config)
+    if len({host for host, _ in binds}) > 1:
+        raise CliError(f"{BIND_ADDRESSES} of {instance} must have the same IP address in every Address")
+    return binds[0] if binds else ("", 0)

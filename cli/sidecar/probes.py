@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from proxy.clusters.gateway_dialer import paths_to
 from proxy.clusters.probe import probe_instances
 from proxy.config.configuration import Configuration
 from proxy.net.tasks import Tasks
@@ -32,8 +33,9 @@ class Prober:
                 request.callees
             )
         else:
+            paths = paths_to(request.callees, config.upstreams)
             results = await probe_instances(
-                config.leaf, config.roots, request.callees, config.revoked, config.linked_trust
+                config.leaf, config.roots, request.callees, config.revoked, config.linked_trust, paths
             )
         self._reports.append(ProbeReport(request.id, results))
         self.on_outcome()

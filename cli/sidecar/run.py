@@ -21,6 +21,7 @@ from cli.output import echo
 from cli.ready_line import READY
 from cli.sidecar.config_stream import UpdateStream
 from cli.sidecar.handover import reload_report
+from cli.sidecar.mesh_gateway import cluster_lines
 from cli.sidecar.plan import SidecarPlan
 from cli.sidecar.ports import AutoPortSockets
 from cli.sidecar.probes import Prober
@@ -40,7 +41,7 @@ from proxy.roles.options import BoundPorts
 from proxy.runtime.proxy import Proxy
 from proxy.workers.supervisor import WorkerGroup
 from raftstate.model.address import LOOPBACK, host_port
-from raftstate.model.catalog import GATEWAYS
+from raftstate.model.catalog import GATEWAYS, KIND_MESH_GATEWAY
 from raftstate.model.clusters import describe_service
 from raftstate.model.external import ExternalService
 from raftstate.model.sidecar import Endpoint, SidecarUpdate, SidecarUpstream, by_key
@@ -414,6 +415,9 @@ class Runner:
                     "The gateway has no external services: write a terminating-gateway entry named "
                     f"{self.plan.service}",
                 )
+        elif self.plan.gateway == KIND_MESH_GATEWAY:
+            for cluster, line in cluster_lines(config.mesh_gateway):
+                self._print_upstream_line(cluster, line)
         elif self.plan.gateway and config.upstreams_known and not config.upstreams:
             message = f"The gateway has no listener: write an {self.plan.gateway} entry named {self.plan.service}"
             self._print_upstream_line("", f"{message} (docs/tasks/ingress.md)")
@@ -445,6 +449,8 @@ class Runner:
         _log_status(f"{what} {plan.service} ({plan.service_id}) {READY}, pid {os.getpid()}{workers}")
         _log_status(f"  identity  {leaf.service_uri if leaf else '?'}")
         if plan.gateway:
+            for host, number in plan.serving.mesh_gateway_addresses:
+                _log_status(f"  listening {host_port(host, number)}")
             self._print_admin()
             return
         description = (

@@ -201,9 +201,11 @@ class LocalAgent:
         kind = app.row.kind if app is not None and app.row.kind in ALL_GATEWAYS else ""
         row = sidecar.to_row(self.options.node)
         views = self.cache.views_for(row.id, proxy.destination_service_name, kind)
-        return SidecarFeed(
+        feed = SidecarFeed(
             self.options, views, self.leaves, row, proxy.expose.paths, key_sets=self.key_sets, gateway=kind
         )
+        feed.gateway_modes = proxy.gateway_modes()
+        return feed
 
     async def _register_sidecar(self, definition: ServiceDefinition, origin: SidecarOrigin) -> None:
         await self.registrations.register_sidecar(definition, origin)

@@ -17,6 +17,7 @@ from raftstate.model.catalog import (
     ALL_GATEWAYS,
     CRITICAL,
     KIND_CONNECT_PROXY,
+    KIND_MESH_GATEWAY,
     SIDECAR_SUFFIX,
     STATUSES,
     Check,
@@ -283,7 +284,7 @@ class ServiceDefinition(Wire, frozen=True):
             return "Invalid Weights: passing must be at least 1 and warning at least 0"
         if not 0 <= self.port <= 65535:
             return f"Invalid port {self.port}: it must be between 0 and 65535"
-        if problem := _meta_problem(self.meta):
+        if problem := _meta_problem(self.meta, self.kind):
             return f"Invalid Service Meta: {problem}"
         if self.address in ("0.0.0.0", "::", "[::]"):
             return f"Invalid service address: {self.address!r} is not an address that clients can connect to"
@@ -314,13 +315,13 @@ class ServiceDefinition(Wire, frozen=True):
         return ""
 
 
-def _meta_problem(meta: dict[str, str]) -> str:
+def _meta_problem(meta: dict[str, str], kind: str) -> str:
     """Return what is wrong with a service's metadata, in Consul's words, or an empty string."""
     for key, value in meta.items():
         pair = f"Couldn't load metadata pair ({key[:128]!r}, {value[:128]!r})"
         if not re.fullmatch(r"[a-zA-Z0-9_-]+", key):
             return f"{pair}: Key contains invalid characters"
-        if key.startswith("consul-"):
+        if key.startswith("consul-") and (kind, key) != (KIND_MESH_GATEWAY, "consul-wan-federation"):
             return f"{pair}: Key prefix 'consul-' is reserved for internal use"
     return ""
 

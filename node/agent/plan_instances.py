@@ -36,6 +36,8 @@ class PlanInstances:
         """The endpoints of each target."""
         self.targets: dict[str, Target] = {}
         """The plan's targets. A protocol registered by their instances overrides configuration entries."""
+        self.remote_services: list[tuple[str, str]] = []
+        """The service and cluster of the targets in other clusters."""
         self._unknown: set[str] = set()
         """The plan's services whose instances have not been received."""
         self._plan_targets: Mapping[str, Target] = {}
@@ -143,7 +145,10 @@ class PlanInstances:
 
     def _set_targets(self, targets: Mapping[str, Target]) -> None:
         before, self._plan_targets = self._plan_targets, targets
-        for id, target in changed_items(before, targets).items():
+        changes = changed_items(before, targets)
+        if any(item is not None and item.cluster for id in changes for item in (before.get(id), changes[id])):
+            self.remote_services = sorted({(item.service, item.cluster) for item in targets.values() if item.cluster})
+        for id, target in changes.items():
             if (old := before.get(id)) is not None:
                 self._dropped.add(id)
                 self._bad_filters.pop(id, None)

@@ -10,24 +10,54 @@ from raftstate.model.catalog import ServiceProxy, Upstream, with_distinct_labels
 from raftstate.model.clusters import cluster_name_problem
 from raftstate.model.expose import Expose
 from raftstate.model.input_warnings import warn_if_lenient
+from raftstate.model.mesh_gateway import GATEWAY_MODES, MeshGatewayConfig, RegisteredModes
 from raftstate.model.transparent import MODES, TransparentProxy
 from raftstate.model.wire import from_fields_of
+
+
+class UpstreamDefinition(Upstream, frozen=True):
+    """An upstream as registered."""
+
+    mesh_gateway: MeshGatewayConfig = MeshGatewayConfig()
 
 
 class ProxyDefinition(ServiceProxy, frozen=True):
     """A sidecar's service, upstreams and exposed paths."""
 
+    upstreams: tuple[UpstreamDefinition, ...] = ()
     expose: Expose = Expose()
+    mesh_gateway: MeshGatewayConfig = MeshGatewayConfig()
 
     def to_row(self, datacenter: str = "") -> ServiceProxy:
         """Return the fields that are stored in the catalog. Older servers cannot store an upstream's datacenter, so
         it is omitted if it is the local ``datacenter``."""
         upstreams = (
             item if item.cluster(datacenter) else msgspec.structs.replace(item, datacenter="")
-            for item in with_distinct_labels(self.upstreams)
+            for item in with_distinct_labels([from_fields_of(Upstream, item) for item in self.upstreams])
         )
         transparent = self.transparent if self.transparent != TransparentProxy() else msgspec.UNSET
         return from_fields_of(ServiceProxy, self, upstreams=tuple(upstreams), transparent_proxy=transparent)
+
+    def gateway_modes(self) -> RegisteredModes:
+        """Return the mesh gateway modes of the proxy and its upstreams."""
+        pairs = zip(with_distinct_labels(self.upstreams), self.upstreams, strict=True)
+        return RegisteredModes(self.mesh_gateway.mode, {row.label: item.mesh_gateway.mode for row, item in pairs})
+
+    def with_gateway_modes(self, modes: RegisteredModes) -> ProxyDefinition:
+        """Return a copy whose unset mesh gateway modes are taken from ``modes``."""
+
+        def completed(setting: MeshGatewayConfig, mode: str) -> MeshGatewayConfig:
+            return MeshGatewayConfig(setting.mode or mode)
+
+        upstreams = tuple(
+            msgspec.structs.replace(
+                item, mesh_gateway=completed(item.mesh_gateway, modes.upstreams.get(row.label, ""))
+            )
+            for row, item in zip(with_distinct_labels(self.upstreams), self.upstreams, strict=True)
+        )
+        return msgspec.structs.replace(
+            self, upstreams=upstreams, mesh_gateway=completed(self.mesh_gateway, modes.proxy)
+        )
 
     def problem(self) -> str:
         """Validate the mode, upstreams (with Consul's messages) and exposed paths. Return the error, or ``""``."""
@@ -35,6 +65,11 @@ class ProxyDefinition(ServiceProxy, frozen=True):
             return f"Proxy.Mode {self.mode[:80]!r} is not one of {', '.join(MODES)}"
         if problem := self.transparent.problem():
             return f"Proxy.TransparentProxy: {problem}"
+        modes = (self.mesh_gateway.mode, *(upstream.mesh_gateway.mode for upstream in self.upstreams))
+        if invalid := next((mode for mode in modes if mode not in ("", *GATEWAY_MODES)), ""):
+            problem = f"MeshGateway.Mode {invalid[:80]!r} must be none, local or remote"
+            if not warn_if_lenient(f"{problem}. It is ignored"):
+                return problem
         if problem := self._upstream_problem():
             return problem
         problem = self.expose.problem()

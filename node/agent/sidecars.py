@@ -26,6 +26,7 @@ from node.agent.gateway_listeners import GatewayListeners
 from node.agent.jwt_providers import JwtProviders, required_by_intentions, required_by_routes
 from node.agent.key_sets import KeySets
 from node.agent.leaf import LeafEntry, LeafManager
+from node.agent.mesh_gateway_routes import MeshGatewayRoutes
 from node.agent.options import AgentOptions
 from node.agent.remote_upstreams import remote_targets, without_remote_endpoints
 from node.agent.request_rules import RequestRules
@@ -36,13 +37,14 @@ from node.agent.views import View, ViewSet
 from node.tasks import wait_for_event
 from raftstate.chain.kinds.mesh import normalization_of
 from raftstate.model.address import listen_address
-from raftstate.model.catalog import KIND_TERMINATING_GATEWAY, ServiceInstance, Upstream
+from raftstate.model.catalog import GATEWAYS, KIND_MESH_GATEWAY, KIND_TERMINATING_GATEWAY, ServiceInstance, Upstream
 from raftstate.model.certificates import CARoots, Revocation
 from raftstate.model.clusters import LinkedTrust
 from raftstate.model.expose import ExposedPath
 from raftstate.model.external import ExternalService
 from raftstate.model.identity import Identity
 from raftstate.model.intention import ALLOW_JWT, ENFORCE, Intention, by_precedence
+from raftstate.model.mesh_gateway import RegisteredModes
 from raftstate.model.observations import Dependencies, UpstreamState
 from raftstate.model.request_limits import LimitShare, RequestLimits
 from raftstate.model.request_tests import RequestTests
@@ -113,6 +115,8 @@ class SidecarFeed:
         self._listeners: GatewayListeners | None = None
         self._certificates: GatewayCertificates | None = None
         self._external: ExternalServices | None = None
+        self._routes: MeshGatewayRoutes | None = None
+        self.gateway_modes = RegisteredModes()
         self.watch: Watch | None = None
         """What the sidecar is asked to report; None if the sidecar sends no reports."""
         self.supports_gateways = False
@@ -330,10 +334,12 @@ class SidecarFeed:
             self._intentions = self._view_set.acquire("intentions.match", self._match_params("destination"))
             self._revocations = self._view_set.acquire("connect.revocations")
             self._linked_trust = self._view_set.acquire("connect.linked_trust")
-            is_ingress = bool(self._gateway) and self._gateway != KIND_TERMINATING_GATEWAY
+            is_ingress = self._gateway in GATEWAYS
             self._trust = CallerTrustFeed(service, self._options.datacenter, self._view_set, is_ingress=is_ingress)
             if self._gateway == KIND_TERMINATING_GATEWAY:
                 self._external = ExternalServices(service, self._view_set)
+            elif self._gateway == KIND_MESH_GATEWAY:
+                self._routes = MeshGatewayRoutes(self._view_set, self._views, self._wake.set)
             elif is_ingress:
                 address = str(settings_of(self._proxy.config).get("bind_address") or "")
                 certificates = self._certificates = GatewayCertificates(
@@ -412,8 +418,9 @@ class SidecarFeed:
                 if source is not None:
                     source.close()
             self._view_set.release_all()
-            if self._listeners is not None:
-                await self._listeners.close()
+            for closing in (self._listeners, self._routes):
+                if closing is not None:
+                    await closing.close()
 
     @property
     def _accepts_partial(self) -> bool:
@@ -484,6 +491,7 @@ class SidecarFeed:
             **({"trust": trust} if trust is not None else {}),
             **external,
             **transparent,
+            **(self._routes.sections(partial=partial) if self._routes is not None else {}),
             **self._linked_trust_section(partial),
         }
 
@@ -574,6 +582,9 @@ class SidecarFeed:
         if config is not None and not self.supports_clusters:
             self._unreachable_targets.update((config.name, item.description) for item in remote_targets(config.plan))
             config = without_remote_endpoints(config)
+        elif config is not None:
+            entries = self._defaults.row, self._proxy_defaults.row
+            config = upstream.with_gateway_paths(config, self.gateway_modes, *entries, partial=partial)
         if config is None or upstream not in self._mirrors.feeds:
             return config
         return msgspec.structs.replace(config, mirror_only=True)

@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 
+from node.agent.mesh_gateway_paths import GatewayPaths, callers_mode
 from node.agent.options import AgentOptions
 from node.agent.plan_instances import PlanInstances
 from node.agent.plan_view import PlanView
@@ -22,9 +23,10 @@ from node.agent.views import View, ViewSet
 from proxy.authz import compile_policy
 from raftstate.chain.listener_name import is_listener
 from raftstate.model.catalog import CatalogService, ServiceInstance, Upstream
-from raftstate.model.clusters import service_key
+from raftstate.model.clusters import peer_of, service_key
 from raftstate.model.identity import Identity
 from raftstate.model.intention import Intention
+from raftstate.model.mesh_gateway import RegisteredModes
 from raftstate.model.plan import Plan
 from raftstate.model.sidecar import Endpoint, GatewayListener, SidecarUpstream
 
@@ -58,6 +60,7 @@ class UpstreamFeed:
         self._chain: PlanView | None = None
         """The traffic plan (compiled discovery chain) of the service that the upstream resolves to."""
         self._instances = PlanInstances(view_set)
+        self._paths = GatewayPaths(view_set)
 
     @property
     def name(self) -> str:
@@ -136,6 +139,23 @@ class UpstreamFeed:
         result = self._with_plan(plan, result)
         return msgspec.structs.replace(result, deregistered=self._instances.deregistered(routed=not result.error))
 
+    def with_gateway_paths(
+        self,
+        config: SidecarUpstream,
+        modes: RegisteredModes,
+        defaults: dict[str, Any] | None,
+        proxy_defaults: dict[str, Any] | None,
+        *,
+        partial: bool,
+    ) -> SidecarUpstream | None:
+        """Add the mesh gateways that lead to the upstream's remote targets; None while they are not known."""
+        targets = self._instances.remote_services
+        mode = callers_mode(modes, self.name, config.service, peer_of(self._cluster), defaults, proxy_defaults)
+        paths = self._paths.update(targets, mode, allow_unknown=partial)
+        if paths is None:
+            return None
+        return msgspec.structs.replace(config, gateway_paths=paths) if paths else config
+
     def _with_plan(self, plan: Plan, result: SidecarUpstream) -> SidecarUpstream:
         """Return the upstream with its service's plan and instances."""
         instances = self._instances
@@ -157,6 +177,7 @@ class UpstreamFeed:
 
     def close(self) -> None:
         """Release all views."""
+        self._paths.close()
         self._release_plan()
         for view in (self._by_name, self._proxies, self._on_port):
             if view is not None:

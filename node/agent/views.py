@@ -30,7 +30,15 @@ IDLE_TIMEOUT_S = 60.0
 RETRY_DELAY_S = 0.5
 FALLBACK_QUERIES = {"gateway.plan": "discovery.chain"}
 """Fallbacks for queries that 0.3.0 servers do not support. Each has the same parameters and equivalent rows."""
-OPTIONAL_QUERIES = frozenset({"catalog.virtual_addresses", "connect.linked_trust", "gateway.trust"})
+OPTIONAL_QUERIES = frozenset(
+    {
+        "catalog.virtual_addresses",
+        "connect.linked_trust",
+        "gateway.trust",
+        "mesh_gateway.clusters",
+        "mesh_gateway.services",
+    }
+)
 """Queries that older servers do not support and that have no fallback. Their views keep their rows, or stay empty."""
 UNSUPPORTED_RETRY_S = 60.0
 """Delay before retrying a query that a server did not support."""

@@ -12,6 +12,7 @@ import msgspec
 from node.diagnosis.access import Access
 from node.diagnosis.certificates import covered_hosts, covers
 from node.diagnosis.evidence import Evidence, ProxyState
+from node.diagnosis.mesh_gateways import relay_findings
 from node.diagnosis.objects import LISTENER, SERVICE, WORKING, DeclaredObject, Finding, failing, object_id, unknown
 from node.diagnosis.references import needs_of, read_command, services_of, suggestion
 from node.mesh.instance_status import InstanceStatus, blockers, health_problem, instance_status, proxied_id
@@ -24,7 +25,7 @@ from raftstate.chain.ingress import INGRESS, translate_ingress
 from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, GatewayEntry, Listener
 from raftstate.chain.references import providers_of
-from raftstate.model.catalog import ALL_GATEWAYS, GATEWAYS
+from raftstate.model.catalog import ALL_GATEWAYS, GATEWAYS, KIND_MESH_GATEWAY
 from raftstate.model.observations import HANDSHAKE
 
 NOT_CONNECTED = "no process is connected to the agent"
@@ -59,7 +60,9 @@ class Gateways:
         evidence = self._evidence
         for name in gateway_names(evidence.entries, evidence.proxies):
             kinds = [kind for kind in sorted(ALL_GATEWAYS) if (kind, name) in evidence.entries]
-            if not kinds:
+            if any(proxy.kind == KIND_MESH_GATEWAY for proxy in evidence.proxies_of(name)):
+                yield self._mesh_gateway(name)
+            elif not kinds:
                 yield self._without_entry(name)
             for kind in kinds:
                 gateway = self._gateway(kind, name)
@@ -77,6 +80,15 @@ class Gateways:
         text = f"the gateway {name} is registered, but there is no {kind} {name!r}, so it serves nothing"
         remedy = f"write the entry with lictor config write, or stop the gateway {name}"
         return DeclaredObject(kind, name, failing("missing-entry", text, remedy, service=name))
+
+    def _mesh_gateway(self, name: str) -> DeclaredObject:
+        gateway = self._gateway(KIND_MESH_GATEWAY, name)
+        if gateway.finding.state != WORKING:
+            return gateway
+        findings = relay_findings(name, self._evidence.proxies_of(name))
+        return replace(
+            gateway, finding=min(findings, key=lambda item: item.state == WORKING, default=gateway.finding)
+        )
 
     def _gateway(self, kind: str, name: str) -> DeclaredObject:
         evidence = self._evidence

@@ -40,7 +40,7 @@ CATALOG_RPCS = frozenset({mesh.TRAFFIC, mesh.ROUTES, mesh.HISTORY, mesh.PROBE, L
 """Operator RPCs whose results name any service or node. A local agent filters them; the servers cannot."""
 PUBLIC_QUERIES = frozenset({"acl.bootstrap", "prepared_query.resolve"})
 """As in Consul, anyone who knows a prepared query's name or ID may execute it."""
-MESH_QUERIES = frozenset({"link.trust", "link.instances"})
+MESH_QUERIES = frozenset({"link.trust", "link.instances", "mesh_gateway.list"})
 """What the proxies of a federated datacenter need for their calls. As locally, agents need no token to read it."""
 CATALOG_QUERIES = frozenset({
     "catalog.node_name", "catalog.node_rows", "catalog.services_by_port", "catalog.services_by_address",

@@ -34,9 +34,11 @@ from raftstate.model.catalog import (
     ServiceInstance,
     ServiceProxy,
 )
+from raftstate.model.mesh_gateway import MeshGatewayConfig
 from raftstate.model.wire import from_fields_of
 
-_EMPTY_FIELDS: dict[str, Any] = {"mesh_gateway": {}, "expose": ExposeRow()}
+_NO_MODE = MeshGatewayConfig()
+_EMPTY_FIELDS: dict[str, Any] = {"mesh_gateway": _NO_MODE, "expose": ExposeRow()}
 _NO_PROXY = ProxyRow(mode="", **_EMPTY_FIELDS)
 """What Consul returns for services that are not proxies."""
 _NATIVE, _NOT_NATIVE = ConnectRow(native=True), ConnectRow()
@@ -66,7 +68,7 @@ def node_shape(node: Node) -> NodeRow:
 
 def proxy_shape(proxy: ServiceProxy) -> ProxyRow:
     """The Proxy part of a service."""
-    upstreams = tuple([from_fields_of(UpstreamRow, upstream, mesh_gateway={}) for upstream in proxy.upstreams])
+    upstreams = tuple([from_fields_of(UpstreamRow, upstream, mesh_gateway=_NO_MODE) for upstream in proxy.upstreams])
     return from_fields_of(ProxyRow, proxy, upstreams=upstreams, **_EMPTY_FIELDS)
 
 

@@ -38,7 +38,7 @@ from raftstate.model.clean import (
 )
 from raftstate.model.durations import input_duration_s
 from raftstate.model.input_warnings import warn_if_lenient
-from raftstate.model.sidecar import GATEWAY_MODES
+from raftstate.model.mesh_gateway import GATEWAY_MODES
 from raftstate.model.suggestions import most_similar
 
 DURATION = "duration in seconds"

@@ -5,7 +5,14 @@ from __future__ import annotations
 import shlex
 from collections.abc import Sequence
 
-from raftstate.model.catalog import ALL_GATEWAYS, ENVOY_NOTE, SIDECAR_SUFFIX, InstanceHealth, ServiceInstance
+from raftstate.model.catalog import (
+    ALL_GATEWAYS,
+    ENVOY_NOTE,
+    KIND_MESH_GATEWAY,
+    SIDECAR_SUFFIX,
+    InstanceHealth,
+    ServiceInstance,
+)
 from raftstate.model.sidecar import settings_of
 
 
@@ -32,6 +39,8 @@ def uses_envoy(app: ServiceInstance, proxies: Sequence[InstanceHealth]) -> bool:
 def _gateway_arguments(gateway: ServiceInstance, proxies: Sequence[InstanceHealth]) -> list[str]:
     """Return the gateway's name and flags. The registration supplies the address and port."""
     words = [gateway.service, *(("-id", gateway.id) if gateway.id != gateway.service else ())]
+    if gateway.kind == KIND_MESH_GATEWAY:
+        return [*words, "-kind", "mesh"]
     proxy = proxies[0].service.proxy if proxies else None
     if proxy is not None and (address := settings_of(proxy.config).get("bind_address")):
         words += "-bind-address", str(address)

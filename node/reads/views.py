@@ -19,6 +19,7 @@ from raftstate.model.clusters import LinkedTrust
 from raftstate.model.external import GatewayLink
 from raftstate.model.gateway_trust import TrustRow
 from raftstate.model.intention import Intention
+from raftstate.model.mesh_gateway import GatewayCluster, MeshGateway
 from raftstate.model.plan import ROW_PREFIXES, Plan, without_tables
 from raftstate.model.transparent import MeshService
 
@@ -61,6 +62,8 @@ ROW_KEYS: dict[str, Callable[[Any], str]] = {
     "config.list": lambda entry: SEPARATOR.join((entry["Kind"], entry["Name"])),
     "gateway.services": attrgetter("service"),
     "gateway.trust": attrgetter("service"),
+    "mesh_gateway.list": _keyed_by("node", "id"),
+    "mesh_gateway.clusters": attrgetter("cluster"),
     "public_certificates.challenges": _keyed_by("host", "token"),
 }
 
@@ -83,6 +86,8 @@ VALUE_TYPES: dict[str, Any] = {
     "connect.revocations": list[Revocation],
     "gateway.services": list[GatewayLink],
     "gateway.trust": list[TrustRow],
+    "mesh_gateway.list": list[MeshGateway],
+    "mesh_gateway.clusters": list[GatewayCluster],
 }
 """The result types that are decoded as model values when they arrive over RPC; other results stay builtins."""
 

@@ -10,6 +10,7 @@ from proxy.channels.peer_channel import NonMuxChannel
 from proxy.channels.socket_channel import dial_with_poller
 from proxy.clusters.balancer import Balancer, BalancerOptions, Instance, Key
 from proxy.clusters.cluster import Cluster
+from proxy.clusters.gateway_dialer import via_of
 from proxy.clusters.session_pool import SessionPool
 from proxy.clusters.settings import UpstreamSettings, http_options, resolvers_by_target
 from proxy.errors import ConnectFailed
@@ -18,6 +19,7 @@ from proxy.net.tasks import Tasks
 from proxy.telemetry.metrics import Metrics
 from raftstate.model.address import LOOPBACK, host_port
 from raftstate.model.keyed_changes import changed_items
+from raftstate.model.mesh_gateway import GatewayPath
 from raftstate.model.plan import HTTP_PROTOCOLS, Plan, ResolverNode, target_id
 from raftstate.model.sidecar import Endpoint, SidecarSelf, SidecarUpstream, drains_after_deregistration, key_of
 
@@ -36,6 +38,7 @@ class MeshCluster(Cluster):
         self._metrics = metrics
         self._spec: SidecarUpstream | None = None
         self._source = ""
+        self._paths: dict[str, GatewayPath] = {}
         self._endpoints: dict[str, tuple[Endpoint, ...]] = {}
         self._resolvers: dict[str, ResolverNode] = {}
         self._settings_key: object = None
@@ -62,11 +65,20 @@ class MeshCluster(Cluster):
         removed_keys = {key_of(endpoint) for endpoint in (spec.deregistered if spec is not None else ())}
         for id, current in changed.items():
             removed_keys.update(self._update_target(id, current, previous_spec))
+        if spec is not None and spec.gateway_paths != self._paths:
+            self._set_paths(spec.gateway_paths)
         self.balancer = self.balancers[next(iter(endpoints))] if endpoints else Balancer(random.random)
         self.keys = frozenset().union(*[balancer.instances for balancer in self.balancers.values()])
         return {
             key for key in removed_keys - self.keys if not (key.gateway and drains_after_deregistration(key.instance))
         }
+
+    def _set_paths(self, paths: dict[str, GatewayPath]) -> None:
+        self._paths = paths
+        for balancer in self.balancers.values():
+            for key, instance in balancer.instances.items():
+                if key.cluster:
+                    self.sessions.reroute(key, via_of(instance.endpoint, paths))
 
     def _configure_balancers(self, changed: list[str], me: SidecarSelf | None) -> None:
         """Create balancers for new targets, and update the options of those whose resolver or settings changed."""
@@ -115,7 +127,8 @@ class MeshCluster(Cluster):
     async def connect(self, instance: Instance, *, http2: bool = False) -> MuxSession | NonMuxChannel:
         key, options = instance.key, instance.owner.options
         if options is not LOCAL_APP_OPTIONS:
-            return await self.sessions.connect(key, options.connect_timeout_s, http2=http2)
+            via = via_of(instance.endpoint, self._paths)
+            return await self.sessions.connect(key, options.connect_timeout_s, http2=http2, via=via)
         channel = NonMuxChannel()
         try:
             async with asyncio.timeout(self.settings.connect_timeout_s):

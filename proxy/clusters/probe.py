@@ -9,9 +9,13 @@ import asyncio
 import os
 import ssl
 import time
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from typing import Final
 
+from msgspec.structs import replace
+
+from proxy.clusters.gateway_dialer import ATTEMPTS_MAX, Via, explain_alert, no_gateway, server_name_of, via_of
 from proxy.errors import BadCertificate, BadConfiguration, MuxError
 from proxy.identity.contexts import build_material, explain_handshake_failure, handshake_result
 from proxy.identity.peer import Revoked, check_expected
@@ -19,9 +23,9 @@ from proxy.mux import ALPN, frames
 from proxy.mux.probes import probe_name
 from proxy.net.descriptors import RESOURCE_ERRORS
 from raftstate.model.address import host_port
-from raftstate.model.caller_name import caller_name
 from raftstate.model.certificates import Leaf
 from raftstate.model.clusters import LinkedTrust
+from raftstate.model.mesh_gateway import GatewayPath, HostPort
 from raftstate.model.sidecar import PROBE_TARGETS_MAX, Endpoint, ProbeResult
 
 TIMEOUT_S: Final = 4.0
@@ -35,11 +39,17 @@ async def probe_instances(
     callees: Sequence[Endpoint],
     revoked: Revoked = _NONE_REVOKED,
     linked: Sequence[LinkedTrust] = (),
+    paths: Mapping[str, GatewayPath] = {},
 ) -> tuple[ProbeResult, ...]:
-    """Probe each instance. ``roots`` is the trust bundle in PEM format."""
+    """Probe each instance. ``roots`` is the trust bundle in PEM format, and ``paths`` are the mesh gateways."""
     targets = callees[:PROBE_TARGETS_MAX]
     return tuple(
-        await asyncio.gather(*(probe_instance(leaf, roots, item, time.time(), revoked, linked) for item in targets))
+        await asyncio.gather(
+            *(
+                probe_instance(leaf, roots, item, time.time(), revoked, linked, via_of(item, paths))
+                for item in targets
+            )
+        )
     )
 
 
@@ -50,16 +60,32 @@ async def probe_instance(
     now_s: float,
     revoked: Revoked = _NONE_REVOKED,
     linked: Sequence[LinkedTrust] = (),
+    via: Via | None = None,
 ) -> ProbeResult:
-    """Probe one instance."""
-    address = host_port(callee.address, callee.port)
+    """Probe one instance. Through mesh gateways, the best result of a few counts, as it would for a call."""
+    probe = partial(_probe, leaf, roots, callee, now_s, revoked, linked, via)
+    if via is None:
+        return await _result_of(probe, (callee.address, callee.port))
+    gateways = via.path.addresses[:ATTEMPTS_MAX]
+    if not gateways:
+        return ProbeResult("refused", no_gateway(via), host_port(callee.address, callee.port))
+    results = await asyncio.gather(*(_result_of(probe, gateway, is_gateway=True) for gateway in gateways))
+    best = min(results, key=lambda result: (result.cause in ("refused", "timeout", "closed"), bool(result.cause)))
+    return replace(best, address=f"the mesh gateway {best.address}")
+
+
+async def _result_of(
+    probe: Callable[[HostPort], Awaitable[tuple[str, str]]], at: HostPort, *, is_gateway: bool = False
+) -> ProbeResult:
+    address = host_port(*at)
     try:
         async with asyncio.timeout(TIMEOUT_S):
-            cause, text = await _probe(leaf, roots, callee, now_s, revoked, linked)
+            cause, text = await probe(at)
     except TimeoutError:
         cause, text = "timeout", f"no response in {TIMEOUT_S:g} s"
     except (ssl.SSLError, BadCertificate) as error:
-        cause, text = explain_handshake_failure(error)
+        alert = explain_alert(error) if is_gateway else ""
+        cause, text = ("refused", f"it {alert}") if alert else explain_handshake_failure(error)
     except BadConfiguration as error:
         cause, text = "certificate", str(error)
     except MuxError as error:
@@ -73,7 +99,14 @@ async def probe_instance(
 
 
 async def _probe(
-    leaf: Leaf, roots: Sequence[str], callee: Endpoint, now_s: float, revoked: Revoked, linked: Sequence[LinkedTrust]
+    leaf: Leaf,
+    roots: Sequence[str],
+    callee: Endpoint,
+    now_s: float,
+    revoked: Revoked,
+    linked: Sequence[LinkedTrust],
+    via: Via | None,
+    at: HostPort,
 ) -> tuple[str, str]:
     """Make the probe call; return the cause of its failure and a message. An empty cause means no failure."""
     material = await asyncio.to_thread(build_material, leaf, roots, linked)
@@ -81,10 +114,9 @@ async def _probe(
         return "certificate", "the caller's own certificate is not valid yet, according to its host's clock"
     if now_s > material.not_after_s:
         return "certificate", "the caller's own certificate has expired, according to its host's clock"
-    name = caller_name(material.identity.service, material.identity.instance)
+    name = server_name_of(material.identity, callee.cluster, via)
     reader, writer = await asyncio.open_connection(
-        callee.address,
-        callee.port,
+        *at,
         ssl=material.client_for(mux=True, http2=True),
         server_hostname=name or callee.service,
     )

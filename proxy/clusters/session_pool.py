@@ -15,11 +15,14 @@ import logging
 import ssl
 import time
 from collections.abc import Sequence
+from functools import partial
+from typing import NamedTuple
 
 import msgspec
 
 from proxy.channels.peer_channel import NonMuxChannel
 from proxy.clusters.balancer import Key
+from proxy.clusters.gateway_dialer import SESSION_AGE_MAX_S, GatewayDialer, Via, must_reopen, server_name_of
 from proxy.config.configuration import GRACE_PERIOD_S
 from proxy.errors import BadCertificate, ConnectFailed, StreamClosed
 from proxy.identity.contexts import HandshakeResult, TlsMaterial, explain_handshake_failure, handshake_result
@@ -35,7 +38,7 @@ from proxy.net.tasks import Tasks
 from proxy.net.tcp import numeric_address, resolve
 from proxy.net.tls import TlsTransport
 from proxy.telemetry.metrics import Metrics
-from raftstate.model.caller_name import caller_name
+from raftstate.model.mesh_gateway import HostPort
 from raftstate.model.sidecar import NextHop
 
 log = logging.getLogger("lictor.proxy.outbound")
@@ -52,13 +55,26 @@ NO_MUX_TTL_S = 60.0
 class _Peer:
     """Connections to one endpoint."""
 
-    __slots__ = ("dialing", "no_mux_until", "sessions")
+    __slots__ = ("dialing", "no_mux_until", "opened_at", "sessions", "via")
 
     def __init__(self) -> None:
         self.sessions: list[MuxSession] = []
         """Sessions that accept new streams, the newest last."""
         self.dialing: asyncio.Task[MuxSession | NonMuxChannel | ConnectFailed] | None = None
         self.no_mux_until = 0.0
+        self.via: Via | None = None
+        """The mesh gateways through which it is dialed."""
+        self.opened_at = 0.0
+        """When the newest session was opened."""
+
+
+class _Dial(NamedTuple):
+    """One attempt to connect to an endpoint."""
+
+    key: Key
+    address: HostPort
+    """The endpoint's own address, or that of a mesh gateway in ``via``."""
+    via: Via | None
 
 
 def _close_unclaimed(dial: asyncio.Task[MuxSession | NonMuxChannel | ConnectFailed]) -> None:
@@ -92,6 +108,7 @@ class SessionPool:
         """All live sessions, including those that accept no more streams."""
         self._non_mux: dict[NonMuxChannel, tuple[Key, HandshakeResult]] = {}
         self._session_cache = SessionCache()
+        self._gateways = GatewayDialer()
         self._pending = 0
 
     # Configuration
@@ -130,7 +147,7 @@ class SessionPool:
             if key not in self._peers:
                 continue  # gone from the catalog meanwhile
             try:
-                result = await self.connect(key)
+                result = await self.connect(key, via=self._peers[key].via)
             except ConnectFailed:
                 continue  # the next call will dial, and report the error
             if isinstance(result, NonMuxChannel):
@@ -153,6 +170,25 @@ class SessionPool:
         if sessions or channels:
             asyncio.get_running_loop().call_later(GRACE_PERIOD_S, self._end, sessions, channels, reason)
 
+    def reroute(self, key: Key, via: Via | None) -> None:
+        """Change the mesh gateways to an endpoint. If one has left, new calls move to a new session."""
+        if (peer := self._peers.get(key)) is not None:
+            before, peer.via = peer.via, via
+            if peer.sessions and must_reopen(before, via):
+                self._tasks.spawn(self._reopen(key, peer))
+
+    async def _reopen(self, key: Key, peer: _Peer) -> None:
+        """Open a new session, then let the calls on the old ones finish. If that fails, they stay in use."""
+        old_sessions = list(peer.sessions)
+        result = await self._try_dial(key, CONNECT_TIMEOUT_S, http2=False)
+        if isinstance(result, NonMuxChannel):
+            result.abort()
+        elif isinstance(result, MuxSession):
+            for session in old_sessions:
+                if session in peer.sessions:
+                    peer.sessions.remove(session)
+                    session.close(frames.NORMAL, "moved to another mesh gateway")
+
     def _end(self, sessions: Sequence[MuxSession], channels: Sequence[NonMuxChannel], reason: str) -> None:
         for session in sessions:
             session.kill(StreamClosed(reason))
@@ -172,14 +208,16 @@ class SessionPool:
         return None
 
     async def connect(
-        self, key: Key, timeout_s: float = CONNECT_TIMEOUT_S, *, http2: bool = False
+        self, key: Key, timeout_s: float = CONNECT_TIMEOUT_S, *, http2: bool = False, via: Via | None = None
     ) -> MuxSession | NonMuxChannel:
         """Return a session that can open a stream, or a new connection to a peer without mux.
 
-        ``http2``: offer HTTP/2 to a peer without mux. Raises :class:`ConnectFailed`.
+        ``http2``: offer HTTP/2 to a peer without mux. ``via``: dial through these mesh gateways. Raises
+        :class:`ConnectFailed`.
         """
         loop = asyncio.get_running_loop()
         peer = self._peers.setdefault(key, _Peer())
+        peer.via = via
         while True:
             if (session := self.ready(key)) is not None:
                 return session
@@ -228,25 +266,35 @@ class SessionPool:
             return error
 
     async def _dial(self, key: Key, timeout_s: float, *, offer_mux: bool, http2: bool) -> MuxSession | NonMuxChannel:
+        via = self._peers[key].via if key in self._peers else None
+        attempt = partial(self._dial_at, key, via, offer_mux=offer_mux, http2=http2)
+        if via is None:
+            return await attempt((key.address, key.port), timeout_s)
+        return await self._gateways.dial(via, timeout_s, attempt)
+
+    async def _dial_at(
+        self, key: Key, via: Via | None, address: HostPort, timeout_s: float, *, offer_mux: bool, http2: bool
+    ) -> MuxSession | NonMuxChannel:
+        where = f"{address[0]}:{address[1]}"
         if self._pending >= MAX_PENDING_DIALS:
             raise ConnectFailed("too-many-pending", f"too many pending connections ({self._pending})")
         self._pending += 1
         try:
             async with asyncio.timeout(timeout_s):
-                return await self._handshake(key, offer_mux=offer_mux, http2=http2)
+                return await self._handshake(_Dial(key, address, via), offer_mux=offer_mux, http2=http2)
         except TimeoutError as error:
             self._count_failure(key, "timeout")
-            raise ConnectFailed("timeout", f"{key.address}:{key.port} did not respond in {timeout_s:g} s") from error
+            raise ConnectFailed("timeout", f"{where} did not respond in {timeout_s:g} s") from error
         except (ssl.SSLError, BadCertificate) as error:
             cause, text = explain_handshake_failure(error)
             self._count_failure(key, cause)
-            raise ConnectFailed(cause, f"handshake with {key.address}:{key.port} failed: {text}") from error
+            raise ConnectFailed(cause, f"handshake with {where} failed: {text}") from error
         except OSError as error:
             if isinstance(error, ConnectionAbortedError | ConnectionResetError | BrokenPipeError):
                 self._count_failure(key, "closed")
             text = error.strerror or str(error) or type(error).__name__
             cause = "no-descriptors" if error.errno in RESOURCE_ERRORS else "refused"
-            raise ConnectFailed(cause, f"{key.address}:{key.port} cannot be reached: {text}") from error
+            raise ConnectFailed(cause, f"{where} cannot be reached: {text}") from error
         finally:
             self._pending -= 1
 
@@ -257,11 +305,12 @@ class SessionPool:
         }
         self._metrics.count("lictor_handshake_failures_total", direction="outbound", **pair, cause=cause)
 
-    async def _handshake(self, key: Key, *, offer_mux: bool, http2: bool) -> MuxSession | NonMuxChannel:
+    async def _handshake(self, dial: _Dial, *, offer_mux: bool, http2: bool) -> MuxSession | NonMuxChannel:
+        key = dial.key
         # Sessions with Lictor sidecars live long, so resuming them would gain nothing.
         if offer_mux:
             try:
-                return await self._handshake_with(key, None, None, http2=http2)
+                return await self._handshake_with(dial, None, None, http2=http2)
             except ssl.SSLError as error:
                 # A Go server rejects a client that offers none of its protocols.
                 if "no application protocol" not in str(error):
@@ -270,30 +319,30 @@ class SessionPool:
         cached = self._session_cache.pop(cache_key)
         if cached is not None:
             try:
-                return await self._handshake_with(key, cache_key, cached, http2=http2)
+                return await self._handshake_with(dial, cache_key, cached, http2=http2)
             except (ssl.SSLError, ConnectionAbortedError, ConnectionResetError, BrokenPipeError) as error:
                 # The peer, or a proxy in front of it, may not support resumption.
                 self._count_failure(key, explain_handshake_failure(error)[0])
                 self._session_cache.failed(cache_key)
-        return await self._handshake_with(key, cache_key, None, http2=http2)
+        return await self._handshake_with(dial, cache_key, None, http2=http2)
 
     async def _handshake_with(
-        self, key: Key, cache_key: CacheKey | None, cached: CachedSession | None, *, http2: bool
+        self, dial: _Dial, cache_key: CacheKey | None, cached: CachedSession | None, *, http2: bool
     ) -> MuxSession | NonMuxChannel:
         material = self._material
         if material is None:
             raise ConnectFailed("not-ready", "certificate or revocations are not known yet")
         channel = NonMuxChannel()
         context = material.client_for(mux=cache_key is None, http2=http2)
-        hop = key.next_hop
-        address = numeric_address(hop.address, hop.port)
-        addresses = await resolve(hop.address, hop.port) if address is None else [address]
+        key, hop = dial.key, dial.key.next_hop
+        address = numeric_address(*dial.address)
+        addresses = await resolve(*dial.address) if address is None else [address]
         transport = TlsTransport(
             self.poller,
             channel,
             context,
             server=False,
-            server_name=caller_name(material.identity.service, material.identity.instance),
+            server_name=server_name_of(material.identity, key.cluster, dial.via),
             session=cached.session if cached is not None else None,
         )
         transport.connect(addresses)
@@ -316,7 +365,7 @@ class SessionPool:
             # The certificate was renewed during the handshake; a session made with the old one would be retired at
             # once.
             transport.close()
-            return await self._handshake_with(key, cache_key, None, http2=http2)
+            return await self._handshake_with(dial, cache_key, None, http2=http2)
         self._metrics.count(
             "lictor_handshakes_total", direction="outbound", resumed="yes" if handshake.resumed else "no"
         )
@@ -341,6 +390,7 @@ class SessionPool:
         )
         self._live[session] = (key, handshake)
         peer.sessions.append(session)
+        peer.opened_at = time.monotonic()
         channel.hand_over_to(session)
         self._metrics.count("lictor_sessions_opened_total", direction="outbound")
         return session
@@ -373,8 +423,11 @@ class SessionPool:
             peer.sessions.clear()
 
     def sweep(self) -> None:
-        """Close sessions that have been idle for too long. Called every 30 seconds."""
-        for peer in self._peers.values():
+        """Close sessions that have been idle for too long, and replace old ones through gateways. Runs every 30 s."""
+        for key, peer in self._peers.items():
+            is_old = peer.via is not None and time.monotonic() - peer.opened_at > SESSION_AGE_MAX_S
+            if is_old and any(session.idle_s < RECENTLY_USED_S for session in peer.sessions):
+                self._tasks.spawn(self._reopen(key, peer))
             for session in list(peer.sessions):
                 if session.idle_s > IDLE_SESSION_S:
                     peer.sessions.remove(session)

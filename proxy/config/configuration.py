@@ -12,6 +12,7 @@ import time
 from proxy.authz import JwtVerifier, Policy, compile_policy
 from proxy.config.destinations import Destinations
 from proxy.config.listeners import ListenerSpecs, listener_specs
+from proxy.config.mesh_gateway import GatewayRouting
 from proxy.errors import BadConfiguration
 from proxy.identity.contexts import TlsMaterial, build_material
 from proxy.identity.peer import Revoked
@@ -31,6 +32,7 @@ log = logging.getLogger("lictor.proxy")
 SELF, TLS, POLICY, REVOCATIONS, UPSTREAMS = "self", "tls", "policy", "revocations", "upstreams"
 REGISTERED, LIMITS, SHARES, TESTS = "registered", "limits", "shares", "tests"
 EXTERNAL_SERVICES, JWT, TRANSPARENT = "external-services", "jwt", "transparent"
+MESH_GATEWAY = "mesh-gateway"
 GRACE_PERIOD_S = 0.5
 """Grace period for calls in flight after their instance is deregistered. All of them end within a second."""
 
@@ -87,6 +89,7 @@ class Configuration:
         """For a terminating gateway: its external services."""
         self.hosts: tuple[str, ...] = ()
         """The addresses of the mesh's hosts. An external service's hostname must not resolve to one of them."""
+        self.mesh_gateway = GatewayRouting()
         self.leaf: Leaf | None = None
         self.roots: tuple[str, ...] = ()
         self.linked_trust: tuple[LinkedTrust, ...] = ()
@@ -142,6 +145,8 @@ class Configuration:
         if update.transparent is not None and update.transparent != self.destinations.config:
             self.destinations = Destinations(update.transparent)
             changed.add(TRANSPARENT)
+        if self.mesh_gateway.apply(update):
+            changed.add(MESH_GATEWAY)
         if update.registered is not None:
             changed |= self.set_registered(update.registered)
         return changed

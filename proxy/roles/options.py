@@ -55,6 +55,8 @@ class SidecarOptions:
     """The secret from which a gateway derives its TLS session ticket keys. All its workers share it."""
     intercepted: bool = False
     """Whether the sockets of transparent mode are passed to ``intercept``, so that the sidecar binds none itself."""
+    mesh_gateway_addresses: tuple[tuple[str, int], ...] = ()
+    """The addresses on which a mesh gateway listens."""
 
     def __post_init__(self) -> None:
         if self.ticket_keys:

@@ -70,6 +70,7 @@ class Proxy:
             for name, host, port in options.upstreams:
                 ports.bind(name, host, port)
                 self.roles.sidecar.listen(name)
+            self.roles.mesh_gateway.bind()
             self._admin = bind_admin(options, self, self.sockets)
         except PortUnavailable:
             await self.close()
@@ -244,7 +245,9 @@ class Proxy:
         if mesh is None:
             return report
         error = "; ".join(filter(None, (mesh.port.error, self._interception.error, report.error)))
-        return msgspec.structs.replace(report, error=error, mesh_connections=mesh.connection_count)
+        return msgspec.structs.replace(
+            report, error=error, mesh_connections=report.mesh_connections + mesh.connection_count
+        )
 
     def take_demands(self) -> tuple[Demand, ...]:
         """Return the request rates since the last call. They determine this proxy's part of shared rate limits."""

@@ -1,4 +1,4 @@
-"""The roles of one process (sidecar, ingress gateway, terminating gateway), and the order of updating them."""
+"""The roles of one process (sidecar and gateways), and the order of updating them."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from proxy.limits.rate_limiter import RequestLimiter
 from proxy.net.descriptors import EXHAUSTION
 from proxy.roles.context import ProxyContext
 from proxy.roles.ingress_gateway import IngressGatewayRole
+from proxy.roles.mesh_gateway import MeshGatewayRole
 from proxy.roles.report import ProxyReport, merged
 from proxy.roles.role import Role
 from proxy.roles.sidecar import SidecarRole
@@ -33,7 +34,14 @@ class Roles:
         self.ingress = IngressGatewayRole(context)
         self.terminating = TerminatingGatewayRole(context, self.sidecar.inbound)
         self.transparent = TransparentRole(context)
-        self._all: tuple[Role, ...] = (self.sidecar, self.transparent, self.terminating, self.ingress)
+        self.mesh_gateway = MeshGatewayRole(context)
+        self._all: tuple[Role, ...] = (
+            self.sidecar,
+            self.transparent,
+            self.terminating,
+            self.ingress,
+            self.mesh_gateway,
+        )
 
     def apply(self, changed: set[str]) -> None:
         """Act on the configuration sections that changed."""
@@ -81,7 +89,7 @@ class Roles:
     def live_calls(self) -> int:
         """Return the number of calls in flight, in both directions."""
         outbound = self._context.upstreams.live_calls() + self.transparent.listener.live_calls
-        return self.inbound_call_count() + outbound
+        return self.inbound_call_count() + outbound + self.mesh_gateway.live_calls
 
     def report(self) -> ProxyReport:
         """Return the merged report of all roles."""
@@ -103,7 +111,12 @@ class Roles:
         """Return a cheaper form of :meth:`report`, for errors and states. It omits calls to external services."""
         context = self._context
         own_report = ProxyReport(error="; ".join(context.ports.errors))
-        role_reports = self.sidecar.report(), self.terminating.status(), self.ingress.report()
+        role_reports = (
+            self.sidecar.report(),
+            self.terminating.status(),
+            self.ingress.report(),
+            self.mesh_gateway.report(),
+        )
         return merged([own_report, *role_reports, context.upstreams.report()])
 
     def take_demands(self, now: float) -> tuple[Demand, ...]:

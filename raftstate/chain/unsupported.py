@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from raftstate.chain.schema import UnsupportedFields
-from raftstate.model.sidecar import GATEWAY_MODES
+from raftstate.model.mesh_gateway import GATEWAY_MODES
 
 CONNECTION_BALANCE = (
     "the only supported value is 'exact_balance', which applies to Envoy's threads",

@@ -14,17 +14,18 @@ DOMAIN = "caller.lictor"
 _LABEL_BYTES = 16
 
 
-def caller_name(service: str, instance: str) -> str:
-    """Return the SNI that an instance sends."""
-    return f"{_label(service, instance)}.{service_domain(service)}"
+def caller_name(service: str, instance: str, origin: str = "") -> str:
+    """Return the SNI that an instance sends. In a call to another cluster, ``origin`` is its own cluster's label."""
+    return f"{hashed_label(service, instance)}.{service_domain(service, origin)}"
 
 
-def service_domain(service: str) -> str:
+def service_domain(service: str, origin: str = "") -> str:
     """Return the parent domain of the SNI names of a service's instances."""
-    return f"{_label(service)}.{DOMAIN}"
+    return f"{hashed_label('from', origin, service) if origin else hashed_label(service)}.{DOMAIN}"
 
 
-def _label(*parts: str) -> str:
+def hashed_label(*parts: str) -> str:
+    """Return a DNS label that stands for some names."""
     # Length prefixes keep different lists of parts from encoding to the same text.
     text = "".join(f"{len(part)}:{part}" for part in parts)
     digest = hashlib.sha256(text.encode()).digest()[:_LABEL_BYTES]

@@ -36,7 +36,9 @@ GATEWAYS = (KIND_API_GATEWAY, KIND_INGRESS_GATEWAY)
 """The kinds of ingress gateway."""
 KIND_TERMINATING_GATEWAY = "terminating-gateway"
 """The kind of egress gateway."""
-ALL_GATEWAYS = (*GATEWAYS, KIND_TERMINATING_GATEWAY)
+KIND_MESH_GATEWAY = "mesh-gateway"
+"""The kind of gateway between clusters. Unlike the others, it has no configuration entry."""
+ALL_GATEWAYS = (*GATEWAYS, KIND_TERMINATING_GATEWAY, KIND_MESH_GATEWAY)
 SIDECAR_SUFFIX = "-sidecar-proxy"
 """Suffix of a sidecar's default ID and name."""
 

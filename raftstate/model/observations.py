@@ -112,6 +112,28 @@ class ClosedPort(Wire, frozen=True):
     """Whether a client has since connected to the new port and sent data."""
 
 
+class ClusterRelay(Wire, frozen=True):
+    """A linked cluster, as a mesh gateway sees it."""
+
+    cluster: str
+    gateways: int = 0
+    healthy_gateways: int = 0
+    behind_nat: bool = msgspec.field(default=False, name="BehindNAT")
+    control_connections: int = 0
+    connections: int = 0
+    """The connections that are being relayed to it."""
+    problem: str = ""
+    """Why calls cannot pass between this gateway and the cluster's gateways."""
+
+
+class RelayState(Wire, frozen=True):
+    """What a mesh gateway is relaying."""
+
+    connections: int = 0
+    """In both directions. A connection between two Lictor proxies carries many calls."""
+    clusters: tuple[ClusterRelay, ...] = ()
+
+
 class ProxyObservations(Wire, frozen=True, omit_defaults=True):
     """The observations that only the proxy's own process can make."""
 
@@ -124,6 +146,8 @@ class ProxyObservations(Wire, frozen=True, omit_defaults=True):
     """The system's error, if the process cannot accept or open connections for lack of a resource."""
     open_files_max: int = 0
     """The process's open file limit, if that is the resource."""
+    relay: RelayState | None = None
+    """Only from a mesh gateway."""
 
 
 class UpstreamState(Wire, frozen=True):
@@ -154,9 +178,10 @@ def merged_observations(parts: Iterable[ProxyObservations]) -> ProxyObservations
     unbound: dict[str, str] = {}
     files: dict[str, CertificateFile] = {}
     closed: list[ClosedPort] = []
-    exhausted = ProxyObservations()
+    exhausted, relay = ProxyObservations(), None
     for part in parts:
         exhausted = part if part.resource_error else exhausted
+        relay = relay or part.relay
         closed += part.closed_ports
         unbound |= part.unbound
         files |= {file.path: file for file in part.files}
@@ -172,6 +197,7 @@ def merged_observations(parts: Iterable[ProxyObservations]) -> ProxyObservations
         merged_closed_ports(closed),
         exhausted.resource_error[:ERROR_CHARS],
         exhausted.open_files_max,
+        relay,
     )
 
 

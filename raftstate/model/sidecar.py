@@ -24,6 +24,7 @@ from raftstate.model.expose import ExposedPath
 from raftstate.model.external import ExternalService, ExternalState
 from raftstate.model.intention import Intention
 from raftstate.model.jwt import SidecarJwtProvider
+from raftstate.model.mesh_gateway import GatewayCluster, GatewayPath, Route
 from raftstate.model.normalization import RequestNormalization
 from raftstate.model.plan import GatewayRoute, Node, Plan, Target
 from raftstate.model.request_limits import Demand, LimitShare, RequestLimits
@@ -34,8 +35,6 @@ from raftstate.model.wire import Wire
 
 HANDSHAKE_TIMEOUT_S = 10.0
 """The TLS handshake timeout for callers, unless ``handshake_timeout_ms`` overrides it."""
-GATEWAY_MODES = ("none", "local", "remote")
-"""Mesh gateway modes for calls to other datacenters. With one datacenter they have no effect, as in Consul."""
 
 
 class SidecarSelf(Wire, frozen=True):
@@ -265,6 +264,8 @@ class SidecarUpstream(Wire, frozen=True):
     """For a gateway's listener: per-service settings that replace ``config``."""
     on_demand: bool = False
     """The sidecar has asked for the upstream to route intercepted connections. It has no listener of its own."""
+    gateway_paths: dict[str, GatewayPath] = {}
+    """By cluster: the mesh gateways that lead to it. The instances of other clusters are dialed directly."""
 
 
 class Splice(Wire, frozen=True, omit_defaults=True):
@@ -466,6 +467,12 @@ class SidecarUpdate(Wire, frozen=True, omit_defaults=True):
     """The roots and revocations of federated datacenters and peers."""
     transparent: TransparentConfig | None = None
     """Sent only to a sidecar that supports transparent mode."""
+    gateway_clusters: tuple[GatewayCluster, ...] | None = None
+    """For a mesh gateway: the linked clusters and their gateways."""
+    gateway_routes: dict[str, Route] | None = None
+    """For a mesh gateway: the routes into its own cluster."""
+    gateway_route_changes: dict[str, Route | None] | None = None
+    """The changed routes, sent instead of ``gateway_routes`` after the first line. None removes a route."""
 
 
 def settings_of(config: object) -> dict[str, Any]:

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from raftstate.model.external import ExternalService, by_name
 from raftstate.model.keyed_changes import changed_items, with_items
+from raftstate.model.mesh_gateway import Route
 from raftstate.model.plan import TABLES, without_tables
 from raftstate.model.sidecar import (
     CertificateSplice,
@@ -103,6 +104,7 @@ class DeltaEncoder:
     def __init__(self) -> None:
         self._upstreams: Upstreams | None = None
         self._external: dict[str, ExternalService] | None = None
+        self._routes: dict[str, Route] | None = None
 
     def encode_delta(self, update: SidecarUpdate, accepts: Accepts = Accepts.ALL) -> SidecarUpdate:
         """Return the line to send for an update."""
@@ -114,6 +116,12 @@ class DeltaEncoder:
             previous, self._external = self._external, by_name(update.external)
             if previous is not None:
                 update = replace(update, external=None, external_changes=changed_items(previous, self._external))
+        if update.gateway_routes is not None:
+            routes, self._routes = self._routes, update.gateway_routes
+            if routes is not None:
+                update = replace(
+                    update, gateway_routes=None, gateway_route_changes=changed_items(routes, self._routes)
+                )
         return update
 
 
@@ -123,6 +131,7 @@ class DeltaDecoder:
     def __init__(self) -> None:
         self._upstreams: Upstreams = ()
         self._external: dict[str, ExternalService] = {}
+        self._routes: dict[str, Route] = {}
 
     def apply_delta(self, line: SidecarUpdate) -> SidecarUpdate:
         """Return the update in a line. Raises ValueError for changes that do not fit what was sent before."""
@@ -135,6 +144,11 @@ class DeltaDecoder:
         elif line.external_changes is not None:
             services = self._external = with_items(self._external, line.external_changes)
             line = replace(line, external=tuple(map(services.__getitem__, sorted(services))), external_changes=None)
+        if line.gateway_route_changes is not None:
+            routes = with_items(self._routes, line.gateway_route_changes)
+            line = replace(line, gateway_routes=routes, gateway_route_changes=None)
+        if line.gateway_routes is not None:
+            self._routes = line.gateway_routes
         return line
 
 

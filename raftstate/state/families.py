@@ -32,6 +32,7 @@ from raftstate.state import (
     kv,
     linked_trust,
     links,
+    mesh_gateways,
     peerings,
     prepared_queries,
     rename,
@@ -223,6 +224,12 @@ FAMILIES: dict[str, Family] = {
         queries={
             "connect.linked_trust": linked_trust.list_all, "link.trust": linked_trust.published,
             "link.instances": linked_trust.instances,
+        },
+    ),
+    "mesh gateways": Family(
+        queries={
+            "mesh_gateway.list": mesh_gateways.list_gateways, "mesh_gateway.clusters": mesh_gateways.clusters,
+            "mesh_gateway.services": mesh_gateways.services,
         },
     ),
     "replication": Family(

@@ -211,7 +211,6 @@ def test_a_discovery_chain_is_compiled_for_another_datacenter(server: Server) ->
     chain = response.json["Chain"]
     assert (chain["Datacenter"], chain["StartNode"]) == ("dc2", "resolver:web.default.default.dc2")
     assert chain["Targets"]["web.default.default.dc2"]["SNI"].startswith("web.default.dc2.internal.1111")
-    assert "OverrideMeshGateway has no effect" in response.warning
 
 
 def test_a_clone_keeps_the_description_and_an_expanded_token_shows_its_rules(

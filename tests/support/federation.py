@@ -143,6 +143,7 @@ class Federation:
         join: str = "",
         name: str = "",
         has_key: bool = True,
+        dialable: bool = True,
     ) -> Datacenter:
         """Configure a datacenter, without starting it.
 
@@ -156,6 +157,7 @@ class Federation:
             write_private(directory / "token", token.encode())
             text += 'acl_enabled = true\nacl_token_file = "token"\n'
         text += f'{settings}\n[federation]\nretry_interval = "500ms"\n'
+        text += "" if dialable else "dialable = false\n"
         text += f'key_file = "{self._key_file}"\n' if has_key else ""
         text += f'retry_join = ["{self[join].config.servers()[0].rpc_endpoint}"]\n' if join else ""
         for role, count in (("server", servers), ("client", clients)):

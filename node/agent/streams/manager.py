@@ -193,6 +193,7 @@ class SidecarStreams:
         if registered.origin.overridden:
             sidecar.requested = registered.definition
         if (proxy.destination_service_name, proxy.destination_service_id) == (sidecar.service, sidecar.instance):
+            sidecar.feed.gateway_modes = proxy.gateway_modes()
             sidecar.feed.update(registered.row, proxy.expose.paths)
         else:
             sidecar.feed.close()  # its target changed, so it must reconnect to get another certificate

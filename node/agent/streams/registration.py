@@ -63,6 +63,8 @@ class SidecarDefinitions:
         if existing is not None and existing.definition.proxy is not None and not proxy.expose.paths:
             # Only the Envoy command sends the registered paths back, so keep them here.
             proxy = msgspec.structs.replace(proxy, expose=existing.definition.proxy.expose)
+        if existing is not None and existing.definition.proxy is not None:
+            proxy = proxy.with_gateway_modes(existing.definition.proxy.gateway_modes())  # no sidecar sends them back
         app = self._local.services[target].row
         service = app.service
         if proxy.destination_service_name != service:
@@ -79,7 +81,7 @@ class SidecarDefinitions:
             connect=None,
             # As in Consul, the sidecar inherits these fields from the app, because subsets select by them.
             tags=definition.tags or app.tags,
-            meta=definition.meta or app.meta,
+            meta=definition.meta or {key: value for key, value in app.meta.items() if not key.startswith("consul-")},
             weights=definition.weights or app.weights,
             locality=definition.locality or app.locality,
         )

@@ -12,13 +12,14 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from node.access.commands import registration_permissions as row_permissions
-from node.access.permissions import Permission, node_write, service_write
+from node.access.permissions import ALL, Permission, node_write, service_write
 from node.agent.agent import LocalAgent
 from node.agent.definitions import CheckDefinition, ServiceDefinition, sidecar_of
 from node.agent.registrations import unknown_check, unknown_service
 from node.http.context import Context, by_path
 from node.http.permit import may_read, require_any_read
 from raftstate.acl import READ
+from raftstate.model.catalog import KIND_MESH_GATEWAY
 
 
 def registration_permissions(agent: LocalAgent, definition: ServiceDefinition) -> list[Permission]:
@@ -32,6 +33,8 @@ def registration_permissions(agent: LocalAgent, definition: ServiceDefinition) -
     for check in definition.all_checks():
         permissions += _replacement_permissions(agent, check) + _alias_permissions(agent, check)
     if (gateway := agent.local.gateway_of(row)) is not None:
+        if gateway.row.kind == KIND_MESH_GATEWAY:  # its configuration lists every instance in the mesh
+            permissions += [Permission(resource, READ, scope=ALL) for resource in ("service", "node")]
         proxy_write, gateway_write = service_write(row.service), service_write(gateway.row.service)
         return [
             gateway_write if replace(permission, hidden_as=None) == proxy_write else permission

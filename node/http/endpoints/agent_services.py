@@ -54,9 +54,10 @@ def _service_row(ctx: Context, service: LocalService) -> AgentServiceRow:
     if proxy_definition is None or not rendered.proxy:
         return rendered
     pairs = zip(rendered.proxy.upstreams, proxy_definition.upstreams, strict=True)
-    upstreams = tuple(replace(row, datacenter=item.datacenter) for row, item in pairs)
+    upstreams = tuple(replace(row, datacenter=item.datacenter, mesh_gateway=item.mesh_gateway) for row, item in pairs)
     paths = tuple(replace(path, protocol=path.protocol or "http") for path in proxy_definition.expose.paths)
-    return replace(rendered, proxy=replace(rendered.proxy, upstreams=upstreams, expose=ExposeRow(paths=paths)))
+    proxy = replace(rendered.proxy, upstreams=upstreams, mesh_gateway=proxy_definition.mesh_gateway)
+    return replace(rendered, proxy=replace(proxy, expose=ExposeRow(paths=paths)))
 
 
 # The paths of write endpoints are not service IDs: a GET on them returns 405, as in Consul.

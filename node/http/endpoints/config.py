@@ -23,16 +23,15 @@ from node.http.responses.chain import ChainResponse
 from node.http.responses.common import Empty
 from node.http.writing import body_as, write
 from node.input.config_entries import stored_entry
-from node.input.consul_json import Duration, is_neutral
+from node.input.consul_json import Duration
 from node.worker_thread import VALIDATION
 from raftstate.acl import READ
 from raftstate.chain import INTENTIONS, KINDS
 from raftstate.chain.kinds import UNSUPPORTED_KINDS, unknown_kind
 from raftstate.model.certificates import CARoots
 from raftstate.model.durations import format_duration
-from raftstate.model.input_warnings import warn
+from raftstate.model.mesh_gateway import GATEWAY_MODES
 from raftstate.model.plan import HTTP_PROTOCOLS, Plan
-from raftstate.model.sidecar import GATEWAY_MODES
 from raftstate.model.wire import Wire
 from raftstate.state import commands
 
@@ -124,10 +123,8 @@ async def discovery_chain(ctx: Context, request: web.Request) -> web.StreamRespo
     datacenter = request.query.get("compile-dc", "").lower() or ctx.datacenter
     if not _DATACENTER.fullmatch(datacenter) and datacenter != ctx.datacenter:
         raise BadRequest('Invalid query parameter: "compile-dc" - it must be the name of a datacenter')
-    if not is_neutral(overrides.override_mesh_gateway):
-        if any(mode not in ("", *GATEWAY_MODES) for mode in overrides.override_mesh_gateway.values()):
-            raise BadRequest("OverrideMeshGateway: Mode must be none, local or remote")
-        warn("OverrideMeshGateway has no effect: there are no mesh gateways")
+    if any(mode not in ("", *GATEWAY_MODES) for mode in overrides.override_mesh_gateway.values()):
+        raise BadRequest("OverrideMeshGateway: Mode must be none, local or remote")
     params = {"service": request.match_info["service"], "datacenter": datacenter}
     result = await read(ctx, request, "discovery.chain", params, rows=False)
     plan = msgspec.convert(result.value, Plan)
@@ -135,6 +132,10 @@ async def discovery_chain(ctx: Context, request: web.Request) -> web.StreamRespo
     chain = chain_response(plan, datacenter, roots.trust_domain)
     if overrides != Overrides():
         chain["CustomizationHash"] = hashlib.sha256(msgspec.json.encode(overrides)).hexdigest()[:8]
+    if mode := next(filter(None, overrides.override_mesh_gateway.values()), ""):
+        for id, target in chain["Targets"].items():
+            if id in plan.targets and plan.targets[id].cluster:
+                target["MeshGateway"] = {"Mode": mode}
     if overrides.override_protocol:
         routed = any("Resolver" not in node for node in chain["Nodes"].values())
         if routed and overrides.override_protocol not in HTTP_PROTOCOLS:

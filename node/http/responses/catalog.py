@@ -9,9 +9,10 @@ from typing import Any, Literal, TypedDict
 
 from msgspec import UNSET, UnsetType, field
 
-from node.http.responses.common import Empty, ResponseBody
+from node.http.responses.common import ResponseBody
 from raftstate.model.catalog import CatalogService, Check, Node, Weights
 from raftstate.model.expose import ExposedPath
+from raftstate.model.mesh_gateway import MeshGatewayConfig
 from raftstate.model.transparent import TransparentProxy
 from raftstate.model.wire import Wire
 
@@ -35,7 +36,7 @@ class UpstreamRow(ResponseBody, frozen=True, kw_only=True):
     local_bind_address: str = ""
     local_bind_port: int
     config: dict[str, Any] = {}
-    mesh_gateway: Empty
+    mesh_gateway: MeshGatewayConfig
     upstream_name: str = ""
     destination_port: int = 0
 
@@ -50,7 +51,7 @@ class ProxyRow(ResponseBody, frozen=True, kw_only=True):
     """The Proxy field of a service; almost empty if the service is not a proxy."""
 
     mode: str
-    mesh_gateway: Empty
+    mesh_gateway: MeshGatewayConfig
     expose: ExposeRow
     destination_service_name: str | UnsetType = UNSET
     destination_service_id: str | UnsetType = UNSET

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Any, Literal, NotRequired, TypedDict
 
-from node.http.responses.common import Empty
-
 
 class ChainResolver(TypedDict):
     """How a target's instances are found."""
@@ -61,7 +59,7 @@ class ChainTarget(TypedDict):
     Namespace: str
     Partition: str
     Datacenter: str
-    MeshGateway: Empty
+    MeshGateway: dict[str, str]
     Subset: dict[str, Any]
     ConnectTimeout: str
     SNI: str

@@ -20,7 +20,9 @@ GATEWAY = ["connect", "envoy", "-gateway"]
     [
         (["api", "-register", "-sidecar-for", "web-1"], "-sidecar-for applies only to sidecars"),
         (["api", "-register", "-bootstrap"], "omit -bootstrap"),
-        (["mesh", "-register"], "mesh gateways are not supported"),
+        (["near", "-register"], "must be api, ingress, terminating or mesh"),
+        (["mesh", "-register", "-bind-address", "10.0.0.1:8443"], "expected NAME=IP:PORT"),
+        (["mesh", "-register", "-address", "10.0.0.1:http"], "expected HOST:PORT"),
         (["api", "-prometheus-backend-port", "20100"], "ignoring -prometheus-backend-port"),
         (["api"], "needs -register"),
     ],

@@ -11,9 +11,9 @@ export function idleLists() {
     elements: [idle.element, unreported.element],
     update(names, traffic, options) {
       const unknown = unreportedServices(traffic);
-      // The calls through a terminating gateway are drawn to its external services.
+      // The calls through a terminating gateway are drawn to its external services, and those through a mesh gateway to their destinations.
       const called = new Set(traffic.Pairs.map((pair) => pair.Destination));
-      const forwarding = new Set(traffic.Sidecars.filter((one) => one.Outside?.some(({ Service }) => called.has(Service))).map((one) => one.Service));
+      const forwarding = new Set(traffic.Sidecars.filter((one) => one.Observations?.Relay?.Connections || one.Outside?.some(({ Service }) => called.has(Service))).map((one) => one.Service));
       idle.update(names.filter((name) => !unknown.has(name) && !forwarding.has(name)), options);
       unreported.update(names.filter((name) => unknown.has(name)), options);
     },

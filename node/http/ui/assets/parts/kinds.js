@@ -8,6 +8,7 @@ export const KIND_NAMES = {
   "api-gateway": "API gateway",
   "ingress-gateway": "Ingress gateway",
   "terminating-gateway": "Terminating gateway",
+  "mesh-gateway": "Mesh gateway",
   [EXTERNAL]: "External service",
 };
 

@@ -5,6 +5,7 @@ import { fill, h } from "../dom.js";
 import { egressBranches, ingressBranches } from "../gateways/branches.js";
 import { certificateTable } from "../gateways/certificates.js";
 import { flow } from "../gateways/flow.js";
+import { meshGatewayPage } from "../gateways/mesh.js";
 import { explanation, hasErrors, isFailing, stateBadge, trafficFigures } from "../gateways/state.js";
 import { badge, health } from "../parts/badge.js";
 import { plural, shellQuote } from "../parts/format.js";
@@ -18,7 +19,7 @@ import { liveTap } from "../traffic/tap.js";
 export async function show(page) {
   const name = page.params.gateway;
   let update = null;
-  const start = (gateway) => (update ??= createPage(page, gateway))(gateway);
+  const start = (gateway) => (update ??= (gateway.Kind === "mesh-gateway" ? meshGatewayPage : createPage)(page, gateway))(gateway);
   page.title(name);
   await page.follow(path`/v1/mesh/gateways/${name}`, start, { block: false, everyS: 3 });
 }

@@ -1,0 +1,29 @@
+"""Connects a mesh gateway to the first of several next hops that accepts."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import socket
+from collections.abc import Sequence
+
+from proxy.net.happy_eyeballs import ATTEMPT_DELAY_S, dial, race
+from proxy.net.tcp import numeric_address, resolve
+from raftstate.model.mesh_gateway import HostPort
+
+CONNECT_TIMEOUT_S = 2.0
+"""Less than the time that a sidecar allows one gateway, so that it learns why its connection failed."""
+ATTEMPTS_MAX = 6
+
+
+async def connect_any(addresses: Sequence[HostPort]) -> socket.socket:
+    """Connect to a random one of the addresses, or to another if it fails or is slow. Raises OSError."""
+    candidates = random.sample(addresses, min(len(addresses), ATTEMPTS_MAX))
+    async with asyncio.timeout(CONNECT_TIMEOUT_S):
+        return await race((_connect(*address) for address in candidates), ATTEMPT_DELAY_S, socket.socket.close)
+
+
+async def _connect(host: str, port: int) -> socket.socket:
+    if (address := numeric_address(host, port)) is not None:
+        return await dial(address)
+    return await race(map(dial, await resolve(host, port)), ATTEMPT_DELAY_S, socket.socket.close)
