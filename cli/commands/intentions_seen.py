@@ -10,6 +10,7 @@ from cli.client import API_FLAGS, FILTERED_HEADER, RESTRICTED_HEADER, Api
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, duration
 from cli.output import Styled, echo, name_list, note, print_json, print_table
+from raftstate.model.address import host_port
 
 if TYPE_CHECKING:  # a slow import that the other intentions commands do not need
     from cli.commands.apply_rows import Row
@@ -23,12 +24,14 @@ _COLOURS = {"cut": "red", "allowed": "green", "depends": "yellow"}
 commands = Commands()
 
 
-def _request_fresh_reports(api: Api) -> None:
-    """Have the sidecars report what they have counted since their last report."""
-    index = api.get("/v1/mesh/traffic").headers.get("X-Consul-Index", "0")
+def _request_fresh_reports(api: Api) -> Mapping[str, Any]:
+    """Have the sidecars report what they have counted since their last report, and return the traffic."""
+    response = api.get("/v1/mesh/traffic")
     for _ in range(2):  # from the sidecars to their agents, and from the agents to the servers
-        params = {"index": index, "wait": f"{REPORT_WAIT_S:.0f}s"}
-        index = api.get("/v1/mesh/traffic", params, blocking_wait_s=REPORT_WAIT_S).headers.get("X-Consul-Index", "0")
+        params = {"index": response.headers.get("X-Consul-Index", "0"), "wait": f"{REPORT_WAIT_S:.0f}s"}
+        response = api.get("/v1/mesh/traffic", params, blocking_wait_s=REPORT_WAIT_S)
+    traffic: Mapping[str, Any] = response.json()
+    return traffic
 
 
 @commands.add(
@@ -36,6 +39,7 @@ def _request_fresh_reports(api: Api) -> None:
     Flag("since", "only calls within this period (default 1h)", "TIME", duration),
     Flag("apply", "write the intentions", switch=True),
     Flag("prune", "with -apply: delete intentions that allow more than the observed calls", switch=True),
+    Flag("gateway", "the terminating gateway for hosts outside the mesh (default: the only one)", "NAME"),
     Flag("format", "print a file for lictor apply: hcl, yaml or json", "FORMAT"),
     Flag("json", "the same as -format json", switch=True),
     *API_FLAGS,
@@ -45,7 +49,7 @@ def learn(args: Args) -> None:
     """Show the smallest set of intentions that allows the observed calls.
 
     Deny intentions are kept. See docs/tasks/live-traffic.md for how long calls are retained and how paths are
-    handled.
+    handled. Each host outside the mesh that a transparent proxy has called becomes an external service.
     """
     import msgspec
 
@@ -54,6 +58,7 @@ def learn(args: Args) -> None:
     from cli.commands.apply_plan import plan
     from cli.commands.apply_rows import INTENTION, DesiredState, intention_from_api, to_document
     from cli.commands.files import JSON
+    from cli.commands.intentions_egress import plan_egress
     from node.mesh.learn import learned_intentions
     from raftstate.model.intention import Intention
 
@@ -76,17 +81,21 @@ def learn(args: Args) -> None:
             raise CliError(f"Nothing was applied: {text}. Retry, or review the output of -format hcl and apply that.")
         note(f"Warning: {text}")
     stored_intentions = api.rows("/v1/connect/intentions")
-    new_intentions = learned_intentions(traffic, msgspec.convert(stored_intentions, list[Intention]), since)
+    egress = plan_egress(api, traffic, since, args.text("gateway"), applies=args.boolean("apply"))
+    seen = traffic | {"Pairs": [*traffic["Pairs"], *egress.pairs]}
+    new_intentions = learned_intentions(seen, msgspec.convert(stored_intentions, list[Intention]), since)
     rows = [intention_from_api(msgspec.to_builtins(item)) for item in new_intentions]
     existing = [intention_from_api(row) for row in stored_intentions]
     if kind:
-        echo(write_document(to_document(rows) or {"Intentions": []}, kind), end="")
+        echo(write_document(to_document([*rows, *egress.rows]) or {"Intentions": []}, kind), end="")
     elif not args.boolean("apply"):
-        _print_learned(rows, existing, traffic)
-    for text in _notes(traffic, since, rows, existing, pruned=args.boolean("prune")):
+        _print_learned(rows, existing, seen)
+        _print_external(egress.rows)
+    for text in (*_notes(traffic, since, rows, existing, pruned=args.boolean("prune")), *egress.notes):
         note(f"Note: {text}")
     if args.boolean("apply"):
-        changes = plan(DesiredState(rows, {INTENTION}), existing, prune=args.boolean("prune"))
+        desired = DesiredState([*rows, *egress.rows], {INTENTION})
+        changes = plan(desired, [*existing, *egress.stored], prune=args.boolean("prune"))
         print_changes(changes)
         if changes:
             write(api, changes)
@@ -106,6 +115,17 @@ def _print_learned(rows: list[Row], stored_rows: list[Row], observed: Mapping[st
         state = "new" if before is None else "unchanged" if before == row else "changed"
         cells.append((source, destination, _action(row), pair.get("Calls", "-"), pair.get("LastCall") or "-", state))
     print_table(("Source", "Destination", "Action", "Calls", "Last call", "Intention"), cells)
+
+
+def _print_external(entries: list[Row]) -> None:
+    cells = [
+        (row.name, host_port(destination["Addresses"][0], destination["Port"]))
+        for row in entries
+        if (destination := row.fields.get("Destination"))
+    ]
+    if cells:
+        echo("")
+        print_table(("New external service", "Destination"), cells)
 
 
 def _action(row: Row) -> str:
@@ -158,6 +178,7 @@ def _notes(
 @commands.add(
     "intentions simulate",
     Flag("default", "simulate this default action for calls that match no intention: allow or deny", "ACTION"),
+    Flag("mesh-destinations-only", "simulate blocking the connections that leave the mesh", switch=True),
     Flag("prune", "simulate deleting the intentions that are not in the files", switch=True),
     Flag(
         "detailed-exitcode",
@@ -172,29 +193,36 @@ def _notes(
 def simulate(args: Args) -> int:
     """Show which observed calls a change to the intentions would block or allow.
 
-    The files have the same format as for lictor apply.
+    The files have the same format as for lictor apply. Their mesh, service-defaults and terminating-gateway entries
+    are compared with the connections that leave the mesh.
     """
     from cli.commands.apply import read_desired_state
     from cli.commands.apply_plan import plan
     from cli.commands.apply_rows import INTENTION, batch_operation
     from cli.commands.apply_state import intentions
+    from node.mesh.egress import EGRESS_KINDS
 
     default = args.text("default")
     if default not in ("", "allow", "deny"):
         raise UsageError(f"lictor intentions simulate: -default must be allow or deny, not {default!r}")
-    if not args.positional and not default:
+    closes = args.boolean("mesh-destinations-only")
+    if not args.positional and not default and not closes:
         raise UsageError("lictor intentions simulate: name a file with intentions, or give -default deny")
     api = Api.of(args)
     desired = read_desired_state(args.positional, api, prune=args.boolean("prune"))
-    if args.positional and INTENTION not in desired.kinds:
+    entries = [{"Kind": row.kind, "Name": row.name, **row.fields} for row in desired.rows if row.kind in EGRESS_KINDS]
+    if args.positional and INTENTION not in desired.kinds and not entries:
         raise UsageError(f"{', '.join(args.positional)} has no intentions")
-    _request_fresh_reports(api)
+    if closes:
+        entries.append({"Kind": "mesh", "Name": "mesh", "TransparentProxy": {"MeshDestinationsOnly": True}})
+    traffic = _request_fresh_reports(api)
     desired.rows = [row for row in desired.rows if row.kind == INTENTION]
     changes = plan(desired, intentions(api), prune=args.boolean("prune"))
     request = {
         "Intentions": [batch_operation(change.after)["Intention"] for change in changes if change.after is not None],
         "Delete": [change.before.id for change in changes if change.after is None and change.before is not None],
         "Default": default,
+        **({"ConfigEntries": entries} if entries and (closes or traffic.get("Egress")) else {}),
     }
     response = api.put("/v1/mesh/simulate", request)
     effects = response.json()

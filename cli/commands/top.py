@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -37,6 +37,8 @@ class View:
     """Source and destination pairs that were denied, or would have been without audit mode; most recent first."""
     unreported: list[str]
     """The nodes whose agents sent no report."""
+    egress: Sequence[dict[str, Any]] = ()
+    """The connections that leave the mesh, most recent first."""
 
 
 def build_view(traffic: dict[str, Any], leader: str) -> View:
@@ -73,7 +75,21 @@ def build_view(traffic: dict[str, Any], leader: str) -> View:
     services = sorted(
         by_service.values(), key=lambda item: (not has_problems(item), -item["CallsPerSecond"], item["Service"])
     )
-    return View(leader, services, denied, traffic["Silent"])
+    egress = sorted(traffic.get("Egress", ()), key=_last_egress, reverse=True)
+    return View(leader, services, denied, traffic["Silent"], egress)
+
+
+def _last_egress(row: dict[str, Any]) -> str:
+    return max(str(row["LastConnection"]), str(row["LastBlocked"]))
+
+
+def egress_line(row: dict[str, Any]) -> str:
+    """Return the line for a service's connections to one destination outside the mesh."""
+    destination = (host_port(row["Host"], row["Port"]) if row["Port"] else row["Host"]) or "other destinations"
+    counts = (("Connections", "passed through"), ("Failed", "failed"), ("Active", "open"), ("Blocked", "blocked"))
+    summary = ", ".join(f"{row[name]} {label}" for name, label in counts if row[name])
+    reason = f": {row['BlockedText']}" if row["LastBlocked"] > row["LastConnection"] else ""
+    return one_line(f"{_last_egress(row)[11:19]}  {row['Source']} => {destination}  {summary}{reason}")
 
 
 def _receivers(traffic: dict[str, Any]) -> Iterator[tuple[str, dict[str, Any]]]:
@@ -149,7 +165,8 @@ def top(args: Args) -> None:
         view = next(views)
         if args.boolean("json"):
             print_json({
-                "Leader": view.leader, "Services": view.services, "Refused": view.denied, "Silent": view.unreported
+                "Leader": view.leader, "Services": view.services, "Refused": view.denied, "Silent": view.unreported,
+                "Egress": view.egress,
             })  # fmt: skip
         else:
             _print(view)
@@ -191,6 +208,10 @@ def _print(view: View) -> None:
         echo("\nDenied:")
         for pair in view.denied:
             echo(f"  {denial_line(pair)}")
+    if view.egress:
+        echo("\nLeaving the mesh:")
+        for row in view.egress:
+            echo(f"  {egress_line(row)}")
     if view.unreported:
         echo(f"\nNo report from the agents of: {', '.join(view.unreported)}")
 
@@ -223,7 +244,8 @@ def render(view: View, height: int) -> RenderableType:
         return Text(one_line(value), style=value.style if isinstance(value, Styled) else "")
 
     denied = view.denied[: max(1, height // 4)]
-    visible_rows = max(1, height - 6 - len(denied) - (2 if denied else 0))
+    egress = view.egress[: max(1, height // 5)]
+    visible_rows = max(1, height - 6 - sum(len(rows) + 2 for rows in (denied, egress) if rows))
     table = Table(box=None, pad_edge=False, header_style="bold")
     for position, heading in enumerate(COLUMNS):
         table.add_column(heading, justify="right" if position else "left", no_wrap=True)
@@ -243,6 +265,8 @@ def render(view: View, height: int) -> RenderableType:
         )
     if denied:
         lines += [Text(), Text("Denied", style="bold"), *_no_wrap(text(denial_line(pair)) for pair in denied)]
+    if egress:
+        lines += [Text(), Text("Leaving the mesh", style="bold"), *_no_wrap(text(egress_line(row)) for row in egress)]
     if view.unreported:
         lines += [Text(), text(Styled(f"No report from the agents of: {', '.join(view.unreported)}", "yellow"))]
     return Group(*lines)

@@ -15,6 +15,7 @@ from raftstate.model.external import STATES_MAX, ExternalState
 from raftstate.model.route_traffic import RouteCounts
 from raftstate.model.sidecar import SidecarAck, Watch
 from raftstate.model.traffic import CallerCounts, SidecarTraffic, Tap, TappedCall
+from raftstate.model.transparent import EgressCounts
 from raftstate.model.wire import to_json
 
 if TYPE_CHECKING:
@@ -40,6 +41,7 @@ class TrafficReports:
         """The counts that the agent already has, by caller and destination."""
         self._sent_routes: dict[tuple[str, str], RouteCounts] = {}
         """The route counts that the agent already has, by listener and route."""
+        self._sent_egress: dict[tuple[str, int], EgressCounts] = {}
         self._due_at = 0.0
         self._failed, self._is_failing = 0, False
         """The number of failed and denied calls as of the last report, and whether that report increased it."""
@@ -54,6 +56,7 @@ class TrafficReports:
         self._watch = None
         self._reported.clear()
         self._sent_routes.clear()
+        self._sent_egress.clear()
         self._calls.clear()
         self._due_at = 0.0
 
@@ -114,6 +117,7 @@ class TrafficReports:
             ejected=report.ejected if self.accepts_details else (),
             observations=report.observations if self._watch.reason_codes else None,
             routes=self._changed_routes(report.routes) if self._watch.reason_codes else (),
+            egress=tuple(item for item in report.egress if self._sent_egress.get((item.host, item.port)) != item),
         )
 
     def _changed_routes(self, routes: Sequence[RouteCounts]) -> tuple[RouteCounts, ...]:
@@ -136,6 +140,7 @@ class TrafficReports:
             self._due_at = now + self._watch.every_s * 0.9
         self._reported.update({_key(counts): counts for counts in (*report.callers, *report.refused)})
         self._sent_routes.update({(counts.listener, counts.route): counts for counts in report.routes})
+        self._sent_egress.update({(counts.host, counts.port): counts for counts in report.egress})
         failed_before, self._failed = self._failed, _failed(self._reported.values())
         self._is_failing = self._failed > failed_before
 

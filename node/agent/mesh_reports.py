@@ -143,7 +143,7 @@ class MeshReports:
     def report(self) -> AgentTraffic:
         """Return the next report."""
         pairs = self._traffic.pairs(time.time())
-        return AgentTraffic(pairs, tuple(self._sidecars()), self._since)
+        return AgentTraffic(pairs, tuple(self._sidecars()), self._since, self._traffic.egress(time.time()))
 
     def _sidecars(self) -> list[SidecarState]:
         states = []

@@ -232,9 +232,13 @@ class SidecarFeed:
         """Return the state of the upstreams, listeners and JWT providers in the sidecar's configuration."""
         upstreams = [item for item in self._sent.get("upstreams", ()) if not (item.mirror_only or item.loopback_port)]
         return Dependencies(
-            tuple(UpstreamState(upstream.name, upstream.service, upstream.error) for upstream in upstreams),
+            tuple(
+                UpstreamState(upstream.name, upstream.service, upstream.error, on_demand=upstream.on_demand)
+                for upstream in upstreams
+            ),
             {item.name: item.problem for item in self._sent.get("jwt_providers", ())},
             self._providers.refresh_errors(),
+            unreadable=self.transparent.unreadable(),
         )
 
     def listeners(self) -> dict[str, SidecarUpstream]:

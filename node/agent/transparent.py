@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from node.agent.options import AgentOptions
 from node.agent.upstream_feed import UpstreamFeed, UpstreamSet
 from node.agent.views import View, ViewSet
 from raftstate.acl import ALLOW_ALL, READ, Authorizer
+from raftstate.chain.kinds.mesh import is_mesh_only
 from raftstate.chain.transparent import transparent_proxy_of
 from raftstate.model.address import LOOPBACK
 from raftstate.model.catalog import ServiceProxy, Upstream
@@ -22,20 +24,31 @@ from raftstate.model.transparent import (
     TRANSPARENT,
     MeshService,
     TransparentConfig,
+    TransparentProxy,
     parse_upstream_name,
 )
 
-Entry = dict[str, Any] | None
+Entry = Mapping[str, Any] | None
+UNREADABLE_MAX = 100
 _WILDCARDS = {"0.0.0.0": LOOPBACK, "::": "::1"}
 
 
-def outbound_port(proxy: ServiceProxy, defaults: Entry, proxy_defaults: Entry) -> int:
-    """Return a proxy's outbound listener port, or 0 in direct mode. The registration overrides the entries."""
+def with_mode(proxy: ServiceProxy, defaults: Entry, proxy_defaults: Entry) -> ServiceProxy:
+    """Return a proxy with the entries' ``Mode`` and ``TransparentProxy``. Registered values take precedence."""
     entries = [entry for entry in (defaults, proxy_defaults) if entry]
-    if next(filter(None, (proxy.mode, *(entry.get("Mode") for entry in entries))), "") != TRANSPARENT:
-        return 0
     settings = (proxy.transparent, *map(transparent_proxy_of, entries))
-    return next(filter(None, (item.outbound_listener_port for item in settings)), DEFAULT_OUTBOUND_PORT)
+    merged = TransparentProxy(
+        next(filter(None, (item.outbound_listener_port for item in settings)), 0),
+        any(item.dialed_directly for item in settings),
+    )
+    mode = next(filter(None, (proxy.mode, *(entry.get("Mode") for entry in entries))), "")
+    return replace(proxy, mode=mode, transparent_proxy=merged if merged != TransparentProxy() else UNSET)
+
+
+def outbound_port(proxy: ServiceProxy, defaults: Entry, proxy_defaults: Entry) -> int:
+    """Return a proxy's outbound listener port, or 0 in direct mode."""
+    proxy = with_mode(proxy, defaults, proxy_defaults)
+    return proxy.transparent.outbound_listener_port or DEFAULT_OUTBOUND_PORT if proxy.mode == TRANSPARENT else 0
 
 
 class TransparentFeed:
@@ -89,7 +102,7 @@ class TransparentFeed:
         return TransparentConfig(
             outbound_port=port,
             dns_port=int(dns_port) if dns_port.isdecimal() and int(dns_port) <= 65535 else 0,
-            mesh_destinations_only=bool(((mesh or {}).get("TransparentProxy") or {}).get("MeshDestinationsOnly")),
+            mesh_destinations_only=is_mesh_only(mesh),
             services=self._visible_services(self._addresses.typed(MeshService)),
             domains=options.dns_domains,
             agent_dns=(_WILDCARDS.get(address, address), options.dns_port) if address else None,
@@ -102,6 +115,14 @@ class TransparentFeed:
             visible = (row for row in rows if token.allows("service", row.name, READ))
             self._visible = rows, token, tuple(replace(row, create_index=0, modify_index=0) for row in visible)
         return self._visible[2]
+
+    def unreadable(self) -> tuple[str, ...]:
+        """Return some of the services that the app cannot call because the token may not read them."""
+        if self._addresses is None:
+            return ()
+        rows, visible = self._addresses.typed(MeshService), self._visible[2]
+        hidden = {row.name for row in rows} - {row.name for row in visible} if len(visible) < len(rows) else ()
+        return tuple(sorted(hidden)[:UNREADABLE_MAX])
 
     @property
     def feeds(self) -> list[UpstreamFeed]:

@@ -12,6 +12,7 @@ from node.diagnosis.access import Access
 from node.diagnosis.applications import hung_applications, without_symptoms
 from node.diagnosis.certificates import certificates
 from node.diagnosis.closed_ports import closed_ports
+from node.diagnosis.egress import blocked_egress
 from node.diagnosis.entries import jwt_providers, missing_entries, other_entries
 from node.diagnosis.evidence import Evidence
 from node.diagnosis.failures import Failure
@@ -99,6 +100,7 @@ def diagnose(evidence: Evidence) -> Report:
     problems = [_with_routing(problem, evidence, routing, streaks) for problem in problems]
     problems = with_exhausted(problems, exhausted)
     problems += closed_ports(evidence, declared)
+    problems += blocked_egress(traffic, evidence.entries, evidence.mesh.now)
     notes = [*evidence.notes, *_unobserved(evidence), *failures.notes(streaks, evidence.entries)]
     return Report(worst_first(problems), states_of(declared.values()), notes[:NOTES_MAX], evidence.unverified)
 

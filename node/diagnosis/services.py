@@ -49,7 +49,9 @@ def upstreams(evidence: Evidence, access: Access) -> Iterator[DeclaredObject]:
         grouped.setdefault((proxy.service, upstream.name), []).append((proxy, upstream))
     for (source, name), rows in grouped.items():
         services = sorted({upstream.service for _, upstream in rows if upstream.service})
-        denials = (access.denial(source, service, f"the upstream {name} of {source}") for service in services)
+        # Nobody has declared that an on-demand upstream must work. Its denied calls are reported from the traffic.
+        declared = [] if rows[0][1].on_demand else services
+        denials = (access.denial(source, service, f"the upstream {name} of {source}") for service in declared)
         finding = next(filter(None, (*(_unusable(evidence, *row) for row in rows), *denials)), Finding())
         needs = tuple(object_id(SERVICE, service) for service in services)
         yield DeclaredObject(UPSTREAM, name, finding, (object_id(SERVICE, source),), needs, owner=source)

@@ -165,7 +165,7 @@ async def probe_upstreams(
     for proxy in proxies:
         if proxy.ready and not proxy.kind and proxy.dependencies is not None:
             for upstream in proxy.dependencies.upstreams:
-                if service in ("", upstream.service):
+                if service in ("", upstream.service) and not upstream.on_demand:
                     by_node.setdefault(proxy.node, []).append((proxy.instance, upstream.name))
     results = await _probe_nodes(
         ctx, [AgentProbeRequest(node, "", "", (), upstreams=tuple(keys)) for node, keys in by_node.items()]

@@ -13,6 +13,7 @@ from node.mesh.pairs import errors_per_s, refusals_per_s
 from node.mesh.reports import AgentTraffic, PairTraffic
 from raftstate.model.external import ExternalState
 from raftstate.model.traffic import LATENCY_BOUNDS_S, merge_requests
+from raftstate.model.transparent import BLOCK_REASONS, EgressCounts, merged_egress
 
 
 def traffic_of(reports: Sequence[tuple[str, AgentTraffic]], silent: Iterable[str]) -> dict[str, Any]:
@@ -55,7 +56,32 @@ def traffic_of(reports: Sequence[tuple[str, AgentTraffic]], silent: Iterable[str
         "Pairs": [_pair(rows) for _, rows in sorted(pairs.items())],
         "Sidecars": sorted(sidecars, key=lambda item: (item["Service"], item["Instance"], item["Node"])),
         "Silent": sorted(silent),
+        "Egress": _egress_rows(reports),
     }
+
+
+def _egress_rows(reports: Iterable[tuple[str, AgentTraffic]]) -> list[dict[str, Any]]:
+    grouped: dict[tuple[str, str, int], list[EgressCounts]] = {}
+    for _, report in reports:
+        for row in report.egress:
+            grouped.setdefault((row.source, row.counts.host, row.counts.port), []).append(row.counts)
+    return [
+        {
+            "Source": source,
+            "Host": host,
+            "Port": port,
+            "Connections": counts.connections,
+            "Failed": counts.failed,
+            "Active": counts.active,
+            "LastConnection": time_text(counts.last_connection),
+            "Blocked": counts.blocked,
+            "LastBlocked": time_text(counts.last_blocked),
+            "BlockedBy": counts.blocked_by,
+            "BlockedText": BLOCK_REASONS.get(counts.blocked_by, ""),
+        }
+        for (source, host, port), parts in sorted(grouped.items())
+        for counts in merged_egress(tuple(parts))
+    ]
 
 
 def _external_service_row(state: ExternalState) -> dict[str, Any]:
@@ -69,7 +95,7 @@ def _external_service_row(state: ExternalState) -> dict[str, Any]:
     }
 
 
-def seen_of(reports: Iterable[tuple[str, AgentTraffic]], silent: Iterable[str]) -> dict[str, Any]:
+def seen_of(reports: Sequence[tuple[str, AgentTraffic]], silent: Iterable[str]) -> dict[str, Any]:
     """Return the body of ``/v1/mesh/seen``: the calls between services, as far back as each agent's records go."""
     pairs: dict[tuple[str, str], list[PairTraffic]] = {}
     since = {}
@@ -84,6 +110,7 @@ def seen_of(reports: Iterable[tuple[str, AgentTraffic]], silent: Iterable[str]) 
         "Since": since,
         "Silent": sorted(silent),
         "Uncounted": sorted(uncounted),
+        "Egress": _egress_rows(reports),
     }
 
 

@@ -31,7 +31,7 @@ class Problem(Wire, frozen=True):
     cause: str
     """From `node.mesh.why.CAUSES`, or ``quorum``, ``server``, ``left-out``, ``silent``, ``warning``, ``audited``,
     ``tested``, ``older``, ``exposed-key``, ``missing-entry``, ``failures``, ``protocol``,
-    ``timeout``, ``unknown``, or one of `node.diagnosis.datacenters`."""
+    ``timeout``, ``egress``, ``unknown``, or one of `node.diagnosis.datacenters`."""
     level: int
     text: str
     remedy: str = ""

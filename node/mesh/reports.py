@@ -13,6 +13,7 @@ from raftstate.model.observations import Dependencies, ProxyObservations
 from raftstate.model.request_tests import MirrorCounts
 from raftstate.model.sidecar import ProbeResult
 from raftstate.model.traffic import NO_CAUSE, EjectedInstance, ObservedRequest, Refusal, RefusalCause, Tap, TappedCall
+from raftstate.model.transparent import EgressCounts
 
 REPORT = "mesh.report"
 """The RPC for an agent's report. The reply is a :class:`ReportInstructions`, sent when the next report is
@@ -39,6 +40,8 @@ PAIRS_MAX = 5000
 """Maximum number of service pairs that one agent keeps and reports."""
 REQUESTS_MAX = 5000
 """Maximum number of distinct requests in one agent's report."""
+EGRESS_ROWS_MAX = 2000
+"""Maximum number of pairs of a service and a destination outside the mesh that one agent keeps and reports."""
 MESSAGE_CHARS_MAX = 300
 EJECTED_MAX = 100
 """Per-sidecar limits: characters in a message, and items in a list."""
@@ -137,6 +140,13 @@ class SidecarState(_Row, frozen=True):
     """Whether a process holds its configuration stream; None if the agent does not report this."""
 
 
+class EgressTraffic(_Row, frozen=True):
+    """A service's connections to one destination outside the mesh, summed over a host's sidecars."""
+
+    source: str
+    counts: EgressCounts
+
+
 class AgentTraffic(_Row, frozen=True):
     """One agent's report."""
 
@@ -144,6 +154,7 @@ class AgentTraffic(_Row, frozen=True):
     sidecars: tuple[SidecarState, ...] = ()
     since: float = 0.0
     """When the agent started recording, as Unix time."""
+    egress: tuple[EgressTraffic, ...] = ()
 
 
 class AgentProbeRequest(_Row, frozen=True):
@@ -212,7 +223,7 @@ def read_report(data: Any) -> AgentTraffic:
     report = read(data, AgentTraffic)
     if len(report.pairs) > PAIRS_MAX:
         raise BadRequest(f"the traffic report has {len(report.pairs)} pairs; the maximum is {PAIRS_MAX}")
-    return report
+    return msgspec.structs.replace(report, egress=report.egress[:EGRESS_ROWS_MAX])
 
 
 def read(data: Any, kind: type[T]) -> T:

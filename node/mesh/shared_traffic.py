@@ -21,7 +21,8 @@ def combined_seen(own: Seen, others: Mapping[str, Seen]) -> dict[str, Any]:
         silent += (node + suffix for node in seen["Silent"])
         uncounted.update(seen.get("Uncounted", ()))
     rows = [_combined_pair(rows) for _, rows in sorted(pairs.items())]
-    return {"Pairs": rows, "Since": since, "Silent": silent, "Uncounted": sorted(uncounted)}
+    egress = [row for seen in (own, *others.values()) for row in seen.get("Egress", ())]
+    return {"Pairs": rows, "Since": since, "Silent": silent, "Uncounted": sorted(uncounted), "Egress": egress}
 
 
 def _combined_pair(rows: Sequence[Seen]) -> dict[str, Any]:

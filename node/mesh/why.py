@@ -110,6 +110,8 @@ class Facts(Wire, frozen=True):
     """Whether the caller is an API gateway, which calls on behalf of clients outside the mesh."""
     has_upstream: bool = True
     """Whether the caller has an upstream (or, for a gateway, a listener) that routes to the destination."""
+    is_unreadable: bool = False
+    """Whether the caller relies on the transparent proxy, but its ACL token may not read the destination."""
     route_error: str = ""
     """Why the configuration entries produce no route for the calls."""
     routed_to: tuple[str, ...] = ()
@@ -211,6 +213,13 @@ def _reasons(facts: Facts) -> Iterator[Reason]:
             f"restart it with -upstreams {shlex.quote(facts.destination)} in addition to its current upstreams "
             "(or add the upstream to its registration), and point the application at the address printed by "
             f"`lictor connect env -service-id {shlex.quote(facts.callers[0].id)}`",
+        )
+    if facts.is_unreadable:
+        yield Reason(
+            "upstream",
+            f"the transparent proxy of {facts.source} cannot route to {facts.destination}: its ACL token lacks "
+            "service:read on that service",
+            f'add this rule to the token\'s policy: service "{facts.destination}" {{ policy = "read" }}',
         )
     if facts.uses_envoy and facts.is_external:
         yield Reason(

@@ -302,4 +302,7 @@ def _without_live_data(report: AgentTraffic) -> AgentTraffic:
         )
         for pair in report.pairs
     )
-    return AgentTraffic(tuple(pairs), since=report.since)
+    egress = (
+        msgspec.structs.replace(row, counts=msgspec.structs.replace(row.counts, active=0)) for row in report.egress
+    )
+    return AgentTraffic(tuple(pairs), since=report.since, egress=tuple(egress))

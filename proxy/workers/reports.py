@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+from msgspec.structs import replace
+
 from proxy.admission import callers
 from proxy.logs.line_writer import DROPPED, dropped_lines
 from proxy.roles import report
@@ -49,7 +51,9 @@ class WorkerReports:
         """Keep the counters of a worker that has exited."""
         self._exited_metrics = merged([self._exited_metrics, worker.report.metrics.monotonic_only()])
         counters = ProxyReport(
-            traffic=callers.without_active_calls(worker.report.traffic), routes=worker.report.routes
+            traffic=callers.without_active_calls(worker.report.traffic),
+            routes=worker.report.routes,
+            egress=tuple(replace(counts, active=0) for counts in worker.report.egress),
         )
         self._exited_report = report.merged([self._exited_report, counters])
 

@@ -157,6 +157,8 @@ class UpstreamState(Wire, frozen=True):
     service: str = ""
     """The destination, or the synthetic service of a listener; empty if it cannot be resolved."""
     error: str = ""
+    on_demand: bool = False
+    """The upstream exists because the app has recently called its service through the transparent proxy."""
 
 
 class Dependencies(Wire, frozen=True):
@@ -167,6 +169,8 @@ class Dependencies(Wire, frozen=True):
     """By JWT provider: why its keys are unavailable; empty if they are loaded."""
     stale_key_sets: dict[str, str] = {}
     """By JWT provider: why its cached keys cannot be refreshed."""
+    unreadable: tuple[str, ...] = ()
+    """In transparent mode: services that the app cannot call, because its sidecar's ACL token may not read them."""
 
 
 def merged_observations(parts: Iterable[ProxyObservations]) -> ProxyObservations:

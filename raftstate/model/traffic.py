@@ -13,6 +13,7 @@ from raftstate.model.grpc import FAILED_GRPC_NAMES
 from raftstate.model.intention import ENFORCE
 from raftstate.model.observations import ProxyObservations
 from raftstate.model.route_traffic import RouteCounts
+from raftstate.model.transparent import EgressCounts
 from raftstate.model.wire import Wire
 
 LATENCY_BOUNDS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
@@ -158,6 +159,8 @@ class SidecarTraffic(Wire, frozen=True, omit_defaults=True):
     """Sent only if the agent sets ``Watch.reason_codes``. Envoy has none."""
     routes: tuple[RouteCounts, ...] = ()
     """The routes and destinations whose counts changed. Sent only if the agent sets ``Watch.reason_codes``."""
+    egress: tuple[EgressCounts, ...] = ()
+    """In transparent mode: the destinations outside the mesh whose counts changed."""
 
 
 class Tap(Wire, frozen=True):

@@ -11,6 +11,7 @@ from raftstate.model.catalog import (
     PASSING,
     SERF_HEALTH,
     CatalogNode,
+    CatalogService,
     Check,
     InstanceHealth,
     Node,
@@ -23,6 +24,7 @@ from raftstate.state.external import gateways_to
 from raftstate.state.recent import InstanceKey, Mark
 from raftstate.state.result import ReadResult
 from raftstate.state.store import Store
+from raftstate.state.virtual_addresses import with_tagged_address
 
 
 def datacenters(store: Store) -> ReadResult:
@@ -65,18 +67,22 @@ def service(store: Store, service: str, tags: Iterable[str] = ()) -> ReadResult:
     """Instances of a service with all of ``tags``, each with its node."""
     names = store.services.spellings.of(service)
     rows = _tagged(_instances_named(store.services.by_name, names), tags)
-    return store.result(
-        [to_catalog_service(store.nodes.rows[row.node], row) for row in rows], *_keys(("service",), names)
-    )
+    return store.result(_flat_rows(store, rows), *_keys(("service",), names))
 
 
 def connect(store: Store, service: str) -> ReadResult:
     """The mesh endpoints of a service: its proxies and native instances."""
     names = store.services.destination_spellings.of(service)
     rows = _instances_named(store.services.by_destination, names)
-    return store.result(
-        [to_catalog_service(store.nodes.rows[row.node], row) for row in rows], *_keys(("connect",), names)
-    )
+    return store.result(_flat_rows(store, rows), *_keys(("connect",), names))
+
+
+def _flat_rows(store: Store, rows: list[ServiceInstance]) -> list[CatalogService]:
+    return [to_catalog_service(store.nodes.rows[row.node], row) for row in _with_tagged_addresses(store, rows)]
+
+
+def _with_tagged_addresses(store: Store, rows: list[ServiceInstance]) -> list[ServiceInstance]:
+    return [with_tagged_address(store, row) if row.kind or row.connect_native else row for row in rows]
 
 
 def node(store: Store, node: str) -> ReadResult:
@@ -193,7 +199,7 @@ def _health(store: Store, rows: list[ServiceInstance], passing: bool, *watch: Wa
 def _with_health(store: Store, rows: list[ServiceInstance]) -> list[InstanceHealth]:
     nodes, node_level, by_instance = store.nodes.rows, store.checks.node_level, store.checks.by_instance
     instances = []
-    for row in rows:
+    for row in _with_tagged_addresses(store, rows):
         checks = _without_warnings(_checks(node_level.get(row.node))) + _checks(by_instance.get((row.node, row.id)))
         instances.append(InstanceHealth(nodes[row.node], row, checks))
     return instances

@@ -17,8 +17,10 @@ from msgspec.structs import replace
 
 from raftstate.chain.destination import stored_destination
 from raftstate.chain.transparent import transparent_proxy_of
-from raftstate.model.transparent import VIRTUAL_V4, VIRTUAL_V6, DirectInstance, MeshService
+from raftstate.model.catalog import ServiceInstance
+from raftstate.model.transparent import TAGGED_ADDRESS, VIRTUAL_V4, VIRTUAL_V6, DirectInstance, MeshService
 from raftstate.state import levels
+from raftstate.state.catalog_tables import destination_of
 from raftstate.state.changes import WatchKey
 from raftstate.state.commands import SetManualAddresses
 from raftstate.state.external import KIND as TERMINATING_GATEWAY
@@ -171,6 +173,15 @@ def _manual_address(text: str) -> str:
     if address.is_loopback or address.is_unspecified or address.is_multicast or "%" in text:
         raise Refused(INVALID, f"manual virtual IP {text} must be a unicast address other than loopback")
     return str(address)
+
+
+def with_tagged_address(store: Store, row: ServiceInstance) -> ServiceInstance:
+    """Return an instance as queries show it: a sidecar or a native instance has its service's virtual address."""
+    service = store.of(VirtualAddresses).rows.get(destination_of(row).lower())
+    if service is None:
+        return row
+    address = {"Address": service.address, "Port": row.port}
+    return replace(row, tagged_addresses={**row.tagged_addresses, TAGGED_ADDRESS: address})
 
 
 def list_all(store: Store) -> ReadResult:

@@ -8,8 +8,9 @@ from collections.abc import Callable, Sequence
 import msgspec
 
 from node.agent.streams.connected import ConnectedSidecar, ConnectedSidecars
+from node.mesh.egress_ledger import EgressLedger
 from node.mesh.ledger import Ledger
-from node.mesh.reports import EJECTED_MAX, MESSAGE_CHARS_MAX, PairTraffic, SidecarState
+from node.mesh.reports import EJECTED_MAX, MESSAGE_CHARS_MAX, EgressTraffic, PairTraffic, SidecarState
 from raftstate.model.external import STATES_MAX
 from raftstate.model.intention import AUDIT, ENFORCE
 from raftstate.model.observations import merged_observations
@@ -28,6 +29,7 @@ class TrafficReports:
         self._connected = connected
         self.ledger = Ledger()
         """The calls that the sidecars have reported."""
+        self._egress = EgressLedger()
         self.on_calls: Callable[[Sequence[TappedCall]], None] = lambda calls: None
         """Receives the calls that taps capture."""
         self.on_failure: Callable[[], None] = lambda: None
@@ -64,6 +66,7 @@ class TrafficReports:
         counts, times = ack.traffic.routes, (sidecar.acked_at, time.time())
         sidecar.routes.record([item for item in counts if item.listener != BY_DESTINATION], *times)
         sidecar.outbound.record([item for item in counts if item.listener == BY_DESTINATION], *times)
+        self._egress.record(sidecar.id, sidecar.service, ack.traffic.since, ack.traffic.egress)
         if self.ledger.record(sidecar.id, sidecar.service, ack.traffic, sidecar.acked_at):
             self.on_failure()
         if ack.traffic.counts_admitted:
@@ -75,8 +78,13 @@ class TrafficReports:
         """Return the traffic between services, without the stale rates of unresponsive sidecars."""
         return self.ledger.rows(at, {sidecar.id for sidecar in self._connected.values() if sidecar.unresponsive})
 
+    def egress(self, at: float) -> tuple[EgressTraffic, ...]:
+        """Return the connections that leave the mesh."""
+        return self._egress.rows(at, self._connected)
+
     def forget(self, sidecar_id: str) -> None:
         """Forget a sidecar that was deregistered."""
+        self._egress.forget(sidecar_id)
         self._complete.discard(sidecar_id)
 
     def mode(self, sidecar_id: str) -> str:

@@ -84,8 +84,9 @@ class FilteredTraffic(MeshView):
                 if self._may_read("node", row["Node"]) and self._may_read("service", row["Service"])
             ],
             "Silent": [node for node in value["Silent"] if self._may_read("node", node)],
+            "Egress": [row for row in value.get("Egress", ()) if self._may_read("service", row["Source"])],
         }
-        self.filtered = any(len(rows) < len(value[name]) for name, rows in visible.items())
+        self.filtered = any(len(rows) < len(value.get(name, ())) for name, rows in visible.items())
         return index, value | visible
 
     @property

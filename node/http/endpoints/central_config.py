@@ -12,6 +12,7 @@ import msgspec
 from aiohttp import web
 
 from node.agent.traffic import default_protocol, protocol_of, sidecar_config, upstream_config
+from node.agent.transparent import with_mode
 from node.http.context import Context
 from raftstate.model.catalog import CatalogService, InstanceHealth, ServiceInstance, ServiceProxy, Upstream
 
@@ -60,6 +61,8 @@ def _proxy(
             item, config=_with_protocol(config, protocol_of(config), defaults.get(name), proxy_defaults)
         )
 
+    if registered is not None:
+        proxy = with_mode(proxy, service_defaults, proxy_defaults)
     return msgspec.structs.replace(proxy, config=config, upstreams=tuple(map(upstream, proxy.upstreams)))
 
 

@@ -19,9 +19,13 @@ from node.http.respond import filtered_by_acls, json_response, query_headers
 from node.http.responses.mesh import MeshSeen, MeshTraffic
 from node.http.shared_datacenters import SharedResults, read_shared
 from node.http.writing import body_as
+from node.input.config_entries import stored_entry
+from node.mesh.egress import egress_effects
 from node.mesh.reports import SEEN, TAP, TapReply, TapRequest
 from node.mesh.shared_traffic import combined_seen
 from node.mesh.simulate import Effect, changed, simulated, unchecked_effect
+from node.queries.gateways import entries_of
+from proxy.authz import compile_policy
 from raftstate.model.intention import ALLOW, DENY, Intention
 from raftstate.model.traffic import Tap
 from raftstate.model.wire import Wire, to_json, to_msgpack
@@ -70,6 +74,8 @@ class SimulateBody(Wire, frozen=True):
     """IDs."""
     default: str = ""
     """``allow`` or ``deny`` for calls that match no intention; empty keeps the current default."""
+    config_entries: tuple[dict[str, Any], ...] = ()
+    """Entries to create or replace. Their effect on connections that leave the mesh is predicted."""
 
 
 @routes.add("PUT", "/v1/mesh/simulate", body=SimulateBody, response=list[Effect])
@@ -88,13 +94,15 @@ async def simulate(ctx: Context, request: web.Request) -> web.StreamResponse:
     default = ctx.default_allow
     after = changed(existing, upserts, body.delete), body.default == ALLOW if body.default else default
     pairs, hidden = await _pairs(ctx, ctx)
-    effects = simulated(pairs, (existing, default), after)
+    effects = simulated(pairs, (existing, default), after) + await _egress_effects(ctx, ctx, body, after)
 
     async def effects_in(other: Context) -> tuple[list[Effect], bool]:
         other_pairs, is_filtered = await _pairs(other, ctx)
-        return simulated(other_pairs, (existing, other.default_allow), (after[0], other.default_allow)), is_filtered
+        policy = after[0], other.default_allow
+        rows = simulated(other_pairs, (existing, other.default_allow), policy)
+        return rows + await _egress_effects(other, ctx, body, policy), is_filtered
 
-    if upserts or body.delete:
+    if upserts or body.delete or body.config_entries:
         shared = await read_shared(ctx, effects_in)
         if shared.results or shared.unchecked:
             results = {ctx.datacenter: (effects, hidden)} | shared.results
@@ -104,6 +112,23 @@ async def simulate(ctx: Context, request: web.Request) -> web.StreamResponse:
             ]
             effects += (unchecked_effect(name, error) for name, error in shared.unchecked.items())
     return json_response(effects, headers=filtered_by_acls(hidden))
+
+
+async def _egress_effects(
+    ctx: Context, origin: Context, body: SimulateBody, intentions: tuple[list[Intention], bool]
+) -> list[Effect]:
+    """Return the effects of the body's entries on the connections that leave the mesh. Raises BadRequest."""
+    if not body.config_entries:
+        return []
+    before = await entries_of(ctx.backend)
+    try:
+        after = {**before, **{(kind, name): entry for kind, name, entry in map(stored_entry, body.config_entries)}}
+    except ValueError as error:
+        raise BadRequest(f"ConfigEntries: {error}") from None
+    traffic = (await ctx.mesh.read())[1]
+    rows = [row for row in traffic.get("Egress", ()) if origin.may_read("service", row["Source"])]
+    running = {row["Service"] for row in traffic["Sidecars"] if row["Ready"]}
+    return list(egress_effects(rows, before, after, compile_policy(*intentions), running))
 
 
 async def _pairs(ctx: Context, origin: Context) -> tuple[list[dict[str, Any]], bool]:

@@ -11,6 +11,8 @@ from typing import Any
 import msgspec
 
 from node.agent.traffic import endpoints_of, mode_of
+from node.agent.transparent import outbound_port
+from node.diagnosis.evidence import proxies_of
 from node.errors import BadRequest as BadRequestFromServer
 from node.http.context import Context
 from node.http.endpoints.gateways import ingress_routes_to
@@ -130,6 +132,7 @@ class FactCollector:
             if is_gateway
             else not sidecars
             or any(_has_upstream(row, destination, ports) for row in sidecars)
+            or await self._is_transparent(sidecars)
             or await self._mirrors(destination),
             route_error=plan.error,
             routed_to=routed_to,
@@ -181,8 +184,18 @@ class FactCollector:
         recent_calls = [_recent_calls(row, row["Destination"] in envoy_services(traffic)) for row in rows]
         if not include_jwt:
             recent_calls = [msgspec.structs.replace(item, token="") for item in recent_calls]
+        is_unreadable = any(
+            facts.destination in needs.unreadable
+            and not any(item.service == facts.destination and not item.on_demand for item in needs.upstreams)
+            for proxy in proxies_of(traffic)
+            if proxy.instance in callers and (needs := proxy.dependencies) is not None
+        )
         return msgspec.structs.replace(
-            facts, recent=tuple(recent_calls), callees=tuple(callees), active_tests=active_tests
+            facts,
+            is_unreadable=is_unreadable,
+            recent=tuple(recent_calls),
+            callees=tuple(callees),
+            active_tests=active_tests,
         )
 
     async def _rows(self, query: str, kind: Any, **params: Any) -> Any:
@@ -224,6 +237,15 @@ class FactCollector:
         if not rows and not instance and await self._has_destination(service):
             statuses = [InstanceStatus(service, "", lacks_gateway=True, external=True)]
         return statuses, proxies, apps
+
+    async def _is_transparent(self, sidecars: Sequence[InstanceHealth]) -> bool:
+        """Whether any of the caller's sidecars is in transparent mode, and so needs no declared upstream."""
+        defaults, proxy_defaults = [
+            (await self._ctx.backend.query("config.get", {"kind": kind, "name": name})).value
+            for kind, name in (("service-defaults", self._source[0]), ("proxy-defaults", "global"))
+        ]
+        proxies = filter(None, (row.service.proxy for row in sidecars))
+        return any(outbound_port(proxy, defaults, proxy_defaults) for proxy in proxies)
 
     async def _has_destination(self, service: str) -> bool:
         """Whether the service's defaults declare an external destination."""

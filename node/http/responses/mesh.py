@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 from node.diagnosis.datacenters import DatacenterRow
 from node.diagnosis.objects import ObjectState
@@ -93,6 +93,26 @@ class SidecarState(TypedDict):
     Dependencies: Dependencies | None
 
 
+class EgressRow(TypedDict):
+    """A service's intercepted connections to one destination that is not in the mesh."""
+
+    Source: str
+    Host: str
+    """A hostname or an IP address; empty for the destinations beyond a sidecar's limit."""
+    Port: int
+    Connections: int
+    """Connections that were passed through."""
+    Failed: int
+    """Those of them that could not be established."""
+    Active: int
+    LastConnection: str
+    Blocked: int
+    LastBlocked: str
+    BlockedBy: str
+    """``mesh-only``, ``local-host``, ``unknown-address`` or ``no-upstream``."""
+    BlockedText: str
+
+
 class MeshTraffic(TypedDict):
     """``/v1/mesh/traffic``."""
 
@@ -100,6 +120,7 @@ class MeshTraffic(TypedDict):
     Sidecars: list[SidecarState]
     Silent: list[str]
     """The nodes whose agents have not reported recently."""
+    Egress: NotRequired[list[EgressRow]]
 
 
 class MeshStatus(TypedDict):
@@ -194,5 +215,6 @@ class MeshSeen(TypedDict):
     Silent: list[str]
     """The nodes whose agents have not reported recently."""
     Uncounted: list[str]
+    Egress: NotRequired[list[EgressRow]]
     Unchecked: dict[str, str]
     """With ``?shared``: the error of each datacenter whose calls are missing."""

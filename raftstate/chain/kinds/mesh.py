@@ -107,6 +107,11 @@ class MeshEntry(Entry, frozen=True):
     }
 
 
+def is_mesh_only(entry: Mapping[str, Any] | None) -> bool:
+    """Whether a stored ``mesh`` entry sets ``MeshDestinationsOnly``."""
+    return bool(((entry or {}).get("TransparentProxy") or {}).get("MeshDestinationsOnly"))
+
+
 def normalization_of(entry: Mapping[str, Any] | None) -> RequestNormalization | None:
     """Return what a stored ``mesh`` entry specifies for incoming requests; None if that is the default."""
     http = msgspec.convert(entry.get("HTTP"), Http | None) if entry else None

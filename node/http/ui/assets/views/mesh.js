@@ -15,6 +15,7 @@ import { followKinds, KIND_NAMES, kindLabel } from "../parts/kinds.js";
 import { empty } from "../parts/states.js";
 import { table } from "../parts/table.js";
 import { onStatus } from "../status.js";
+import { egressTable } from "../traffic/egress.js";
 
 const SAMPLES_MAX = 150;
 /** The name under which the servers are registered. */
@@ -37,6 +38,7 @@ export async function show(page) {
   const breadcrumbs = h("p", { class: "crumbs" });
   const truncationNote = h("p", { class: "crumbs faint" });
   const idle = idleLists();
+  const leaving = egressTable();
   const names = h("datalist", { id: uid("names") });
   const search = h("input", {
     type: "search", placeholder: "Find a service", "aria-label": "Find a service", list: names.id, dir: "auto",
@@ -62,7 +64,7 @@ export async function show(page) {
     filters: [["Rejected", isRejected], ["With errors", (row) => row.ErrorsPerSecond > 0], ["By audit mode", isAudited]],
   });
   const drawing = h("div", { class: "card stage" }, breadcrumbs, truncationNote, graphView.element, idle.elements);
-  const content = h("div", { class: "mesh", data: { room: "" }, onkeydown: (event) => event.key === "Escape" && state.selected && dismiss() }, h("div", { class: "column" }, drawing, pairs.element), panel);
+  const content = h("div", { class: "mesh", data: { room: "" }, onkeydown: (event) => event.key === "Escape" && state.selected && dismiss() }, h("div", { class: "column" }, drawing, pairs.element, leaving.element), panel);
   page.title("Mesh", h("div", { class: "search" }, icon("search"), search, names), h("div", { class: "choice", role: "group", "aria-label": "Show as" }, modes));
 
   function change(next) {
@@ -106,6 +108,7 @@ export async function show(page) {
 
   function draw() {
     if (!traffic || !services) return;
+    leaving.update(traffic);
     modes.forEach((mode, n) => mode.setAttribute("aria-pressed", String(state.list === (n === 1))));
     const all = [...new Set([...services.keys(), ...traffic.Pairs.flatMap((pair) => [pair.Source, pair.Destination])])].sort();
     if (!all.length) return fill(page.root, alerts, access.cut ? empty("No services yet") : start());

@@ -13,6 +13,7 @@ import { instanceTable } from "../parts/instances.js";
 import { EXTERNAL, followKinds, isGateway, kindLabel, serviceLink } from "../parts/kinds.js";
 import { empty } from "../parts/states.js";
 import { onStatus } from "../status.js";
+import { egressTable } from "../traffic/egress.js";
 import { historyCharts } from "../traffic/history.js";
 import { liveTap } from "../traffic/tap.js";
 
@@ -35,10 +36,11 @@ export async function show(page) {
   const rules = h("section", { class: "card" });
   const ingress = h("section", { class: "card", hidden: true });
   const egress = h("section", { class: "card", hidden: true });
+  const leaving = egressTable(service);
   const chain = h("section", { class: "card" });
 
   page.title(service, h("a", { class: "button", href: `/ui/mesh?${new URLSearchParams({ focus: service, pick: service })}` }, icon("mesh"), "Show in the mesh"));
-  fill(page.root, summary, charts.element, instances.element, h("div", { class: "cards" }, callers, callees, rules), egress, ingress, chain, tap.element);
+  fill(page.root, summary, charts.element, instances.element, h("div", { class: "cards" }, callers, callees, rules), leaving.element, egress, ingress, chain, tap.element);
 
   function draw() {
     const kind = kinds.get(service);
@@ -46,6 +48,7 @@ export async function show(page) {
     if (rows) drawHealth(kind);
     else fill(summary, h("span", { class: "faint" }, "Loading instances…"));
     drawCalls();
+    leaving.update(traffic);
     showEgress(egress, service, traffic?.Sidecars ?? []);
   }
 

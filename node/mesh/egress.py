@@ -1,0 +1,157 @@
+"""Compares the connections that leave the mesh with the entries that could route them through a gateway. Pure.
+
+A *row* is an item of ``Egress`` in ``/v1/mesh/traffic`` or ``/v1/mesh/seen``.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Container, Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from ipaddress import ip_address
+from typing import Any
+
+from node.mesh.older import Entries
+from node.mesh.simulate import ALLOWED, BLOCKED, DEPENDS, Effect
+from proxy.authz import Policy
+from proxy.config.destinations import Destinations
+from raftstate.chain.destination import stored_destination
+from raftstate.chain.kinds.mesh import MESH, is_mesh_only
+from raftstate.chain.kinds.service_defaults import SERVICE_DEFAULTS
+from raftstate.chain.kinds.terminating_gateway import ALL, TERMINATING_GATEWAY
+from raftstate.model.address import host_port, is_ip
+from raftstate.model.identity import Identity
+from raftstate.model.transparent import (
+    BLOCK_REASONS,
+    MESH_ONLY,
+    VIRTUAL_V4,
+    MeshService,
+    TransparentConfig,
+    parse_upstream_name,
+)
+
+Row = Mapping[str, Any]
+EGRESS_KINDS = (MESH.name, SERVICE_DEFAULTS.name, TERMINATING_GATEWAY.name)
+"""The kinds of entries that decide about such connections."""
+OTHER_DESTINATIONS = "(other destinations)"
+NAME_CHARS_MAX = 50
+"""The length at which the host is cut in a generated service name, which must be one DNS label."""
+_CATALOG_NAME = re.compile(r"([^.]+)\.service\.(?:[^.]+\.)?(?:consul|lictor)")
+
+
+def destination_of(row: Row) -> str:
+    """Return a row's destination as ``HOST:PORT``."""
+    return (host_port(row["Host"], row["Port"]) if row["Port"] else row["Host"]) or OTHER_DESTINATIONS
+
+
+class ExternalServices:
+    """The external services that a set of entries defines."""
+
+    def __init__(self, entries: Entries) -> None:
+        self.mesh_only = is_mesh_only(entries.get((MESH.name, MESH.name)))
+        self._gateways: dict[str, list[str]] = {}
+        services = []
+        for (kind, name), entry in sorted(entries.items()):
+            if kind == TERMINATING_GATEWAY.name:
+                for item in entry.get("Services") or ():
+                    self._gateways.setdefault(str(item.get("Name", "")).lower(), []).append(name)
+            elif kind == SERVICE_DEFAULTS.name and (destination := stored_destination(entry)) is not None:
+                hosts = tuple(host.lower().rstrip(".") for host in destination.addresses)
+                services.append(MeshService(name, str(VIRTUAL_V4[1]), hosts=hosts, port=destination.port))
+        self._destinations = Destinations(TransparentConfig(services=tuple(services)))
+
+    def service_of(self, row: Row) -> str:
+        """Return the service that stands for a row's destination, linked to a gateway or not; empty if none does."""
+        host, port = row["Host"], row["Port"]
+        if catalog_name := _CATALOG_NAME.fullmatch(host):
+            return catalog_name[1]
+        if is_ip(host):
+            return parse_upstream_name(self._destinations.by_endpoint.get((ip_address(host).packed, port), ""))[0]
+        return parse_upstream_name(self._destinations.for_host(host, port))[0]
+
+    def gateways_of(self, service: str) -> list[str]:
+        """Return the terminating gateways that link a service."""
+        return [*self._gateways.get(service.lower(), ()), *self._gateways.get(ALL, ())] if service else []
+
+
+@dataclass
+class LearnedEgress:
+    """What is needed to keep the observed connections working through a terminating gateway."""
+
+    entries: dict[tuple[str, str], dict[str, Any]] = field(default_factory=dict)
+    """The entries to create or replace."""
+    pairs: list[dict[str, Any]] = field(default_factory=list)
+    """The connections as items of ``Pairs`` in ``/v1/mesh/seen``, from which their intentions are learned."""
+    skipped: list[str] = field(default_factory=list)
+    """The destinations that no entry can describe."""
+
+
+def learned_egress(rows: Iterable[Row], entries: Entries, taken: Container[str], gateway: str) -> LearnedEgress:
+    """Return the entries for these rows. ``taken`` has the names in the catalog; ``gateway`` gets the new links."""
+    external, learned = ExternalServices(entries), LearnedEgress()
+    created: dict[str, str] = {}
+    links: dict[str, None] = {}
+    for row in rows:
+        service = external.service_of(row) or created.get(destination_of(row))
+        if not service and (not row["Host"] or row["Host"].endswith((".consul", ".lictor"))):
+            learned.skipped.append(destination_of(row))
+            continue
+        if not service:
+            names = _service_names(row)
+            service = created[destination_of(row)] = next(
+                name
+                for name in names
+                if name not in taken and (SERVICE_DEFAULTS.name, name) not in {*entries, *learned.entries}
+            )
+            # TCP whatever proxy-defaults specifies, so that the app's own TLS passes through the gateway.
+            destination = {"Addresses": [row["Host"]], "Port": row["Port"]}
+            learned.entries[SERVICE_DEFAULTS.name, service] = {"Protocol": "tcp", "Destination": destination}
+        if not external.gateways_of(service):
+            links[service] = None
+        counts = {"Calls": row["Connections"], "Active": row["Active"], "LastCall": row["LastConnection"]}
+        learned.pairs.append(
+            {"Source": row["Source"], "Destination": service, "LastAudited": "", "Requests": [], **counts}
+        )
+    if links:
+        entry = entries.get((TERMINATING_GATEWAY.name, gateway), {})
+        services = [*(entry.get("Services") or ()), *({"Name": name} for name in links)]
+        learned.entries[TERMINATING_GATEWAY.name, gateway] = {**entry, "Services": services}
+    return learned
+
+
+def _service_names(row: Row) -> Iterator[str]:
+    stem = f"{re.sub('[^a-z0-9]+', '-', row['Host'])[-NAME_CHARS_MAX:].strip('-')}-{row['Port']}"
+    yield stem
+    yield from (f"{stem}-{number}" for number in range(2, 1 << 16))
+
+
+def egress_effects(
+    rows: Iterable[Row], before: Entries, after: Entries, policy: Policy, running: Container[str]
+) -> Iterator[Effect]:
+    """Yield the effects of a change of entries. ``policy`` has the intentions after the change.
+
+    ``running``: the terminating gateways that have a ready instance.
+    """
+    old, new = ExternalServices(before), ExternalServices(after)
+    for row in rows:
+        was_blocked = bool(row["Blocked"]) and row["BlockedBy"] == MESH_ONLY
+        service = new.service_of(row)
+        gateways, was_routed = new.gateways_of(service), bool(old.gateways_of(old.service_of(row)))
+        if not (row["Connections"] or was_blocked) or (was_routed and gateways):
+            continue  # calls through a gateway are counted as calls to its service
+        if not gateways:
+            effect, reason = (BLOCKED, BLOCK_REASONS[MESH_ONLY]) if new.mesh_only else (ALLOWED, "it passes through")
+        elif not (decision := policy.decide(Identity(service=row["Source"]), service, "")).allowed and not (
+            decision.permissions
+        ):
+            effect, reason = BLOCKED, f"it becomes a call to {service}, which the intentions deny"
+        elif not any(gateway in running for gateway in gateways):
+            effect, reason = BLOCKED, f"it is routed through the gateway {gateways[0]}, which is not running"
+        elif decision.permissions:
+            effect, reason = DEPENDS, f"it becomes a call to {service}, whose permissions apply to each request"
+        else:
+            effect, reason = ALLOWED, f"it becomes a call to {service}, through the gateway {gateways[0]}"
+        worked = was_routed or not old.mesh_only
+        if effect == DEPENDS or (effect == BLOCKED) == worked:
+            calls, last = row["Connections"], row["LastConnection"]
+            yield Effect(row["Source"], destination_of(row), effect, "", "", calls, last, reason)
