@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeVar
 import msgspec
 
 from node.errors import NodeError, Refused
+from raftstate.model.clusters import peer_of
 from raftstate.model.wire import from_msgpack, to_json, to_msgpack
 
 if TYPE_CHECKING:
@@ -185,6 +186,13 @@ class Backend(Reads, Protocol):
         unknown or unreachable, the calls raise NoPath.
         """
 
+    def peer(self, name: str) -> Backend:
+        """Return the backend of a peer, which serves catalog and health queries for the services that it exports.
+
+        It has its own indexes, and checks no token: use `node.access.readable.can_read_imports`. If the peering is
+        not established or its link is down, the calls raise NoPath.
+        """
+
     async def apply(
         self, command: Command, *, request_id: str | None = None, timeout_s: float = APPLY_TIMEOUT_S
     ) -> Applied:
@@ -228,4 +236,4 @@ class Backend(Reads, Protocol):
 
 def backend_of(backend: Backend, cluster: str) -> Backend:
     """Return the backend of a cluster, as `raftstate.model.clusters` names it."""
-    return backend.at(cluster)
+    return backend.peer(peer) if (peer := peer_of(cluster)) else backend.at(cluster)

@@ -11,6 +11,8 @@ import socket
 import ssl
 from typing import ClassVar
 
+from raftstate.model.clusters import peer_of
+
 
 class NodeError(Exception):
     """Base class of all errors that `node` raises on purpose."""
@@ -115,13 +117,18 @@ class NoPath(NodeError):
 
     @classmethod
     def unknown(cls, datacenter: str, cause: str = "it is not federated with this one") -> NoPath:
-        """Return the error for a datacenter to which there is no link."""
+        """Return the error for a datacenter to which there is no link, or for such a ``peer:NAME``."""
+        if peer := peer_of(datacenter):
+            advice = "there is no established peering with this name; `lictor peering list` lists them"
+            return cls(f"No path to peer {peer[:80]!r}: {advice}", reason=cls.UNKNOWN)
         advice = "`lictor catalog datacenters` lists the known ones"
         return cls(f"No path to datacenter {datacenter[:80]!r}: {cause}; {advice}", reason=cls.UNKNOWN)
 
     @classmethod
     def unreachable(cls, datacenter: str, cause: str) -> NoPath:
-        """Return the error for a datacenter whose link is down."""
+        """Return the error for a datacenter whose link is down, or for such a ``peer:NAME``."""
+        if peer := peer_of(datacenter):
+            return cls(f"No path to peer {peer!r}: {cause}")
         return cls(f"No path to datacenter {datacenter!r}: Remote DC has no server currently reachable ({cause})")
 
 

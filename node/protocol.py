@@ -25,6 +25,7 @@ SNAPSHOT_RESTORE = "snapshot.restore"
 REMOTE, REMOTE_STREAM = "remote", "remote.stream"
 """Calls for another datacenter; see `node.federation.messages`."""
 LINK_HELLO, LINK_JOIN = "link.hello", "link.join"
+PEERING_EXCHANGE = "peering.exchange"
 
 
 class _Body(msgspec.Struct, frozen=True, array_like=True):
@@ -220,8 +221,8 @@ SERVERS_ONLY = frozenset({
 })  # fmt: skip
 """Commands that a client agent may not write. Otherwise one compromised host could add a root certificate and assume
 any identity, or give itself a management token. Batches may contain such commands, so they use ``batch.write``."""
-QUERIES_SERVERS_ONLY = frozenset({"internal.ca_signing_material", "acl.tokens"})
-"""Queries that a client agent may not run, because they return the CA's encrypted key or tokens."""
+QUERIES_SERVERS_ONLY = frozenset({"internal.ca_signing_material", "acl.tokens", "peering.for_peer"})
+"""Queries that a client agent may not run, because they return the CA's encrypted key or tokens, or are for peers."""
 OPERATOR_RPCS_SERVERS_ONLY = frozenset({"raft.add_peer", "raft.leave", "raft.standing", "federation.join"})
 """Operator RPCs that a client agent may not use. A joining server adds itself, using a server certificate."""
 

@@ -15,6 +15,7 @@ from typing import Any
 import msgspec
 
 from node import operator_rpcs as rpcs
+from node import peering_rpcs as peering
 from node.access.commands import RunQuery, list_permissions, required_permissions
 from node.access.permissions import ANY, Permission, denial_message, first_missing
 from node.access.readable import visible_keys
@@ -41,6 +42,7 @@ _UNRESTRICTED_RPCS = frozenset({
     rpcs.Login.rpc_name, rpcs.Logout.rpc_name, rpcs.LoginUrl.rpc_name, rpcs.LoginCallback.rpc_name, mesh.REPORT,
     mesh.TRAFFIC, mesh.ROUTES, mesh.HISTORY, mesh.CALLS, mesh.PROBE, mesh.PROBE_RESULTS, ListExternal.rpc_name,
     rpcs.GetFederation.rpc_name, GetReplicationStatus.rpc_name, rpcs.ExecuteQuery.rpc_name, *AGENT_RPCS,
+    peering.GetPeerLinks.rpc_name,
 })  # fmt: skip
 """Operator RPCs that need no permission, or check a token themselves."""
 _READ_RPCS = frozenset(
@@ -149,7 +151,8 @@ class RpcAuthorizer:
     async def operate(self, node: str, token: str | None, rpc_name: str) -> None:
         """Authorize the operator RPC named ``rpc_name``. Raises Refused (403)."""
         if self.is_checked(token) and rpc_name not in _UNRESTRICTED_RPCS:
-            await self._require(node, token, [Permission("operator", READ if rpc_name in _READ_RPCS else WRITE)])
+            resource = "peering" if rpc_name in peering.WRITE_RPCS else "operator"
+            await self._require(node, token, [Permission(resource, READ if rpc_name in _READ_RPCS else WRITE)])
 
     async def tap(self, node: str, token: str | None, params: Mapping[str, Any]) -> None:
         """Authorize a tap on a service's live calls, whose paths may be sensitive. Raises Refused (403)."""

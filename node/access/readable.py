@@ -67,6 +67,14 @@ def can_read_instance(token: Authorizer, node: str, service: str) -> bool:
     return token.allows("node", node, READ) and (not service or token.allows("service", service, READ))
 
 
+def can_read_imports(token: Authorizer) -> bool:
+    """Whether a token may read what peers export. Rules name local services and nodes, so as in Consul it needs
+    write access to any service, or read access to all services and nodes."""
+    return token.allows_any("service", WRITE) or (
+        token.allows_all("service", READ) and token.allows_all("node", READ)
+    )
+
+
 _NODE_AND_SERVICE = ("node", "service")
 
 

@@ -95,14 +95,19 @@ class RpcBackend:
 
     def at(self, datacenter: str) -> Backend:
         """See Backend.at."""
-        if datacenter.lower() in ("", self._datacenter):
-            return self
+        return self if datacenter.lower() in ("", self._datacenter) else self._remote_backends().get(datacenter)
+
+    def peer(self, name: str) -> Backend:
+        """See Backend.peer."""
+        return self._remote_backends().peer(name)
+
+    def _remote_backends(self) -> RemoteBackends:
         if self._remote is None:  # imported late: most clusters have no links
             from node.client.other_datacenters import ThroughServer
             from node.federation.backend import RemoteBackends
 
             self._remote = RemoteBackends(ThroughServer(self.link), self.at)
-        return self._remote.get(datacenter)
+        return self._remote
 
     def _token(self) -> str | None:
         return caller_token.get() if self.link.sends_tokens() else None

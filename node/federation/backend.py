@@ -33,7 +33,7 @@ from node.backend import (
 )
 from node.errors import BadRequest, NodeError, NoPath, Refused, Stopped, TimedOut, UnknownOutcome, Unreachable
 from node.federation.messages import RemoteRequest, RemoteResult, hops
-from node.federation.watches import Watches
+from node.federation.watches import RemoteConnection, Watches
 from node.protocol import (
     ApplyReply,
     ApplyRequest,
@@ -48,7 +48,9 @@ from node.reads.replies import as_applied, as_result
 from node.reads.views import ROW_KEYS, VALUE_TYPES, Rows, difference, rows_of
 from node.rpc.client import ClientConnection
 from node.tasks import Tasks
+from raftstate.model.clusters import cluster_of, peer_of
 from raftstate.model.link import is_link_name
+from raftstate.model.peering import peer_name_problem
 from raftstate.model.wire import to_msgpack
 
 if TYPE_CHECKING:
@@ -65,8 +67,8 @@ RETRY_S = 0.1
 class Route(Protocol):
     """The first hop of a remote call: a link on a server, and the connection to a server on a client agent."""
 
-    async def connection(self, datacenter: str, timeout_s: float) -> ClientConnection:
-        """Return the connection for calls to a datacenter. Raises NoPath, Unreachable."""
+    async def connection(self, datacenter: str, timeout_s: float) -> RemoteConnection:
+        """Return the connection for calls to a datacenter, or to ``peer:NAME``. Raises NoPath, Unreachable."""
 
     def bulk_connection(self, datacenter: str) -> AbstractAsyncContextManager[ClientConnection]:
         """Like `connection`, for a snapshot, which must not delay other calls."""
@@ -79,6 +81,7 @@ class RemoteBackends:
         """``home``: this node's own `Backend.at` method."""
         self._route, self._home, self._tasks = route, home, Tasks("remote watches")
         self._backends: WeakValueDictionary[str, RemoteBackend] = WeakValueDictionary()
+        self._peers: WeakValueDictionary[str, PeerBackend] = WeakValueDictionary()
 
     def get(self, datacenter: str) -> RemoteBackend:
         """Return the backend of a datacenter, which need not exist."""
@@ -87,6 +90,18 @@ class RemoteBackends:
         if backend is None:
             backend = self._backends[name] = RemoteBackend(name, self._route, self._home, self._tasks)
         return backend
+
+    def peer(self, name: str) -> PeerBackend:
+        """Return the backend of a peer, which need not exist."""
+        cluster = cluster_of(peer=name or "?")
+        backend = self._peers.get(cluster)
+        if backend is None:
+            backend = self._peers[cluster] = PeerBackend(cluster, self._route, self._home, self._tasks)
+        return backend
+
+    def of(self, cluster: str) -> RemoteBackend:
+        """Return the backend of a datacenter or of ``peer:NAME``."""
+        return self.peer(peer) if (peer := peer_of(cluster)) else self.get(cluster)
 
     async def close(self) -> None:
         """End all watches."""
@@ -104,9 +119,16 @@ class RemoteBackend:
         """See Backend.at."""
         return self._home(datacenter) if datacenter else self
 
-    async def _connect(self, timeout_s: float = CONNECT_TIMEOUT_S) -> ClientConnection:
+    def peer(self, name: str) -> Backend:
+        """See Backend.peer. The peers of another datacenter cannot be read."""
+        raise BadRequest(f"the peers of datacenter {self.datacenter} can only be read through one of its own agents")
+
+    def _request(self, name: str, params: Mapping[str, Any] | None, mode: ReadMode = "stale") -> QueryRequest:
+        return QueryRequest(name, dict(params or {}), mode, token=caller_token.get())
+
+    async def _connect(self, timeout_s: float = CONNECT_TIMEOUT_S) -> RemoteConnection:
         if not is_link_name(self.datacenter):
-            raise NoPath.unknown(self.datacenter)
+            raise NoPath.unknown(self.datacenter.replace(":", " "))  # it must not pass for a peer
         return await self._route.connection(self.datacenter, timeout_s)
 
     def _wrap(self, method: str, request: msgspec.Struct) -> bytes:
@@ -207,7 +229,7 @@ class RemoteBackend:
         wait_s: float = 0.0,
     ) -> QueryResult:
         """See Backend.query. Stale and blocking reads are served from a shared watch; others cross the link."""
-        request = _request(name, params, mode)
+        request = self._request(name, params, mode)
         loop = asyncio.get_running_loop()
         deadline = loop.time() + min(wait_s, WAIT_S_MAX)
         while True:
@@ -241,7 +263,7 @@ class RemoteBackend:
 
     async def wait_for_change(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
         """See Backend.wait_for_change. It also returns when an outage begins or ends."""
-        watch = self.watches.get(_request(name, params))
+        watch = self.watches.get(self._request(name, params))
         with suppress(TimeoutError):
             async with asyncio.timeout(wait_s):
                 await watch.changed(0)
@@ -250,7 +272,7 @@ class RemoteBackend:
 
     def query_now(self, name: str, params: Mapping[str, Any]) -> QueryResult | None:
         """See Backend.query_now."""
-        watch = self.watches.find(_request(name, params))
+        watch = self.watches.find(self._request(name, params))
         return None if watch is None or watch.reply is None else watch.result()
 
     def contact(self) -> Contact:
@@ -262,7 +284,7 @@ class RemoteBackend:
         """See Backend.subscribe. Raises NoPath if the first rows cannot be read, or the datacenter is removed."""
         if name in ROW_KEYS and name not in VALUE_TYPES:
             raise BadRequest(f"{name} cannot be subscribed to in another datacenter: use a blocking query")
-        watch = self.watches.get(_request(name, params))
+        watch = self.watches.get(self._request(name, params))
         rows: Rows | None = None
         version = 0
         with watch.reading():
@@ -276,5 +298,13 @@ class RemoteBackend:
                     yield ViewEvent(result.index, False, *changes)
 
 
-def _request(name: str, params: Mapping[str, Any] | None, mode: ReadMode = "stale") -> QueryRequest:
-    return QueryRequest(name, dict(params or {}), mode, token=caller_token.get())
+class PeerBackend(RemoteBackend):
+    """`Backend` for a peer. Queries carry no token, so all callers share its watches. The route rejects writes."""
+
+    def _request(self, name: str, params: Mapping[str, Any] | None, mode: ReadMode = "stale") -> QueryRequest:
+        return QueryRequest(name, dict(params or {}), mode)
+
+    async def _connect(self, timeout_s: float = CONNECT_TIMEOUT_S) -> RemoteConnection:
+        if peer_name_problem(peer_of(self.datacenter)):
+            raise NoPath.unknown(self.datacenter)
+        return await self._route.connection(self.datacenter, timeout_s)

@@ -23,19 +23,19 @@ class Relay:
         """Relay a call once. The agent retries it, because only the agent knows whether that is safe."""
         request = decode(call.body, RemoteRequest)
         if request.method == protocol.QUERY:
-            return encode(await self._backends.get(request.datacenter).fetch(decode(request.body, QueryRequest)))
+            return encode(await self._backends.of(request.datacenter).fetch(decode(request.body, QueryRequest)))
         timeout_s = min(call.remaining_s(), SNAPSHOT_TIMEOUT_S)
         if call.chunks is not None:
             async with self._route.bulk_connection(request.datacenter) as connection:
                 return await connection.upload(protocol.REMOTE, call.body, call.upload(), timeout_s)
-        connection = await self._route.connection(request.datacenter, timeout_s)
-        return await connection.call(protocol.REMOTE, call.body, timeout_s)
+        remote = await self._route.connection(request.datacenter, timeout_s)
+        return await remote.call(protocol.REMOTE, call.body, timeout_s)
 
     async def stream(self, call: Call) -> AsyncGenerator[bytes, None]:
         """Relay a watch or a snapshot."""
         request = decode(call.body, RemoteRequest)
         if request.method == WATCH:
-            backend = self._backends.get(request.datacenter)
+            backend = self._backends.of(request.datacenter)
             watch, version = backend.watches.get(decode(request.body, QueryRequest)), 0
             with watch.reading():
                 while True:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, aclosing
 from functools import cached_property
 from typing import TYPE_CHECKING
 
@@ -17,6 +17,7 @@ from node.rpc.client import ClientConnection
 from node.rpc.listener import LinkEndpoint
 from node.rpc.server import Call, Methods, Streaming, Unary
 from node.tasks import Tasks
+from raftstate.model.clusters import peer_of
 from raftstate.state.links import LINKS
 
 if TYPE_CHECKING:
@@ -24,14 +25,33 @@ if TYPE_CHECKING:
     from node.federation.links import Links
     from node.federation.relay import Relay
     from node.federation.wan_join import WanJoin
+    from node.federation.watches import RemoteConnection
+
+PeerRoute = Callable[[str], Awaitable["RemoteConnection"]]
+"""Returns the connection for reading from ``peer:NAME``. Raises NoPath."""
+
+
+class _ServerRoute:
+    """The `Route` of a server: its links to datacenters and to peers."""
+
+    def __init__(self, links: Callable[[], Links], to_peer: PeerRoute) -> None:
+        self._links, self._to_peer = links, to_peer
+
+    async def connection(self, datacenter: str, timeout_s: float) -> RemoteConnection:
+        """See Route.connection."""
+        return await (self._to_peer(datacenter) if peer_of(datacenter) else self._links().connection(datacenter))
+
+    def bulk_connection(self, datacenter: str) -> AbstractAsyncContextManager[ClientConnection]:
+        """See Route.bulk_connection."""
+        return self._links().bulk_connection(datacenter)
 
 
 class Federation:
     """Federation on one server."""
 
-    def __init__(self, local: LocalCluster, joining: Methods) -> None:
+    def __init__(self, local: LocalCluster, joining: Methods, to_peer: PeerRoute) -> None:
         """``joining``: the methods for callers without a certificate."""
-        self.local = local
+        self.local, self._route = local, _ServerRoute(lambda: self._links, to_peer)
         self._link_methods, self._tasks = Methods(), Tasks("federation")
         self._started_links: Links | None = None
         self._on_linked: list[Callable[[], None]] = []
@@ -90,13 +110,13 @@ class Federation:
     def _backends(self) -> RemoteBackends:
         from node.federation.backend import RemoteBackends
 
-        return RemoteBackends(self._links, self.local.backend.at)
+        return RemoteBackends(self._route, self.local.backend.at)
 
     @cached_property
     def _relay(self) -> Relay:
         from node.federation.relay import Relay
 
-        return Relay(self._links, self._backends)
+        return Relay(self._route, self._backends)
 
     @cached_property
     def _joins(self) -> WanJoin:
@@ -123,6 +143,10 @@ class Federation:
     def backend(self, datacenter: str) -> Backend:
         """Return the backend of another datacenter."""
         return self._backends.get(datacenter)
+
+    def peer_backend(self, name: str) -> Backend:
+        """Return the backend of a peer, which shares the machinery of remote calls."""
+        return self._backends.peer(name)
 
     def add_method(self, name: str, method: Unary) -> None:
         """Add a method that only the servers of federated datacenters can call. No ACL token is checked."""

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import aclosing, contextmanager
-from typing import Any, cast
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import aclosing, contextmanager, nullcontext
+from typing import Any, Protocol, cast
 
 from msgspec.structs import replace
 
@@ -22,8 +22,8 @@ from node.federation.token_changes import TokenChanges
 from node.protocol import QueryReply, QueryRequest, decode, encode
 from node.reads.replies import as_result
 from node.reads.views import canonical
-from node.rpc.client import ClientConnection
 from node.tasks import Tasks
+from raftstate.model.clusters import describe_cluster, peer_of
 
 WATCHES_MAX = 16384
 """Per datacenter. Non-blocking reads may use only half of them."""
@@ -31,7 +31,22 @@ IDLE_TIMEOUT_S = 60.0
 """A watch ends after being unused for between one and two of these periods."""
 RETRY_S_MIN, RETRY_S_MAX = 0.02, 1.0
 
-Connect = Callable[[], Awaitable[ClientConnection]]
+
+class RemoteConnection(Protocol):
+    """The part of a `ClientConnection` that remote calls use."""
+
+    @property
+    def last_read_at(self) -> float:
+        """The loop time at which data last arrived."""
+
+    async def call(self, method: str, body: bytes, timeout_s: float) -> bytes:
+        """See ClientConnection.call."""
+
+    def stream(self, method: str, body: bytes, *, resumable: bool = False) -> AsyncIterator[bytes]:
+        """See ClientConnection.stream."""
+
+
+Connect = Callable[[], Awaitable[RemoteConnection]]
 
 
 class Watch:
@@ -140,9 +155,8 @@ class Watches:
         if (watch := self.find(request)) is not None:
             return watch
         if len(self._watches) >= WATCHES_MAX:
-            raise Busy(
-                f"{WATCHES_MAX} distinct queries are already watching datacenter {self._datacenter}: try again later"
-            )
+            cluster = describe_cluster(self._datacenter)
+            raise Busy(f"{WATCHES_MAX} distinct queries are already watching {cluster}: try again later")
         watch = Watch(QueryRequest(request.name, request.params, "stale", token=request.token))
         self._watches[_key(request)] = watch
         self._tasks.spawn(self._run(watch))
@@ -160,7 +174,8 @@ class Watches:
             following = loop.create_task(self._follow(watch))
 
         try:
-            with self._token_changes.listen(watch.request.token or "", restart):
+            is_peer = bool(peer_of(self._datacenter))  # a peer's results do not depend on a token
+            with nullcontext() if is_peer else self._token_changes.listen(watch.request.token or "", restart):
                 while (watch.was_used or watch.readers) and not following.done():
                     watch.was_used = False
                     await asyncio.wait({following}, timeout=IDLE_TIMEOUT_S)
@@ -169,7 +184,7 @@ class Watches:
         finally:
             following.cancel()
             del self._watches[_key(watch.request)]
-            watch.failure = watch.failure or NodeError(f"the watch on datacenter {self._datacenter} has ended")
+            watch.failure = watch.failure or NodeError(f"the watch on {describe_cluster(self._datacenter)} has ended")
             watch.wake()
 
     async def _follow(self, watch: Watch) -> NodeError:

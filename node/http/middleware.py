@@ -23,10 +23,11 @@ from node.http.body import Parked
 from node.http.context import CONTEXT, FAILURE_REASON, LOCAL_NAMES, REQUEST_BODY, Context
 from node.http.errors import UNKNOWN_PATH, HttpError, OtherDatacenter
 from node.http.options import check_scope
+from node.http.peer_reads import check_peer_request
 from node.http.redaction import without_private_keys
 from node.http.request_log import Exchange, logs_every_request
 from node.http.request_metrics import count_response, path_of
-from node.http.respond import empty, json_response, query_headers
+from node.http.respond import empty
 from node.http.response_formats import apply_format
 from node.http.writing import REQUEST_ID_HEADER
 from raftstate.model.filter import load_parser
@@ -105,9 +106,7 @@ async def _handle(request: web.Request, handler: Next) -> web.StreamResponse:
             if "filter" in request.query:
                 await _load_filter_parser()
             if request.query.get("peer"):
-                if not _is_list_request(request):
-                    raise HttpError(400, 'Invalid query parameter: "peer" - cluster peering is not supported')
-                return json_response([], headers=query_headers(1, True, 0, "leader"))
+                check_peer_request(request, ctx.datacenter)
         return await apply_format(request, await _in_datacenter(ctx, request, handler))
     except Parked:
         raise
@@ -161,12 +160,6 @@ async def _load_filter_parser() -> None:
     if not _parser_loaded:
         await asyncio.to_thread(load_parser)
         _parser_loaded = True
-
-
-def _is_list_request(request: web.Request) -> bool:
-    """Whether the endpoint returns a list. With ``?peer=`` that list is empty, because there are no peers."""
-    lists = ("/v1/catalog/service/", "/v1/catalog/connect/", "/v1/catalog/nodes", "/v1/health/")
-    return request.method == "GET" and request.path.startswith(lists)
 
 
 def node_error(error: NodeError) -> web.Response:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar, cast
@@ -9,12 +10,14 @@ from typing import Any, TypeVar, cast
 import msgspec
 from aiohttp import web
 
-from node.backend import QueryResult, ReadMode
+from node.access.readable import can_read_imports
+from node.backend import QueryResult, ReadMode, Reads
 from node.errors import NodeError
 from node.http.body import Body, Parked, RemoteRead, record_query
 from node.http.context import Context
 from node.http.errors import BadRequest
 from node.http.options import ReadOptions, read_options
+from node.http.peer_reads import PeerReads, empty_result
 from node.http.respond import filtered_by_acls, json_list, json_response, query_headers
 from node.http.selectors import row_filter
 from node.protocol import TOKEN_QUERIES
@@ -25,6 +28,8 @@ from raftstate.model.filter import BadFilter
 
 T = TypeVar("T")
 CACHED_WAIT_S = 5.0
+DENIED_WAIT_S = 5.0
+"""How long a blocking query waits if its token may not read a peer, so that the client does not spin."""
 
 
 @dataclass(slots=True)
@@ -64,6 +69,8 @@ async def read(
     options = read_options(request.query, request.headers)
     if ctx.is_remote:
         return await _read_remote(ctx, request, name, params or {}, options)
+    if request.query.get("peer"):
+        return await _read_peer(ctx, request, name, params or {}, options)
     # Whether results are reported as filtered by ACLs must not depend on the requested tags.
     has_tag_filter = ctx.reader is not None and "tags" in (params or ())
     if (
@@ -125,6 +132,40 @@ async def _read_remote(
         return ReadResult(result.raw, result.index, headers, options)
     remote = RemoteRead(backend, mode, result.filtered)
     return ReadResult(result.raw, result.index, headers, options, (name, params, result.raw), remote)
+
+
+async def _read_peer(
+    ctx: Context, request: web.Request, name: str, params: dict[str, Any], options: ReadOptions
+) -> ReadResult:
+    """Read what a peer exports. The token is checked here: the peer never sees it."""
+
+    def is_allowed() -> bool:
+        return ctx.reader is None or can_read_imports(ctx.reader.principal.authorizer)
+
+    peer, body = PeerReads(ctx.unfiltered, request.query["peer"]), cast(Any, request.content)
+    was_cached = peer.query_now(name, params) is not None
+    can_park = isinstance(body, Body) and options.min_index > 0
+    if is_allowed():
+        wait_s = 0.0 if can_park else options.wait_s
+        result = await peer.query(name, params, cast(ReadMode, options.mode), options.min_index, wait_s)
+        limits_s = (options.max_stale_s, options.max_age_s if options.cached else None)
+        if any(limit_s is not None and result.last_contact_ms > limit_s * 1000 for limit_s in limits_s):
+            result = await peer.query(name, params, "consistent")
+        if can_park and body.may_block and not result.ends_wait(options.min_index):
+            raise Parked(name, params, options.min_index, options.wait_s, stale=False, remote=cast(Reads, peer))
+    elif options.min_index == 1:
+        await asyncio.sleep(min(options.wait_s, DENIED_WAIT_S))
+    if ctx.reader is not None:
+        was_allowed = is_allowed()
+        await ctx.reader.refresh()  # the token may have changed during a wait
+        if not (was_allowed and is_allowed()):
+            result = empty_result(name, filtered=True)
+    headers = headers_of(result)
+    if options.cached:
+        headers |= {"X-Cache": "HIT" if was_cached else "MISS", "Age": str(result.last_contact_ms // 1000)}
+    if ctx.agent.options.translate_wan_addrs:
+        return ReadResult(translate_result(name, result.raw), result.index, headers | TRANSLATED_HEADER, options)
+    return ReadResult(result.raw, result.index, headers, options)
 
 
 async def _read_view(ctx: Context, name: str, params: dict[str, Any] | None, options: ReadOptions) -> ReadResult:

@@ -120,6 +120,13 @@ def health_shape(row: InstanceHealth) -> HealthRow:
     }
 
 
+def peer_health_shape(peer: str, row: InstanceHealth) -> HealthRow:
+    """Like `health_shape`, for an instance that a peer exports."""
+    shape = health_shape(row)
+    shape["Service"] = replace(shape["Service"], peer_name=peer)
+    return shape
+
+
 def catalog_service_shape(row: CatalogService) -> CatalogServiceRow:
     """One entry of ``/v1/catalog/service/:name``."""
     return from_fields_of(

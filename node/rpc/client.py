@@ -7,7 +7,7 @@ import os
 import socket
 import ssl
 from collections.abc import AsyncIterator, Callable
-from typing import Any
+from typing import Any, NamedTuple, TypeVar
 
 from node.config import SERVER
 from node.errors import BadRequest, NodeError, OtherCluster, Overloaded, PkiError, TimedOut, Unreachable, from_wire
@@ -35,6 +35,7 @@ OTHER_CLUSTER_ALERT = "TLSV1_UNRECOGNIZED_NAME"
 """OpenSSL's name for `proxy.net.hello.ALERT_OTHER_CLUSTER`."""
 UPLOAD_CHUNK_BYTES = 256 * 1024
 
+C = TypeVar("C", bound=FrameConnection)
 OnResponse = Callable[[bytes | NodeError], None]
 """Called with a call's response or error."""
 
@@ -56,8 +57,9 @@ class ClientConnection(FrameConnection):
         *,
         blocked: Callable[[str], bool] = lambda node: False,
         on_end: Callable[[ClientConnection], None] = lambda connection: None,
+        bytes_max: int = RESPONSE_BYTES_MAX,
     ) -> None:
-        super().__init__(peer, bytes_max=RESPONSE_BYTES_MAX, blocked=blocked)
+        super().__init__(peer, bytes_max=bytes_max, blocked=blocked)
         self._on_end = on_end
         self._last_call_id = 0
         self._waiting: dict[int, asyncio.Future[bytes]] = {}
@@ -245,6 +247,19 @@ def _millis(timeout_s: float) -> int:
     return max(1, min(int(timeout_s * 1000), 24 * 3600 * 1000))
 
 
+class Handshake(NamedTuple):
+    """A TLS connection to a verified server, which has no protocol yet."""
+
+    peer: Peer
+    transport: Any
+    early: EarlyData
+
+    def attach(self, connection: C) -> C:
+        """Make ``connection`` the protocol, and return it."""
+        self.early.hand_over(self.transport, connection)
+        return connection
+
+
 async def dial(
     address: tuple[str, int],
     context: ssl.SSLContext,
@@ -257,6 +272,25 @@ async def dial(
     on_reached: Callable[[], None] = lambda: None,
     protocol: str = ALPN_RPC,
 ) -> ClientConnection:
+    """Open a connection for calls to a server. See `handshake`."""
+    tls = await handshake(
+        address, context, datacenter, expect_node=expect_node, timeout_s=timeout_s, blocked=blocked,
+        on_reached=on_reached, protocol=protocol,
+    )  # fmt: skip
+    return tls.attach(ClientConnection(tls.peer, blocked=blocked, on_end=on_end))
+
+
+async def handshake(
+    address: tuple[str, int],
+    context: ssl.SSLContext,
+    datacenter: str,
+    *,
+    expect_node: str | None = None,
+    timeout_s: float,
+    blocked: Callable[[str], bool] = lambda node: False,
+    on_reached: Callable[[], None] = lambda: None,
+    protocol: str,
+) -> Handshake:
     """Connect to a server, and verify that its certificate has the server role and, if given, the name `expect_node`.
 
     `on_reached` is called when TCP is connected and the handshake starts. Raises Unreachable, including for a wrong
@@ -303,9 +337,7 @@ async def dial(
     except PkiError as error:
         transport.abort()
         raise Unreachable(f"{server_label} is not the expected server: {error}") from None
-    connection = ClientConnection(peer, blocked=blocked, on_end=on_end)
-    early.hand_over(transport, connection)
-    return connection
+    return Handshake(peer, transport, early)
 
 
 def _cause(error: OSError) -> str:

@@ -13,8 +13,10 @@ from typing import Any
 
 from node.rpc.frames import BadFrame, Frame, FrameReader, Ping, Pong, encode_frame
 from node.tls.contexts import Peer
+from proxy.logs.limited_log import BurstLog
 
 log = logging.getLogger("lictor.rpc")
+_bad_frame_log = BurstLog(log)
 
 WRITE_BUFFER_HIGH = 1024 * 1024
 WRITE_BUFFER_MAX = 256 * 1024 * 1024
@@ -82,7 +84,7 @@ class FrameConnection(asyncio.Protocol):
                 else:
                     self.frame_received(frame)
         except BadFrame as error:
-            log.warning("rpc: closed the connection of %s: %s", self.peer.node, error)
+            _bad_frame_log.warning(f"rpc: closed the connection of {self.peer.node}: {error}")
             self.abort(error)
 
     def pause_writing(self) -> None:

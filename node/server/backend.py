@@ -46,6 +46,7 @@ class ServerBackend:
 
     def __init__(self, replica: Replica, route: LeaderRoute, *, node: str, datacenter: str) -> None:
         self._datacenter = datacenter.lower()
+        self.remote_peer: Callable[[str], Backend] | None = None
         self.remote: Callable[[str], Backend] | None = None
         """Returns the backend of another datacenter."""
         self.replica, self.route, self.node = replica, route, node
@@ -65,6 +66,11 @@ class ServerBackend:
         """See Backend.at."""
         assert self.remote is not None, "federation is set when the server starts"
         return self if datacenter.lower() in ("", self._datacenter) else self.remote(datacenter)
+
+    def peer(self, name: str) -> Backend:
+        """See Backend.peer."""
+        assert self.remote_peer is not None, "peering is set when the server starts"
+        return self.remote_peer(name)
 
     def _min_read_index(self, query: str) -> int:
         """Return the index that this server must have applied, so that stale reads never go back in time."""

@@ -8,6 +8,7 @@ import hashlib
 import logging
 import random
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -46,12 +47,14 @@ from node.operator_rpcs import (
     WriteAcl,
     WriteBatch,
 )
+from node.peering.server import PeeringService
+from node.peering_rpcs import Establish, GenerateToken, GetPeerLinks, RemovePeering
 from node.protocol import CERTIFICATE, LINK_HELLO, LINK_JOIN, OPERATOR, CertificateReply, Heartbeat
 from node.replication.links import Links
 from node.replication.sealing import Sealing
 from node.replication.service import Replication
 from node.replication_rpcs import GetLeaderReplicationStatus, GetReplicationStatus, Promote, StartReplication
-from node.rpc.listener import JoinEndpoint, Listener
+from node.rpc.listener import JoinEndpoint, LinkEndpoint, Listener
 from node.rpc.server import Methods
 from node.server.acl_writes import AclWrites
 from node.server.agent_reports import REPORT_INTERVAL_S, AgentReports
@@ -86,6 +89,7 @@ from node.simulated_partitions import FaultFilter
 from node.tasks import Tasks
 from node.tls.contexts import (
     ALPN_RPC,
+    PEERING_ORIGIN,
     Peer,
     TlsFiles,
     client_context,
@@ -219,7 +223,9 @@ class ServerNode:
         self.rpc.external = self.external.version
         self.rpc.clock.node = node.name
         self.node_warnings = NodeWarnings(self.renewal, self.rpc.clock)
-        self.federation = self._make_federation(handlers, cluster_key, tokens)
+        local = self._make_local_cluster(cluster_key, tokens)
+        self.peering = self._make_peering(handlers, local)
+        self.federation = self._make_federation(handlers, local)
         self.replication = self._make_replication(handlers, Sealing(secrets, keys), tokens)
         self.listener = self._make_listener()
         self.rpc.is_overloaded = lambda: self.listener.is_overloaded
@@ -237,6 +243,7 @@ class ServerNode:
         self.duties.start()
         self.federation.start()
         self._trust_follower.start()
+        self.peering.start()
         await self._open_wan_port()
         for work in (
             self._send_own_heartbeats(await asyncio.to_thread(node_id, node.data_dir)),
@@ -410,13 +417,14 @@ class ServerNode:
             blocked=self.faults.blocks,
             cluster_id=lambda: self.replica.cluster_id,
             joining=self._join_endpoint(),
-            link_endpoint=self.federation.endpoint,
+            link_endpoint=self._link_endpoint,
         )
 
-    def _make_federation(
-        self, handlers: OperatorHandlers, cluster_key: bytes, tokens: TokenResolver | None
-    ) -> Federation:
-        local = LocalCluster(
+    def _link_endpoint(self, origin: str) -> LinkEndpoint:
+        return (self.peering if origin.startswith(PEERING_ORIGIN) else self.federation).endpoint(origin)
+
+    def _make_local_cluster(self, cluster_key: bytes, tokens: TokenResolver | None) -> LocalCluster:
+        return LocalCluster(
             self.config,
             self.node,
             self.replica,
@@ -431,8 +439,22 @@ class ServerNode:
             shared_key=self._shared_key,
             blocked=self.faults.blocks,
         )
-        federation = Federation(local, self.certificates.joining)
-        self.backend.remote = federation.backend
+
+    def _make_peering(self, handlers: OperatorHandlers, local: LocalCluster) -> PeeringService:
+        peering = PeeringService(
+            local,
+            self.certificates.joining,
+            lambda: [partial(self.peers.get, *server) for server in self.nodes.other_servers()],
+        )
+        handlers.add(GenerateToken, peering.generate_token)
+        handlers.add(Establish, peering.establish)
+        handlers.add(RemovePeering, peering.remove)
+        handlers.add(GetPeerLinks, peering.links)
+        return peering
+
+    def _make_federation(self, handlers: OperatorHandlers, local: LocalCluster) -> Federation:
+        federation = Federation(local, self.certificates.joining, self.peering.connection)
+        self.backend.remote, self.backend.remote_peer = federation.backend, federation.peer_backend
         handlers.add(GetFederation, federation.status)
         handlers.add(JoinWan, federation.join)
         handlers.add(RemoveDatacenter, federation.remove)
@@ -491,6 +513,7 @@ class ServerNode:
         self._listening = self._running = False
         await self._tasks.close()
         await self._trust_follower.stop()
+        await self.peering.stop()
         await self.federation.stop()
         await self._queries.close()
         if self._wan_listener is not None:
@@ -549,6 +572,7 @@ class ServerNode:
         if self._wan_listener is not None:
             self._wan_listener.joining = self._wan_endpoint()
         self.federation.use_renewed_certificate()
+        self.peering.sync()
         self.certificates.save_key()
 
     def _join_endpoint(self) -> JoinEndpoint:
@@ -566,9 +590,9 @@ class ServerNode:
                 self.renewal.announce(self.certificates.trust())
                 if self.duties.leading:
                     servers = [member.id for member in self.replica.members()]
-                    await self.certificates.advance_rotation(
-                        reports.without_trust, servers, self._now(), self.federation.without_node_ca()
-                    )
+                    clusters = [f"datacenter {name}" for name in self.federation.without_node_ca()]
+                    clusters += [f"peer {name}" for name in self.peering.without_node_ca()]
+                    await self.certificates.advance_rotation(reports.without_trust, servers, self._now(), clusters)
                     if self.tokens_required is not None:
                         await self.tokens_required.update(reports.without_tokens, servers, self._now())
             except (NodeError, RaftError, OSError) as error:

@@ -253,17 +253,17 @@ class NodeCertificates:
         return datetime.datetime.fromisoformat(ca.signs_since) + retention
 
     async def advance_rotation(
-        self, lagging: LaggingNodes, servers: Collection[str], now: float, datacenters: Collection[str] = ()
+        self, lagging: LaggingNodes, servers: Collection[str], now: float, clusters: Collection[str] = ()
     ) -> None:
         """Advance the rotation once every live node has completed the current step. Runs on the leader.
 
-        ``datacenters``: the federated datacenters that do not trust the new CA yet.
+        ``clusters``: the federated datacenters and peers that do not trust the new CA yet.
         """
         ca = self.ca()
         if ca is None or not ca.rotating or self._row is None:
             return
         timestamp, until = utc_now(), self._old_trusted_until(ca)
-        outdated = [f"datacenter {name}" for name in datacenters] if ca.next_key else []
+        outdated = list(clusters) if ca.next_key else []
         waits_for = outdated if outdated and timestamp < ca.next_created_at + DATACENTER_WAIT_MAX else []
         self._lagging = [*lagging.names(now), *waits_for]
         if waits_for or not lagging.no_lagging_nodes(servers, now):
@@ -276,4 +276,5 @@ class NodeCertificates:
                 "the new CA now signs certificates" if ca.next_key else "the old CA is no longer trusted",
             )
             for name in outdated:
-                log.warning("node CA: %s did not get the new CA within a week: run `lictor join -wan` there", name)
+                advice = "use a new peering token" if name.startswith("peer ") else "run `lictor join -wan` there"
+                log.warning("node CA: %s did not get the new CA within a week: %s", name, advice)

@@ -30,6 +30,10 @@ ALPN_LINK = "lictor-link/1"
 ALPN_LINK_FROM = "lictor-link-from/"
 """Prefix of an ALPN value with the caller's ``DATACENTER/CLUSTER_ID``. It is never selected, but determines the CAs
 that verify the caller."""
+PEERING_ORIGIN = "peering:"
+"""Follows `ALPN_LINK_FROM` if the caller is a peer, and is followed by the ID of the peering."""
+REVERSE_SUFFIX = "/reverse"
+"""Ends the `ALPN_LINK_FROM` value of a connection on which the side that accepts it sends the requests."""
 CLUSTER_KEY_BYTES = 32
 
 

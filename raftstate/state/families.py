@@ -33,6 +33,7 @@ from raftstate.state import (
     linked_trust,
     links,
     mesh_gateways,
+    peer_queries,
     peerings,
     prepared_queries,
     rename,
@@ -211,7 +212,10 @@ FAMILIES: dict[str, Family] = {
     "peerings": Family(
         tables=(peerings.Peerings, peerings.DeletedPeerings),
         commands={c.SetPeering: peerings.put, c.DeletePeering: peerings.delete, c.ForgetPeering: peerings.forget},
-        queries={"peering.get": peerings.get, "peering.list": peerings.list_all},
+        queries={
+            "peering.get": peerings.get, "peering.list": peerings.list_all,
+            "peering.for_peer": peer_queries.run_for_peer,
+        },
         read="peering",
     ),
     "exports": Family(

@@ -42,6 +42,13 @@ REFUSED: list[tuple[str, str, Any, str]] = [
     # (method and pattern, path and query, body, rules that are enough)
     ("GET /v1/agent/self", "", None, AGENT_R),
     ("GET /v1/mesh/ports", "", None, AGENT_R),
+    ("POST /v1/peering/token", "", {"PeerName": "eu"}, 'peering = "write"'),
+    ("POST /v1/peering/establish", "", {"PeerName": "eu", "PeeringToken": "x"}, 'peering = "write"'),
+    ("DELETE /v1/peering/{name}", "/v1/peering/eu", None, 'peering = "write"'),
+    ("GET /v1/peering/{name}", "/v1/peering/eu", None, 'peering = "read"'),
+    ("GET /v1/peerings", "", None, 'peering = "read"'),
+    ("GET /v1/exported-services", "", None, 'mesh = "read"'),
+    ("GET /v1/imported-services", "", None, 'mesh = "read"'),
     ("GET /v1/agent/host", "", None, OP_R),
     ("GET /v1/agent/version", "", None, AGENT_R),
     ("PUT /v1/agent/reload", "", None, AGENT_W),

@@ -14,6 +14,7 @@ from node import operator_rpcs as rpcs
 from node.backend import APPLY_TIMEOUT_S, Applied, Contact, OnApplied, QueryResult, ReadMode, ViewEvent
 from node.errors import NoPath, Refused, Unreachable
 from node.external.rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
+from node.federation.backend import RemoteBackends
 from node.mesh.reports import CALLS, HISTORY, REPORT, ROUTES, SEEN, TAP, TRAFFIC
 from node.reads.store_reads import StoreReads, outcome
 from node.replication_rpcs import GetReplicationStatus
@@ -43,6 +44,14 @@ _ALL = (1 << 64) - 1
 
 async def _no_server(name: str, address: str, request: bytes, timeout_s: float) -> bytes:
     raise Unreachable("there is no other server")
+
+
+class _NoRoute:
+    async def connection(self, datacenter: str, timeout_s: float) -> Any:
+        raise NoPath.unknown(datacenter)
+
+    def bulk_connection(self, datacenter: str) -> Any:
+        raise NoPath.unknown(datacenter)
 
 
 class LocalBackend:
@@ -119,6 +128,10 @@ class LocalBackend:
         if datacenter.lower() not in ("", "dc1"):
             raise NoPath.unknown(datacenter)
         return self
+
+    def peer(self, name: str) -> Any:
+        """There are no peers."""
+        return RemoteBackends(_NoRoute(), self.at).peer(name)
 
     def query_now(self, name: str, params: Mapping[str, Any]) -> QueryResult | None:
         """See Backend.query_now."""

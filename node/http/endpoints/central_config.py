@@ -22,7 +22,7 @@ Row = TypeVar("Row", InstanceHealth, CatalogService, ServiceInstance)
 
 async def central_config(ctx: Context, request: web.Request) -> Callable[[Any], Any] | None:
     """Return a function that merges the entries' defaults into a row, or None if the request does not ask for it."""
-    if "merge-central-config" not in request.query:
+    if "merge-central-config" not in request.query or request.query.get("peer"):  # local defaults do not apply there
         return None
     entries = (await ctx.backend.query("config.list", {"kind": "service-defaults"})).value
     proxy_defaults = (await ctx.backend.query("config.get", {"kind": "proxy-defaults", "name": "global"})).value

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from aiohttp import web
@@ -22,7 +23,7 @@ from node.http.reading import (
 )
 from node.http.respond import json_list
 from node.http.responses.catalog import HealthRow
-from node.http.shapes import check_row, health_shape
+from node.http.shapes import check_row, health_shape, peer_health_shape
 from node.queries.locality import Location, location_of_instance
 from raftstate.model.catalog import PASSING, STATUSES, Check, InstanceHealth, Node
 
@@ -48,7 +49,8 @@ async def _instances(ctx: Context, request: web.Request, query: str, params: dic
         instances = with_meta(instances, result.options, lambda row: row.node.meta)
         return nearest(instances, origin, location_of_instance)
 
-    return await rows_response(ctx, request, result, rows, health_shape, HealthRow, central)
+    shape = partial(peer_health_shape, peer.lower()) if (peer := request.query.get("peer")) else health_shape
+    return await rows_response(ctx, request, result, rows, shape, HealthRow, central)
 
 
 @routes.add("GET", "/v1/health/service/{service:.*}", response=list[HealthRow])

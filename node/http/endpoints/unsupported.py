@@ -15,14 +15,10 @@ routes = Routes("unsupported", read=OPEN, write=OPEN)
 _ONE_NAMESPACE, _ONE_PARTITION = "only the 'default' namespace exists", "only the 'default' partition exists"
 _FEDERATE = "connect datacenters with WAN federation: see docs/tasks/multi-datacenter.md"
 _REASONS = {
-    "peering": ("Cluster peering", _FEDERATE),
-    "peerings": ("Cluster peering", _FEDERATE),
     "namespace": ("This endpoint", _ONE_NAMESPACE),
     "namespaces": ("This endpoint", _ONE_NAMESPACE),
     "partition": ("This endpoint", _ONE_PARTITION),
     "partitions": ("This endpoint", _ONE_PARTITION),
-    "exported-services": ("Exporting services", _FEDERATE),
-    "imported-services": ("Importing services", _FEDERATE),
     "operator": ("This operator endpoint", "see /v1/openapi.json for the supported endpoints"),
     "internal": ("This internal endpoint", "see /v1/openapi.json for the supported endpoints"),
 }

@@ -154,7 +154,7 @@ async def test_cross_cutting_rules(tmp_path: Path) -> None:
         async with node.http.post(node.url + "/v1/agent/services") as answer:
             assert (answer.status, answer.headers["Allow"]) == (405, "OPTIONS,GET")
         assert (await text(node, "GET", "/v1/nothing"))[0] == 404
-        assert (await text(node, "GET", "/v1/peering"))[0] == 501
+        assert (await text(node, "GET", "/v1/operator/keyring"))[0] == 501
         assert (await text(node, "PUT", "/v1/agent/service/register", data=b"x" * 3000))[0] == 413
         assert (await text(node, "PUT", "/v1/agent/service/register", data=b"{"))[0] == 400
         assert await text(node, "GET", "/v1/acl/tokens") == (401, "ACL support disabled")

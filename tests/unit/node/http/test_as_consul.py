@@ -266,7 +266,7 @@ async def test_legacy_consul_intention_fields_are_kept_or_rejected(tmp_path: Pat
 async def test_parameters_that_select_unsupported_features(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         assert await node.get("/v1/health/service/web?peer=other") == []
-        for path in ("/v1/catalog/services?peer=other", "/v1/discovery-chain/web?compile-dc=dc.2"):
+        for path in ("/v1/kv/key?peer=other", "/v1/discovery-chain/web?compile-dc=dc.2"):
             assert (await text(node, "GET", path))[0] == 400, path
         assert [one["Name"] for one in await node.get('/v1/agent/members?filter=Name=="n1"')] == ["n1"]
         assert await node.get('/v1/agent/members?filter=Name=="other"') == []
@@ -279,7 +279,6 @@ async def test_unsupported_endpoints_explain_why(tmp_path: Path) -> None:
         for path, why in (
             ("operator/keyring", "there is no gossip"),
             ("operator/other", "see /v1/openapi.json"),
-            ("peerings", "Cluster peering"),
         ):
             status, said = await text(node, "GET", f"/v1/{path}")
             assert (status, why in said) == (501, True), said

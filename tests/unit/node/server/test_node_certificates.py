@@ -104,6 +104,6 @@ async def test_a_rotation_waits_a_week_for_another_datacenter(
     for days, step, waits_for in ((0, "trust", 1), (6.9, "trust", 1), (7.1, "retire", 0)):
         timestamp = started_at + datetime.timedelta(days=days)
         monkeypatch.setattr("node.server.node_certificates.utc_now", lambda timestamp=timestamp: timestamp)
-        await servers.advance_rotation(nodes, ["s"], 106.0, ["dc2"])
+        await servers.advance_rotation(nodes, ["s"], 106.0, ["datacenter dc2"])
         status = await servers.status(GetRotationStatus())
         assert (status["Step"], status["WaitsFor"]) == (step, ["datacenter dc2"] * waits_for)

@@ -1,0 +1,83 @@
+"""The two ends of a connection with a peer, with tighter limits than those between a cluster's own nodes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+from node.rpc.client import ClientConnection
+from node.rpc.connection import FrameConnection
+from node.rpc.frames import BadFrame, Frame, Request
+from node.rpc.server import Methods, ServerConnection
+from node.tasks import Tasks
+from node.tls.contexts import Peer
+
+RESULT_BYTES_MAX = 16 * 1024 * 1024
+RESULT_BYTES_PER_S = 32 * 1024 * 1024
+REQUEST_BYTES_MAX = 4 * 1024
+REQUEST_BYTES_PER_S = 256 * 1024
+CALLS_MAX = 4096
+"""Calls and watches in progress on one connection."""
+
+
+class _ReadLimit:
+    """Pauses a connection for the rest of a second in which it has received too much."""
+
+    def __init__(self, connection: FrameConnection, bytes_per_s: int) -> None:
+        self._connection, self._bytes_per_s = connection, bytes_per_s
+        self._loop, self._left, self._until = asyncio.get_running_loop(), 0, 0.0
+
+    def count(self, size: int) -> None:
+        now = self._loop.time()
+        if now >= self._until:
+            self._left, self._until = self._bytes_per_s, now + 1.0
+        was_left, self._left = self._left, self._left - size
+        if self._left < 0 <= was_left:
+            self._connection.pause_reading()
+            self._loop.call_at(self._until, self._connection.resume_reading)
+
+
+class ImportConnection(ClientConnection):
+    """Sends requests to a peer."""
+
+    def __init__(
+        self,
+        peer: Peer,
+        *,
+        blocked: Callable[[str], bool] = lambda node: False,
+        on_end: Callable[[ClientConnection], None] = lambda connection: None,
+    ) -> None:
+        super().__init__(peer, blocked=blocked, on_end=on_end, bytes_max=RESULT_BYTES_MAX)
+        self._limit = _ReadLimit(self, RESULT_BYTES_PER_S)
+
+    def data_received(self, data: bytes) -> None:
+        self._limit.count(len(data))
+        super().data_received(data)
+
+
+class ExportConnection(ServerConnection):
+    """Serves a peer's requests."""
+
+    def __init__(
+        self,
+        peer: Peer,
+        methods: Methods,
+        tasks: Tasks,
+        *,
+        blocked: Callable[[str], bool],
+        on_end: Callable[[ServerConnection], None],
+    ) -> None:
+        super().__init__(
+            peer, methods, tasks, inflight_max=CALLS_MAX, blocked=blocked, on_end=on_end, bytes_max=REQUEST_BYTES_MAX
+        )
+        self._limit = _ReadLimit(self, REQUEST_BYTES_PER_S)
+
+    def data_received(self, data: bytes) -> None:
+        self._limit.count(len(data))
+        super().data_received(data)
+
+    def frame_received(self, frame: Frame) -> None:
+        """See ServerConnection.frame_received. No method takes an upload, so none is buffered."""
+        if isinstance(frame, Request) and frame.upload:
+            raise BadFrame("a peer may not upload")
+        super().frame_received(frame)

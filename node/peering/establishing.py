@@ -1,0 +1,216 @@
+"""Creating and deleting peerings: generating a token, using it, and accepting the cluster that uses it.
+
+The dialing side verifies the other side's servers with the CAs in the token, and only then sends the secret.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import datetime
+import hmac
+import logging
+import secrets
+import ssl
+import time
+import uuid
+
+from msgspec.structs import replace
+
+from node.errors import BadRequest, NodeError, PkiError, Refused, Unreachable
+from node.levels import check_leader
+from node.operator_rpcs import RaiseFeatureLevel, call_operator
+from node.peering.connections import ImportConnection
+from node.peering.messages import Exchange, printable
+from node.peering.own_cluster import OwnCluster
+from node.peering.token import PeeringToken, create_token, hash_secret, parse_token
+from node.peering_rpcs import TOKEN_TTL_S_MAX, Establish, GeneratedToken, GenerateToken, RemovePeering
+from node.protocol import PEERING_EXCHANGE, decode, encode
+from node.rpc.client import handshake
+from node.rpc.server import Call
+from node.tls.contexts import ALPN_JOIN
+from raftstate.model.clusters import peer_of
+from raftstate.model.levels import RequiredLevel
+from raftstate.model.peering import (
+    ESTABLISHING,
+    PENDING,
+    TERMINATED,
+    PeerDescription,
+    Peering,
+    description_problem,
+    is_peering_id,
+    peering_problem,
+)
+from raftstate.state.commands import DeletePeering, SetPeering
+from raftstate.state.linked_trust import trusted_rows
+from raftstate.state.peerings import trust_domain_conflict
+from raftstate.transport.link import server_address
+
+log = logging.getLogger("lictor.peering")
+
+DIAL_TIMEOUT_S, EXCHANGE_TIMEOUT_S, TOTAL_TIMEOUT_S = 3.0, 10.0, 20.0
+_ADVICE = "generate a new one with `lictor peering generate-token`"
+
+
+class Establishing:
+    """The handlers of the RPCs that create and delete peerings."""
+
+    def __init__(self, own: OwnCluster) -> None:
+        self._own = own
+
+    async def _row_for(self, name: str, meta: dict[str, str], *, dials: bool) -> tuple[Peering, Peering | None]:
+        """Return the row to continue with, and the stored one. A terminated peering starts again with a new ID."""
+        new = Peering(name, str(uuid.uuid4()), PENDING, dials, meta)
+        if problem := peering_problem(new):
+            raise BadRequest(problem)
+        needed = RequiredLevel(SetPeering.since_level, "cluster peering")
+        backend = self._own.local.backend
+        check_leader(needed, await call_operator(backend, RaiseFeatureLevel(needed.level, needed.feature)))
+        old = (await self._own.current_rows()).get(name)
+        if old is None or old.state == TERMINATED:
+            return new, old
+        if old.dials != dials:
+            side = "the other cluster" if old.dials else "this cluster"
+            raise Refused(
+                f"the peering {name} exists, and {side} generates its tokens: use another name, or delete it first",
+                http_status=409,
+            )
+        return replace(old, meta=meta), old
+
+    def _conflict(self, name: str, trust_domain: str) -> str:
+        store = self._own.local.store()
+        for row in trusted_rows(store):
+            if not peer_of(row.cluster) and row.trust_domain.lower() == trust_domain.lower():
+                return f"the two clusters are federated (trust domain {trust_domain}), and cannot also be peers"
+        return trust_domain_conflict(store, name, trust_domain)
+
+    async def _write(self, row: Peering, old: Peering | None) -> None:
+        if not await self._own.write(row, old):
+            raise Refused(f"the peering {row.name} was changed concurrently: try again", http_status=409)
+
+    async def generate_token(self, request: GenerateToken) -> GeneratedToken:
+        """Return a token, which replaces any earlier one. An established peering keeps working. Raises NodeError."""
+        if not 1 <= request.ttl_s <= TOKEN_TTL_S_MAX:
+            raise BadRequest("the lifetime of a peering token must be between 1s and 720h")
+        if not (self._own.local.config.federation.dialable or request.external_addresses):
+            raise Refused(
+                "this cluster cannot be dialed (federation.dialable is false): generate the token in the other "
+                "cluster, and run `lictor peering establish` in this one"
+            )
+        row, old = await self._row_for(request.name, request.meta, dials=False)
+        secret, expires_at = secrets.token_hex(32), int(time.time() + request.ttl_s)
+        row = replace(
+            row,
+            external_addresses=request.external_addresses,
+            secret_hash=hash_secret(secret),
+            secret_expires_at=expires_at,
+            secret_used=False,
+        )
+        token = create_token(self._own.describe(row), row.id, secret)
+        await self._write(row, old)
+        expiration = datetime.datetime.fromtimestamp(expires_at, datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+        return {"PeeringToken": token.text(), "ExpirationTime": expiration}
+
+    async def establish(self, request: Establish) -> None:
+        """Use a token. Nothing is stored unless the other cluster accepts it. Raises NodeError."""
+        token = parse_token(request.token)
+        row, old = await self._row_for(request.name, request.meta, dials=True)
+        own = self._own.describe(row)
+        if problem := self._conflict(row.name, token.remote.trust_domain):
+            raise Refused(problem)
+        remote = await _exchange(token, Exchange(token.peer_id, token.establishment_secret, row.id, own))
+        await self._write(replace(row, state=ESTABLISHING, peer_id=token.peer_id, remote=remote), old)
+        log.warning("peering: established the peering %s with trust domain %s", row.name, remote.trust_domain)
+
+    async def accept(self, call: Call) -> bytes:
+        """Accept the cluster that sends a token's secret. The caller is not authenticated otherwise."""
+        request = decode(call.body, Exchange)
+        old = next((row for row in (await self._own.current_rows()).values() if row.id == request.id), None)
+        if old is None or not hmac.compare_digest(old.secret_hash, hash_secret(request.secret)):
+            raise Refused(f"the token has been used or replaced, or its peering was deleted: {_ADVICE}")
+        if old.secret_expires_at <= time.time():
+            raise Refused(f"the token has expired: {_ADVICE}")
+        dialer = replace(request.dialer, addresses=())
+        if old.secret_used:
+            # Until the link is up, the same cluster may try again: it may have missed the response.
+            if old.remote != dialer:
+                raise Refused(f"the token has been used: {_ADVICE}")
+        else:
+            if problem := peer_problem(dialer) or ("" if is_peering_id(request.dialer_id) else "invalid peering ID"):
+                raise BadRequest(problem)
+            if problem := self._conflict(old.name, dialer.trust_domain):
+                raise Refused(problem)
+            row = replace(old, state=ESTABLISHING, peer_id=request.dialer_id, remote=dialer, secret_used=True)
+            await self._write(row, old)
+            log.warning("peering: trust domain %s used the token of the peering %s", dialer.trust_domain, old.name)
+        return encode(self._own.describe(old))
+
+    async def remove(self, request: RemovePeering) -> None:
+        """Delete a peering. The peer need not be reachable."""
+        if request.name in await self._own.current_rows():
+            (await self._own.local.backend.apply(DeletePeering(request.name, int(time.time())))).unwrap()
+            log.warning("peering: deleted the peering %s", request.name)
+
+
+def peer_problem(description: PeerDescription) -> str:
+    """Return why a peer's description is invalid or its CAs cannot be used, or an empty string."""
+    if problem := description_problem(description):
+        return problem
+    try:
+        _verifying_context(description)
+    except PkiError as error:
+        return str(error)
+    return ""
+
+
+def _verifying_context(peer: PeerDescription) -> ssl.SSLContext:
+    """Return a context without a client certificate that trusts only a peer's node CAs. Raises PkiError."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version, context.check_hostname = ssl.TLSVersion.TLSv1_3, False  # `handshake` checks the names
+    context.set_alpn_protocols([ALPN_JOIN])
+    try:
+        context.load_verify_locations(cadata=peer.node_ca)
+    except (ssl.SSLError, TypeError, ValueError):
+        raise PkiError("the node CA is not a valid PEM certificate") from None
+    return context
+
+
+async def _exchange(token: PeeringToken, request: Exchange) -> PeerDescription:
+    """Send the secret to the first of the token's servers that responds; return that cluster's description."""
+    expected, failures = token.description, []
+    if problem := peer_problem(expected):
+        raise BadRequest(f"the peering token is invalid: {problem}")
+    context, deadline = _verifying_context(expected), asyncio.get_running_loop().time() + TOTAL_TIMEOUT_S
+    for address in expected.addresses:
+        try:
+            async with asyncio.timeout_at(deadline):
+                remote = await _exchange_at(address, context, expected.datacenter, request)
+        except TimeoutError:
+            failures.append(f"{address} did not respond in time")
+            break
+        except (Refused, BadRequest) as error:
+            raise Refused(f"the other cluster rejected the peering: {printable(error)}", http_status=403) from None
+        except NodeError as error:
+            failures.append(printable(error))
+            continue
+        if peer_problem(remote) or not remote.addresses or remote.trust_domain != expected.trust_domain:
+            raise Refused(f"the server at {address} sent a description of its cluster that does not match the token")
+        return remote
+    raise Refused(
+        f"cannot reach the other cluster: {'; '.join(failures)}. This cluster's servers must be able to connect to "
+        "these addresses. To use other ones, generate the token with -server-external-addresses; if the other "
+        "cluster is behind NAT, generate the token in this one instead",
+        http_status=502,
+    )
+
+
+async def _exchange_at(address: str, context: ssl.SSLContext, datacenter: str, request: Exchange) -> PeerDescription:
+    tls = await handshake(server_address(address), context, datacenter, timeout_s=DIAL_TIMEOUT_S, protocol=ALPN_JOIN)
+    connection = tls.attach(ImportConnection(tls.peer))
+    try:
+        response = await connection.call(PEERING_EXCHANGE, encode(request), EXCHANGE_TIMEOUT_S)
+    finally:
+        connection.close()
+    try:
+        return decode(response, PeerDescription)
+    except BadRequest as error:
+        raise Unreachable(f"{address} sent an invalid response: {error}") from None

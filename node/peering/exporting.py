@@ -1,0 +1,83 @@
+"""Serves a peer's reads. They run against what is exported to that peer, whatever the request says."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator
+from typing import Any
+
+import msgspec
+
+from node import protocol
+from node.backend import Backend, QueryResult, ReadMode
+from node.errors import BadRequest, NodeError, NoLeader, Refused
+from node.peering.messages import PeerRequest
+from node.protocol import QueryReply, decode, encode
+from node.rpc.server import Call
+from raftstate.model.peering import Peering
+from raftstate.model.wire import to_msgpack
+from raftstate.state.peer_queries import PEER_QUERIES
+
+FOR_PEER = "peering.for_peer"
+WATCH_PAUSE_S = 0.02
+"""The shortest time between two results of a watch. Changes in between are sent together."""
+WATCH_CHECK_S = 1.0
+"""How often an idle watch checks this server's contact with the leader."""
+WATCH_WAIT_S = 300.0
+
+
+class Exports:
+    """The handlers of `messages.QUERY` and `messages.WATCH` for one peering."""
+
+    def __init__(self, backend: Backend, peering: Peering) -> None:
+        self._backend, self._peering = backend, {"peer": peering.name, "id": peering.id}
+
+    def _params(self, request: PeerRequest) -> dict[str, Any]:
+        if (query := PEER_QUERIES.get(request.query)) is None:
+            raise BadRequest(f"a peer cannot run the query {request.query!r}")
+        params = {name: request.params.get(name, "") for name in query.params}
+        return {**self._peering, "query": request.query, "params": params}
+
+    async def _read(self, params: dict[str, Any], mode: ReadMode) -> tuple[QueryResult, bytes]:
+        try:
+            result = await self._backend.query(FOR_PEER, params, mode=mode)
+        except NodeError:  # its message may name this cluster's servers
+            raise NoLeader("the cluster has no leader") from None
+        if not result.raw:
+            raise Refused("the peering is not established", http_status=403)
+        return result, to_msgpack(result.raw[0])
+
+    async def query(self, call: Call) -> bytes:
+        """Run a query once."""
+        request = decode(call.body, PeerRequest)
+        return _reply(*await self._read(self._params(request), protocol.read_mode(request.mode)))
+
+    async def watch(self, call: Call) -> AsyncGenerator[bytes, None]:
+        """Yield a query's result, and again whenever its value or KnownLeader changes.
+
+        A change that the peer cannot see sends nothing, so that it does not learn when other services change.
+        """
+        backend, params, sent = self._backend, self._params(decode(call.body, PeerRequest)), None
+        while True:
+            result, value = await self._read(params, "stale")
+            if sent != (value, result.known_leader):
+                sent = value, result.known_leader
+                yield _reply(result, value)
+            await asyncio.sleep(WATCH_PAUSE_S)
+            change = asyncio.ensure_future(backend.wait_for_change(FOR_PEER, params, result.index, WATCH_WAIT_S))
+            try:
+                while not (await asyncio.wait({change}, timeout=WATCH_CHECK_S))[0]:
+                    if backend.contact().known_leader != result.known_leader:
+                        break
+                else:
+                    change.result()
+            finally:
+                change.cancel()
+
+
+def _reply(result: QueryResult, value: bytes) -> bytes:
+    return encode(
+        QueryReply(
+            result.index, result.applied_index, result.known_leader, result.last_contact_ms, msgspec.Raw(value)
+        )
+    )

@@ -1,0 +1,82 @@
+"""The RPC methods between peers, and the bodies of their requests and responses."""
+
+from __future__ import annotations
+
+import hashlib
+from typing import Annotated
+
+import msgspec
+
+from node.protocol import encode
+from raftstate.model.peering import PeerDescription
+
+HEARTBEAT, QUERY, WATCH = "peering.heartbeat", "peering.query", "peering.watch"
+"""All that a peer's connection serves. `QUERY` and `WATCH` respond with a `node.protocol.QueryReply`."""
+REPORTS = "peering.reports"
+"""Between the servers of one cluster: returns the `LinkReport` of each link that the server has a connection for."""
+
+Short = Annotated[str, msgspec.Meta(max_length=64)]
+
+
+class _Body(msgspec.Struct, frozen=True, array_like=True):
+    pass
+
+
+class Exchange(_Body, frozen=True):
+    """Uses a token: the dialing side sends its secret and describes itself. The response is a `PeerDescription`."""
+
+    id: Short
+    """The ID of the peering in the cluster that generated the token."""
+    secret: Short
+    dialer_id: Short
+    dialer: PeerDescription
+
+
+class Heartbeat(_Body, frozen=True):
+    """Sent once a second in each direction."""
+
+    stored: Short
+    """The `fingerprint` of the receiver's description, as the sender has stored it."""
+    terminated: bool = False
+    """Acknowledges that the receiver has deleted the peering."""
+
+
+class HeartbeatReply(_Body, frozen=True):
+    """The response to a `Heartbeat`."""
+
+    is_leader: bool
+    known_leader: bool
+    description: PeerDescription | None = None
+    """The responder's description, unless the sender has stored the current one."""
+    deleted: bool = False
+
+
+class PeerRequest(_Body, frozen=True):
+    """A request for one of `raftstate.state.peer_queries.PEER_QUERIES`. It never carries an ACL token."""
+
+    query: Short
+    params: dict[str, str] = {}
+    mode: Short = "stale"
+    relay_to: Short = ""
+    """Between the servers of one cluster: the ID of the peering over which to send it."""
+
+
+class LinkReport(_Body, frozen=True):
+    """A server's view of a link that it has a connection for. Times are in seconds since the epoch."""
+
+    rtt_s: float = 0.0
+    heartbeat_at: float = 0.0
+    received_at: float = 0.0
+    sent_at: float = 0.0
+    acknowledged: str = ""
+    """The latest `Heartbeat.stored` from the peer."""
+
+
+def fingerprint(description: PeerDescription | None) -> str:
+    """Return a hash of a description."""
+    return hashlib.sha256(encode(description)).hexdigest()
+
+
+def printable(text: object) -> str:
+    """Return a peer's message in a form that is safe for logs and terminals."""
+    return "".join(char if char.isprintable() else "?" for char in str(text)[:400])

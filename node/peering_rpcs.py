@@ -1,0 +1,84 @@
+"""The operator RPCs for peerings, available on any node. `Backend.peer` reads what a peer exports."""
+
+from __future__ import annotations
+
+from typing import TypedDict
+
+from node.backend import Reads
+from node.errors import BadRequest
+from node.operator_rpcs import OperatorRpc, call_operator
+from raftstate.model.peering import FAILING, Peering
+
+TOKEN_TTL_S, TOKEN_TTL_S_MAX = 24 * 3600.0, 30 * 24 * 3600.0
+FAILING_AFTER_MS = 2000
+
+
+class GeneratedToken(TypedDict):
+    """``/v1/peering/token``."""
+
+    PeeringToken: str
+    ExpirationTime: str
+
+
+class GenerateToken(OperatorRpc[GeneratedToken], frozen=True):
+    """Create a pending peering, or replace the token of an existing one."""
+
+    rpc_name = "peering.generate_token"
+    name: str
+    meta: dict[str, str] = {}
+    external_addresses: tuple[str, ...] = ()
+    ttl_s: float = TOKEN_TTL_S
+
+
+class Establish(OperatorRpc[None], frozen=True):
+    """Use another cluster's token."""
+
+    rpc_name = "peering.establish"
+    name: str
+    token: str
+    meta: dict[str, str] = {}
+
+
+class RemovePeering(OperatorRpc[None], frozen=True):
+    """Delete a peering, if it exists."""
+
+    rpc_name = "peering.delete"
+    name: str
+
+
+class PeerLinkStatus(TypedDict):
+    """One server's view of the link of an established peering. Times are in RFC 3339 format, or empty."""
+
+    Up: bool
+    RTTMs: float
+    DownForMs: int
+    LastError: str
+    LastHeartbeat: str
+    LastReceive: str
+    LastSend: str
+    ImportedServices: list[str]
+    ExportedServices: list[str]
+
+
+class GetPeerLinks(OperatorRpc[dict[str, PeerLinkStatus]], frozen=True):
+    """Return the responding server's links, by the ID of their peering."""
+
+    rpc_name = "peering.links"
+
+
+WRITE_RPCS = frozenset(kind.rpc_name for kind in (GenerateToken, Establish, RemovePeering))
+"""They require ``peering = "write"``."""
+
+
+async def peer_links(backend: Reads) -> dict[str, PeerLinkStatus]:
+    """Return the links as this node's server sees them, by the ID of their peering."""
+    try:
+        return await call_operator(backend, GetPeerLinks())
+    except BadRequest:
+        return {}  # a server of an older release has no peerings
+
+
+def state_of(row: Peering, link: PeerLinkStatus | None) -> str:
+    """Return a peering's state for users. A link that has been down only briefly does not count as failing."""
+    is_down = link is not None and not link["Up"] and link["DownForMs"] >= FAILING_AFTER_MS
+    return FAILING if row.is_established and is_down else row.state

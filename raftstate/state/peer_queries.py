@@ -1,0 +1,84 @@
+"""The only queries that a peer can run. A service that is not exported to it looks like one without instances."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from raftstate.chain.kinds.proxy_defaults import PROXY_DEFAULTS
+from raftstate.chain.kinds.service_defaults import SERVICE_DEFAULTS
+from raftstate.model.catalog import InstanceHealth
+from raftstate.model.clusters import MeshTrust, cluster_of
+from raftstate.model.exported_instance import exported_instance
+from raftstate.model.peering import ExportedService
+from raftstate.state import catalog_queries
+from raftstate.state.catalog_tables import INSTANCE_LIST
+from raftstate.state.config_entries import StoredEntries
+from raftstate.state.exports import EXPORT_KEYS, NAMES_KEY, exported_to, is_exported
+from raftstate.state.linked_trust import published
+from raftstate.state.peerings import Peerings
+from raftstate.state.result import ReadResult
+from raftstate.state.store import Store
+
+
+@dataclass(frozen=True)
+class PeerQuery:
+    """A query that peers may run."""
+
+    run: Callable[..., ReadResult]
+    """Takes the store, the name of the calling peer, and ``params`` by name."""
+    value_type: Any
+    """The type of its value. The importing server rejects any other."""
+    params: tuple[str, ...] = ()
+    """The names of its parameters, which are all required strings."""
+
+
+def _instances_query(query: Callable[[Store, str], ReadResult]) -> PeerQuery:
+    def run(store: Store, peer: str, service: str) -> ReadResult:
+        if not is_exported(store, service, peer):
+            return store.result([], *EXPORT_KEYS)
+        result = query(store, service)
+        return store.result(list(map(exported_instance, result.value)), *result.watch, *EXPORT_KEYS)
+
+    return PeerQuery(run, list[InstanceHealth], ("service",))
+
+
+def _all_instances(store: Store, peer: str) -> ReadResult:
+    services = exported_to(store, peer)
+    rows = [row for service in services for row in catalog_queries.health_service(store, service).value]
+    watch = [(INSTANCE_LIST,), ("checks",), ("nodes",)] if services else []
+    return store.result(list(map(exported_instance, rows)), *watch, *EXPORT_KEYS, NAMES_KEY)
+
+
+def _exports(store: Store, peer: str) -> ReadResult:
+    entries, catalog = StoredEntries(store), store.services
+    config = (entries.lookup(PROXY_DEFAULTS.name, "global") or {}).get("Config") or {}
+    default_protocol = next((value for key, value in config.items() if key.lower() == "protocol"), "")
+    rows = []
+    for service in exported_to(store, peer):
+        protocol = (entries.lookup(SERVICE_DEFAULTS.name, service) or {}).get("Protocol") or default_protocol
+        spellings = [name for name in catalog.spellings.of(service) if name in catalog.by_name]
+        tags = sorted({tag for name in spellings for tag in catalog.tags.get(name, ())})
+        rows.append(
+            ExportedService(service, protocol if isinstance(protocol, str) else "", tuple(tags), bool(spellings))
+        )
+    return store.result(rows, *entries.watch, *EXPORT_KEYS, NAMES_KEY)
+
+
+PEER_QUERIES: dict[str, PeerQuery] = {
+    "link.trust": PeerQuery(lambda store, peer: published(store, cluster_of(peer=peer)), MeshTrust | None),
+    "peering.exports": PeerQuery(_exports, list[ExportedService]),
+    "peering.instances": PeerQuery(_all_instances, list[InstanceHealth]),
+    "health.service": _instances_query(catalog_queries.health_service),
+    "health.connect": _instances_query(catalog_queries.health_connect),
+}
+
+
+def run_for_peer(store: Store, peer: str, id: str, query: str, params: Mapping[str, str] | None = None) -> ReadResult:
+    """The result of one of `PEER_QUERIES` in a list of one; an empty list unless this peering is established."""
+    row, definition = store.of(Peerings).rows.get(peer), PEER_QUERIES.get(query)
+    if row is None or row.id != id or not row.is_established or definition is None:
+        return store.result([], *EXPORT_KEYS)
+    result = definition.run(store, peer, **{name: str((params or {}).get(name, "")) for name in definition.params})
+    return store.result([result.value], *result.watch, *EXPORT_KEYS)
