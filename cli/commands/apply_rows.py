@@ -24,7 +24,7 @@ from raftstate.chain.schema import convert_entry, type_info_of
 from raftstate.chain.validation import input_problems_of
 from raftstate.model.acl import MANAGEMENT_ID, READ_ONLY_ID, NodeIdentity, ServiceIdentity, TemplatedPolicy
 from raftstate.model.input_warnings import warn
-from raftstate.model.intention import DENY, Permission
+from raftstate.model.intention import DENY, Permission, peer_reference
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.wire import Wire
 
@@ -268,7 +268,8 @@ def _intentions_of_entry(name: str, entry: Mapping[str, Any]) -> Iterator[Row]:
         jwt = msgspec.convert(
             source.get("JWT") or (None if action == DENY else entry.get("JWT")), JwtRequirement | None
         )
-        yield _intention(_Intention(source["Name"], name, action, permissions, text, entry.get("Meta") or {}, jwt))
+        reference = peer_reference(str(source.get("Peer") or "").lower(), source["Name"])
+        yield _intention(_Intention(reference, name, action, permissions, text, entry.get("Meta") or {}, jwt))
 
 
 def _intention(part: _Intention) -> Row:
@@ -370,7 +371,7 @@ def _to_struct(row: Mapping[str, Any], kind: type[Any]) -> Any:
 
 def _reference(row: Mapping[str, Any], side: str) -> str:
     name, service = str(row[f"{side}Name"]), row.get(f"{side}Service")
-    return f"{service}:{name}" if service else name
+    return f"{service}:{name}" if service else peer_reference(row.get(f"{side}Peer") or "", name)
 
 
 def entry_from_api(row: Mapping[str, Any]) -> Row:

@@ -1,6 +1,7 @@
 """``lictor intentions``: which services may call which.
 
 A source or destination is a service, an instance's id, ``*``, or ``service:instance`` where an id alone is ambiguous.
+A source in a peer is ``peer:PEER/SERVICE`` or ``peer:PEER/*``.
 """
 
 from __future__ import annotations
@@ -20,8 +21,18 @@ _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
 EXACT = "/v1/connect/intentions/exact"
 
 _SOURCE_DESTINATION_FLAGS = (
-    Flag("from", "source: a service, an instance's id, service:instance or *", "SOURCE", aliases=("source",)),
-    Flag("to", "destination, in the same forms as the source", "DESTINATION", aliases=("destination",)),
+    Flag(
+        "from",
+        "source: a service, an instance's id, service:instance, peer:PEER/SERVICE or *",
+        "SOURCE",
+        aliases=("source",),
+    ),
+    Flag(
+        "to",
+        "destination: a service, an instance's id, service:instance or *",
+        "DESTINATION",
+        aliases=("destination",),
+    ),
 )
 _DEFINITION_FLAGS = (
     *_SOURCE_DESTINATION_FLAGS,
@@ -93,6 +104,8 @@ def _intentions_to_create(args: Args) -> list[tuple[str, str, dict[str, Any]]]:
         source, destination = (str(row.pop(side, "")).strip() for side in ("sourcename", "destinationname"))
         if not source or not destination:
             raise UsageError(f"{path}: an intention needs SourceName and DestinationName")
+        if peer := row.pop("sourcepeer", ""):
+            source = f"peer:{peer}/{source}"
         intentions.append((source, destination, row))
     return intentions
 
@@ -142,10 +155,23 @@ def _note_unknown_services(api: Api, source: str, destination: str) -> None:
     services = api.get("/v1/catalog/services").json()
     for side, argument in (("Source", source), ("Destination", destination)):
         name = row.get(f"{side}Name", argument)
+        if peer := row.get(f"{side}Peer"):
+            if not _is_exported(api, row.get("DestinationService") or row["DestinationName"], peer):
+                note(f"Note: {destination} is not exported to {peer}, so its calls are denied until it is.")
+            continue
         if argument == "*" or row.get(f"{side}Service") or name in services:
             continue
         if not api.get(f"/v1/health/connect/{quote(name)}").json():  # and not behind a gateway either
             note(f"Note: nothing is registered as {argument!r} yet; the intention treats it as a service name.")
+
+
+def _is_exported(api: Api, service: str, peer: str) -> bool:
+    """Whether a service is exported to a peer; True if that cannot be determined."""
+    try:
+        rows = api.rows("/v1/exported-services")
+    except CliError:
+        return True
+    return any(service.lower() in ("*", row["Service"].lower()) and peer in row["Consumers"]["Peers"] for row in rows)
 
 
 def _lookup(api: Api, args: Args, command: str) -> tuple[dict[str, Any], str]:
@@ -189,7 +215,9 @@ def format_action(row: dict[str, Any]) -> str:
 
 
 def format_side(row: dict[str, Any], side: str) -> str:
-    """Format an intention's source or destination as ``name`` or ``service:instance``."""
+    """Format an intention's source or destination as ``name``, ``service:instance`` or ``peer:PEER/name``."""
+    if peer := row.get(f"{side}Peer"):
+        return f"peer:{peer}/{row[f'{side}Name']}"
     service = row.get(f"{side}Service")
     return f"{service}:{row[f'{side}Name']}" if service else str(row[f"{side}Name"])
 

@@ -14,6 +14,7 @@ from cli.errors import UsageError
 from node.external.assignment import EXTERNAL_NODE, NODE_HEALTH, is_runnable, is_set
 from raftstate.model.acl import ANONYMOUS_ID
 from raftstate.model.auth_method import TYPES as AUTH_METHOD_TYPES
+from raftstate.model.intention import peer_reference
 
 TOKEN, QUERY, NODE = "token", "prepared query", "external node"
 METHOD, RULE = "auth method", "binding rule"
@@ -78,7 +79,7 @@ class NotImportable(Exception):
 def name_of(row: Mapping[str, Any]) -> str:
     """Return the name of an API object for the report."""
     if "SourceName" in row:
-        return f"{row['SourceName']} => {row.get('DestinationName')}"
+        return f"{peer_reference(row.get('SourcePeer') or '', row['SourceName'])} => {row.get('DestinationName')}"
     names = (row.get(key) for key in ("Name", "Node", "Key", "Description", "AccessorID", "ID"))
     return str(next((name for name in names if name), "(no name)"))
 
@@ -113,7 +114,7 @@ def _require_default_scope(row: Mapping[str, Any], *names: str) -> None:
 
 def intention_row(row: Mapping[str, Any]) -> Row:
     """Return the row for an intention."""
-    _require_default_scope(row, "SourceNS", "DestinationNS", "SourcePartition", "DestinationPartition", "SourcePeer")
+    _require_default_scope(row, "SourceNS", "DestinationNS", "SourcePartition", "DestinationPartition")
     if row.get("SourceSamenessGroup"):
         raise NotImportable(f"it uses a sameness group: {_NO_TENANCY}")
     return imported_intention(row)

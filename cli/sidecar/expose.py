@@ -61,5 +61,5 @@ def expose(args: Args) -> None:
 
 def _applies(intention: dict[str, Any], source: str) -> bool:
     """Whether an intention covers all calls from a source to its destination."""
-    is_instance_specific = intention.get("SourceService") or intention.get("DestinationService")
-    return not is_instance_specific and intention["SourceName"] in (source, "*")
+    is_specific = any(map(intention.get, ("SourceService", "SourcePeer", "DestinationService")))
+    return not is_specific and intention["SourceName"] in (source, "*")

@@ -118,14 +118,14 @@ def _node_and_services(token: Authorizer, params: Mapping[str, Any], value: Any)
 
 
 def _intentions(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
-    """An intention is visible to a token that may read the intentions of its source or its destination."""
+    """An intention is visible to a token that may read the intentions of its local source or its destination."""
 
     def is_readable(service: str | None, name: str) -> bool:
         name = service or name
         return token.allows_any(INTENTION, READ) if name == "*" else token.allows(INTENTION, name, READ)
 
     return lambda row: (
-        is_readable(_field(row, "source_service"), _field(row, "source_name"))
+        (not _field(row, "source_peer") and is_readable(_field(row, "source_service"), _field(row, "source_name")))
         or is_readable(_field(row, "destination_service"), _field(row, "destination_name"))
     )
 
@@ -215,6 +215,7 @@ FILTER_RULES: Mapping[str, Rule] = {
     "intentions.get": _INTENTIONS,
     "intentions.exact": _INTENTIONS,
     "intentions.match": _INTENTIONS,
+    "intentions.peers": _INTENTIONS,
     "intentions.resolve": Rule(("service",), value=_reference),
     "connect.roots": _PUBLIC,
     "connect.ca_config": _OPERATOR,

@@ -44,6 +44,8 @@ class ExternalServices:
         self._linked: dict[str, GatewayLink] = {}
         self._views: dict[str, tuple[_Views, list[Callable[[], None]]]] = {}
         """The views of each service, with the function that unsubscribes from each view."""
+        self._peer_intentions: dict[str, tuple[View, Callable[[], None]]] | None = None
+        """Like ``_views``, for the intentions of peers (`node.agent.peer_intentions`); None without peers."""
         self._stale: set[str] = set()
         self._proxy_defaults: Entry | None = None
         self._by_name: dict[str, ExternalService] = {}
@@ -66,6 +68,16 @@ class ExternalServices:
             self._hosts = tuple(sorted(addresses - {""}))
         return self._hosts
 
+    def watch_peers(self, has_peers: bool) -> None:
+        """Start or stop watching the intentions of peers."""
+        if has_peers != (self._peer_intentions is not None):
+            for service in tuple(self._peer_intentions or ()):
+                self._release_peer_intentions(service)
+            self._peer_intentions = {} if has_peers else None
+            for service in self._views:
+                self._acquire_peer_intentions(service)
+            self._stale.update(self._views)
+
     def includes(self, service: str) -> bool:
         """Whether the gateway forwards to this external service."""
         return self._links.is_loaded and service in self._links.by_key(GatewayLink)
@@ -81,7 +93,11 @@ class ExternalServices:
         if proxy_defaults is not self._proxy_defaults:
             self._proxy_defaults = proxy_defaults
             self._stale.update(self._linked)
-        known = [name for name in self._stale if all(view.is_loaded for view in self._views[name][0])]
+        known = [
+            name
+            for name in self._stale
+            if all(view.is_loaded for view in (*self._views[name][0], *self._peer_views(name)))
+        ]
         if len(known) < len(self._stale) and not omit_unknown:
             return None
         for name in known:
@@ -107,9 +123,10 @@ class ExternalServices:
     def _build(self, name: str, rules: RequestRules) -> ExternalService:
         views, _ = self._views[name]
         defaults, instances = views.defaults.row, views.instances.typed(InstanceHealth)
-        service = service_of(
-            self._linked[name], instances, defaults, views.intentions.typed(Intention), self._proxy_defaults
+        intentions = tuple(
+            row for view in (views.intentions, *self._peer_views(name)) for row in view.typed(Intention)
         )
+        service = service_of(self._linked[name], instances, defaults, intentions, self._proxy_defaults)
         return msgspec.structs.replace(service, limits=rules.limits(name, defaults), tests=rules.tests(name))
 
     def _set_links(self, links: dict[str, GatewayLink]) -> None:
@@ -130,8 +147,24 @@ class ExternalServices:
             acquire("intentions.match", {"by": "destination", "name": service}),
         )
         self._views[service] = views, [view.listen(partial(self._stale.add, service)) for view in views]
+        self._acquire_peer_intentions(service)
+
+    def _peer_views(self, service: str) -> tuple[View, ...]:
+        return () if self._peer_intentions is None else (self._peer_intentions[service][0],)
+
+    def _acquire_peer_intentions(self, service: str) -> None:
+        if self._peer_intentions is not None:
+            view = self._view_set.acquire("intentions.peers", {"name": service})
+            self._peer_intentions[service] = view, view.listen(partial(self._stale.add, service))
+
+    def _release_peer_intentions(self, service: str) -> None:
+        if self._peer_intentions is not None:
+            view, stop_listening = self._peer_intentions.pop(service)
+            stop_listening()
+            self._view_set.release(view)
 
     def _release(self, service: str) -> None:
+        self._release_peer_intentions(service)
         for view, stop_listening in zip(*self._views.pop(service), strict=True):
             stop_listening()
             self._view_set.release(view)

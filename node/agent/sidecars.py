@@ -28,6 +28,7 @@ from node.agent.key_sets import KeySets
 from node.agent.leaf import LeafEntry, LeafManager
 from node.agent.mesh_gateway_routes import MeshGatewayRoutes
 from node.agent.options import AgentOptions
+from node.agent.peer_intentions import DestinationIntentions
 from node.agent.remote_upstreams import remote_targets, without_remote_endpoints
 from node.agent.request_rules import RequestRules
 from node.agent.traffic import default_protocol, exposed_paths, mode_of, normalize_config, protocol_of, sidecar_config
@@ -39,11 +40,11 @@ from raftstate.chain.kinds.mesh import normalization_of
 from raftstate.model.address import listen_address
 from raftstate.model.catalog import GATEWAYS, KIND_MESH_GATEWAY, KIND_TERMINATING_GATEWAY, ServiceInstance, Upstream
 from raftstate.model.certificates import CARoots, Revocation
-from raftstate.model.clusters import LinkedTrust
+from raftstate.model.clusters import LinkedTrust, describe_cluster, peer_of
 from raftstate.model.expose import ExposedPath
 from raftstate.model.external import ExternalService
 from raftstate.model.identity import Identity
-from raftstate.model.intention import ALLOW_JWT, ENFORCE, Intention, by_precedence
+from raftstate.model.intention import ALLOW_JWT, ENFORCE, Intention
 from raftstate.model.mesh_gateway import RegisteredModes
 from raftstate.model.observations import Dependencies, UpstreamState
 from raftstate.model.request_limits import LimitShare, RequestLimits
@@ -171,7 +172,7 @@ class SidecarFeed:
         self._proxy_defaults: View
         self._mesh: View
         self._rules: RequestRules
-        self._intentions: View
+        self._intentions: DestinationIntentions
         self._revocations: View
         self._linked_trust: View
         self._trust: CallerTrustFeed
@@ -224,9 +225,18 @@ class SidecarFeed:
     @property
     def unsupported_clusters(self) -> str:
         """The calls between clusters that fail because the sidecar does not support them; empty if there are none."""
-        if not self._unreachable_targets:
+        if self.supports_clusters or not self._sent:
             return ""
-        return f"cannot call {', '.join(sorted(set(self._unreachable_targets.values())))}"
+        targets = sorted(set(self._unreachable_targets.values()))
+        of_peers = self._intentions.of_peers
+        peers = {row.source_peer for row in of_peers.typed(Intention)} if of_peers is not None else set()
+        callers = [
+            describe_cluster(row.cluster)
+            for row in self._linked_trust.typed(LinkedTrust)
+            if self._proxy.local_service_port and peer_of(row.cluster) in ("", *peers)
+        ]
+        problems = (("cannot call", targets), ("rejects calls from", callers))
+        return "; ".join(f"{verb} {', '.join(names)}" for verb, names in problems if names)
 
     def dependencies(self) -> Dependencies:
         """Return the state of the upstreams, listeners and JWT providers in the sidecar's configuration."""
@@ -335,7 +345,7 @@ class SidecarFeed:
             self._proxy_defaults = self._view_set.acquire("config.get", {"kind": "proxy-defaults", "name": "global"})
             self._mesh = self._view_set.acquire("config.get", {"kind": "mesh", "name": "mesh"})
             self._rules = RequestRules(self._view_set)
-            self._intentions = self._view_set.acquire("intentions.match", self._match_params("destination"))
+            self._intentions = DestinationIntentions(self._view_set, service, self._identity.instance)
             self._revocations = self._view_set.acquire("connect.revocations")
             self._linked_trust = self._view_set.acquire("connect.linked_trust")
             is_ingress = self._gateway in GATEWAYS
@@ -451,7 +461,7 @@ class SidecarFeed:
     def _sections(self, leaf: LeafEntry, *, partial: bool) -> dict[str, Any]:
         service, rules = self._proxy.destination_service_name, self._loaded_rules
         bundle = next(iter(self._roots.typed(CARoots)), None)
-        intentions, revocations = self._intentions, self._revocations
+        revocations = self._revocations
         self._upstreams = self._current_upstreams()
         self._unreachable_targets.clear()
         upstreams: list[SidecarUpstream | None] = [self._upstream(item, partial) for item in self._upstreams]
@@ -459,11 +469,10 @@ class SidecarFeed:
             upstreams.append(None)
         transparent = self._transparent_section()
         upstreams += self.transparent.upstreams(self._proxy, lambda item: self._upstream(item, partial))
-        ordered_intentions = (
-            intentions.memo("by precedence", lambda: by_precedence(intentions.typed(Intention)))
-            if intentions.is_loaded
-            else None
-        )
+        self._intentions.watch_peers(self._has_peers)
+        ordered_intentions = self._intentions.current(with_peers=self.supports_clusters, partial=partial)
+        if not (self._linked_trust.is_loaded or partial):
+            ordered_intentions = None  # there may be peers, whose calls in flight would be closed
         external = self._external_sections(partial)
         egress_jwts = self._external.jwt_requirements() if self._external is not None else ()
         trust = self._trust.current(external.get("external") or ())
@@ -499,6 +508,10 @@ class SidecarFeed:
             **self._linked_trust_section(partial),
         }
 
+    @property
+    def _has_peers(self) -> bool:
+        return any(peer_of(row.cluster) for row in self._linked_trust.typed(LinkedTrust))
+
     def _linked_trust_section(self, partial: bool) -> dict[str, Any]:
         view = self._linked_trust
         if not self.supports_clusters or (partial and not view.is_loaded):
@@ -518,7 +531,8 @@ class SidecarFeed:
     def _external_sections(self, partial: bool) -> dict[str, Any]:
         if self._external is None:
             return {}
-        rules = self._loaded_rules
+        rules = self._loaded_rules if self._linked_trust.is_loaded or partial else None
+        self._external.watch_peers(self.supports_clusters and self._has_peers)
         defaults = self._proxy_defaults.row
         services = self._external.services(defaults, rules, omit_unknown=partial) if rules is not None else None
         return {"hosts": self._external.hosts(), "external": services}

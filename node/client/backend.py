@@ -77,7 +77,9 @@ QUORUM_LOST_AFTER_S = 3.0
 """If no server has known a leader for this long, the quorum is assumed to be lost."""
 RETRY_S_MIN, RETRY_S_MAX = 0.02, 0.25
 BUSY_ATTEMPTS_MAX = 4
-UNPACED_QUERIES = frozenset({"connect.linked_trust", "connect.revocations", "connect.roots", "intentions.match"})
+UNPACED_QUERIES = frozenset(
+    {"connect.linked_trust", "connect.revocations", "connect.roots", "intentions.match", "intentions.peers"}
+)
 """Subscriptions that revoke access. After a reconnect they do not wait for the others."""
 
 

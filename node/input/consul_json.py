@@ -57,7 +57,6 @@ UNSUPPORTED_FIELDS: dict[str, str] = {
     "DestinationNamespace": "only the namespace 'default' exists",
     "DestinationPartition": "there is one partition, 'default'",
     "SourcePartition": "there is one partition, 'default'",
-    "SourcePeer": _ONE_DATACENTER,
     "SourceSamenessGroup": _ONE_DATACENTER,
     "Token": "send the token in the header X-Consul-Token",
     "DockerContainerID": "run the check's command on the host, or check over HTTP, TCP or gRPC",

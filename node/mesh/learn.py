@@ -7,7 +7,8 @@ from typing import Any
 
 from node.mesh.merge import time_text
 from raftstate.chain.http_validation import METHODS
-from raftstate.model.intention import ALLOW, DENY, WILDCARD, HTTPMatch, Intention, Permission
+from raftstate.model.identity import Identity
+from raftstate.model.intention import ALLOW, DENY, WILDCARD, HTTPMatch, Intention, Permission, peer_reference
 from raftstate.model.jwt import JwtRequirement
 from raftstate.state.intention_tables import IntentionKey, intention_key
 from raftstate.state.intentions import PERMISSIONS_MAX
@@ -29,16 +30,17 @@ def learned_intentions(seen: Mapping[str, Any], current: Iterable[Intention], si
     intentions = {
         key: item for key, item in stored.items() if _denies(item) or _covers(item.destination_name, uncounted)
     }
-    for pair in seen["Pairs"]:
-        source, destination = pair["Source"], pair["Destination"]
-        key = ("", source, "", destination)
+    for pair in _merge_datacenters(seen["Pairs"]):
+        caller, destination = Identity.named(pair["Source"]), pair["Destination"]
+        source, scope = caller.service, peer_reference(caller.peer, "")
+        key = (scope, source, "", destination)
         if not source or not destination or key in intentions or not is_recent(pair, since):
             continue
         existing = stored.get(key)
         if existing is not None and existing.permissions and pair["LastAudited"] < time_text(since):
             intentions[key] = existing
             continue
-        current_intention = _matching_intention(stored, source, destination)
+        current_intention = _matching_intention(stored, scope, source, destination)
         permissions = _merged(current_intention.permissions if current_intention else (), pair, since)
         inherited = (current_intention.jwt if current_intention else None) or shared_jwts.get(destination)
         intentions[key] = Intention(
@@ -49,14 +51,27 @@ def learned_intentions(seen: Mapping[str, Any], current: Iterable[Intention], si
             permissions=permissions,
             meta=existing.meta if existing else {},
             jwt=existing.jwt if existing else inherited,
+            source_peer=caller.peer,
         )
-    return sorted(
-        intentions.values(), key=lambda item: (item.destination_name, item.source_name, item.source_service)
-    )
+    return sorted(intentions.values(), key=lambda item: (item.destination_name, item.source_name, item.source_scope))
 
 
-def _matching_intention(stored: Mapping[IntentionKey, Intention], source: str, destination: str) -> Intention | None:
-    keys = (("", item, "", other) for other in (destination, WILDCARD) for item in (source, WILDCARD))
+def _merge_datacenters(pairs: Iterable[Mapping[str, Any]]) -> Iterable[Mapping[str, Any]]:
+    """Merge the calls from ``web`` and ``web@dc2``, which one intention covers."""
+    merged: dict[tuple[str, str], Mapping[str, Any]] = {}
+    for pair in pairs:
+        key = Identity.named(pair["Source"]).source, pair["Destination"]
+        if (other := merged.get(key)) is not None:
+            sums = {name: other[name] + pair[name] for name in ("Active", "Calls", "Requests")}
+            pair = {**pair, **sums, **{name: max(other[name], pair[name]) for name in ("LastCall", "LastAudited")}}
+        merged[key] = pair
+    return merged.values()
+
+
+def _matching_intention(
+    stored: Mapping[IntentionKey, Intention], scope: str, source: str, destination: str
+) -> Intention | None:
+    keys = ((scope, item, "", other) for other in (destination, WILDCARD) for item in (source, WILDCARD))
     return next((stored[key] for key in keys if key in stored), None)
 
 

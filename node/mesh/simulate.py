@@ -98,7 +98,7 @@ def _row(pair: Mapping[str, Any], effect: str, reason: str, method: str = "", pa
 
 
 def _effects(pair: Mapping[str, Any], old: Policy, new: Policy) -> Iterator[tuple[str, ...]]:
-    source, destination = Identity(service=pair["Source"]), pair["Destination"]
+    source, destination = Identity.named(pair["Source"]), pair["Destination"]
     old_decision, new_decision = old.decide(source, destination, ""), new.decide(source, destination, "")
     if (old_decision.allowed, old_decision.permissions) == (new_decision.allowed, new_decision.permissions):
         return

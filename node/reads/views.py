@@ -37,7 +37,7 @@ def _keyed_by(*attributes: str) -> Callable[[Any], str]:
 
 _SERVICE = _keyed_by("node", "service_id")
 _CHECK = _keyed_by("node", "check_id")
-_INTENTION = _keyed_by("destination_service", "destination_name", "source_service", "source_name")
+_INTENTION = _keyed_by("destination_service", "destination_name", "source_scope", "source_name")
 ROW_KEYS: dict[str, Callable[[Any], str]] = {
     "catalog.nodes": attrgetter("node"),
     "catalog.service": _SERVICE,
@@ -53,6 +53,7 @@ ROW_KEYS: dict[str, Callable[[Any], str]] = {
     "health.agents": _CHECK,
     "intentions.list": _INTENTION,
     "intentions.match": _INTENTION,
+    "intentions.peers": _INTENTION,
     "connect.revocations": _keyed_by("kind", "service", "value"),
     "connect.linked_trust": attrgetter("cluster"),
     "link.instances": _keyed_by("service.node", "service.id"),

@@ -30,18 +30,17 @@ class Authorizer:
         self._config = config
         self._callers = callers
         self._metrics = metrics
-        self._decisions: dict[tuple[str, str], Decision] = {}
-        """Keyed by source service and instance rather than by certificate, because certificates are renewed often."""
+        self._decisions: dict[tuple[str, str, str], Decision] = {}
+        """Keyed by service, instance and cluster, not by certificate, because certificates are renewed often."""
         self._policy_version = -1
         self._records_requests = False
         self._saw_request = False
         self._log = LimitedLog(log)
 
-    @property
-    def in_audit_mode(self) -> bool:
-        """Whether audit mode is on, which allows calls that the policy denies."""
+    def audits(self, identity: Identity) -> bool:
+        """Whether audit mode allows this caller's denied calls. It never applies to peers."""
         config = self._config
-        return config.mode == AUDIT and config.policy is not None and config.registered
+        return config.mode == AUDIT and config.policy is not None and config.registered and not identity.peer
 
     def authorize(self, identity: Identity) -> Decision:
         """Decide whether ``identity`` may connect; cached until the policy changes."""
@@ -50,7 +49,7 @@ class Authorizer:
             self._decisions.clear()
             self._policy_version = config.policy_version
             self._apply_mode()
-        source = (identity.service, identity.instance)
+        source = (identity.service, identity.instance, identity.cluster)
         decision = self._decisions.get(source)
         if decision is None:
             if config.policy is None or config.self is None:
@@ -58,7 +57,7 @@ class Authorizer:
             if not config.registered:
                 return _DEREGISTERED
             decision = config.policy.decide(identity, config.self.service, config.self.service_id)
-            if self.in_audit_mode and decision.permissions and config.self.protocol not in HTTP_PROTOCOLS:
+            if self.audits(identity) and decision.permissions and config.self.protocol not in HTTP_PROTOCOLS:
                 # The service is not declared as HTTP, so parsing its traffic could break the connection.
                 reason = "its requests cannot be authorized: set the service's protocol to http"
                 decision = Decision(False, decision.intention, reason)
@@ -85,25 +84,23 @@ class Authorizer:
         self._saw_request = True
         decision = policy.decide_request(identity, me.service, me.service_id, request)
         if self._records_requests:
-            is_auditing = self.in_audit_mode
+            is_auditing = self.audits(identity)
             if decision.allowed or is_auditing:
-                self._callers.recorder.record(identity.service, request, time.time())
+                self._callers.recorder.record(identity.name, request, time.time())
             if is_auditing:
                 if not decision.allowed:
                     self.audit(identity, decision, request)
                 # Without permissions, the request is forwarded unchanged.
                 return Decision(True, decision.intention, decision.reason, edit=decision.edit)
         if not decision.allowed and decision.key_wait is None:
-            self._callers.record_denied_request(identity.service, decision, request, time.time())
+            self._callers.record_denied_request(identity.name, decision, request, time.time())
         return decision
 
     def audit(self, identity: Identity, decision: Decision, request: Request | None = None) -> None:
         """Count and log a call that only audit mode allows. ``request`` is None for TCP."""
         me = self._config.self
-        text = self._callers.record_audited(
-            identity.service, me.service if me else "", decision, request, time.time()
-        )
-        self._metrics.count("lictor_audited_total", direction="inbound", source=identity.service)
+        text = self._callers.record_audited(identity.name, me.service if me else "", decision, request, time.time())
+        self._metrics.count("lictor_audited_total", direction="inbound", source=identity.name)
         self._log.warning(f"audit {text}", f"audit mode: allowed a call that would be denied: {text}")
 
     def _apply_mode(self) -> None:

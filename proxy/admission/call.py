@@ -132,7 +132,7 @@ class Call:
     def _app_down(self, reason: str) -> None:
         text = f"cannot connect to the app: {reason}"
         self._service.traffic.connection_refused("app-down", text)
-        self._service.traffic.callers.record_failed_connection(self.identity.service, reason)
+        self._service.traffic.callers.record_failed_connection(self.identity.name, reason)
         if isinstance(self.downstream, MuxStream):
             self.downstream.refuse(frames.APP_DOWN, text)
         else:

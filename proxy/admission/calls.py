@@ -120,7 +120,7 @@ class InboundCalls:
         logged, because it does not come from the caller's app.
         """
         service, rejection = self.service, self._check(identity, probed)
-        if rejection is not None and not (rejection[2] is not None and service.authorizer.in_audit_mode):
+        if rejection is not None and not (rejection[2] is not None and service.authorizer.audits(identity)):
             stream.refuse(*rejection[:2])
             return
         try:
@@ -129,7 +129,7 @@ class InboundCalls:
         except OSError as error:  # includes timeouts
             stream.refuse(frames.APP_DOWN, error.strerror or str(error) or "connection timed out")
             return
-        stream.refuse(frames.NORMAL, service.diagnose(identity.service))
+        stream.refuse(frames.NORMAL, service.diagnose(identity.name))
 
     def admit_connection(self, channel: SocketChannel, identity: Identity, certificate_sha256: str) -> Call | None:
         """Admit a TLS connection without mux, or close it and return None."""
@@ -147,15 +147,15 @@ class InboundCalls:
         if rejection is None:
             return None
         code, text, decision = rejection
-        if decision is not None and self.service.authorizer.in_audit_mode:
+        if decision is not None and self.service.authorizer.audits(identity):
             if not self.service.authorizer.needs_http(decision):  # otherwise each request is audited
                 self.service.authorizer.audit(identity, decision)
             return None
         if decision is not None:
-            self.service.traffic.callers.record_denied_connection(identity.service, decision, time.time())
+            self.service.traffic.callers.record_denied_connection(identity.name, decision, time.time())
         cause = frames.CODE_NAMES[code]
         self.service.traffic.connection_ended(identity, cause, 0, 0.0)
-        caller = f"{identity.service} ({identity.instance or 'no instance'})"
+        caller = f"{identity.name} ({identity.instance or 'no instance'})"
         self.service.traffic.connection_refused(cause, f"call from {caller}: {text}")
         return code, text
 
@@ -220,12 +220,12 @@ class InboundCalls:
         for call in list(self.live.all):
             decision = self.service.authorizer.authorize(call.identity)
             previous, call.decision = call.decision, decision
-            if not decision.allowed and not self.service.authorizer.in_audit_mode:
+            if not decision.allowed and not self.service.authorizer.audits(call.identity):
                 self._terminate(call, decision.reason)
             elif call.http and (
                 mode_changed or (decision.permissions and decision.permissions != previous.permissions)
             ):
-                sources.add((call.identity.service, call.identity.instance))
+                sources.add((call.identity.name, call.identity.instance))
             elif not call.http and decision.permissions and decision.permissions != previous.permissions:
                 self._terminate(call, f"its requests cannot be authorized: {decision.reason}")
         http = self.service.existing_http
@@ -238,5 +238,5 @@ class InboundCalls:
     def _terminate(self, call: Call, reason: str) -> None:
         cause = "denied" if self._config.registered else "deregistered"
         self._metrics.count("lictor_cut_total", direction="inbound", reason=cause)
-        self._log.warning(f"closed {reason}", f"closed an active call from {call.identity.service}: {reason}")
+        self._log.warning(f"closed {reason}", f"closed an active call from {call.identity.name}: {reason}")
         call.terminate(frames.DENIED, reason)

@@ -75,7 +75,7 @@ class AppHttp:
         """Yield the calling service of each abandoned request that started before ``since``."""
         for connection in self.manager.connections:
             if isinstance(connection, Http1Connection) and connection.abandoned(since):
-                yield connection.client.identity.service
+                yield connection.client.identity.name
 
     def drain(self) -> None:
         """Close idle connections now, and the others when their requests in flight finish."""

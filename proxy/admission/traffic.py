@@ -43,19 +43,19 @@ class InboundTraffic:
 
     def connections_of(self, identity: Identity) -> PairStats:
         """Return the counters of a caller's connections."""
-        return self._metrics.pair("inbound", identity.service, self._service)
+        return self._metrics.pair("inbound", identity.name, self._service)
 
     def requests_of(self, identity: Identity) -> HttpCounters:
         """Return the counters of a caller's requests."""
-        return self.requests.setdefault(identity.service, HttpCounters())
+        return self.requests.setdefault(identity.name, HttpCounters())
 
     def passive_counter(self, identity: Identity) -> PassiveHttpCounter:
         """Return a request counter for a connection that is relayed unmodified."""
-        return PassiveHttpCounter(self.requests, identity.service)
+        return PassiveHttpCounter(self.requests, identity.name)
 
     def rate_limited(self, exchange: Exchange, reply: LocalReply) -> None:
         """Record which limit rejected a request."""
-        self.callers.record_limited_request(exchange.client.identity.service, self._service, reply, time.time())
+        self.callers.record_limited_request(exchange.client.identity.name, self._service, reply, time.time())
 
     def bad_response(self, source: str, failure: str) -> None:
         """Record that the app sent no valid response to the most recent request from ``source``."""
@@ -77,7 +77,7 @@ class InboundTraffic:
         if self.observer is None or me is None:
             return
         seconds = time.monotonic() - started if started else 0.0
-        parties = (identity.service, identity.instance, me.service, me.service_id)
+        parties = (identity.name, identity.instance, me.service, me.service_id)
         self.observer(Entry(INBOUND, "tcp", *parties, "", "", 0, origin, received, seconds))
 
     def http_counters(self) -> Iterable[tuple[Labels, HttpCounters]]:

@@ -15,7 +15,7 @@ class TrustedGateways:
 
     def client_address(self, caller: Identity, headers: Headers) -> str:
         """Return the address of the client on whose behalf a gateway sent the request; empty for other callers."""
-        if self._names is not None and caller.service.lower() not in self._names:
+        if caller.peer or (self._names is not None and caller.service.lower() not in self._names):
             return ""
         values = headers.values(b"x-forwarded-for")
         return values[-1].rpartition(b",")[2].strip().decode("latin-1")[:64] if values else ""

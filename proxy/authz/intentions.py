@@ -3,6 +3,9 @@
 The matching intention with the highest precedence applies (Consul: "Precedence and match order"). Each side of an
 intention is an instance, a service or ``*``, so at most nine can match a given pair. Each is looked up by key, so the
 cost does not grow with the number of intentions.
+
+A caller in a federated datacenter is matched by its service's name. A caller in a peer is matched only by the
+intentions that name that peer, and is denied if there is none.
 """
 
 from __future__ import annotations
@@ -137,11 +140,13 @@ class Policy:
     """An immutable set of compiled intentions, created by :func:`compile_policy`."""
 
     def __init__(
-        self, rules: dict[SideKey, dict[SideKey, _Rule]], default_allow: bool, verifier: JwtVerifier
+        self, rules: dict[str, dict[SideKey, dict[SideKey, _Rule]]], default_allow: bool, verifier: JwtVerifier
     ) -> None:
+        """``rules``: by the source's peer (empty for none), the destination and the source."""
         self.default_allow = default_allow
         self._verifier = verifier
-        self._rules = rules
+        self._rules = rules.get("", {})
+        self._rules_by_peer = rules
         self._last_query: tuple[Identity, str, str] | None = None
         """The source, service and instance of the last lookup."""
         self._last_rule: _Rule | None = None
@@ -238,18 +243,34 @@ class Policy:
         return rule
 
     def _look_up(self, source: Identity, service: str, instance: str) -> _Rule | None:
-        rules = self._rules
-        for destination in ((service, instance), service, WILDCARD):
-            by_source = rules.get(destination)
-            if by_source is not None:
-                rule = (
-                    by_source.get((source.service, source.instance))
-                    or by_source.get(source.service)
-                    or by_source.get(WILDCARD)
-                )
-                if rule is not None:
-                    return rule
-        return None
+        if source.peer:
+            rule = _match(self._rules_by_peer.get(source.peer, {}), source.service, "", service, instance)
+            return rule or _no_peer_intention(source.peer)
+        rule = _match(self._rules, source.service, source.instance, service, instance)
+        if rule is None or not source.cluster:
+            return rule
+        # An instance with the same ID in another datacenter is a different one, or the intention was replicated from
+        # there. So an instance's intention may restrict such a caller, but must not grant it anything.
+        for_service = _match(self._rules, source.service, "", service, instance)
+        limit = for_service.strictness if for_service is not None else 2 if self.default_allow else 0
+        return rule if rule.strictness < limit else for_service
+
+
+def _match(
+    rules: dict[SideKey, dict[SideKey, _Rule]], source: str, source_instance: str, service: str, instance: str
+) -> _Rule | None:
+    for destination in ((service, instance), service, WILDCARD):
+        by_source = rules.get(destination)
+        if by_source is not None:
+            rule = by_source.get((source, source_instance)) or by_source.get(source) or by_source.get(WILDCARD)
+            if rule is not None:
+                return rule
+    return None
+
+
+def _no_peer_intention(peer: str) -> _Rule:
+    denied = Decision(False, None, f"no intention for peer {peer} matches, or the service is not exported to it")
+    return _Rule(denied, denied, (), denied, denied, denied, denied, denied)
 
 
 def compile_policy(
@@ -261,10 +282,11 @@ def compile_policy(
     valid action denies calls, and so does a permission that cannot be compiled. The state machine stores one
     intention per source and destination; if there were two, the stricter one would apply.
     """
-    rules: dict[SideKey, dict[SideKey, _Rule]] = {}
+    rules: dict[str, dict[SideKey, dict[SideKey, _Rule]]] = {}
     for intention in intentions:
         rule = _compile(intention)
-        by_source = rules.setdefault(_key(intention.destination_name, intention.destination_service), {})
+        by_destination = rules.setdefault(intention.source_peer, {})
+        by_source = by_destination.setdefault(_key(intention.destination_name, intention.destination_service), {})
         key = _key(intention.source_name, intention.source_service)
         existing = by_source.get(key)
         if existing is None or rule.strictness < existing.strictness:
@@ -284,7 +306,7 @@ def _side(name: str, service: str) -> str:
 
 def _compile(intention: Intention) -> _Rule:
     label = (
-        f"{_side(intention.source_name, intention.source_service)} => "
+        f"{intention.source_reference} => "
         f"{_side(intention.destination_name, intention.destination_service)} "
         f"(ID: {intention.id}, Precedence: {precedence(intention)})"
     )

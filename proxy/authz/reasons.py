@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from proxy.authz.intentions import Decision
+from raftstate.model.identity import Identity
 from raftstate.model.intention import DENY, WILDCARD, Intention
 from raftstate.model.traffic import Refusal
 
@@ -12,6 +13,9 @@ def refusal_of(decision: Decision | None, request: str, source: str, destination
     if decision is None:
         return Refusal()
     intention = decision.intention
+    if intention is None and (peer := Identity.named(source).peer):
+        text = f"{destination} is not exported to peer {peer}, or no intention with that peer covers {source}."
+        return Refusal("denied", "", text)
     if intention is None:
         text = f"No intention covers calls from {source} to {destination}, and the default is to deny."
         return Refusal("denied", "", text)
@@ -34,4 +38,5 @@ def refusal_of(decision: Decision | None, request: str, source: str, destination
 
 def _side(intention: Intention, side: str) -> str:
     name, service = getattr(intention, f"{side}_name"), getattr(intention, f"{side}_service")
-    return "any service" if name == WILDCARD else f"{service}:{name}" if service else name
+    text = "any service" if name == WILDCARD else f"{service}:{name}" if service else name
+    return f"{text} in peer {intention.source_peer}" if side == "source" and intention.source_peer else text

@@ -25,7 +25,7 @@ class AccessLogFilter(Filter):
             trace.grpc, trace.grpc_status = True, exchange.grpc_status
         ingress: IngressInfo | None = None
         if self._inbound:
-            source, destination = (exchange.client.identity.service, exchange.client.identity.instance), self._me
+            source, destination = (exchange.client.identity.name, exchange.client.identity.instance), self._me
         elif self._ingress:
             source, destination = self._me, (exchange.route.service if exchange.route else "", exchange.instance)
             message = exchange.local_reply.message if exchange.local_reply is not None else ""

@@ -1,6 +1,7 @@
 """Removes the headers that carry JWT claims from requests, so that no caller can forge them.
 
-A gateway may send the claim headers that it sets itself, because it strips them from its clients' requests.
+A gateway may send the claim headers that it sets itself, because it strips them from its clients' requests. A
+peer's service is never such a gateway, whatever its name.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ class ClaimHeadersFilter(Filter):
 
     def on_request(self, exchange: Exchange) -> None:
         names = self._from_others
-        if self._from_gateways:
+        if self._from_gateways and not exchange.client.identity.peer:
             names = self._from_gateways.get(exchange.client.identity.service.lower(), names)
         exchange.headers = exchange.headers.without(names)
 

@@ -52,7 +52,7 @@ class FaultFilter(Filter):
         return None
 
     def on_request(self, exchange: Exchange) -> LocalReply | Pause | None:
-        choice = self.pick(exchange.request(), exchange.client.identity.service)
+        choice = self.pick(exchange.request(), exchange.client.identity.source)
         if choice is None:
             return None
         return Pause(asyncio.sleep(choice.fault.delay_s, choice.reply)) if choice.fault.delay_s else choice.reply

@@ -67,7 +67,7 @@ class IntentionsFilter(Filter):
 
     def _denial(self, exchange: Exchange) -> LocalReply:
         """Return the denial, which names both services but does not reveal the rule."""
-        source = exchange.client.identity.service
+        source = exchange.client.identity.name
         message = f"destination {self._service!r} denies this request from source {source!r}"
         return LocalReply(403, INTENTION_DENIED, message)
 

@@ -24,7 +24,7 @@ class RateLimitFilter(Filter):
     def on_request(self, exchange: Exchange) -> LocalReply | None:
         caller = exchange.client.identity
         address = exchange.client_address or self._gateways.client_address(caller, exchange.headers)
-        reply = self._limiter.check(exchange.request(), caller.service, monotonic(), client_of(address))
+        reply = self._limiter.check(exchange.request(), caller.source, monotonic(), client_of(address))
         if reply is not None and self._on_rejected is not None:
             self._on_rejected(exchange, reply)
         return reply

@@ -52,7 +52,7 @@ class Client:
     @property
     def name(self) -> str:
         """The client's name in log lines."""
-        return self.identity.service or "the local app"
+        return self.identity.name or "the local app"
 
 
 NO_CLIENT: Final = Client(NO_PEER, HttpCounters())

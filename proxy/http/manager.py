@@ -100,7 +100,7 @@ class ConnectionManager:
         ended_count = 0
         for connection in list(self.connections):
             identity = connection.client.identity
-            if (identity.service, identity.instance) in sources:
+            if (identity.name, identity.instance) in sources:
                 ended_count += connection.recheck()
         return ended_count
 

@@ -24,6 +24,8 @@ from raftstate.model.identity import Identity, InvalidSpiffeId, SpiffeId
 
 CHAINS_MAX: Final = 1024
 """Maximum number of cached chains per trust bundle, at 1 to 2 KiB each."""
+NAME_CHARS_MAX: Final = 512
+"""Limits the names that a peer's CA can get into logs and metrics."""
 UNTRUSTED_ROOT: Final = "peer's root CA is not, or no longer, in the trust bundle of the cluster that it names"
 
 
@@ -116,6 +118,10 @@ def check_peer(identity: Identity, trust_domain: str, revoked: Revoked) -> None:
     if not identity.cluster and identity.trust_domain != trust_domain.lower():
         text = f"certificate belongs to trust domain {identity.trust_domain}, not {trust_domain}"
         raise BadCertificate("trust-domain", text)
+    if identity.peer and not all(
+        len(n) <= NAME_CHARS_MAX and n.isprintable() for n in (identity.service, identity.instance)
+    ):
+        raise BadCertificate("malformed", f"a certificate of peer {identity.peer} has an invalid name")
     if reason := revoked.reason(identity):
         raise BadCertificate("revoked", reason)
 

@@ -140,7 +140,7 @@ class MeshListener:
         source = ""
         try:
             handshake = material.identify(handshake_result(transport.get_extra_info("ssl_object")))
-            source = handshake.identity.service
+            source = handshake.identity.name
             self._check(handshake)
         except BadCertificate as error:
             transport.abort()
@@ -160,7 +160,7 @@ class MeshListener:
     def _start_session(self, caller: InboundPeerChannel, handshake: HandshakeResult, address: str) -> None:
         session = MuxSession(
             identity=handshake.identity,
-            name=f"{handshake.identity.service} ({handshake.identity.instance}) from {address}",
+            name=f"{handshake.identity.name} ({handshake.identity.instance}) from {address}",
             acceptor=self._inbound.admit_stream,
             on_lost=lambda session, _: self.sessions.pop(session, None) and None,
             max_streams=MAX_STREAMS,

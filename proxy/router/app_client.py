@@ -42,7 +42,7 @@ class AppClient(Client):
     def report_bad_response(self, failure: str) -> None:
         """Report that the app sent no valid response to one of the client's requests."""
         if self.on_bad_response is not None:
-            self.on_bad_response(self.identity.service, failure)
+            self.on_bad_response(self.identity.name, failure)
 
 
 def app_timeouts(options: HttpOptions, now: float) -> Timeouts | None:

@@ -52,7 +52,7 @@ class EgressClient(Client):
 
     def report_bad_response(self, failure: str) -> None:
         """Report that the server sent no valid response to one of the client's requests."""
-        self._on_bad_response(self.identity.service, failure)
+        self._on_bad_response(self.identity.name, failure)
 
 
 class EgressHttp1Connection(RoutedHttp1Connection):

@@ -28,7 +28,6 @@ PROXY_FIELDS: UnsupportedFields = {
     ),
 }
 """The unsupported fields that service-defaults and proxy-defaults share."""
-NO_PEERING = "cluster peering is not supported"
 NO_SAMENESS_GROUPS = "sameness groups are not supported: name each peer in Peer"
 NO_LOCALITY = "the only supported mode is 'failover', in a service-resolver"
 

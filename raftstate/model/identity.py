@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from urllib.parse import quote, unquote
 
+from raftstate.model.clusters import peer_of, qualified_name, split_qualified_name
 from raftstate.model.wire import Wire
 
 MAX_SPIFFE_ID_BYTES = 2048
@@ -79,3 +80,19 @@ class Identity(Wire, frozen=True):
     """The linked cluster whose CA issued the certificate (`raftstate.model.clusters`); empty for a local one."""
     peer: str = ""
     """The name of that cluster, if it is a peer. Only intentions that name this peer match the identity."""
+
+    @property
+    def name(self) -> str:
+        """The caller's name in logs, metrics and traffic reports: ``web``, ``web@dc2`` or ``web@eu.peer``."""
+        return qualified_name(self.service, self.cluster) if self.cluster else self.service
+
+    @property
+    def source(self) -> str:
+        """The name that rate limits and faults match. As in intentions, ``web@dc2`` is ``web``."""
+        return self.name if self.peer else self.service
+
+    @classmethod
+    def named(cls, name: str, instance: str = "") -> Identity:
+        """Return the identity that a `name` in a traffic report stands for. Only diagnostics may use this."""
+        service, cluster = split_qualified_name(name)
+        return cls(service, instance, cluster=cluster, peer=peer_of(cluster))

@@ -73,7 +73,7 @@ class Permission(Wire, frozen=True):
 class Intention(Wire, frozen=True):
     """A stored intention. Either ``action`` is set (L4), or ``permissions`` is non-empty (L7)."""
 
-    field_levels: ClassVar[Mapping[str, int]] = {"position": 1, "jwt": 1}
+    field_levels: ClassVar[Mapping[str, int]] = {"position": 1, "jwt": 1, "source_peer": 2}
     source_name: str
     destination_name: str
     id: str = ""
@@ -105,6 +105,33 @@ class Intention(Wire, frozen=True):
 
     In a command, None leaves the requirement unspecified, and a requirement without providers removes it.
     """
+    source_peer: str = ""
+    """The peer that the source is in. If empty, the source is in this or a federated datacenter."""
+
+    @property
+    def source_scope(self) -> str:
+        """What qualifies ``source_name`` in the intention's key: its peer, or an instance's service."""
+        return peer_reference(self.source_peer, "") if self.source_peer else self.source_service
+
+    @property
+    def source_reference(self) -> str:
+        """The source as users write it: ``web``, ``web:web-1`` or ``peer:eu/web``."""
+        if self.source_service:
+            return f"{self.source_service}:{self.source_name}"
+        return peer_reference(self.source_peer, self.source_name)
+
+
+def peer_reference(peer: str, name: str) -> str:
+    """Return Consul's notation for a source in a peer; ``name`` itself if ``peer`` is empty."""
+    return f"peer:{peer}/{name}" if peer else name
+
+
+def split_peer_reference(reference: str) -> tuple[str, str]:
+    """Return the peer and the rest of ``peer:PEER/NAME``. The peer is empty for any other reference."""
+    scope, slash, name = reference.partition("/")
+    if slash and scope.startswith("peer:") and scope != "peer:":
+        return scope.removeprefix("peer:").lower(), name
+    return "", reference
 
 
 def with_jwt(row: Intention, jwt: JwtRequirement | None) -> Intention:
@@ -154,6 +181,6 @@ def by_precedence(intentions: Iterable[Intention]) -> tuple[Intention, ...]:
     """Return intentions in evaluation order."""
 
     def sort_key(intention: Intention) -> tuple[int, str, str, str]:
-        return -precedence(intention), intention.destination_name, intention.source_name, intention.source_service
+        return -precedence(intention), intention.destination_name, intention.source_name, intention.source_scope
 
     return tuple(sorted(intentions, key=sort_key))

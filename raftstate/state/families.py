@@ -112,7 +112,7 @@ FAMILIES: dict[str, Family] = {
         queries={
             "intentions.list": intentions.list_all, "intentions.get": intentions.get,
             "intentions.exact": intentions.exact, "intentions.match": intentions.match,
-            "intentions.resolve": intentions.resolve,
+            "intentions.peers": intentions.of_peers, "intentions.resolve": intentions.resolve,
         },
     ),
     "certificate authority": Family(

@@ -3,21 +3,27 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Any
+
+from msgspec.structs import fields
 
 from raftstate.model.intention import Intention
 from raftstate.state.changes import WatchKey
 from raftstate.state.table import Group, Table, UndoLog
 
+_FIELDS = fields(Intention)
+
 IntentionKey = tuple[str, str, str, str]
 """(source service, source name, destination service, destination name).
 
-If a name refers to a single instance, the service field holds that instance's service. Otherwise it is empty.
+If a name refers to a single instance, the service field holds that instance's service. Otherwise it is empty,
+except for a source in a peer (`Intention.source_scope`).
 """
 
 
 def intention_key(row: Intention) -> IntentionKey:
     """Return an intention's key: there is one intention for a pair of source and destination."""
-    return row.source_service, row.source_name, row.destination_service, row.destination_name
+    return row.source_scope, row.source_name, row.destination_service, row.destination_name
 
 
 def intention_watch_keys(key: IntentionKey) -> list[WatchKey]:
@@ -38,7 +44,7 @@ class Intentions(Table[IntentionKey, Intention]):
     name, row_type, keyed_by = (
         "intentions",
         Intention,
-        "source_service source_name destination_service destination_name",
+        "source_scope source_name destination_service destination_name",
     )
 
     def __init__(self, undo_log: UndoLog) -> None:
@@ -47,6 +53,12 @@ class Intentions(Table[IntentionKey, Intention]):
         self.by_watch: dict[WatchKey, dict[IntentionKey, Intention]] = {}
         self.by_names: dict[tuple[str, str], dict[IntentionKey, Intention]] = {}
         """Intentions by (source name, destination name), ignoring the two service fields."""
+
+    def digest_input(self, key: IntentionKey, row: Intention) -> Any:
+        content = {field.encode_name: getattr(row, field.name) for field in _FIELDS}
+        if not row.source_peer:
+            del content["SourcePeer"]  # older servers do not have the field
+        return content
 
     def groups(self, row: Intention) -> Iterable[Group[IntentionKey, Intention]]:
         for watch in intention_watch_keys(intention_key(row)):

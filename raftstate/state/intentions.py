@@ -15,6 +15,7 @@ from typing import Any
 
 import msgspec
 
+from raftstate.model.clusters import cluster_name_problem
 from raftstate.model.intention import (
     ALLOW,
     ALLOW_JWT,
@@ -24,10 +25,11 @@ from raftstate.model.intention import (
     Intention,
     Permission,
     precedence,
+    split_peer_reference,
     with_jwt,
 )
 from raftstate.model.jwt import JwtRequirement
-from raftstate.state import entry_jwt
+from raftstate.state import entry_jwt, exports
 from raftstate.state.catalog_tables import INSTANCE_LIST
 from raftstate.state.changes import WatchKey
 from raftstate.state.commands import DeleteIntention, UpsertIntention
@@ -157,7 +159,10 @@ def stored_for_pair(store: Store, command: UpsertIntention) -> Intention | None:
 
 def resolve_intention(store: Store, intention: Intention, *, resolve: bool) -> Intention:
     """Validate an intention, and resolve its source and destination."""
-    source_service, source = _side(store, intention.source_service, intention.source_name, "source", resolve)
+    if intention.source_peer:
+        source_service, source = _peer_source(intention)
+    else:
+        source_service, source = _side(store, intention.source_service, intention.source_name, "source", resolve)
     destination_service, destination = _side(
         store, intention.destination_service, intention.destination_name, "destination", resolve
     )
@@ -174,6 +179,7 @@ def resolve_intention(store: Store, intention: Intention, *, resolve: bool) -> I
         intention,
         source_service=source_service,
         source_name=source,
+        source_peer=intention.source_peer.lower(),
         destination_service=destination_service,
         destination_name=destination,
         source_ns="default",
@@ -181,6 +187,17 @@ def resolve_intention(store: Store, intention: Intention, *, resolve: bool) -> I
         source_type="consul",
     )
     return msgspec.structs.replace(row, precedence=precedence(row))
+
+
+def _peer_source(intention: Intention) -> Side:
+    """Validate a source in a peer. The local catalog says nothing about it."""
+    if problem := cluster_name_problem(intention.source_peer):
+        raise Refused(INVALID, f"the intention's peer {problem}")
+    if intention.source_service:
+        raise Refused(INVALID, "a source in a peer must be a service or '*', not an instance")
+    if intention.source_name != WILDCARD:
+        require_service_name(intention.source_name, "intention source")
+    return "", intention.source_name
 
 
 def _side(store: Store, service: str, name: str, what: str, resolve: bool) -> Side:
@@ -272,11 +289,10 @@ def _patterns(http: HTTPMatch) -> Iterable[str]:
 
 def describe(row: Intention) -> str:
     """Format an intention's source and destination: ``web => api``, ``web:web-1 => api``."""
-    source = f"{row.source_service}:{row.source_name}" if row.source_service else row.source_name
     destination = (
         f"{row.destination_service}:{row.destination_name}" if row.destination_service else row.destination_name
     )
-    return f"{source} => {destination}"
+    return f"{row.source_reference} => {destination}"
 
 
 def find_exact(store: Store, source: str, destination: str) -> list[Intention]:
@@ -285,10 +301,11 @@ def find_exact(store: Store, source: str, destination: str) -> list[Intention]:
     A plain reference matches a service first, then an instance ID, whether or not it is still registered.
     """
     rows_by_rank: dict[int, list[Intention]] = {}
-    for source_service, source_name in _interpretations(source):
+    peer, peer_source = split_peer_reference(source)
+    for source_service, source_name in [(None, peer_source)] if peer else _interpretations(source):
         for destination_service, destination_name in _interpretations(destination):
             for key, row in store.intentions.by_names.get((source_name, destination_name), {}).items():
-                source_rank = _match_rank(source_service, key[0])
+                source_rank = _match_rank(source_service, row.source_service) if row.source_peer == peer else None
                 destination_rank = _match_rank(destination_service, key[2])
                 if source_rank is not None and destination_rank is not None:
                     rows_by_rank.setdefault(source_rank + destination_rank, []).append(row)
@@ -317,7 +334,7 @@ def in_order(rows: Iterable[Intention]) -> list[Intention]:
             -row.precedence,
             row.destination_service,
             row.destination_name,
-            row.source_service,
+            row.source_scope,
             row.source_name,
         ),
     )
@@ -342,8 +359,22 @@ def exact(store: Store, source: str, destination: str) -> ReadResult:
 def match(store: Store, by: str, name: str, instance: str = "") -> ReadResult:
     """The intentions that may apply to a service as ``source`` or ``destination``, highest precedence first.
 
-    With ``instance``, that instance's intentions are included too; ``*`` selects every instance.
+    With ``instance``, that instance's intentions are included too; ``*`` selects every instance. Sources in peers
+    are omitted; see `of_peers`.
     """
+    rows, watch = _matching(store, by, name, instance)
+    return store.result(in_order(row for row in rows if not row.source_peer), *watch)
+
+
+def of_peers(store: Store, name: str, instance: str = "", unexported: bool = False) -> ReadResult:
+    """The intentions to a service from the peers to which it is exported; with ``unexported``, from all peers."""
+    rows, watch = _matching(store, "destination", name, instance)
+    consumers = exports.consumers(store, name)
+    rows = [row for row in rows if row.source_peer and (unexported or row.source_peer in consumers.value)]
+    return store.result(in_order(rows), *watch, *consumers.watch)
+
+
+def _matching(store: Store, by: str, name: str, instance: str) -> tuple[list[Intention], list[WatchKey]]:
     if by not in ("source", "destination"):
         raise ValueError(f"'by' must be source or destination, not {by!r}")
     family = f"intention-{by}"
@@ -353,8 +384,7 @@ def match(store: Store, by: str, name: str, instance: str = "") -> ReadResult:
         if instance:
             watch.append((family, name, instance))
     groups = store.intentions.by_watch
-    rows = [row for key in watch for row in groups.get(key, {}).values()]
-    return store.result(in_order(rows), *watch)
+    return [row for key in watch for row in groups.get(key, {}).values()], watch
 
 
 def resolve(store: Store, reference: str) -> ReadResult:

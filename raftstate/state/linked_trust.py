@@ -16,6 +16,7 @@ from raftstate.model.clusters import LinkedTrust, MeshTrust, cluster_of, describ
 from raftstate.state import catalog_queries, certificate_authority
 from raftstate.state.commands import DeleteLinkedTrust, SetLinkedTrust
 from raftstate.state.links import LINKS, Links
+from raftstate.state.peerings import PEERINGS, Peerings
 from raftstate.state.refusal import INVALID, Refused
 from raftstate.state.result import ReadResult
 from raftstate.state.step import Step
@@ -23,7 +24,7 @@ from raftstate.state.store import Store
 from raftstate.state.table import Table, in_order
 
 LINKED_TRUST = ("linked-trust",)
-LINK_KEYS = (LINKS,)
+LINK_KEYS = (LINKS, PEERINGS)
 """The watch keys that change `linked_clusters`."""
 
 
@@ -57,7 +58,13 @@ class LinkedCluster(NamedTuple):
 def linked_clusters(store: Store) -> dict[str, LinkedCluster]:
     """Return the linked clusters."""
     links = store.of(Links).rows.values()
-    return {cluster_of(row.name): LinkedCluster(row.cluster_id, row.name) for row in links if not row.removed}
+    clusters = {cluster_of(row.name): LinkedCluster(row.cluster_id, row.name) for row in links if not row.removed}
+    for peering in store.of(Peerings).rows.values():
+        if peering.is_established:
+            clusters[cluster_of(peer=peering.name)] = LinkedCluster(
+                peering.id, peering.datacenter, peering.trust_domain
+            )
+    return clusters
 
 
 def trusted_rows(store: Store) -> list[LinkedTrust]:

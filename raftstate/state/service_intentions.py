@@ -36,6 +36,7 @@ class _Source(Wire, frozen=True):
     description: str = ""
     type: str = "consul"
     namespace: str = "default"
+    peer: str = ""
     jwt: JwtRequirement | None = msgspec.field(default=None, name="JWT")
 
 
@@ -68,6 +69,7 @@ def put(step: Step, name: str, entry: dict[str, Any], cas_index: int | None) -> 
             permissions=source.permissions or (),
             position=number + 1 if keeps_order else 0,
             meta=parsed_entry.meta,
+            source_peer=source.peer if level_of(step.store) > 1 else "",
         )
         command = UpsertIntention(row, resolve=False)
         row = with_jwt(intentions.resolve_intention(step.store, row, resolve=False), source.jwt or parsed_entry.jwt)
@@ -136,6 +138,8 @@ def _source_response(row: Intention, *, jwt: bool) -> dict[str, Any]:
         "Precedence": row.precedence,
         "Description": row.description,
     }
+    if row.source_peer:
+        response["Peer"] = row.source_peer
     if row.permissions:
         response["Permissions"] = [_permission_response(permission) for permission in row.permissions]
     else:

@@ -8,6 +8,7 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
+from node import errors
 from node.access.permissions import Permission, intention_permission
 from node.http.context import COMMAND, FILTER, Context, Routes, by_path
 from node.http.errors import BadRequest, HttpError
@@ -26,8 +27,18 @@ from raftstate.chain.http_validation import warn_about_duplicate_methods
 from raftstate.chain.jwt import denial_problems
 from raftstate.chain.validation import input_problems_of
 from raftstate.model.clean import Name
+from raftstate.model.clusters import cluster_of
 from raftstate.model.identity import Identity
-from raftstate.model.intention import ALLOW, DENY, WILDCARD, HTTPMatch, Intention, display_action
+from raftstate.model.intention import (
+    ALLOW,
+    DENY,
+    WILDCARD,
+    HTTPMatch,
+    Intention,
+    display_action,
+    peer_reference,
+    split_peer_reference,
+)
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.wire import from_fields_of
 from raftstate.state import commands
@@ -61,13 +72,28 @@ def name_of(reference: str, what: str) -> str:
     return name
 
 
+def source_of(reference: str, what: str) -> str:
+    """Like `name_of`, for a source, which may also be ``peer:PEER/NAME``."""
+    peer, name = split_peer_reference(reference.strip())
+    return peer_reference(peer, name_of(name, what))
+
+
+async def peer_intentions(ctx: Context, service: str, instance: str, *, unexported: bool = False) -> list[Intention]:
+    """Return the intentions from the peers to which a service is exported; with ``unexported``, from all peers."""
+    params = {"name": service, "instance": instance, "unexported": unexported}
+    try:
+        return (await ctx.backend.query("intentions.peers", params, mode="stale")).decode(list[Intention])
+    except errors.BadRequest:
+        return []  # older servers have no peers
+
+
 def _pair(request: web.Request) -> tuple[str, str]:
     values = []
     for what in ("source", "destination"):
         reference = request.query.get(what, "")
         if not reference:
             raise HttpError(500, f"required query parameter '{what}' not set")
-        values.append(name_of(reference, what))
+        values.append((source_of if what == "source" else name_of)(reference, what))
     return values[0], values[1]
 
 
@@ -94,9 +120,13 @@ def prepare_intention(body: Intention, **changes: Any) -> Intention:
             raise BadRequest(
                 f'Permissions[{number}].HTTP must not be empty; to match every request, use PathPrefix "/"'
             )
+    peer, source = split_peer_reference(source_of(body.source_name, "SourceName"))
+    if peer and body.source_peer.lower() not in ("", peer):
+        raise BadRequest(f"SourcePeer {body.source_peer[:80]!r} does not match the source's peer, {peer[:80]!r}")
     return msgspec.structs.replace(
         body,
-        source_name=name_of(body.source_name, "SourceName"),
+        source_name=source,
+        source_peer=peer or body.source_peer.lower(),
         destination_name=name_of(body.destination_name, "DestinationName"),
         source_ns=body.source_ns or "default",
         destination_ns=body.destination_ns or "default",
@@ -180,7 +210,7 @@ async def put_exact(ctx: Context, request: web.Request) -> web.StreamResponse:
         ("SourceName", source, body.source_name),
         ("DestinationName", destination, body.destination_name),
     ):
-        if provided and name_of(provided, what) != expected:
+        if provided and source_of(provided, what) not in (expected, split_peer_reference(expected)[1]):
             raise BadRequest(f"{what} {provided!r} does not match {expected!r} in the query string")
     # The query string identifies the intention. An ID in the body was copied from an earlier response, and is
     # ignored.
@@ -219,7 +249,11 @@ async def match(ctx: Context, request: web.Request) -> web.StreamResponse:
         result = await read(
             ctx, request, "intentions.match", {"by": by, "name": service, "instance": instance or WILDCARD}
         )
-        matches[reference] = [intention_row(row) for row in _rows(result)]
+        rows = _rows(result)
+        if by == "destination":
+            rows += await peer_intentions(ctx, service, instance or WILDCARD, unexported=True)
+            rows.sort(key=lambda row: -row.precedence)
+        matches[reference] = [intention_row(row) for row in rows]
     assert result is not None
     return query_response(result, matches)
 
@@ -237,13 +271,18 @@ def _check_permissions(ctx: Context, request: web.Request) -> tuple[Permission]:
 async def check(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Check whether a source may connect to a destination. As in Consul, L7 intentions count as deny."""
     source, destination = _pair(request)
-    source_service, source_instance = await resolve_reference(ctx, source)
+    peer, source = split_peer_reference(source)
+    caller = (
+        Identity(source, cluster=cluster_of(peer=peer), peer=peer)
+        if peer
+        else Identity(*await resolve_reference(ctx, source))
+    )
     service, instance = await resolve_reference(ctx, destination)
     result = await read(
         ctx, request, "intentions.match", {"by": "destination", "name": service, "instance": instance}
     )
-    policy = compile_policy(result.decode(list[Intention]), ctx.default_allow)
-    decision = policy.decide_l4(Identity(service=source_service, instance=source_instance), service, instance)
+    intentions = await peer_intentions(ctx, service, instance) if peer else result.decode(list[Intention])
+    decision = compile_policy(intentions, ctx.default_allow).decide_l4(caller, service, instance)
     # Reason is a Lictor extension, worded as in the sidecar's log.
     return query_response(result, {"Allowed": decision.allowed, "Reason": decision.reason})
 
@@ -290,6 +329,8 @@ async def update(ctx: Context, request: web.Request) -> web.StreamResponse:
         source_name=body.source_name or old.source_name,
         destination_name=body.destination_name or old.destination_name,
         source_service=body.source_service or (old.source_service if not body.source_name else ""),
+        # A client that does not know SourcePeer must not turn the intention into one for the local service.
+        source_peer=body.source_peer or (old.source_peer if body.source_name in ("", old.source_name) else ""),
         destination_service=body.destination_service
         or (old.destination_service if not body.destination_name else ""),
         action=body.action or ("" if body.permissions else old.action or ALLOW),

@@ -12,7 +12,7 @@ from aiohttp import web
 
 from node.errors import Refused
 from node.http.context import FILTER, OPERATOR_READ, Context, Routes, requires_write
-from node.http.endpoints.intentions import IntentionBody, name_of, prepare_intention
+from node.http.endpoints.intentions import IntentionBody, name_of, prepare_intention, source_of
 from node.http.errors import BadRequest
 from node.http.options import path_part, read_options
 from node.http.respond import filtered_by_acls, json_response, query_headers
@@ -159,11 +159,11 @@ def _intention(body: IntentionBody) -> Intention:
         raise BadRequest(
             f"{row.source_name} => {row.destination_name} needs either an Action (allow or deny) or Permissions"
         )
-    source, destination = name_of(row.source_name, "SourceName"), name_of(row.destination_name, "DestinationName")
+    source, destination = source_of(row.source_name, "SourceName"), name_of(row.destination_name, "DestinationName")
     sides = {"source_name": source, "destination_name": destination}
     for side, name in tuple(sides.items()):
         service, colon, instance = name.partition(":")
-        if colon:
+        if colon and "/" not in name:  # peer:PEER/NAME is not an instance
             sides |= {side: instance, side.replace("name", "service"): service}
     return prepare_intention(row, **sides)
 

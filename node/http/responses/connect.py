@@ -93,6 +93,7 @@ class IntentionRow(ResponseBody, frozen=True, kw_only=True):
     description: str
     source_ns: str
     source_service: str = ""
+    source_peer: str = ""
     destination_ns: str
     destination_service: str = ""
     source_type: str

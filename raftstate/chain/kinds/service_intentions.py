@@ -18,7 +18,8 @@ from raftstate.chain.http_validation import METHODS, warn_about_duplicate_method
 from raftstate.chain.jwt import denial_problems
 from raftstate.chain.kinds.definition import EditorHelp, Kind
 from raftstate.chain.schema import Entry, NamespacedSchema, Problems, Schema
-from raftstate.chain.unsupported import NO_PEERING
+from raftstate.chain.unsupported import NO_SAMENESS_GROUPS
+from raftstate.model.clusters import cluster_name_problem
 from raftstate.model.intention import DENY, HTTPMatch
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.levels import NO_LEVEL, RequiredLevel
@@ -68,13 +69,19 @@ class SourceSchema(NamespacedSchema, frozen=True):
     jwt: JwtRequirement | None = msgspec.field(default=None, name="JWT")
     """A Lictor extension: overrides the entry's requirement for this source."""
 
-    unsupported_fields = {"Peer": (NO_PEERING, ()), "SamenessGroup": (NO_PEERING, ())}
+    unsupported_fields = {"SamenessGroup": (NO_SAMENESS_GROUPS, ())}
+
+    def needed_level(self) -> RequiredLevel:
+        """Return the feature level that ``Peer`` requires. An older server would apply it to the local service."""
+        return RequiredLevel(2, "Peer") if self.peer else NO_LEVEL
 
     def input_problems(self) -> Problems:
         if not self.name:
             yield "Name", "must not be empty"
         if "*" in self.name and self.name != "*":
             yield "Name", "'*' matches all services and cannot be part of a name"
+        if problem := cluster_name_problem(self.peer):
+            yield "Peer", problem
         if self.action == DENY:
             yield from denial_problems(self.jwt, DENY)
 
@@ -119,6 +126,7 @@ SERVICE_INTENTIONS = Kind(
         fields={
             "Sources": "the callers, in any order",
             "Name": "the calling service, or * for all",
+            "Peer": "the peer that the calling service is in",
             "Action": "allow or deny",
             "Permissions": "rules for HTTP requests by path and method, instead of an Action",
             "JWT": "Providers whose tokens are required, for all requests or in one permission",

@@ -43,7 +43,8 @@ def dangling_in_entry(view: ClusterView, key: EntryKey) -> Problems:
 
 def dangling_in_intention(view: ClusterView, intention: Intention) -> Problems:
     """Yield the dangling references of an intention."""
-    yield from _misspelled(view, "Source", intention.source_service or intention.source_name)
+    if not intention.source_peer:
+        yield from _misspelled(view, "Source", intention.source_service or intention.source_name)
     yield from _misspelled(view, "Destination", intention.destination_service or intention.destination_name)
     yield from _in_parts(view, intention)
 

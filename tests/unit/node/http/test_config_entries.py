@@ -102,7 +102,7 @@ async def test_a_misspelled_intention_allows_nothing(tmp_path: Path) -> None:
                 "Methods[0]: 'FROB' is not an HTTP method",
             ),
             (sources(Permissions=[{"Action": "maybe", "HTTP": every}]), "action 'maybe' is neither allow nor deny"),
-            (sources(Action="allow", Peer="east"), "Sources[0].Peer: cluster peering is not supported"),
+            (sources(Action="allow", Peer="*"), "Sources[0].Peer: '*' must be at most 64 letters"),
             (sources(Action=1), "Action must be allow or deny, not '1'"),
         ):
             async with node.http.put(node.url + "/v1/config", json=entry) as answer:

@@ -9,16 +9,32 @@ export const PAIR = (source, destination) => `${source}\n${destination}`;
 /** Return what an intention does: "allow", "deny", or "requests" when its permissions decide each request. */
 export const effect = (row) => (row.Permissions?.length ? "requests" : row.Action === "allow" ? "allow" : "deny");
 
-/** Whether an intention names an individual instance, on either side. */
-export const ofInstance = (row) => Boolean(row.SourceService || row.DestinationService);
+/** Whether an intention applies to a pair of local services, rather than to an individual instance or a peer. */
+export const isPlain = (row) => !(row.SourceService || row.DestinationService || row.SourcePeer);
+
+/** Split a name in the traffic, such as "web", "web@dc2" or "web@eu.peer", into its service and its cluster. */
+export function locate(name) {
+  const [, service = name, cluster = "", peer] = /^(.+)@([\w.-]+?)(\.peer)?$/.exec(name) ?? [];
+  return { service, datacenter: peer ? "" : cluster, peer: peer ? cluster : "" };
+}
+
+/** Return a caller as an intention's source: a federated datacenter's "web" is "web", and a peer's is "peer:eu/web". */
+export function sourceOf(name) {
+  const { service, peer } = locate(name);
+  return peer ? `peer:${peer}/${service}` : service;
+}
 
 /** Return a function that finds the intention which decides a pair; null where none matches. */
 export function decider(intentions) {
   const known = new Map();
-  for (const row of intentions) if (!ofInstance(row)) known.set(PAIR(row.SourceName, row.DestinationName), row);
-  return (source, destination) => {
+  const inPeer = (peer, name) => (peer ? `peer:${peer}/${name}` : name);
+  for (const row of intentions) {
+    if (!row.SourceService && !row.DestinationService) known.set(PAIR(inPeer(row.SourcePeer, row.SourceName), row.DestinationName), row);
+  }
+  return (caller, destination) => {
+    const [source, any] = [sourceOf(caller), inPeer(locate(caller).peer, ANY)];
     for (const to of [destination, ANY]) {
-      const found = known.get(PAIR(source, to)) ?? known.get(PAIR(ANY, to));
+      const found = known.get(PAIR(source, to)) ?? known.get(PAIR(any, to));
       if (found) return found;
     }
     return null;

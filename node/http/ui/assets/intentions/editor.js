@@ -13,7 +13,7 @@ import { preview } from "./preview.js";
 const nameOf = (name, service) => (name === ANY ? "all services" : service ? `${service} (${name})` : name);
 
 /** Return an intention's pair in words: "web → api". */
-export const pairOf = (row) => `${nameOf(row.SourceName, row.SourceService)} → ${nameOf(row.DestinationName, row.DestinationService)}`;
+export const pairOf = (row) => `${nameOf(row.SourceName, row.SourceService)}${row.SourcePeer ? ` in peer ${row.SourcePeer}` : ""} → ${nameOf(row.DestinationName, row.DestinationService)}`;
 
 /**
  * Show the panel. `given`: an intention, or the `SourceName` and `DestinationName` of a new one. `state`: the current
@@ -30,7 +30,7 @@ export function edit(given, state, live) {
   });
   const rules = permissions(given.Permissions ?? [{ Action: "allow", HTTP: { PathPrefix: "/" } }]);
   const side = (name, label) =>
-    field(name, label, { value: given[name] ?? "", required: true, suggestions: [ANY, ...state.names], hint: `A service's name, or ${ANY} for all` });
+    field(name, label, { value: given[name] ?? "", required: true, suggestions: [ANY, ...state.names], hint: `A service's name, or ${ANY} for all${name === "SourceName" ? "; peer:PEER/NAME in a peer" : ""}` });
   const sides = isNew ? [side("SourceName", "From"), side("DestinationName", "To")] : [];
   const description = field("description", "Description", { value: given.Description ?? "" });
 
@@ -48,7 +48,7 @@ export function edit(given, state, live) {
   const update = () => {
     rules.element.hidden = action.read() !== "requests";
     const full = { ...given, Action: undefined, Permissions: undefined, ...draft() };
-    const same = others().filter((one) => one.SourceName !== full.SourceName || one.DestinationName !== full.DestinationName);
+    const same = others().filter((one) => one.SourceName !== full.SourceName || one.SourcePeer !== full.SourcePeer || one.DestinationName !== full.DestinationName);
     shown.show(state.intentions, full.SourceName && full.DestinationName ? [...same, full] : state.intentions);
   };
 

@@ -3,7 +3,7 @@
 import { fill, h, set } from "../dom.js";
 import { count, rate } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
-import { ANY, PAIR, decider, effect, ofInstance } from "./decide.js";
+import { ANY, PAIR, decider, effect, isPlain } from "./decide.js";
 
 const AXIS_MAX = 50;
 const ICONS = { allow: "check", deny: "cross", requests: "configuration" };
@@ -28,7 +28,7 @@ export function matrix(open) {
 
   function update({ intentions, traffic, byDefault }, words) {
     const calls = new Map((traffic?.Pairs ?? []).filter((one) => one.Calls || one.Refusals || one.Active).map((one) => [PAIR(one.Source, one.Destination), one]));
-    const own = new Map(intentions.filter((row) => !ofInstance(row)).map((row) => [PAIR(row.SourceName, row.DestinationName), row]));
+    const own = new Map(intentions.filter((row) => isPlain(row)).map((row) => [PAIR(row.SourceName, row.DestinationName), row]));
     const decide = decider(intentions);
     const pairs = [...new Set([...own.keys(), ...calls.keys()])].map((one) => one.split("\n"));
     const matching = pairs.filter((pair) => words.every((word) => pair.some((name) => name.toLowerCase().includes(word))));

@@ -2,7 +2,7 @@
 import { get, path, send } from "../api.js";
 import { globalScope, scopeNote } from "../datacenters/scope.js";
 import { h } from "../dom.js";
-import { decider, effect } from "../intentions/decide.js";
+import { decider, effect, locate, sourceOf } from "../intentions/decide.js";
 import { pairOf } from "../intentions/editor.js";
 import { summary } from "../intentions/permissions.js";
 import { badge } from "../parts/badge.js";
@@ -45,7 +45,7 @@ async function allow(source, destination) {
   const rows = await read();
   const matching = decider(rows)(source, destination);
   if (matching && effect(matching) === "allow") return true;
-  const exact = matching?.SourceName === source && matching.DestinationName === destination ? matching : null;
+  const exact = matching?.SourceName === locate(source).service && matching.DestinationName === destination ? matching : null;
   // Once a pair's own denial is changed to allow, it also overrides the next intention that matches.
   const overridden = exact?.Action === "deny" ? decider(rows.filter((row) => row !== exact))(source, destination) : matching;
   if (overridden?.Permissions?.length) return explainPermissions(overridden);
@@ -55,7 +55,7 @@ async function allow(source, destination) {
   if ((matching || globalScope()) && !(await confirm(question, text, "Allow", { scope: scopeNote(true) }))) return false;
   // If the intentions changed while the dialog was open, decide again.
   if (JSON.stringify(await read()) !== JSON.stringify(rows)) return allow(source, destination);
-  const body = { SourceName: source, DestinationName: destination, Action: "allow", JWT: exact?.JWT ?? overridden?.JWT };
+  const body = { SourceName: sourceOf(source), DestinationName: destination, Action: "allow", JWT: exact?.JWT ?? overridden?.JWT };
   // Both requests fail if the pair's intention was changed concurrently.
   if (exact) await send("PUT", "/v1/batch", [{ Index: exact.ModifyIndex, Intention: { ...body, ID: exact.ID, Description: exact.Description, Meta: exact.Meta } }]);
   else await send("POST", "/v1/connect/intentions", body);

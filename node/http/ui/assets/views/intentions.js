@@ -2,7 +2,7 @@
 import { get } from "../api.js";
 import { selected as selectedDatacenter, TRAFFIC_DENIED } from "../datacenters/selected.js";
 import { fill, h } from "../dom.js";
-import { ANY, PAIR, decider, effect } from "../intentions/decide.js";
+import { ANY, PAIR, decider, effect, isPlain } from "../intentions/decide.js";
 import { edit, pairOf } from "../intentions/editor.js";
 import { matrix } from "../intentions/matrix.js";
 import { summary } from "../intentions/permissions.js";
@@ -26,7 +26,7 @@ export async function show(page) {
   const list = table({
     label: "Intentions",
     columns: [
-      { title: "From", cell: (row) => side(row.SourceName, row.SourceService), sort: (row) => row.SourceName },
+      { title: "From", cell: (row) => [side(row.SourceName, row.SourceService), row.SourcePeer && h("span", { class: "faint" }, ` in peer ${row.SourcePeer}`)], sort: (row) => row.SourceName },
       { title: "To", cell: (row) => side(row.DestinationName, row.DestinationService), sort: (row) => row.DestinationName },
       { title: "Action", cell: (row) => badge(...BADGES[effect(row)]), sort: effect },
       { title: "Calls/s", cell: (row) => (row.calls ? rate(row.calls) : h("span", { class: "faint" }, "–")), sort: (row) => row.calls, end: true },
@@ -41,7 +41,7 @@ export async function show(page) {
 
   const input = h("input", { type: "search", placeholder: "Search services", "aria-label": "Search services", dir: "auto", spellcheck: "false", autocomplete: "off", data: { search: "" }, oninput: () => draw() });
   const matrixView = matrix((source, destination) =>
-    add(state.intentions.find((row) => !row.SourceService && !row.DestinationService && PAIR(row.SourceName, row.DestinationName) === PAIR(source, destination)) ?? { SourceName: source, DestinationName: destination }),
+    add(state.intentions.find((row) => isPlain(row) && PAIR(row.SourceName, row.DestinationName) === PAIR(source, destination)) ?? { SourceName: source, DestinationName: destination }),
   );
   const nothing = h("div", {});
   const legend = h(

@@ -141,7 +141,7 @@ const routes = (chain) => [
 const intentions = (service, rows) => [
   h("h2", {}, "Who may call it"),
   rows.length
-    ? h("ul", { class: "sides" }, rows.map((row) => h("li", {}, h("span", { class: "strong" }, h("bdi", {}, row.SourceName === "*" ? "Every service" : row.SourceName), row.DestinationName === "*" && " (to any destination)"), decision(row))))
+    ? h("ul", { class: "sides" }, rows.map((row) => h("li", {}, h("span", { class: "strong" }, h("bdi", {}, row.SourceName === "*" ? "Every service" : row.SourceName), row.SourcePeer && ` in peer ${row.SourcePeer}`, row.DestinationName === "*" && " (to any destination)"), decision(row))))
     : h("p", { class: "faint" }, "No intention matches this service, so the cluster's default policy applies."),
   h("p", { class: "after" }, h("a", { href: `/ui/intentions?${new URLSearchParams({ q: service })}` }, "Edit its intentions")),
 ];
