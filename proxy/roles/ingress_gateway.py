@@ -61,8 +61,11 @@ class IngressGatewayRole(Role):
                 self.listeners[spec.name].update(spec)
             members = [(spec, self.listeners[spec.name]) for spec in specs]
             totals = [listener.upstream.calls_total for _, listener in members]
-            for _, listener in members:
-                listener.upstream.router.telemetry.set_port_totals(totals)
+            telemetries = [listener.upstream.router.telemetry for _, listener in members]
+            port_traffic = [item.changes.traffic for item in telemetries if item.changes is not None]
+            for telemetry in telemetries:
+                telemetry.set_port_totals(totals)
+                telemetry.port_traffic = port_traffic
             if (port := ports_before.pop(port_number, None)) is None:
                 port = IngressPort(context.poller, members)
             else:

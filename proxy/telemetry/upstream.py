@@ -13,6 +13,7 @@ from proxy.telemetry.failures import FailureLog
 from proxy.telemetry.listener_changes import ListenerChanges
 from proxy.telemetry.metrics import Metrics, PairStats
 from proxy.telemetry.refusals import LocalRejections
+from proxy.telemetry.served_traffic import ServedTraffic
 from raftstate.chain.listener_name import is_listener
 from raftstate.model import observations
 from raftstate.model.sidecar import SidecarSelf, SidecarUpstream
@@ -40,6 +41,8 @@ class UpstreamTelemetry:
         self._port_offset = 0
         self.changes: ListenerChanges | None = None
         """Set at a gateway's listener."""
+        self.port_traffic: Sequence[ServedTraffic] = ()
+        """Of all listeners on this port. A client that fails its handshake may have meant any of them."""
         self.responded_count = 0
         """The number of finished TCP connections that got a response."""
         self._name, self._metrics = name, metrics
@@ -104,7 +107,7 @@ class UpstreamTelemetry:
             self._add_unaccepted(self._dropped, reason, text, self._port_count() + 1)
 
     def _add_unaccepted(self, failures: FailureLog, reason: str, text: str, calls: int) -> None:
-        had_clients = self.changes is not None and self.changes.traffic.record_failure(time.monotonic())
+        had_clients = any(traffic.record_failure(time.monotonic()) for traffic in self.port_traffic)
         failures.add(reason, observations.HANDSHAKE, text, calls, time.time(), succeeded_before=had_clients)
 
     def queues_checked(self, stalled: Mapping[str, str]) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import ssl
 from contextlib import suppress
 from typing import Any
 
@@ -29,10 +30,10 @@ async def dropped(port: int, data: bytes | None) -> None:
             await reader.read()
 
 
-def problems(edge: Any) -> list[str]:
+def problems(edge: Any, **changes: Any) -> list[str]:
     """Return the problems that the gateway's one streak causes once it has lasted ten seconds."""
     (streak,) = edge.member.sidecar.report().observations.failures
-    lasting = replace(streak, since=streak.last - 10)
+    lasting = replace(streak, since=streak.last - 10, **changes)
     return [f"{item.problem.text}; {item.problem.remedy}" for item in failures([lasting], [], {}, streak.last)]
 
 
@@ -42,7 +43,7 @@ def problems(edge: Any) -> list[str]:
         ({"Protocol": "tcp", **BALANCED}, REQUEST, "proxy-protocol", "TrustedProxies"),
         ({"TLS": TLS, **BALANCED}, None, "proxy-protocol", "TrustedProxies"),
         (PASSTHROUGH, None, "unknown-sni", "Hostname"),
-        (PASSTHROUGH, b"", "timeout", "TLS settings"),
+        (PASSTHROUGH, b"", "timeout", "TLS"),
     ],
 )
 async def test_a_listener_that_drops_every_connection_is_a_problem(
@@ -56,7 +57,8 @@ async def test_a_listener_that_drops_every_connection_is_a_problem(
         if data == b"":
             monkeypatch.setattr("proxy.listeners.handshake_slots.HANDSHAKE_TIMEOUT_S", 0.05)
         await asyncio.gather(*(dropped(edge.port, data) for _ in range(8)))
-        (text,) = problems(edge)
+        assert bool(problems(edge)) == (reason == "proxy-protocol")  # the others may be scanners at an idle listener
+        (text,) = problems(edge, succeeded_before=True)
         assert "100 % of the " in text
         assert "at listener web of the gateway edge" in text
         assert f"({reason})" in text
@@ -76,3 +78,24 @@ async def test_dropped_connections_beside_requests_to_any_listener_of_the_port_a
                     assert (await get(connection, "shop.example", "/web"))[0] == 200
                     await dropped(edge.port, REQUEST)
             assert problems(edge) == []
+
+
+async def test_a_misspelt_hostname_on_a_shared_port_is_a_problem_although_the_default_listener_is_idle() -> None:
+    def listeners(hostname: str) -> list[dict[str, Any]]:
+        return [
+            {"Name": name, "Hostname": host, "TLS": TLS} for name, host in (("a", "a.example"), ("web", hostname))
+        ]
+
+    certificates = {"a": [certificate_for("a.example")], "web": [certificate_for("shop.example")]}
+    with serving_http(Mirror) as port:
+        async with Mesh() as mesh, gateway(mesh) as edge:
+            site = await mesh.member("site", "site-1", port=port)
+            await site.allow("edge")
+            await edge.serve_listeners(listeners("shop.example"), routes("a", "web"), {"site": site}, certificates)
+            context = ssl.create_default_context()
+            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+            async with connected(edge.port, ssl=context, server_hostname="shop.example") as connection:
+                assert (await get(connection, "shop.example", "/web"))[0] == 200
+            await edge.serve_listeners(listeners("shpo.example"), routes("a", "web"), {"site": site}, certificates)
+            await asyncio.gather(*(dropped(edge.port, None) for _ in range(12)))
+            assert "unknown-sni" in str(problems(edge))
