@@ -53,6 +53,10 @@ class ServiceConfig(msgspec.Struct, frozen=True, kw_only=True):
     node: str = ""
     """The node to run on. If empty, the replicas are spread over the client agents."""
     env: dict[str, str] = {}
+    transparent: bool = False
+    """Whether the app runs in a private network, as with ``lictor connect -transparent``."""
+    pass_ports: tuple[str, ...] = ()
+    """As ``lictor connect -pass``."""
 
     def instances(self) -> Iterator[tuple[str, int]]:
         """Yield the ID and the port of each replica."""
@@ -111,6 +115,12 @@ def _conflicts(workloads: Workloads, nodes: Collection[str]) -> Iterator[str]:
     ports: dict[int, str] = {}
     sections = [(f"services.{s.name}", s.node, list(s.instances())) for s in workloads.services]
     sections += [(f"gateways.{g.name}", g.node, [(g.name, 0)]) for g in workloads.gateways]
+    private = {f"services.{s.name}" for s in workloads.services if s.transparent}  # these use no port of the host
+    for service in workloads.services:
+        if service.transparent and not service.command:
+            yield f"services.{service.name}.transparent: it needs a command, which is run in the private network"
+        if service.pass_ports and not service.transparent:
+            yield f"services.{service.name}.pass_ports: it needs transparent = true"
     for section, node, instances in sections:
         if node and node not in nodes:
             yield f"{section}.node: {node!r} is not in this file, which defines {', '.join(nodes)}"
@@ -119,5 +129,5 @@ def _conflicts(workloads: Workloads, nodes: Collection[str]) -> Iterator[str]:
                 yield f"{section}: the name {name} is already used by {other}: rename one of them"
             if port > 65535:
                 yield f"{section}.port: {name} would use port {port}: choose a lower one"
-            elif port and (other := ports.setdefault(port, name)) != name:
+            elif port and section not in private and (other := ports.setdefault(port, name)) != name:
                 yield f"{section}.port: {name} would use port {port}, as {other} does: choose another one"

@@ -11,6 +11,7 @@ from typing import Any
 
 from cli.check import cluster, host
 from cli.check.finding import FAILED, OK, SKIPPED, WARNING, Finding
+from cli.check.transparent import transparent_proxy
 from cli.client import API_FLAGS, Api
 from cli.connection import setting
 from cli.errors import EXIT_FAILED, EXIT_NO_AGENT, CliError, NoAgent, NoLeader, Rejected, UsageError
@@ -102,6 +103,8 @@ def _run_checks(api: Api, config: ClusterConfig | None, node: NodeConfig | None)
     if is_local:
         yield host.open_files(agent_self["DebugConfig"].get("OpenFilesMax") if agent_self is not None else None)
         yield host.clock()
+        services = config.workloads.services if config is not None else ()
+        yield from transparent_proxy(required=any(service.transparent for service in services))
         yield from _check_node(config, node, agent_self)
     if agent_self is not None:
         yield cluster.agent(agent_self, LICTOR_VERSION)

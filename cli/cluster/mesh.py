@@ -186,7 +186,7 @@ class Mesh:
         """Start a workload, and return the log offset at which its output begins."""
         log, pid_file = self._layout.log(workload.name), self._layout.pid(workload.name)
         kill_all(descendants(pid_file))  # an app that has outlived its sidecar
-        if workload.command and workload.port and not is_free(LOOPBACK, workload.port):
+        if workload.host_port and not is_free(LOOPBACK, workload.port):
             raise PortsInUse(
                 f"port {workload.port} of {workload.name} is in use{owner_of(workload.port)}. "
                 "Stop that process, or choose another port"
@@ -229,7 +229,7 @@ class Mesh:
                 file.seek(log_offset)
                 problem = "" if ready_lines(file.read(1 << 16).decode(errors="replace")) else "is not ready"
             if not problem and workload.command and workload.port:
-                if not _accepts(workload.port):
+                if workload.host_port and not _accepts(workload.port):
                     problem = f"does not listen on {host_port(LOOPBACK, workload.port)}"
                 elif self._health(workload, _API_WAIT_S) != "passing":
                     problem = "fails its health checks"

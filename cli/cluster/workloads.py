@@ -10,6 +10,7 @@ import msgspec
 
 from cli.errors import UsageError
 from cli.sidecar.upstreams import merge, parse_upstreams
+from cli.transparent.settings import parse_pass
 
 if TYPE_CHECKING:
     from node.config import ClusterConfig
@@ -33,6 +34,11 @@ class Workload(msgspec.Struct, frozen=True):
     port: int = 0
     env: dict[str, str] = {}
 
+    @property
+    def host_port(self) -> int:
+        """The port on which the app that we start listens on the host; 0 if there is none."""
+        return self.port if self.command and "-transparent" not in self.arguments else 0
+
 
 def workloads_of(config: ClusterConfig) -> list[Workload]:
     """Return the services' instances in the file's order, then the gateways. Raises :class:`UsageError`."""
@@ -47,6 +53,7 @@ def _instances(service: ServiceConfig, agents: list[str]) -> Iterator[Workload]:
         merge(parse_upstreams(upstreams))
     except UsageError as error:
         raise UsageError(f"services.{service.name}.upstreams: {error}") from None
+    flags = ("-upstreams", upstreams) if upstreams else ()
     nodes = cycle([service.node] if service.node else agents)
     for (name, port), node in zip(service.instances(), nodes, strict=False):
         yield Workload(
@@ -54,12 +61,21 @@ def _instances(service: ServiceConfig, agents: list[str]) -> Iterator[Workload]:
             SERVICE,
             service.name,
             node,
-            ("connect", "-service-id", name, *(("-upstreams", upstreams) if upstreams else ())),
+            ("connect", "-service-id", name, *flags, *_transparent_flags(service)),
             tuple(word.replace(PORT_PLACEHOLDER, str(port)) for word in service.command),
             port,
             ({"PORT": str(port)} if port else {})
             | {key: value.replace(PORT_PLACEHOLDER, str(port)) for key, value in service.env.items()},
         )
+
+
+def _transparent_flags(service: ServiceConfig) -> tuple[str, ...]:
+    passed = ",".join(service.pass_ports)
+    try:
+        parse_pass(passed)
+    except ValueError as error:
+        raise UsageError(f"services.{service.name}.pass_ports: {error}") from None
+    return ("-transparent", *(("-pass", passed) if passed else ())) if service.transparent else ()
 
 
 def _gateway(gateway: GatewayConfig, default_node: str) -> Workload:

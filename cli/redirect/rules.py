@@ -15,6 +15,18 @@ TABLE_PREFIX = "lictor_"
 VIRTUAL_NETWORKS = (IPv4Network("240.0.0.0/4"), IPv6Network("fd6c:6963:746f::/96"))
 # Connection tracking also picks up connections that predate the rules. Translating those would break them.
 _NOT_A_NEW_CONNECTION = "tcp flags & (syn | ack) != syn"
+_ISOLATION = {
+    "isolate_output": [
+        "type filter hook output priority 1",
+        'oifname "lo" return',
+        "ip daddr 127.0.0.0/8 return",  # a redirected packet still shows its original interface here
+        "ip6 daddr ::1 return",
+        "ct state invalid drop",
+        "meta l4proto tcp reject with tcp reset",
+        "reject",
+    ],
+    "isolate_input": ["type filter hook input priority 0", 'iifname != "lo" drop'],
+}
 
 Network = IPv4Network | IPv6Network
 Range = tuple[int, int]
@@ -48,7 +60,7 @@ class Redirection:
     """One sidecar's rules. Outbound TCP goes to ``outbound_port`` on loopback, unless it is addressed to loopback.
 
     The rules apply to ``app_uid``, else to ``app_cgroup`` (a path below the cgroup v2 root), else to every process in
-    the network namespace.
+    the network namespace. ``isolated`` also blocks all traffic through interfaces other than loopback.
     """
 
     outbound_port: int
@@ -60,6 +72,7 @@ class Redirection:
     exclude_outbound_networks: tuple[Network, ...] = ()
     dns: Dns | None = None
     inbound: Inbound | None = None
+    isolated: bool = False
 
     @property
     def app_match(self) -> str:
@@ -91,14 +104,17 @@ def render(rules: Redirection) -> str:
 
     Raises ValueError if the cgroup path cannot be expressed.
     """
+    priority = -101 if rules.isolated else -100  # in a container: before the rules of Docker's resolver
     chains = {
         "outbound": _outbound(rules),
         # A positive match: a negated one would not exempt packets that have no socket.
-        "output": ["type nat hook output priority -100", f"{rules.app_match} jump outbound".strip()],
+        "output": [f"type nat hook output priority {priority}", f"{rules.app_match} jump outbound".strip()],
         "unredirected": _unredirected(rules),
     }
     if rules.inbound:
         chains["inbound"] = _inbound(rules.inbound)
+    if rules.isolated:
+        chains |= _ISOLATION
     lines = [f"table inet {rules.table} {{"]
     for name, statements in chains.items():
         lines += [f"  chain {name} {{", *(f"    {statement};" for statement in statements), "  }"]

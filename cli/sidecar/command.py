@@ -19,6 +19,8 @@ from cli.sidecar.serving import SERVING_FLAGS, serving_options
 from cli.sidecar.startup import RetryingApi, fetch_startup
 from cli.sidecar.ttl_check import register_check
 from cli.sidecar.upstreams import UpstreamSpec, address_for_app, environment, merge, parse_upstreams, shell_exports
+from cli.transparent.settings import FLAGS as NAMESPACE_FLAGS
+from cli.transparent.settings import namespace_settings
 from proxy.logs.serving_output import serving_output
 from raftstate.model.address import LOOPBACK, is_ip
 from raftstate.model.catalog import SIDECAR_CHECK
@@ -35,6 +37,9 @@ its upstreams. It stays registered when it exits.
 
 With -- CMD ARGS, the app starts once the sidecar is ready, with those variables set. Signals are forwarded to it,
 and the command exits with its status. Otherwise, run:  eval "$(lictor connect env -service-id ID)"
+
+With -transparent, -container or -netns, the app needs no upstreams: it calls NAME.service.consul at any port. All of
+its network traffic goes through the sidecar, which needs no root (docs/tasks/transparent-proxy.md).
 """
 
 commands = Commands()
@@ -180,6 +185,7 @@ def _metrics_address(text: str) -> tuple[str, int] | None:
     Flag("public-addr", "address of the mTLS listener (default: the instance's registered address)", "ADDRESS"),
     Flag("public-port", "port of the mTLS listener (default: the first free port from 20000)", "PORT", parse=port),
     Flag("metrics-addr", "serve /metrics without authentication on this address, such as 0.0.0.0:20200", "IP:PORT"),
+    *NAMESPACE_FLAGS,
     *SERVING_FLAGS,
     *API_FLAGS,
     rest=True,
@@ -190,6 +196,7 @@ def _metrics_address(text: str) -> tuple[str, int] | None:
 def connect(args: Args) -> int:
     """Run the sidecar of one service instance."""
     api = RetryingApi.from_args(Api.of(args), args)
+    namespace = namespace_settings(args)
     flag_upstreams = parse_upstreams(args.text("upstreams"))
     metrics_address = _metrics_address(args.text("metrics-addr"))
     serving = replace(serving_options(args, "lictor connect"), metrics_address=metrics_address)
@@ -244,6 +251,7 @@ def connect(args: Args) -> int:
         wait_s=api.retry_for_s,
         deregister_app=registered_here and bool(args.rest),
         has_ttl_check=needs_ttl_check,
+        namespace=namespace,
     )
     return run_sidecar(plan, Api.of(args), verbose=args.boolean("verbose"))
 

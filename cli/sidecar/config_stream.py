@@ -21,6 +21,7 @@ from cli.sidecar.probes import Prober
 from cli.sidecar.startup import waiting_message
 from cli.sidecar.traffic_reports import TrafficReports
 from cli.sidecar.upstream_requests import UpstreamRequests
+from cli.transparent.app_namespace import AppNamespace
 from proxy.net.light_aiohttp import aiohttp
 from raftstate.model.reason_codes import REASON_HEADER, STREAM_IN_USE, TOKEN_UNVERIFIED, reason_code
 from raftstate.model.sidecar import SidecarAck, SidecarUpdate
@@ -44,6 +45,7 @@ REPLACES_HEADER = "X-Lictor-Replaces"
 """In a hot restart, the PID of the process that this one replaces."""
 REPLACED_HEADER = "X-Lictor-Replaced"
 """Indicates that this process has been replaced, and is draining."""
+NAMESPACED_HEADER = "X-Lictor-Namespaced"
 STARTING_HEADER = "X-Lictor-Starting"
 """Indicates that the sidecar has no configuration yet, so the agent may send a cached one."""
 RESERVED_WAIT_S = 10.0
@@ -81,6 +83,7 @@ class UpdateStream:
         on_applied: Callable[[], None],
         replaces: str = "",
         deregistration_delay_s: float = 0.0,
+        namespace: AppNamespace | None = None,
     ) -> None:
         """``replaces`` identifies the process whose stream this process takes over, if any.
 
@@ -89,6 +92,9 @@ class UpdateStream:
         """
         self._deregistration_delay_s = deregistration_delay_s
         self._replaces = replaces
+        self._namespace = namespace
+        if namespace is not None:
+            namespace.link.on_change(self.schedule_ack)
         self.no_takeover_pending = asyncio.Event()
         """Cleared while another process is about to take over the stream. Losing the stream is then not reported."""
         self.no_takeover_pending.set()
@@ -329,6 +335,7 @@ class UpdateStream:
                 self._traffic.next_ack(now, self._version),
                 former_endpoints=former,
                 draining=self._draining,
+                app_error=self._namespace.error if self._namespace is not None else "",
                 probe_reports=self._prober.take_results(),
             )
             body = to_json(ack) if ack != SidecarAck() else None
@@ -382,6 +389,7 @@ class UpdateStream:
             CLUSTERS_HEADER: "1",
             TRANSPARENT_HEADER: "1",
             **({} if self._configured else {STARTING_HEADER: "1"}),
+            **({} if self._namespace is None else {NAMESPACED_HEADER: "1"}),
             **replaces,
             **self._api.credentials,
         }

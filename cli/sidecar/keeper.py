@@ -29,7 +29,7 @@ class Keeper:
     def __init__(self) -> None:
         self.pid = 0
         """The sidecar's current process; 0 before the first replacement."""
-        self._stop_requested = False
+        self.stop_requested = False
         self._directory = Path(tempfile.mkdtemp(prefix="lictor-sidecar-"))
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self._socket.bind(str(self._directory / "notify"))
@@ -61,13 +61,13 @@ class Keeper:
 
     def send_signal(self, number: signal.Signals) -> None:
         """Send a signal to the sidecar."""
-        self._stop_requested |= number in (signal.SIGTERM, signal.SIGINT)
+        self.stop_requested |= number in (signal.SIGTERM, signal.SIGINT)
         with suppress(ProcessLookupError):
             os.kill(self.pid, number)
 
     async def stop(self) -> None:
         """Stop the sidecar and wait for it to exit."""
-        if not self._stop_requested:  # a second signal would abort its calls in flight
+        if not self.stop_requested:  # a second signal would abort its calls in flight
             self.send_signal(signal.SIGTERM)
         await self.wait()
 

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
+from itertools import chain, count
 from typing import Any
 
 from cli.sidecar.ports import UPSTREAM, PortChoice
 from cli.sidecar.public_address import PublicAddress
 from cli.sidecar.upstreams import UpstreamSpec
+from cli.transparent.settings import NamespaceSettings
 from node.host.free_ports import is_free
+from proxy.listeners.sockets import FIRST_UPSTREAM_PORT
 from proxy.roles.options import BoundPorts, SidecarOptions
 from raftstate.model.address import LOOPBACK
 from raftstate.model.catalog import KIND_TERMINATING_GATEWAY
 from raftstate.model.sidecar import drains_after_deregistration
+from raftstate.model.transparent import TRANSPARENT
 
 FIRST_SELF_UPSTREAM_PORT = 22000
 """First port for upstreams that may resolve to the app itself. It leaves 21000 free for the sidecar of a client on
@@ -55,6 +59,8 @@ class SidecarPlan:
     """The kind of the gateway's configuration entry; empty for a sidecar."""
     has_ttl_check: bool = False
     """Whether the instance has a TTL check that the sidecar keeps passing."""
+    namespace: NamespaceSettings | None = None
+    """The app's network namespace, if it is not the sidecar's."""
 
     @property
     def sidecar_id(self) -> str:
@@ -69,12 +75,26 @@ class SidecarPlan:
 
     def options(self) -> SidecarOptions:
         """Return the options of the sidecar."""
+        on_host = self.upstreams if self.namespace is None else ()
         return replace(
             self.serving,
             public_host=self.public.host,
             public_port=self.public.port,
-            upstreams=tuple((spec.name, spec.bind_address, self._bind_port(spec)) for spec in self.upstreams),
+            upstreams=tuple((spec.name, spec.bind_address, self._bind_port(spec)) for spec in on_host),
+            intercepted=self.namespace is not None,
         )
+
+    def ports_in_namespace(self) -> dict[str, int]:
+        """Return the upstreams' ports in the app's namespace, where other sidecars' ports do not matter."""
+        if self.namespace is None:
+            return {}
+        ports = {spec.name: spec.bind_port for spec in self.upstreams}
+        taken = {self.app_port, *self.namespace.pass_tcp, *ports.values()}
+        for name in [name for name, port in ports.items() if not port]:
+            candidates = chain([self.ports.previous.get((UPSTREAM, name), 0)], count(FIRST_UPSTREAM_PORT))
+            ports[name] = next(port for port in candidates if port and port not in taken)
+            taken.add(ports[name])
+        return ports
 
     def _bind_port(self, spec: UpstreamSpec) -> int:
         if spec.bind_port or spec.service or not spec.port or spec.port != self.app_port:
@@ -99,6 +119,9 @@ class SidecarPlan:
                 "Upstreams": [spec.registration(ports.upstreams[spec.name]) for spec in self.upstreams],
             },
         }
+        # A declared sidecar keeps its own Mode for later runs. The agent learns of the namespace from the stream.
+        if self.namespace is not None and self.preserved_fields is None:
+            definition["Proxy"]["Mode"] = TRANSPARENT
         if self.public.registered_host:
             definition["Address"] = self.public.registered_host
         return definition

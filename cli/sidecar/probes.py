@@ -1,4 +1,4 @@
-"""The probes that a sidecar sends for ``lictor why``."""
+"""The probes that a sidecar sends for ``lictor why``, and the health checks that it runs for the agent."""
 
 from __future__ import annotations
 
@@ -7,15 +7,17 @@ from collections.abc import Callable, Sequence
 from proxy.clusters.gateway_dialer import paths_to
 from proxy.clusters.probe import probe_instances
 from proxy.config.configuration import Configuration
+from proxy.net.namespace import NamespaceLink
 from proxy.net.tasks import Tasks
+from raftstate.model.address import LOOPBACK
 from raftstate.model.sidecar import ProbeReport, ProbeRequest, ProbeResult
 
 
 class Prober:
     """Sends a sidecar's probes, with the same certificate and trust bundle as its real calls."""
 
-    def __init__(self, config: Configuration) -> None:
-        self._config = config
+    def __init__(self, config: Configuration, namespace: NamespaceLink | None = None) -> None:
+        self._config, self._namespace = config, namespace
         self._reports: list[ProbeReport] = []
         self._tasks = Tasks("probes")
         self.on_outcome: Callable[[], None] = lambda: None
@@ -28,7 +30,13 @@ class Prober:
 
     async def _probe(self, request: ProbeRequest) -> None:
         config = self._config
-        if config.leaf is None:
+        results: tuple[ProbeResult, ...]
+        if request.check:
+            from cli.sidecar.exposed_checks import run_check  # few sidecars need these modules
+
+            address = config.self.local_address if config.self is not None else LOOPBACK
+            results = (await run_check(request.check, address, self._namespace),)
+        elif config.leaf is None:
             results = (ProbeResult("certificate", "the caller's sidecar has no certificate yet"),) * len(
                 request.callees
             )

@@ -6,12 +6,12 @@ import asyncio
 import logging
 import os
 import signal
+import subprocess
 import sys
 import time
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import aclosing, suppress
 from dataclasses import replace
-from functools import partial
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
@@ -31,6 +31,7 @@ from cli.sidecar.takeover import CONFIGURATION_TIMEOUT_S, unusable_files
 from cli.sidecar.traffic_reports import TrafficReports
 from cli.sidecar.ttl_check import keep_passing
 from cli.sidecar.upstreams import UpstreamSpec, address_for_app, environment
+from cli.transparent.app_namespace import CONTROL_SOCKET, AppNamespace
 from node.host.service_manager import inherited_sockets, notify, notify_ready
 from proxy.errors import ProxyError
 from proxy.logs.backlog import LogBacklog, printed
@@ -68,14 +69,16 @@ class Runner:
         open_files: int = 0,
         predecessor: Predecessor | None = None,
         backlog: LogBacklog | None = None,
+        namespace: AppNamespace | None = None,
     ) -> None:
         """``open_files`` is the child's open file limit (0 to inherit ours). ``predecessor`` is the process that this
-        one replaces. The lines in ``backlog`` are forwarded to the agent.
+        one replaces. The lines in ``backlog`` are forwarded to the agent. ``namespace`` is the app's network.
         """
         self.plan = plan
         self.api = api
         self._backlog = backlog or LogBacklog()
-        options = plan.options()
+        self._namespace = namespace
+        options = replace(plan.options(), namespace_fd=namespace.control.fileno() if namespace else -1)
         try:
             inherited = predecessor.sockets if predecessor is not None else inherited_sockets()
             sockets = AutoPortSockets(inherited, plan.ports)
@@ -110,6 +113,8 @@ class Runner:
         """Whether another process has taken over as the sidecar."""
         self._keeper: Keeper | None = None
         """Tracks the replacement process, if this one has to stay alive."""
+        self._watchers: list[asyncio.Task[None]] = []
+        self._fatal_error = ""
 
     async def run(self) -> int:
         """Run until a signal arrives or the child exits. Returns the exit code; raises :class:`CliError`."""
@@ -117,16 +122,22 @@ class Runner:
             self.ports = await self.sidecar.bind()
         except ProxyError as error:
             raise CliError(str(error)) from None
+        namespace = self._namespace
+        if namespace is not None:
+            self.ports = replace(self.ports, upstreams=self.plan.ports_in_namespace())
+            namespace.serve(self.sidecar.intercept)
+            self._watchers.append(asyncio.ensure_future(self._stop_with_namespace(namespace)))
         stream = self._stream = UpdateStream(
             self.api,
             self.plan.sidecar_id,
             self.plan.definition(self.ports),
             TrafficReports(self.sidecar, time.time(), self._backlog),
-            Prober(self.sidecar.config),
+            Prober(self.sidecar.config, namespace.link if namespace else None),
             log=_log_status,
             on_applied=self._on_applied,
             replaces=self._predecessor.pid if self._predecessor is not None else "",
             deregistration_delay_s=self.plan.deregistration_delay_s,
+            namespace=namespace,
         )
         self.sidecar.on_unknown_key(stream.schedule_ack)
         stream.on_demand.attach(self.sidecar)
@@ -145,8 +156,12 @@ class Runner:
             code = await self._wait_for_exit(proxy_task)
             if self._takeover_error:
                 raise CliError(f"the reload was aborted, and the running process continues: {self._takeover_error}")
+            if self._fatal_error:
+                raise CliError(self._fatal_error)
             return code
         finally:
+            if namespace is not None:
+                namespace.kill_app()
             if self._ttl_refresher is not None:
                 self._ttl_refresher.cancel()
             if self._reload_task is not None:
@@ -159,6 +174,10 @@ class Runner:
                 with suppress(asyncio.CancelledError, ProxyError):
                     await proxy_task
             await stream.close()
+            for watcher in self._watchers:
+                watcher.cancel()
+            if namespace is not None:
+                namespace.close(replaced=self._replaced)
             if self._keeper is not None:
                 await self._wait_for_replacement(self._keeper)
             elif (
@@ -167,6 +186,23 @@ class Runner:
                 and not (self._replaced or self._predecessor)
             ):
                 await asyncio.to_thread(self._deregister)
+
+    async def _stop_with_namespace(self, namespace: AppNamespace) -> None:
+        """Stop when the namespace keeper exits, because the app cannot be reached without it."""
+        await namespace.keeper_exited.wait()
+        # After a reload, the first process still owns the app. It ends the keeper when the app exits.
+        if self.plan.command or not namespace.settings.is_private:
+            self._fatal_error = "the namespace keeper has exited, so the sidecar stops"
+        namespace.kill_app()
+        self.sidecar.app_ended()
+        self.stopping.set()
+
+    async def _stop_with_replacement(self, namespace: AppNamespace, keeper: Keeper) -> None:
+        """Kill the app if the sidecar that replaced this one dies, because the app has no network without it."""
+        await keeper.wait()
+        if not keeper.stop_requested:
+            self._fatal_error = f"the sidecar (process {keeper.pid}) has exited, so the app was killed"
+            namespace.kill_app()
 
     async def _updates_during_takeover(
         self, updates: AsyncGenerator[SidecarUpdate, None]
@@ -214,8 +250,10 @@ class Runner:
         stays_alive = bool(self.plan.command) or not os.environ.get("NOTIFY_SOCKET")
         keeper = Keeper() if stays_alive else None
         stream.no_takeover_pending.clear()
+        namespace = self._namespace
+        sockets = self.sidecar.sockets.all() | ({CONTROL_SOCKET: namespace.control} if namespace else {})
         try:
-            successor = await start_successor(self.sidecar.sockets.all(), keeper.environment if keeper else {})
+            successor = await start_successor(sockets, keeper.environment if keeper else {})
         except CliError as error:
             _log_status(f"Reload failed, and this process keeps serving: {error}")
             ReloadReport().finish(str(error))  # the new process may not have got far enough to report
@@ -231,6 +269,10 @@ class Runner:
         else:
             notify(f"MAINPID={successor.pid}")
         successor.confirm()
+        if namespace is not None:
+            namespace.hand_over()
+            if keeper is not None and namespace.private is not None:
+                self._watchers.append(asyncio.ensure_future(self._stop_with_replacement(namespace, keeper)))
         if self._ttl_refresher is not None:
             self._ttl_refresher.cancel()
         _log_status(
@@ -294,6 +336,8 @@ class Runner:
         # A service manager stops the app at the same time, and the app may still make calls until it exits. In a
         # terminal, only the sidecar is stopped.
         has_upstreams = bool(self.ports.upstreams or self.sidecar.config.destinations.config.outbound_port)
+        if (namespace := self._namespace) is not None:  # a container keeps running without its sidecar
+            has_upstreams = namespace.settings.is_private and not namespace.keeper_exited.is_set()
         app_running = has_upstreams and not self.plan.command and self._signals == [signal.SIGTERM]
         app_watcher = asyncio.ensure_future(self._watch_app()) if app_running else None
         await self.sidecar.drain(self.plan.drain_s, app_runs=app_running)
@@ -314,26 +358,39 @@ class Runner:
         """
         from cli.sidecar.app_process import wait_for_app_exit  # psutil is slow to import
 
+        if self._namespace is not None:
+            return  # a process on the host with the same port is not the app
         if self.plan.app_port and await wait_for_app_exit(self.plan.app_port, self.sidecar.live_calls):
             self.sidecar.app_ended()
 
     async def _run_child(self, running: asyncio.Task[None]) -> int:
         variables = {**os.environ, **environment(self._upstream_addresses())}
-        command = self.plan.command
+        command, namespace = self.plan.command, self._namespace
+        if namespace is not None:
+            await namespace.reserve(
+                (spec.bind_address, self.ports.upstreams[spec.name]) for spec in self.plan.upstreams
+            )
         try:
             self._child = await asyncio.create_subprocess_exec(
-                *command,
-                env=variables,
-                preexec_fn=partial(lower_limit, self._open_files) if self._open_files else None,
+                *command, env=variables, preexec_fn=self._prepare_child
             )
         except OSError as error:
             raise CliError(f"cannot run {command[0]}: {error.strerror}") from None
+        except subprocess.SubprocessError:
+            raise CliError(f"cannot start {command[0]} in its network namespace") from None
         for number in self._signals:  # received while the child was starting
             with suppress(ProcessLookupError):
                 self._child.send_signal(number)
         code = await self._child.wait()
         self._child = None
         return code if code >= 0 else 128 - code
+
+    def _prepare_child(self) -> None:
+        """Run in the child, between fork and exec."""
+        if self._open_files:
+            lower_limit(self._open_files)
+        if self._namespace is not None and self._namespace.private is not None:
+            self._namespace.private.enter()
 
     def _upstream_addresses(self) -> dict[str, str]:
         ports = self.ports.upstreams
@@ -459,6 +516,8 @@ class Runner:
             else "accepts no calls: the app has no port"
         )
         _log_status(f"  public    {host_port(plan.public.host, self.ports.public_port)}  {description}")
+        if plan.namespace is not None:
+            _log_status(f"  network   {plan.namespace.describe()}")
         for name, address in self._upstream_addresses().items():
             _log_status(f"  upstream  {name} -> {address}  ({UpstreamSpec(name).variable}_ADDR)")
         self._print_admin()
@@ -531,7 +590,12 @@ def run_sidecar(plan: SidecarPlan, api: Api, *, verbose: bool = False) -> int:
         plan = replace(plan, command=())  # the app is already running
 
     async def main() -> int:
-        return await Runner(plan, api, open_files=open_files, predecessor=predecessor, backlog=backlog).run()
+        control = predecessor.sockets.pop(CONTROL_SOCKET, None) if predecessor is not None else None
+        namespace = AppNamespace(plan.namespace, control) if plan.namespace is not None else None
+        runner = Runner(
+            plan, api, open_files=open_files, predecessor=predecessor, backlog=backlog, namespace=namespace
+        )
+        return await runner.run()
 
     with asyncio.Runner(loop_factory=SidecarLoop) as runner:
         return runner.run(main())

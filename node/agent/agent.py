@@ -66,6 +66,7 @@ class LocalAgent:
         self.checks = CheckManager(self.local, self.views, self._reap, options, self.ttl_states)
         self.key_sets = KeySets(directory / "key-sets")
         self.streams = SidecarStreams(options, self.local, self._new_feed, self._register_sidecar, self._end_drain)
+        self.checks.route = self.streams.exposed_checks.route
         self._cache_files = CacheFiles(directory / "cache")
         self.sidecar_tokens = SidecarTokens(self._cache_files, self.streams.suspend)
         self.cache = SidecarCache(
@@ -201,9 +202,7 @@ class LocalAgent:
         kind = app.row.kind if app is not None and app.row.kind in ALL_GATEWAYS else ""
         row = sidecar.to_row(self.options.node)
         views = self.cache.views_for(row.id, proxy.destination_service_name, kind)
-        feed = SidecarFeed(
-            self.options, views, self.leaves, row, proxy.expose.paths, key_sets=self.key_sets, gateway=kind
-        )
+        feed = SidecarFeed(self.options, views, self.leaves, row, proxy.expose, key_sets=self.key_sets, gateway=kind)
         feed.gateway_modes = proxy.gateway_modes()
         return feed
 

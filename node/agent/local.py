@@ -37,6 +37,8 @@ class SidecarOrigin(msgspec.Struct, frozen=True):
     """Whether someone else has since registered the sidecar differently. That registration takes precedence."""
     declared: bool = False
     """Whether someone else registered the sidecar before its process did."""
+    namespaced: bool = False
+    """Whether the last process ran with ``-transparent``, ``-container`` or ``-netns``."""
 
     @property
     def is_declared(self) -> bool:

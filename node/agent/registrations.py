@@ -148,7 +148,7 @@ class Registrations:
         async with self._lock(service_id):
             before = self._as_saved(service_id)
             if origin is None and before is not None:
-                origin = SidecarOrigin(before.origin.digest, overridden=True)
+                origin = SidecarOrigin(before.origin.digest, overridden=True, namespaced=before.origin.namespaced)
             if definition.proxy is not None and before is not None and before.service.proxy is not None:
                 proxy = definition.proxy.with_ports_of(before.service.proxy)
                 definition = msgspec.structs.replace(definition, proxy=proxy)

@@ -31,7 +31,15 @@ from node.agent.options import AgentOptions
 from node.agent.peer_intentions import DestinationIntentions
 from node.agent.remote_upstreams import remote_targets, without_remote_endpoints
 from node.agent.request_rules import RequestRules
-from node.agent.traffic import default_protocol, exposed_paths, mode_of, normalize_config, protocol_of, sidecar_config
+from node.agent.traffic import (
+    default_protocol,
+    exposed_paths,
+    exposes_checks,
+    mode_of,
+    normalize_config,
+    protocol_of,
+    sidecar_config,
+)
 from node.agent.transparent import TransparentFeed
 from node.agent.upstream_feed import UpstreamFeed, UpstreamSet
 from node.agent.views import View, ViewSet
@@ -41,7 +49,7 @@ from raftstate.model.address import listen_address
 from raftstate.model.catalog import GATEWAYS, KIND_MESH_GATEWAY, KIND_TERMINATING_GATEWAY, ServiceInstance, Upstream
 from raftstate.model.certificates import CARoots, Revocation
 from raftstate.model.clusters import LinkedTrust, describe_cluster, peer_of
-from raftstate.model.expose import ExposedPath
+from raftstate.model.expose import Expose
 from raftstate.model.external import ExternalService
 from raftstate.model.identity import Identity
 from raftstate.model.intention import ALLOW_JWT, ENFORCE, Intention
@@ -59,6 +67,7 @@ from raftstate.model.sidecar import (
     settings_of,
 )
 from raftstate.model.sidecar_changes import Accepts, DeltaEncoder
+from raftstate.model.transparent import TRANSPARENT
 
 log = logging.getLogger("lictor.agent")
 
@@ -100,7 +109,7 @@ class SidecarFeed:
         views: SidecarViews,
         leaves: LeafManager,
         row: ServiceInstance,
-        exposed: tuple[ExposedPath, ...] = (),
+        exposed: Expose = Expose(),  # noqa: B008 - frozen
         *,
         key_sets: KeySets,
         gateway: str = "",
@@ -120,6 +129,8 @@ class SidecarFeed:
         self.gateway_modes = RegisteredModes()
         self.watch: Watch | None = None
         """What the sidecar is asked to report; None if the sidecar sends no reports."""
+        self.namespaced = False
+        """Whether the app has its own network namespace. This implies transparent mode and ``Expose.Checks``."""
         self.supports_gateways = False
         """Whether the sidecar supports terminating gateways. Older releases do not."""
         self.supports_clusters = False
@@ -238,6 +249,11 @@ class SidecarFeed:
         problems = (("cannot call", targets), ("rejects calls from", callers))
         return "; ".join(f"{verb} {', '.join(names)}" for verb, names in problems if names)
 
+    @property
+    def exposes_checks(self) -> bool:
+        """Whether the registration or the defaults set ``Expose.Checks``."""
+        return self._exposed.checks or exposes_checks(self._defaults.row, self._proxy_defaults.row)
+
     def dependencies(self) -> Dependencies:
         """Return the state of the upstreams, listeners and JWT providers in the sidecar's configuration."""
         upstreams = [item for item in self._sent.get("upstreams", ()) if not (item.mirror_only or item.loopback_port)]
@@ -273,7 +289,7 @@ class SidecarFeed:
         """Whether a sidecar that has applied this version has the current configuration."""
         return applied >= self._config_version
 
-    def update(self, row: ServiceInstance, exposed: tuple[ExposedPath, ...]) -> None:
+    def update(self, row: ServiceInstance, exposed: Expose) -> None:
         """Apply a changed registration. The sidecar still belongs to the same instance."""
         if row.proxy is not None:
             self._row, self._proxy, self._exposed = row, row.proxy, exposed
@@ -522,7 +538,8 @@ class SidecarFeed:
         if self._gateway or not self.transparent.enabled:
             return {}
         entries = self._defaults.row, self._proxy_defaults.row, self._mesh.row
-        return {"transparent": self.transparent.config(self._proxy, *entries) if self._entries_loaded else None}
+        proxy = msgspec.structs.replace(self._proxy, mode=TRANSPARENT) if self.namespaced else self._proxy
+        return {"transparent": self.transparent.config(proxy, *entries) if self._entries_loaded else None}
 
     @property
     def _loaded_rules(self) -> RequestRules | None:
@@ -586,7 +603,7 @@ class SidecarFeed:
             zone=row.locality.get("Zone", "") or row.locality.get("zone", "") or self._options.zone,
             config=config,
             listen_address=listen_address(config, row.address, self._options.address),
-            exposed=exposed_paths(self._exposed, defaults, proxy_defaults),
+            exposed=exposed_paths(self._exposed.paths, defaults, proxy_defaults),
             normalization=normalization_of(self._mesh.row),
         )
 

@@ -151,6 +151,14 @@ def exposed_paths(
         return ()
 
 
+def exposes_checks(*entries: Entry | None) -> bool:
+    """Return whether any of the entries sets ``Expose.Checks``."""
+    try:
+        return any(exposed_by(entry).checks for entry in entries)
+    except BadEntry:
+        return False
+
+
 def upstream_protocol(config: Mapping[str, Any], registered_protocol: str, plan: Plan) -> str:
     """Return an upstream's protocol. ``registered_protocol``: the protocol that all its instances share, or ``""``.
 

@@ -16,7 +16,7 @@ from proxy.net.channel import NO_PEER, Channel, Data
 from proxy.net.mypyc_hints import mypyc_attr
 from proxy.net.poller import Poller
 from proxy.net.protocol import ChannelProtocol, Transport, TransportProtocol
-from proxy.net.tcp import LINGER_RESET, TcpTransport, numeric_address, resolve
+from proxy.net.tcp import LINGER_RESET, SocketSource, TcpTransport, numeric_address, resolve
 from proxy.net.tls import TlsTransport
 
 
@@ -155,13 +155,15 @@ class _Dialing(TransportProtocol):
             self._outcome.set_exception(error)
 
 
-async def dial_with_poller(poller: Poller, channel: SocketChannel, host: str, port: int) -> None:
+async def dial_with_poller(
+    poller: Poller, channel: SocketChannel, host: str, port: int, source: SocketSource | None = None
+) -> None:
     """Connect ``channel`` with a :class:`TcpTransport` on ``poller``. Raises OSError."""
     address = numeric_address(host, port)
     addresses = [address] if address is not None else await resolve(host, port)
     outcome: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     transport = TcpTransport(poller, _Dialing(channel, outcome))
-    transport.connect(addresses)
+    transport.connect(addresses, source)
     try:
         await outcome
     except asyncio.CancelledError:

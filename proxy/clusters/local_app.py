@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Mapping
 from typing import Protocol
 
 from proxy.clusters.app_channel import AppChannel
 from proxy.config.configuration import Configuration
+from proxy.net.namespace import NamespaceLink, app_host
 from proxy.net.poller import Poller
 from proxy.net.reachable import probe_port
 from proxy.net.tasks import Tasks
-from proxy.net.tcp import TcpTransport, numeric_address, resolve
+from proxy.net.tcp import SocketSource, TcpTransport, numeric_address, resolve
 from raftstate.model.address import LOOPBACK
 
 
@@ -37,8 +39,17 @@ class ServiceCluster(Protocol):
 class LocalAppCluster:
     """The app next to this sidecar, at the address in its registration."""
 
-    def __init__(self, config: Configuration, poller: Poller, tasks: Tasks, port: int = 0) -> None:
-        """``port``: overrides the registered port."""
+    def __init__(
+        self,
+        config: Configuration,
+        poller: Poller,
+        tasks: Tasks,
+        port: int = 0,
+        namespace: NamespaceLink | None = None,
+    ) -> None:
+        """``port``: overrides the registered port. ``namespace``: the app's network, if it is not the sidecar's."""
+        self._namespace = namespace
+        self._source = namespace.tcp_socket if namespace is not None else None
         self.in_mesh = True
         self._config, self._poller, self._tasks, self._port = config, poller, tasks, port
 
@@ -47,7 +58,8 @@ class LocalAppCluster:
         me = self._config.self
         if me is None or not (self._port or me.local_port):
             raise ConnectionRefusedError("no app is registered")
-        return me.local_address or LOOPBACK, self._port or me.local_port
+        host = me.local_address or LOOPBACK
+        return host if self._namespace is None else app_host(host), self._port or me.local_port
 
     def unavailable(self) -> str:
         """Return a reason if the app is registered without a port."""
@@ -64,23 +76,23 @@ class LocalAppCluster:
             return
         address = numeric_address(host, port)
         if address is not None:
-            transport.connect((address,))
+            transport.connect((address,), self._source)
         else:
-            self._tasks.spawn(_resolve_and_connect(transport, host, port))
+            self._tasks.spawn(_resolve_and_connect(transport, host, port, self._source))
 
     async def probe(self) -> None:
         """Check that the app accepts connections, without it seeing the probe. Raises OSError."""
-        await probe_port(*self._address())
+        await probe_port(*self._address(), self._namespace.new_socket if self._namespace else socket.socket)
 
     def diagnose(self, responses: Mapping[tuple[str, int, str], int]) -> str:
         """Return an empty string: the proxy rewrites no host and originates no TLS, so neither can be at fault."""
         return ""
 
 
-async def _resolve_and_connect(transport: TcpTransport, host: str, port: int) -> None:
+async def _resolve_and_connect(transport: TcpTransport, host: str, port: int, source: SocketSource | None) -> None:
     try:
         addresses = await resolve(host, port)
     except OSError as error:
         transport.cannot_connect(error)
     else:
-        transport.connect(addresses)
+        transport.connect(addresses, source)

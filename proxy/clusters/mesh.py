@@ -15,6 +15,7 @@ from proxy.clusters.session_pool import SessionPool
 from proxy.clusters.settings import UpstreamSettings, http_options, resolvers_by_target
 from proxy.errors import ConnectFailed
 from proxy.mux.session import MuxSession
+from proxy.net.namespace import app_host
 from proxy.net.tasks import Tasks
 from proxy.telemetry.metrics import Metrics
 from raftstate.model.address import LOOPBACK, host_port
@@ -129,10 +130,11 @@ class MeshCluster(Cluster):
         if options is not LOCAL_APP_OPTIONS:
             via = via_of(instance.endpoint, self._paths)
             return await self.sessions.connect(key, options.connect_timeout_s, http2=http2, via=via)
-        channel = NonMuxChannel()
+        channel, namespace = NonMuxChannel(), self.sessions.app_namespace
+        host, source = (key.address, None) if namespace is None else (app_host(key.address), namespace.tcp_socket)
         try:
             async with asyncio.timeout(self.settings.connect_timeout_s):
-                await dial_with_poller(self.sessions.poller, channel, key.address, key.port)
+                await dial_with_poller(self.sessions.poller, channel, host, key.port, source)
         except (OSError, TimeoutError) as error:
             text = f"the local app at {host_port(key.address, key.port)} is unreachable: {error or 'timeout'}"
             raise ConnectFailed("app-down", text) from error

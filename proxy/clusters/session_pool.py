@@ -33,6 +33,7 @@ from proxy.mux.core import MAX_STREAMS
 from proxy.mux.flow import MemoryBudget
 from proxy.mux.session import MuxSession
 from proxy.net.descriptors import RESOURCE_ERRORS
+from proxy.net.namespace import NamespaceLink
 from proxy.net.poller import Poller
 from proxy.net.tasks import Tasks
 from proxy.net.tcp import numeric_address, resolve
@@ -96,6 +97,8 @@ class SessionPool:
         poller: Poller | None = None,
     ) -> None:
         self.poller = poller or Poller()
+        self.app_namespace: NamespaceLink | None = None
+        """The local app's network, for upstreams that resolve to the app itself."""
         self._metrics = metrics
         self._tasks = tasks
         self._max_streams = max_streams

@@ -20,6 +20,7 @@ from proxy.http.options import HttpOptions
 from proxy.listeners.socket_store import SocketStore
 from proxy.net.acceptor import Acceptor
 from proxy.net.channel import Channel
+from proxy.net.namespace import NamespaceLink
 from proxy.net.tcp import TcpTransport
 from proxy.router.app_client import AppClient
 from proxy.router.h1_app import AppHttp1Connection
@@ -37,7 +38,13 @@ class _Listener:
     """One port, with the paths that are exposed there."""
 
     def __init__(
-        self, sock: socket.socket, app_port: int, protocol: str, config: Configuration, service: AppService
+        self,
+        sock: socket.socket,
+        app_port: int,
+        protocol: str,
+        config: Configuration,
+        service: AppService,
+        namespace: NamespaceLink | None,
     ) -> None:
         self.target = app_port, protocol
         """The app's port and protocol for these paths."""
@@ -45,7 +52,7 @@ class _Listener:
         self._config, self._service = config, service
         self.http = ConnectionManager(HttpOptions(), memory=service.memory)
         self._serve = AppHttp2Connection if protocol == "http2" else AppHttp1Connection
-        self._app = LocalAppCluster(config, service.poller, service.tasks, app_port)
+        self._app = LocalAppCluster(config, service.poller, service.tasks, app_port, namespace)
         self.configure()
         self.sock = sock
         self._acceptor = Acceptor(service.poller, sock, self._accept)
@@ -97,10 +104,18 @@ class _Listener:
 class ExposedPaths:
     """The listeners of a sidecar for its exposed paths, by port."""
 
-    def __init__(self, config: Configuration, service: AppService, sockets: SocketStore, *, shared: bool) -> None:
+    def __init__(
+        self,
+        config: Configuration,
+        service: AppService,
+        sockets: SocketStore,
+        *,
+        shared: bool,
+        namespace: NamespaceLink | None = None,
+    ) -> None:
         """``shared``: whether other processes listen on the same ports."""
         self._config, self._service, self._shared = config, service, shared
-        self._sockets = sockets
+        self._sockets, self._namespace = sockets, namespace
         self._listeners: dict[tuple[str, int], _Listener] = {}
         self._failed: set[tuple[str, int]] = set()
 
@@ -133,7 +148,7 @@ class ExposedPaths:
                 self._failed.add(address)
             return False
         self._failed.discard(address)
-        self._listeners[address] = _Listener(sock, *_target(path), self._config, self._service)
+        self._listeners[address] = _Listener(sock, *_target(path), self._config, self._service, self._namespace)
         return True
 
     def retry(self) -> None:

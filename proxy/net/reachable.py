@@ -13,12 +13,16 @@ import os
 import select
 import socket
 import struct
+from collections.abc import Callable
 from typing import Any
 
 _LINGER_RESET = struct.pack("ii", 1, 0)
 
+SocketFactory = Callable[[int, int], socket.socket]
+"""Returns a new socket of an address family and type, possibly in another network namespace."""
 
-async def probe_port(host: str, port: int) -> None:
+
+async def probe_port(host: str, port: int, new_socket: SocketFactory = socket.socket) -> None:
     """Check that the port accepts connections. Raises OSError with the reason; has no timeout."""
     try:
         address_infos = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
@@ -27,7 +31,7 @@ async def probe_port(host: str, port: int) -> None:
     failure: OSError | None = None
     for family, _, _, _, address in address_infos:
         try:
-            await _connect(family, address)
+            await _connect(new_socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK), address)
         except OSError as error:
             failure = failure or error
         else:
@@ -35,8 +39,8 @@ async def probe_port(host: str, port: int) -> None:
     raise failure or OSError(errno.EADDRNOTAVAIL, f"{host} resolves to no address")
 
 
-async def _connect(family: int, address: Any) -> None:
-    with socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as sock:
+async def _connect(sock: socket.socket, address: Any) -> None:
+    with sock:
         # The kernel delays the acknowledgement that completes the handshake, and closing sends a reset in its place.
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _LINGER_RESET)

@@ -15,7 +15,7 @@ import select
 import socket
 import struct
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import lru_cache
 from itertools import islice
 from time import monotonic
@@ -82,6 +82,8 @@ _uint32_at: Final = struct.Struct("=I").unpack_from
 
 Address = tuple[int, tuple[Any, ...]]
 """Address family, and the address in that family's form."""
+SocketSource = Callable[[int], socket.SocketType]
+"""Returns a new non-blocking TCP socket of an address family, from another network namespace."""
 
 
 class TcpTransport(Handler):
@@ -111,6 +113,7 @@ class TcpTransport(Handler):
         "_sends",
         "_small_reads",
         "_sock",
+        "_source",
         "_state",
         "_unacked_checks",
         "_unread",
@@ -130,6 +133,7 @@ class TcpTransport(Handler):
         self._state = _CONNECTING
         self._addresses: list[Address] | None = None
         """Addresses still to be tried."""
+        self._source: SocketSource | None = None
         self._error: Exception | None = None
         self._read_max = read_max
         self._read_bytes = READ_FIRST_BYTES
@@ -173,9 +177,10 @@ class TcpTransport(Handler):
             raise
         self._protocol.connection_made(self)
 
-    def connect(self, addresses: Sequence[Address]) -> None:
-        """Connect to the first address that accepts."""
+    def connect(self, addresses: Sequence[Address], source: SocketSource | None = None) -> None:
+        """Connect to the first address that accepts, with sockets from ``source`` if it is given."""
         if self._state == _CONNECTING:
+            self._source = source
             self._addresses = list(addresses)
             self._try_next(OSError(errno.EADDRNOTAVAIL, "the name resolves to no address"))
 
@@ -189,8 +194,11 @@ class TcpTransport(Handler):
             family, address = self._addresses.pop(0)
             sock = None
             try:
-                # Use the C type: Python's socket class would double the cost of creating a socket.
-                sock = socket.SocketType(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+                if self._source is None:
+                    # Use the C type: Python's socket class would double the cost of creating a socket.
+                    sock = socket.SocketType(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+                else:
+                    sock = self._source(family)
                 code = sock.connect_ex(address)
                 if code in (0, errno.EINPROGRESS):
                     self._fd, self._sock = sock.fileno(), sock

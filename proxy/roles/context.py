@@ -7,9 +7,11 @@ from proxy.admission.service import AppService
 from proxy.clusters.local_app import ServiceCluster
 from proxy.clusters.session_pool import SessionPool
 from proxy.config.configuration import Configuration
+from proxy.listeners.namespace_sockets import NamespaceSockets
 from proxy.listeners.ports import ListenerPorts
 from proxy.listeners.socket_store import SocketStore
 from proxy.mux.flow import MemoryBudget
+from proxy.net.namespace import NamespaceLink
 from proxy.net.poller import Poller
 from proxy.net.tasks import Tasks
 from proxy.roles.options import SidecarOptions
@@ -33,7 +35,11 @@ class ProxyContext:
         self.memory = MemoryBudget(options.buffer_bytes)
         self.poller = Poller()
         self.pool = SessionPool(self.metrics, self.tasks, memory=self.memory, poller=self.poller)
-        self.ports = ListenerPorts(sockets, self.poller, shared=options.shared)
+        self.namespace = NamespaceLink(options.namespace_fd) if options.namespace_fd >= 0 else None
+        """The app's network, if it is not this process's."""
+        self.pool.app_namespace = self.namespace
+        upstream_sockets = sockets if self.namespace is None else NamespaceSockets(self.namespace, options.worker)
+        self.ports = ListenerPorts(upstream_sockets, self.poller, shared=options.shared)
         self.upstreams = Upstreams(self.config, self.pool, self.metrics, self.tasks, self.telemetry)
 
     def new_admission(self, config: Configuration, cluster: ServiceCluster) -> InboundCalls:

@@ -57,6 +57,8 @@ class SidecarOptions:
     """Whether the sockets of transparent mode are passed to ``intercept``, so that the sidecar binds none itself."""
     mesh_gateway_addresses: tuple[tuple[str, int], ...] = ()
     """The addresses on which a mesh gateway listens."""
+    namespace_fd: int = -1
+    """The control socket of the keeper of the app's network namespace; -1 if the app shares the sidecar's network."""
 
     def __post_init__(self) -> None:
         if self.ticket_keys:

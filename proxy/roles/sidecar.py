@@ -25,10 +25,15 @@ class SidecarRole(Role):
     def __init__(self, context: ProxyContext) -> None:
         self._context = context
         self.inbound = context.new_admission(
-            context.config, LocalAppCluster(context.config, context.poller, context.tasks)
+            context.config,
+            LocalAppCluster(context.config, context.poller, context.tasks, namespace=context.namespace),
         )
         self._exposed = ExposedPaths(
-            context.config, self.inbound.service, context.sockets, shared=context.options.shared
+            context.config,
+            self.inbound.service,
+            context.sockets,
+            shared=context.options.shared,
+            namespace=context.namespace,
         )
         self._draining = False
 

@@ -57,6 +57,8 @@ class Proxy:
         self._drain_task: asyncio.Task[None] | None = None
         self._closed = asyncio.Event()
         self._running = False
+        if self.context.namespace is not None:
+            self.context.namespace.on_change(self._reopen_ports)
 
     # Startup
 
@@ -150,6 +152,13 @@ class Proxy:
             self.context.ports.serve()
             self.roles.transparent.serve()
 
+    def _reopen_ports(self) -> None:
+        """Move the upstreams' ports to the app's new network namespace."""
+        self.context.ports.update(())
+        if self.config.upstreams and not self.draining:
+            self.roles.apply({sections.UPSTREAMS})
+            self._serve_ports()
+
     async def _run_timers(self) -> None:
         loop = asyncio.get_running_loop()
         ticks = 0
@@ -218,6 +227,8 @@ class Proxy:
         for handler in self.roles.inbound_handlers():  # last, because a task may just have connected to the app
             handler.close()
         context.telemetry.close_log()
+        if context.namespace is not None:
+            context.namespace.close()
         await asyncio.sleep(0)  # sockets are closed on the loop's next turn
         context.poller.close()
 

@@ -73,11 +73,12 @@ class WorkerProcess:
         sockets.setblocking(False)
         sockets_fd = worker_sockets.fileno()
         path = os.environ.get("PYTHONPATH")
+        namespace_fds = [options.namespace_fd] if options.namespace_fd >= 0 else []
         try:
             process = subprocess.Popen(  # noqa: ASYNC220 - blocks for milliseconds, once per worker
                 [sys.executable, "-P", "-m", "proxy.workers.worker", str(worker_sock.fileno())],
                 stdin=subprocess.DEVNULL,
-                pass_fds=(worker_sock.fileno(), sockets_fd, public_fd, *upstream_fds.values()),
+                pass_fds=(worker_sock.fileno(), sockets_fd, public_fd, *namespace_fds, *upstream_fds.values()),
                 env={**os.environ, "PYTHONPATH": _ROOT + (os.pathsep + path if path else "")},
             )
         finally:

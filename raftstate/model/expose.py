@@ -32,12 +32,11 @@ class Expose(Wire, frozen=True):
     """What a sidecar exposes."""
 
     checks: bool = False
+    """Whether the sidecar runs the service's health checks in the agent's place."""
     paths: tuple[ExposedPath, ...] = ()
 
     def problem(self) -> str:
         """Return a validation error, or an empty string."""
-        if self.checks:
-            return "Checks is not supported: list the health check paths in Paths"
         if len(self.paths) > PATHS_MAX:
             return f"there are more than {PATHS_MAX} Paths"
         ports: dict[int, tuple[int, str]] = {}

@@ -316,10 +316,12 @@ PROBE_TARGETS_MAX = 16
 
 
 class ProbeRequest(Wire, frozen=True):
-    """Asks a sidecar to test whether its application could call certain instances."""
+    """Asks a sidecar to test whether its application could call certain instances, or to run a health check."""
 
     id: str
     callees: tuple[Endpoint, ...]
+    check: str = ""
+    """A check definition in JSON. The one result has the check's status as ``cause``, and its output as ``text``."""
 
 
 class ProbeResult(Wire, frozen=True):
@@ -381,6 +383,8 @@ class SidecarAck(Wire, frozen=True, omit_defaults=True):
     """From a terminating gateway: the status of its external services. Sent with ``version``."""
     log: tuple[LogLine, ...] = ()
     """The lines logged since the last acknowledgement. Sent only if the agent sets ``Watch.reason_codes``."""
+    app_error: str = ""
+    """Why the sidecar has no access to its app's network namespace. It makes the sidecar critical."""
 
 
 class Watch(Wire, frozen=True, omit_defaults=True):

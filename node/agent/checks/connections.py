@@ -4,16 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import socket
 import ssl
 from collections.abc import AsyncIterator
+from contextvars import ContextVar
 from functools import cache
 
 from node.agent.checks.resolving import Resolve, connect_first
 from node.agent.definitions import CheckDefinition
+from proxy.net.reachable import SocketFactory, connect_socket
 from proxy.net.tls_client import tls_client_context
 
 CLOSE_TIMEOUT_S = 0.1
 """How long to wait for the peer's TLS shutdown. Some peers keep the connection open, which is not a failure."""
+SOCKET_FACTORY: ContextVar[SocketFactory] = ContextVar("SOCKET_FACTORY", default=socket.socket)
+"""Creates the sockets of the current task's check. A sidecar sets it to reach into the app's network namespace."""
 
 
 def tls_context(definition: CheckDefinition, *protocols: str) -> ssl.SSLContext:
@@ -43,11 +48,14 @@ async def open_connection(
     ``server_name`` is the name to verify in the certificate, if it differs from the host.
     """
     name = (server_name or host) if tls else None
-    reader, writer = await connect_first(
-        resolve,
-        host,
-        lambda item: asyncio.open_connection(item, port, ssl=tls, server_hostname=name, limit=line_bytes_max),
-    )
+
+    async def connect(address: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        if SOCKET_FACTORY.get() is socket.socket:
+            return await asyncio.open_connection(address, port, ssl=tls, server_hostname=name, limit=line_bytes_max)
+        sock = await _connect_with_factory(address, port)
+        return await asyncio.open_connection(sock=sock, ssl=tls, server_hostname=name, limit=line_bytes_max)
+
+    reader, writer = await connect_first(resolve, host, connect)
     try:
         yield reader, writer
     finally:
@@ -57,3 +65,14 @@ async def open_connection(
             async with asyncio.timeout(CLOSE_TIMEOUT_S):
                 await writer.wait_closed()
         writer.transport.abort()
+
+
+async def _connect_with_factory(ip: str, port: int) -> socket.socket:
+    family = socket.AF_INET6 if ":" in ip else socket.AF_INET
+    sock = SOCKET_FACTORY.get()(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+    try:
+        await connect_socket(sock, (ip, port))
+    except BaseException:
+        sock.close()
+        raise
+    return sock

@@ -10,9 +10,9 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from node.agent.checks.probes import probe_for
-from node.agent.checks.runner import run_check, truncate, truncate_with_total
+from node.agent.checks.runner import Probe, run_check, truncate, truncate_with_total
 from node.agent.checks.ttl_states import TtlStates
-from node.agent.definitions import SCRIPTS_DISABLED
+from node.agent.definitions import SCRIPTS_DISABLED, CheckDefinition
 from node.agent.local import Item, LocalCheck, LocalState, worst
 from node.agent.options import AgentOptions
 from node.agent.views import Views, ViewSet
@@ -48,6 +48,8 @@ class CheckManager:
     ) -> None:
         self._local, self._views, self._reap, self._options = local, views, reap, options
         self._ttl_states = ttl_states
+        self.route: Callable[[CheckDefinition, Probe], Probe] = lambda definition, probe: probe
+        """Wraps each probe, so that a sidecar can run it in the agent's place."""
         self._tasks = Tasks("health checks")
         self._runners: dict[str, asyncio.Task[Any]] = {}
         self._timers: dict[str, asyncio.TimerHandle] = {}
@@ -98,7 +100,7 @@ class CheckManager:
             def report(status: str, output: str) -> None:
                 self._set_status(check_id, status, output)
 
-            self._runners[check_id] = self._tasks.spawn(run_check(definition, probe, report))
+            self._runners[check_id] = self._tasks.spawn(run_check(definition, self.route(definition, probe), report))
 
     def remove(self, check_id: str) -> None:
         """Stop a check."""

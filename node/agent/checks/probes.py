@@ -15,7 +15,7 @@ from http import HTTPMethod
 from typing import BinaryIO
 
 from node.agent.check_targets import split_host_port
-from node.agent.checks.connections import open_connection, tls_context
+from node.agent.checks.connections import SOCKET_FACTORY, open_connection, tls_context
 from node.agent.checks.http1 import request
 from node.agent.checks.resolving import Resolve, connect_first, no_resolution
 from node.agent.checks.runner import OUTPUT_BYTES_MAX, SCRIPT_TIMEOUT_S, CheckResult, Probe
@@ -70,7 +70,7 @@ def tcp_probe(definition: CheckDefinition, resolve: Resolve = no_resolution) -> 
             async with open_connection(resolve, host, port, tls_context(definition), definition.tls_server_name):
                 pass
         else:
-            await connect_first(resolve, host, lambda item: probe_port(item, port))
+            await connect_first(resolve, host, lambda item: probe_port(item, port, SOCKET_FACTORY.get()))
         return CheckResult(PASSING, f"TCP connect {definition.tcp}: Success")
 
     return probe
@@ -90,7 +90,7 @@ def udp_probe(definition: CheckDefinition, resolve: Resolve = no_resolution) -> 
 
     async def probe() -> CheckResult:
         loop = asyncio.get_running_loop()
-        with await connect_udp((await resolve(host))[0], port) as sock:
+        with await connect_udp((await resolve(host))[0], port, SOCKET_FACTORY.get()) as sock:
             await loop.sock_sendall(sock, b"lictor health check")
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(min(UDP_WAIT_S, (definition.timeout or 2 * UDP_WAIT_S) / 2)):

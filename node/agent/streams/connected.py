@@ -34,6 +34,8 @@ class ConnectedSidecar:
     """Whether the sidecar is shutting down and accepts no new calls."""
     config_error: str = ""
     """The sidecar's report of the configuration that it could not apply; empty if it applied everything."""
+    app_error: str = ""
+    """Why the sidecar has no access to its app's network namespace."""
     mode: str = ENFORCE
     """The intention mode that the sidecar reports. Sidecars of older releases always enforce."""
     applied: int = 0

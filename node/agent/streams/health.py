@@ -22,6 +22,7 @@ log = logging.getLogger("lictor.agent")
 
 CONNECTED_OUTPUT = "the sidecar is connected"
 AUDIT_OUTPUT = "audit mode: calls that intentions deny are allowed"
+ENVOY_CHECKS_OUTPUT = "Envoy does not apply Expose.Checks, so the agent runs the checks directly: use Expose.Paths"
 EXIT_POLL_S = 1.0
 ACK_CHECKS_PER_TIMEOUT = 5
 """How many times acknowledgements are checked within the acknowledgement timeout."""
@@ -89,7 +90,7 @@ class StreamHealth:
             self.report_unapplied(sidecar.id, sidecar.config_error)
         if ack.traffic is not None and ack.traffic.mode != sidecar.mode:
             sidecar.mode = ack.traffic.mode
-            self._set(sidecar.id, PASSING, _healthy_output(sidecar))
+            self.report_unapplied(sidecar.id, sidecar.config_error)
             self._publish(sidecar.id)
         problem = ack.error
         feed = sidecar.feed
@@ -100,6 +101,10 @@ class StreamHealth:
             sidecar.config_error = problem
             self.report_unapplied(sidecar.id, problem)
             self._publish(sidecar.id)
+        if ack.app_error != sidecar.app_error:
+            sidecar.app_error = ack.app_error
+            self.report_unapplied(sidecar.id, problem)
+            self._publish(sidecar.id)
         if ack.draining:
             sidecar.draining = True
             self._set(sidecar.id, CRITICAL, "the sidecar is shutting down and accepts no new calls")
@@ -108,8 +113,10 @@ class StreamHealth:
         """Report in a sidecar's check which configuration it rejects, if any. ``note`` is always appended."""
         if (sidecar := self._connected.get(sidecar_id)) is not None:
             text = f"{CONNECTED_OUTPUT} but rejected part of its configuration: {config_error}"
-            output = "; ".join(filter(None, (text if config_error else _healthy_output(sidecar), note)))
-            self._set(sidecar_id, WARNING if config_error else PASSING, output)
+            checks_note = ENVOY_CHECKS_OUTPUT if sidecar.owner.is_envoy and sidecar.feed.exposes_checks else ""
+            output = "; ".join(filter(None, (text if config_error else _healthy_output(sidecar), note, checks_note)))
+            status = CRITICAL if sidecar.app_error else WARNING if config_error else PASSING
+            self._set(sidecar_id, status, sidecar.app_error or output)
 
     async def monitor_acks(self, sidecar: ConnectedSidecar) -> None:
         """Set the check to critical while the sidecar does not acknowledge updates. Runs until cancelled."""
@@ -142,6 +149,10 @@ class StreamHealth:
             self._set_check(check_id, CRITICAL, "the sidecar has not connected since the agent started")
 
         self._grace[check_id] = asyncio.get_running_loop().call_later(self._options.sidecar_grace_s, expire)
+
+    def in_grace(self, sidecar_id: str) -> bool:
+        """Return whether the agent has just started, and still waits for this sidecar."""
+        return stream_check_id(sidecar_id) in self._grace
 
     def end_grace(self, check_id: str) -> None:
         """End the grace period of a check."""

@@ -7,11 +7,14 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager
 
+from msgspec.structs import replace
+
 from node.agent.definitions import ServiceDefinition
 from node.agent.local import LocalState, SidecarOrigin
 from node.agent.options import AgentOptions
 from node.agent.sidecars import SidecarFeed, StreamOwner
 from node.agent.streams.connected import ConnectedSidecar, for_instance
+from node.agent.streams.exposed_checks import ExposedChecks
 from node.agent.streams.health import StreamHealth
 from node.agent.streams.limit_shares import LimitShares
 from node.agent.streams.probes import SidecarProbes
@@ -57,6 +60,7 @@ class SidecarStreams:
         self.health = StreamHealth(options, local, self._connected)
         self.traffic = TrafficReports(self._connected)
         self.probes = SidecarProbes(self._connected)
+        self.exposed_checks = ExposedChecks(local, options.address, self._connected, self.probes, self.health)
         self.limit_shares = LimitShares(self._connected)
         self.logs = ProxyLogs()
 
@@ -72,13 +76,15 @@ class SidecarStreams:
         acks: bool = False,
         replaces: str = "",
         resumes: bool = False,
+        namespaced: bool = False,
     ) -> AsyncIterator[SidecarFeed]:
         """Register a sidecar and open its configuration stream.
 
         The sidecar's check is passing inside the context, and critical as soon as the context exits. With ``acks``,
         the sidecar must acknowledge each update (:meth:`on_ack`), or its check becomes critical. ``replaces`` is the
         PID of the process being replaced, whose stream is closed. The stream of a draining process is closed too.
-        ``resumes`` means that an Envoy is reconnecting, so it may still be draining.
+        ``resumes`` means that an Envoy is reconnecting, so it may still be draining. ``namespaced`` means that the
+        app has its own network namespace.
 
         Raises StreamInUse, BadDefinition, UnknownTarget, Refused.
         """
@@ -88,6 +94,7 @@ class SidecarStreams:
             previous = None
             self._require_free(sidecar_id, definition)
         requested, origin = self.definitions.latest(definition)
+        origin = replace(origin, namespaced=namespaced)
         owner = StreamOwner(pid, time.time())
         definition = self.definitions.complete(requested, is_envoy=owner.is_envoy)
         assert definition.proxy is not None, "a complete registration has a Proxy"
@@ -100,6 +107,7 @@ class SidecarStreams:
             requested,
             asyncio.get_running_loop().time(),
         )
+        sidecar.feed.namespaced = namespaced
         if previous is not None:
             previous.feed.close()
         monitor: asyncio.Task[None] | None = None
@@ -133,6 +141,7 @@ class SidecarStreams:
             raise UnknownTarget(f'unknown service ID: "{sidecar_id}"')
         feed = self._new_feed(registered.definition)
         feed.is_replaced = True
+        feed.namespaced = registered.origin.namespaced
         draining_feed = sidecar_id, feed
         self._draining_feeds.append(draining_feed)
         try:
@@ -194,7 +203,7 @@ class SidecarStreams:
             sidecar.requested = registered.definition
         if (proxy.destination_service_name, proxy.destination_service_id) == (sidecar.service, sidecar.instance):
             sidecar.feed.gateway_modes = proxy.gateway_modes()
-            sidecar.feed.update(registered.row, proxy.expose.paths)
+            sidecar.feed.update(registered.row, proxy.expose)
         else:
             sidecar.feed.close()  # its target changed, so it must reconnect to get another certificate
 

@@ -7,7 +7,7 @@ import uuid
 from collections.abc import Sequence
 
 from node.agent.listener_probes import probe_listener
-from node.agent.streams.connected import ConnectedSidecars, for_instance
+from node.agent.streams.connected import ConnectedSidecar, ConnectedSidecars, for_instance
 from node.agent.upstream_probes import probe_upstreams
 from raftstate.model.sidecar import Endpoint, ProbeRequest, ProbeResult, SidecarAck
 
@@ -30,15 +30,22 @@ class SidecarProbes:
         sidecar = for_instance(self._connected, instance)
         if sidecar is None or sidecar.feed.watch is None:
             return None
-        request = ProbeRequest(uuid.uuid4().hex, tuple(callees))
+        try:
+            async with asyncio.timeout(PROBE_WAIT_S):
+                return await self.request(sidecar, callees)
+        except TimeoutError:
+            return None
+
+    async def request(
+        self, sidecar: ConnectedSidecar, callees: Sequence[Endpoint] = (), check: str = ""
+    ) -> tuple[ProbeResult, ...]:
+        """Send a :class:`ProbeRequest` and wait for its results, without a timeout."""
+        request = ProbeRequest(uuid.uuid4().hex, tuple(callees), check)
         result: asyncio.Future[tuple[ProbeResult, ...]] = asyncio.get_running_loop().create_future()
         self._pending[request.id] = result
         sidecar.feed.request_probes(request)
         try:
-            async with asyncio.timeout(PROBE_WAIT_S):
-                return await result
-        except TimeoutError:
-            return None
+            return await result
         finally:
             del self._pending[request.id]
 

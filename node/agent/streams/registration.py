@@ -13,6 +13,7 @@ from node.agent.streams.connected import ConnectedSidecars, for_instance
 from node.agent.streams.health import stream_check_id
 from node.errors import NodeError
 from raftstate.model.catalog import ENVOY_NOTE, KIND_CONNECT_PROXY, PASSING, SIDECAR_SUFFIX
+from raftstate.model.expose import Expose
 
 
 class UnknownTarget(NodeError):
@@ -60,7 +61,7 @@ class SidecarDefinitions:
             raise BadDefinition(
                 f"{sidecar_id} is already the ID of a service on this agent; give the sidecar another ID"
             )
-        if existing is not None and existing.definition.proxy is not None and not proxy.expose.paths:
+        if existing is not None and existing.definition.proxy is not None and proxy.expose == Expose():
             # Only the Envoy command sends the registered paths back, so keep them here.
             proxy = msgspec.structs.replace(proxy, expose=existing.definition.proxy.expose)
         if existing is not None and existing.definition.proxy is not None:

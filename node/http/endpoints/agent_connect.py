@@ -55,6 +55,8 @@ GATEWAYS_HEADER = "X-Lictor-Gateways"
 TRANSPARENT_HEADER = "X-Lictor-Transparent"
 """``1``: the sidecar supports transparent mode."""
 
+NAMESPACED_HEADER = "X-Lictor-Namespaced"
+"""``1``: the sidecar's app has its own network namespace."""
 STARTING_HEADER = "X-Lictor-Starting"
 """``1``: the sidecar has no configuration yet."""
 REPLACES_HEADER = "X-Lictor-Replaces"
@@ -145,7 +147,8 @@ async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
     if is_replaced:
         feed_context = streams.open_draining(sidecar_id)
     else:
-        feed_context = streams.open(definition, _pid(request), acks=acks, replaces=replaces)
+        namespaced = request.headers.get(NAMESPACED_HEADER, "") == "1"
+        feed_context = streams.open(definition, _pid(request), acks=acks, replaces=replaces, namespaced=namespaced)
     async with feed_context as feed:
         feed.accepts = _accepts(request)
         feed.supports_gateways = request.headers.get(GATEWAYS_HEADER, "") == "1"

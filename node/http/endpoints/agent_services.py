@@ -57,7 +57,9 @@ def _service_row(ctx: Context, service: LocalService) -> AgentServiceRow:
     upstreams = tuple(replace(row, datacenter=item.datacenter, mesh_gateway=item.mesh_gateway) for row, item in pairs)
     paths = tuple(replace(path, protocol=path.protocol or "http") for path in proxy_definition.expose.paths)
     proxy = replace(rendered.proxy, upstreams=upstreams, mesh_gateway=proxy_definition.mesh_gateway)
-    return replace(rendered, proxy=replace(proxy, expose=ExposeRow(paths=paths)))
+    return replace(
+        rendered, proxy=replace(proxy, expose=ExposeRow(checks=proxy_definition.expose.checks, paths=paths))
+    )
 
 
 # The paths of write endpoints are not service IDs: a GET on them returns 405, as in Consul.

@@ -44,6 +44,7 @@ class UpstreamRow(ResponseBody, frozen=True, kw_only=True):
 class ExposeRow(ResponseBody, frozen=True, kw_only=True):
     """The paths that a sidecar exposes. Only its own agent returns them."""
 
+    checks: bool = False
     paths: tuple[ExposedPath, ...] = ()
 
 

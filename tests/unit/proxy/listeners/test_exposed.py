@@ -97,7 +97,6 @@ def path(path: str = "/a", port: int = 1, to: int = 2, protocol: str = "http") -
 @pytest.mark.parametrize(
     ("given", "problem"),
     [
-        (Expose(checks=True), "Checks is not supported"),
         (Expose(paths=(path("a"),)), r"Paths\[0\].Path 'a' must begin with '/'"),
         (Expose(paths=(path("/a?b"),)), "have no query"),
         (Expose(paths=(path(port=0),)), r"Paths\[0\].ListenerPort 0 is not a valid port"),
