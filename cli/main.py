@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import importlib
 import os
+import re
 import sys
 import traceback
 from collections.abc import Mapping, Sequence
@@ -16,6 +17,7 @@ from cli.compiled import stale_warning
 from cli.errors import EXIT_CODES, EXIT_FAILED, EXIT_USAGE, CliError, NoAgent, Rejected, UsageError
 from cli.flags import (
     HELP,
+    Args,
     Command,
     Commands,
     HelpRequested,
@@ -154,6 +156,8 @@ def overview() -> str:
     return "\n".join(lines)
 
 
+_SUGGESTED_COMMAND = re.compile(r"(?<!^)\blictor (?!catalog datacenters)[a-z](?!.*-datacenter)")
+"""A command within an error message that does not name its datacenter."""
 CONSUL_MODULES = {"tls": "cli.commands.tls_consul"}
 """The modules to use instead when run as ``consul``, for commands whose files and flags differ in Consul."""
 
@@ -218,6 +222,16 @@ def run(argv: Sequence[str]) -> int:
             echo("\nCommands:")
             echo("\n".join(command_lines(word, commands)))
         return 0
+    try:
+        return _run_command(command, args)
+    except CliError as error:
+        if (datacenter := args.text("datacenter")) and _SUGGESTED_COMMAND.search(str(error)):
+            advice = f"This is about datacenter {datacenter}: add -datacenter {datacenter} to the suggested command"
+            error.args = (f"{error}\n{advice}",)
+        raise
+
+
+def _run_command(command: Command, args: Args) -> int:
     try:
         return command.run(args) or 0
     except Rejected as error:

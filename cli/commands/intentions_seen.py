@@ -171,7 +171,7 @@ def _notes(
     if denied_pairs:
         yield f"denied calls are excluded: {name_list(denied_pairs)}."
     too_broad = [row.name for row in stored_rows if row.name not in names]
-    if too_broad and not pruned:
+    if too_broad and not pruned and not observed.get("Unchecked"):
         yield f"these intentions allow more than was observed: {name_list(too_broad)}. -apply -prune deletes them."
 
 

@@ -70,6 +70,8 @@ class SessionLock(ABC):
     def open(self) -> None:
         """Create the session."""
         body = {"Name": self._name, "TTL": f"{self.ttl_s:g}s", "Behavior": self.behavior, "NodeChecks": []}
+        if self.api.datacenter:
+            body["Node"] = self._node_in_datacenter()
         # Block signals until the session id is known; otherwise the session could not be destroyed.
         signal.pthread_sigmask(signal.SIG_BLOCK, self._blocked_signals)
         try:
@@ -77,6 +79,13 @@ class SessionLock(ABC):
             self.session = self._default_timeout_api.put("/v1/session/create", body).json()["ID"]
         finally:
             signal.pthread_sigmask(signal.SIG_UNBLOCK, self._blocked_signals)
+
+    def _node_in_datacenter(self) -> str:
+        """Return the session's node: the agent's own, or one of the servers if it is in another datacenter."""
+        api = self._default_timeout_api
+        if api.get("/v1/catalog/datacenters").json()[0].lower() == api.datacenter.lower():
+            return ""  # the agent's own datacenter comes first
+        return str(next((row["Node"] for row in api.get("/v1/catalog/service/consul").json()), ""))
 
     def acquire(self, deadline: float) -> None:
         """Wait for the lock. Raises :class:`CliError` at ``deadline`` (monotonic), or on a permanent error."""

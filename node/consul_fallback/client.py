@@ -105,6 +105,21 @@ class ConsulFallback:
             self._list_error = str(error)
         self._listed_at = time.monotonic()
 
+    async def errors(self) -> dict[str, str]:
+        """Check the agent and its datacenters now. Return the errors by datacenter; the agent's key is empty."""
+        await self._list_datacenters()
+        return {"": self._list_error} if self._list_error else await self._leader_errors(self._datacenters or [])
+
+    async def _leader_errors(self, names: list[str]) -> dict[str, str]:
+        async def error_of(name: str) -> str:
+            try:
+                return "" if await self._get(name, "/v1/status/leader", "", str) else "it has no leader"
+            except NodeError as error:
+                return str(error)
+
+        errors = await asyncio.gather(*map(error_of, names))
+        return {name: error for name, error in zip(names, errors, strict=True) if error}
+
     async def find(self, datacenter: str) -> str:
         """Return Consul's spelling of a datacenter's name. Raises NoPath if it has no such datacenter."""
         for name in await self.datacenters():

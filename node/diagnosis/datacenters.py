@@ -40,6 +40,8 @@ class Datacenters:
 
     federation: FederationStatus
     replication: Mapping[str, ReplicationStatus] = field(default_factory=dict)
+    fallback_errors: Mapping[str, str] = field(default_factory=dict)
+    """See `ConsulFallback.errors`."""
 
     def rows(self) -> list[DatacenterRow]:
         """Return this datacenter and then the others; nothing if there are no links."""
@@ -84,10 +86,12 @@ class Datacenters:
                 yield _servers_down(own, link)
         if self.federation["JoinError"] and not down:
             yield _not_joined(self.federation)
+        linked = {link["Datacenter"].lower() for link in links}
+        yield from (_fallback(*item) for item in self.fallback_errors.items() if item[0].lower() not in linked)
         is_explained = primary in down or (bool(self.federation["JoinError"]) and not links)
         for name, status in self.replication.items():
             if (name == own and not is_explained) or (name != own and status["PrimaryDatacenter"] == own):
-                yield from _replication(name, status)
+                yield from _replication(name, status, is_linked=name != own or primary.lower() in linked)
 
 
 def _duration(ms: int) -> str:
@@ -137,7 +141,23 @@ def _not_joined(federation: FederationStatus) -> Problem:
     )
 
 
-def _replication(name: str, status: ReplicationStatus) -> Iterator[Problem]:
+def _fallback(datacenter: str, error: str) -> Problem:
+    if not datacenter:
+        return Problem(
+            "link-consul-fallback",
+            STOPPED,
+            f"requests for the datacenters that still run Consul fail: {error}",
+            "start that agent, or correct consul_fallback; remove the setting once every datacenter has moved",
+        )
+    return Problem(
+        "link-consul-fallback",
+        STOPPED,
+        f"requests for datacenter {datacenter}, which consul_fallback lists, fail: {error}",
+        f"check the Consul servers of {datacenter}. If it has moved to Lictor, federate it with retry_join_wan",
+    )
+
+
+def _replication(name: str, status: ReplicationStatus, *, is_linked: bool) -> Iterator[Problem]:
     primary, lag_ms, flags = status["PrimaryDatacenter"], status["LagMs"], f"-datacenter {shlex.quote(name)}"
     subject = f"replication from {primary} to datacenter {name}"
     if status["State"] == BLOCKED:
@@ -156,7 +176,10 @@ def _replication(name: str, status: ReplicationStatus) -> Iterator[Problem]:
             DEGRADED,
             f"{subject} is failing, and {age}: {status['LastErrorMessage']}",
             f"correct that error; replication is retried automatically. To check: lictor operator federation status "
-            f"{flags}",
+            f"{flags}"
+            if is_linked
+            else f"{name} has no link to {primary}: it never joined, or was removed with force-leave. Check "
+            f"primary_datacenter, and run on a server of {name}: lictor join -wan ADDRESS",
         )
     elif lag_ms is None or lag_ms > LAG_MS_MAX:
         progress = "has not finished its initial sync" if lag_ms is None else f"is {_duration(lag_ms)} behind"

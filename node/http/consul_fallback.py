@@ -18,7 +18,7 @@ TIMEOUT_S = 30.0
 _REQUEST_HEADERS = ("Content-Type", "Cache-Control")
 _RESPONSE_HEADERS = ("content-type", "content-security-policy", "x-consul-", "x-cache", "age", "retry-after")
 """Prefixes of the headers that are passed back."""
-_LOCAL_PARAMETERS = ("dc", "token")
+_LOCAL_PARAMETERS = ("dc", "datacenter", "token")
 _DATACENTER_IN_BODY = ("/v1/catalog/register", "/v1/catalog/deregister", "/v1/coordinate/update")
 """The writes whose body can name a datacenter. Consul's catalog ignores ``?dc=`` in them."""
 _AGENT_DATACENTER_ONLY = ("/v1/acl/token", "/v1/acl/auth-method", "/v1/acl/binding-rule", "/v1/acl/bootstrap")

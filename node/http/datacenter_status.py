@@ -24,12 +24,15 @@ async def collect_datacenters(ctx: Context, *, has_leader: bool) -> Datacenters 
         federation = await call_operator(ctx.unfiltered, GetFederation())
     except BadRequest:
         return None
+    fallback = None if ctx.is_remote or not has_leader else ctx.options.consul_fallback
+    fallback_errors = {} if fallback is None else await fallback.errors()
     if not (has_leader and (federation["Links"] or federation["ExpectsLink"])):
-        return Datacenters(federation)
+        return Datacenters(federation, fallback_errors=fallback_errors)
     own = federation["Datacenter"]
     names = [own, *(link["Datacenter"] for link in federation["Links"] if link["State"] == UP)]
     statuses = await asyncio.gather(*(_replication(ctx, "" if name == own else name) for name in names))
-    return Datacenters(federation, {name: status for name, status in zip(names, statuses, strict=True) if status})
+    replication = {name: status for name, status in zip(names, statuses, strict=True) if status}
+    return Datacenters(federation, replication, fallback_errors)
 
 
 async def _replication(ctx: Context, datacenter: str) -> ReplicationStatus | None:

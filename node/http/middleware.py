@@ -140,8 +140,8 @@ async def _handle(request: web.Request, handler: Next) -> web.StreamResponse:
 
 
 async def _in_datacenter(ctx: Context, request: web.Request, handler: Next) -> web.StreamResponse:
-    """Run a request in the datacenter specified by its ``?dc=`` or its body; by default in this one."""
-    datacenter = request.query.get("dc", "")
+    """Run a request in the datacenter specified by ``?dc=``, its alias or the body; by default in this one."""
+    datacenter = request.query.get("datacenter") or request.query.get("dc", "")
     if not datacenter:
         try:
             return await handler(request)

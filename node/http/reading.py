@@ -15,9 +15,10 @@ from node.backend import QueryResult, ReadMode, Reads
 from node.errors import NodeError
 from node.http.body import Body, Parked, RemoteRead, record_query
 from node.http.context import Context
-from node.http.errors import BadRequest
+from node.http.errors import BadRequest, HttpError
 from node.http.options import ReadOptions, read_options
 from node.http.peer_reads import PeerReads, empty_result
+from node.http.permit import PERMISSIONS
 from node.http.respond import filtered_by_acls, json_list, json_response, query_headers
 from node.http.selectors import row_filter
 from node.protocol import TOKEN_QUERIES
@@ -121,6 +122,9 @@ async def _read_remote(
     is_too_old = any(limit_s is not None and age_s > limit_s for limit_s in age_limits_s)
     if is_too_old and age_s > (options.stale_if_error_s or 0.0):
         result = await backend.query(name, params, mode="consistent")
+    if result.filtered and result.raw is None and request.get(PERMISSIONS):
+        # This node's copy of the token is outdated. A 404 would look like a deletion.
+        raise HttpError(403, f"Permission denied: datacenter {ctx.datacenter} does not allow the token to read this")
     if can_park and body.may_block and not result.ends_wait(options.min_index):
         raise Parked(name, params, options.min_index, options.wait_s, stale=False, remote=backend)
     headers = headers_of(result)

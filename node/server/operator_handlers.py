@@ -299,8 +299,8 @@ class OperatorHandlers:
         if ours and theirs and theirs != ours:
             raise Refused(
                 f"this is a snapshot of another cluster: its trust domain is {theirs}, this cluster's is {ours}. To "
-                "restore its identities, root certificates and intentions anyway, run lictor snapshot restore "
-                "-foreign FILE, or add ?foreign=true to the request",
+                "restore its identities, root certificates and intentions anyway, repeat the same command with "
+                "-foreign, or add ?foreign=true to the request",
                 reason="foreign-snapshot",
                 http_status=409,
             )

@@ -172,3 +172,16 @@ async def test_tokens_lost_connections_and_an_outage(tmp_path: Path) -> None:
             assert "No path to datacenter 'dc2'" in down.text
             assert await new.dig("web.service.dc2.consul") == "SERVFAIL"
             assert await datacenter.get("/v1/catalog/datacenters") == ["dc1", "dc2"]
+
+
+async def test_status_reports_a_fallback_that_is_down(tmp_path: Path) -> None:
+    async with lictor_dc1(tmp_path, free_ports(1)[0]) as (dc1, _):
+        status = json.loads((await dc1.request("GET", "/v1/mesh/status")).body)
+    assert not status["Healthy"]
+    assert "still run Consul fail: the Consul agent at" in status["Troubles"][0]["Text"]
+
+
+@needs_consul
+async def test_status_accepts_a_fallback_that_works(tmp_path: Path, consul: tuple[Agent, Agent]) -> None:
+    async with lictor_dc1(tmp_path, consul[0].http) as (dc1, _):
+        assert json.loads((await dc1.request("GET", "/v1/mesh/status")).body)["Troubles"] == []

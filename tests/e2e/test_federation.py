@@ -46,6 +46,11 @@ async def test_a_write_is_applied_only_in_the_named_datacenter(fed: Federation, 
         assert (response.status, response.body) == (200, b"there"), options
 
 
+async def test_the_datacenter_parameter_is_an_alias(fed: Federation) -> None:
+    await fed["dc1"].put("/v1/kv/alias?datacenter=dc2", b"there")
+    assert [(await fed[name].request("GET", "/v1/kv/alias")).status for name in ("dc1", "dc2")] == [404, 200]
+
+
 @through
 async def test_a_repeated_read_crosses_the_link_once_and_sees_every_change(
     fed: Federation, node: str, monkeypatch: pytest.MonkeyPatch

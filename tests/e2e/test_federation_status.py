@@ -20,6 +20,7 @@ from tests.support.promises import PATIENCE_S
 REPAIRS = {
     Advice("datacenters._link_down", "force-leave"),
     Advice("datacenters._link_down", "operator federation promote"),
+    Advice("datacenters._replication", "join"),
     Advice("datacenters._replication", "operator federation replicate"),
 }
 INSPECTIONS = {"operator federation status", "status"}
@@ -96,6 +97,17 @@ async def test_a_link_that_goes_down_is_reported_until_it_is_removed(tmp_path: P
         assert await gauges(dc2) == {}
 
 
+async def test_a_removed_secondary_is_told_to_join_again(tmp_path: Path) -> None:
+    async with federation(tmp_path, settings={"dc2": PRIMARY_IS_DC1}) as fed:
+        dc1, dc2 = fed["dc1"], fed["dc2"]
+        await problems(dc2)
+        await lictor(dc1, "force-leave", "-wan", "dc2")
+        (problem,) = await problems(dc2, "replication-failing")
+        address = dc1.config.servers()[0].rpc_endpoint
+        await lictor(dc2, *(address if word == "ADDRESS" else word for word in advised(problem, "join")))
+        await problems(dc2)
+
+
 async def test_a_join_that_fails_and_then_replication_that_is_blocked(tmp_path: Path) -> None:
     async with federation(tmp_path, datacenters=0) as fed:
         dc1, dc2 = fed.add("dc1"), fed.add("dc2", join="dc1")
@@ -151,3 +163,14 @@ async def test_links_are_hidden_from_a_token_that_may_not_read_them(tmp_path: Pa
             ("dc1", "primary"),
         ]
         assert remote["Healthy"]
+
+
+async def test_commands_that_are_run_for_another_datacenter_stay_there(tmp_path: Path) -> None:
+    async with federation(tmp_path, datacenters=1) as fed:
+        dc1, dc2 = fed["dc1"], fed.add("dc2", join="dc1")
+        await dc2.start()
+        await fed.wait_for_mesh()
+        await lictor(dc1, "snapshot", "save", str(tmp_path / "dc1.snap"))
+        text = await lictor(dc1, "snapshot", "restore", "-datacenter", "dc2", str(tmp_path / "dc1.snap"), code=1)
+        assert "repeat the same command with -foreign" in text
+        assert "lictor snapshot" not in text

@@ -194,7 +194,7 @@ def _tap(request: web.Request) -> Tap:
     status = query.get("status", "").lower()
     if status and not _STATUS.fullmatch(status):
         raise BadRequest("status must be an HTTP status code such as 503, or a class such as 5xx")
-    if unknown := set(query) - {*_FILTERS, "dc", "token"}:
+    if unknown := set(query) - {*_FILTERS, "dc", "datacenter", "token"}:
         raise BadRequest(f"unknown parameter {min(unknown)!r}; the supported parameters are {', '.join(_FILTERS)}")
     service = path_part(request, "service", "service name")
     path, method = query.get("path", ""), query.get("method", "").upper()

@@ -27,7 +27,7 @@ from raftstate.acl import READ
 from raftstate.model.wire import from_fields_of
 
 routes = Routes("why", read=BODY)
-PARAMETERS = frozenset({"source", "destination", "method", "path", "url", "dc", "token"})
+PARAMETERS = frozenset({"source", "destination", "method", "path", "url", "dc", "datacenter", "token"})
 
 
 @routes.add("GET", "/v1/mesh/why", response=Why)

@@ -40,7 +40,7 @@ function createPage(page, first) {
   const certificateSection = h("section", { class: "view certificates" }, h("h2", {}, "Certificates"), certificates.element);
   const instances = instanceTable(page, name, {
     gateway: true,
-    empty: () => h("p", { class: "faint" }, "No instance is visible. To start one: ", h("code", {}, `lictor gateway ${shellQuote(name)}`)),
+    empty: () => h("p", { class: "faint" }, "No instance is visible in this datacenter. If it should run here: ", h("code", {}, `lictor gateway ${shellQuote(name)}`)),
   });
   const tap = liveTap(page, name);
   const newEntry = (entryKind, more) => `/ui/configuration?${new URLSearchParams({ new: entryKind, ...more })}`;
