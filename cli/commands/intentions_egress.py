@@ -53,7 +53,9 @@ def plan_egress(api: Api, seen: Mapping[str, Any], since: float, gateway: str, *
             f"lictor intentions learn: choose the gateway for new external services with -gateway: {name_list(known)}"
         )
     if name not in running:
-        start = f"the terminating gateway {name} is not running; start it with: lictor gateway {name}"
+        start = (
+            f"the terminating gateway {name} is not running; start it with: lictor gateway -kind terminating {name}"
+        )
         if applies:  # the entries would route working connections to it
             kept = [pair for pair in plan.pairs if not any(row.name == pair["Destination"] for row in plan.rows)]
             return EgressPlan(pairs=kept, notes=[f"no external services were added, because {start}"])

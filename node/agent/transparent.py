@@ -116,6 +116,11 @@ class TransparentFeed:
             self._visible = rows, token, tuple(replace(row, create_index=0, modify_index=0) for row in visible)
         return self._visible[2]
 
+    @property
+    def is_active(self) -> bool:
+        """Whether the proxy is in transparent mode."""
+        return self._addresses is not None
+
     def unreadable(self) -> tuple[str, ...]:
         """Return some of the services that the app cannot call because the token may not read them."""
         if self._addresses is None:

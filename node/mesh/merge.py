@@ -38,6 +38,7 @@ def traffic_of(reports: Sequence[tuple[str, AgentTraffic]], silent: Iterable[str
                 "CertificateExpires": sidecar.certificate_expires,
                 "Trouble": sidecar.error,
                 "Intentions": sidecar.mode,
+                "Transparent": sidecar.transparent,
                 "Connected": sidecar.connected,
                 "Configuration": sidecar.configuration,
                 "Tested": sidecar.active_tests,

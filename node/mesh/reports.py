@@ -138,6 +138,8 @@ class SidecarState(_Row, frozen=True):
     """The requests that it has sent to each service, whose name is in ``route``."""
     connected: bool | None = None
     """Whether a process holds its configuration stream; None if the agent does not report this."""
+    transparent: bool = False
+    """Whether it runs in transparent mode, so that it needs no declared upstreams."""
 
 
 class EgressTraffic(_Row, frozen=True):

@@ -96,7 +96,8 @@ def _update(step: Step, name: str) -> None:
     if row is None:
         step.remove(table, name.lower(), ADDRESSES)
     elif old is None:
-        step.put(table, replace(row, address=_free_address(table, row.key)), ADDRESSES)
+        address = next(item for item in candidate_addresses(row.key) if item not in table.by_address)
+        step.put(table, replace(row, address=address), ADDRESSES)
     else:
         step.put(table, replace(row, address=old.address, manual_addresses=old.manual_addresses), ADDRESSES)
 
@@ -131,15 +132,13 @@ def _describe(store: Store, name: str) -> MeshService | None:
     )
 
 
-def _free_address(table: VirtualAddresses, key: str) -> str:
-    def candidates() -> Iterator[str]:
-        for attempt in count():
-            digest = hashlib.blake2b(f"{attempt} {key}".encode(), digest_size=4).digest()
-            number = int.from_bytes(digest) | int(VIRTUAL_V4.network_address)
-            if number >> 24 != 255 and number & 255 not in (0, 255):  # these look like broadcast addresses
-                yield str(IPv4Address(number))
-
-    return next(address for address in candidates() if address not in table.by_address)
+def candidate_addresses(key: str) -> Iterator[str]:
+    """Yield the addresses for a service's name in lower case. It gets the first one that is free."""
+    for attempt in count():
+        digest = hashlib.blake2b(f"{attempt} {key}".encode(), digest_size=4).digest()
+        number = int.from_bytes(digest) | int(VIRTUAL_V4.network_address)
+        if number >> 24 != 255 and number & 255 not in (0, 255):  # these look like broadcast addresses
+            yield str(IPv4Address(number))
 
 
 def set_manual(step: Step, command: SetManualAddresses) -> dict[str, Any]:

@@ -75,6 +75,8 @@ REFUSED: list[tuple[str, str, Any, str]] = [
     ("POST /v1/agent/connect/authorize", "", CALL, WEB_W),
     ("PUT /v1/agent/connect/authorize", "", CALL, WEB_W),
     ("PUT /v1/agent/connect/answer/{id}", "/v1/agent/connect/answer/web-1", None, WEB_W),
+    ("PUT /v1/agent/connect/upstreams/{id}", "/v1/agent/connect/upstreams/web-1", [], WEB_W),
+    ("PUT /v1/internal/service-virtual-ip", "", {"Service": "web"}, 'mesh = "write"'),
     ("PUT /v1/catalog/register", "", NEW_NODE, EXT_W),
     ("PUT /v1/catalog/deregister", "", {"Node": "n1", "ServiceID": "web-1"}, WEB_W),
     ("POST /v1/connect/intentions", "", INTENTION, INTENT_W),

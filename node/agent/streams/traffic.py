@@ -117,6 +117,7 @@ class TrafficReports:
             mirrored=sidecar.mirrored,
             external=sidecar.external[:STATES_MAX],
             observations=sidecar.observations,
+            transparent=sidecar.feed.transparent.is_active,
             dependencies=sidecar.feed.dependencies(),
             routes=() if sidecar.unresponsive else sidecar.routes.rows(),  # its last rates are stale
             outbound=() if sidecar.unresponsive else sidecar.outbound.rows(),

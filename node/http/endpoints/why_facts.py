@@ -37,6 +37,7 @@ from raftstate.chain.destination import stored_destination
 from raftstate.chain.ingress_paths import filter_services
 from raftstate.chain.kinds.request_tests import REQUEST_TESTS
 from raftstate.model.catalog import (
+    CRITICAL,
     ENVOY_NOTE,
     GATEWAYS,
     KIND_CONNECT_PROXY,
@@ -245,7 +246,18 @@ class FactCollector:
             for kind, name in (("service-defaults", self._source[0]), ("proxy-defaults", "global"))
         ]
         proxies = filter(None, (row.service.proxy for row in sidecars))
-        return any(outbound_port(proxy, defaults, proxy_defaults) for proxy in proxies)
+        if any(outbound_port(proxy, defaults, proxy_defaults) for proxy in proxies):
+            return True
+        # A sidecar that runs its app in a network namespace is transparent whatever its registration specifies.
+        keys = {(row.node.node, proxied_id(row)) for row in sidecars}
+
+        async def reports() -> list[Mapping[str, Any]]:
+            rows = (await self._ctx.mesh.read())[1]["Sidecars"]
+            return [row for row in rows if (row["Node"], row["Instance"]) in keys and row.get("Connected")]
+
+        if not await reports() and any(row.status() != CRITICAL for row in sidecars):
+            await self._ctx.mesh.refresh()  # it has just started
+        return any(row.get("Transparent") for row in await reports())
 
     async def _has_destination(self, service: str) -> bool:
         """Whether the service's defaults declare an external destination."""

@@ -81,6 +81,7 @@ class SidecarState(TypedDict):
     Intentions: str
     Connected: bool | None
     """Whether a process holds its configuration stream; null if the agent does not report this."""
+    Transparent: NotRequired[bool]
     Configuration: str
     Tested: str
     """A description of its active fault injection and mirroring."""

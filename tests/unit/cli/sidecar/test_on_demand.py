@@ -1,0 +1,33 @@
+"""Which on-demand upstreams a sidecar keeps."""
+
+from __future__ import annotations
+
+from cli.sidecar.on_demand import EVICTABLE_S, IDLE_S, OnDemandUpstreams
+from raftstate.model.sidecar import SidecarUpstream
+from raftstate.model.transparent import ON_DEMAND_MAX
+
+DECLARED = SidecarUpstream("db", "db", "", 21000)
+API = SidecarUpstream("api.virtual", "api", "", 0, on_demand=True)
+
+
+def test_an_upstream_outlives_a_restart_of_the_agent_and_is_dropped_when_idle() -> None:
+    upstreams = OnDemandUpstreams()
+    assert upstreams.merge((DECLARED, API), 0) == (DECLARED, API), "the previous process used it"
+    assert upstreams.merge((DECLARED,), 1) == (DECLARED, API)
+    assert not upstreams.use([API.name], 10)
+    upstreams.expire(IDLE_S + 9)
+    assert upstreams.names == [API.name]
+    upstreams.expire(IDLE_S + 10)
+    assert (upstreams.names, upstreams.merge((DECLARED, API), IDLE_S + 10)) == ([], (DECLARED,))
+    assert upstreams.fall_back() is None
+    assert upstreams.use([API.name], 2 * IDLE_S)
+    assert upstreams.fall_back() == (DECLARED, API)
+
+
+def test_at_the_limit_only_an_idle_upstream_makes_room() -> None:
+    upstreams = OnDemandUpstreams()
+    upstreams.use(map(str, range(ON_DEMAND_MAX)), 0)
+    upstreams.use(["0"], 1)
+    assert not upstreams.use(["new"], EVICTABLE_S - 1)
+    assert upstreams.use(["new"], EVICTABLE_S)
+    assert (len(upstreams.names), {"0", "1", "new"} & set(upstreams.names)) == (ON_DEMAND_MAX, {"0", "new"})
