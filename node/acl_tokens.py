@@ -406,6 +406,17 @@ class AccessControl:
     _accessors: dict[str, str] = field(default_factory=dict)
     """By hash: the accessor IDs of the agent's tokens, to identify them after they are deleted."""
 
+    def follow(self, secret: str, principal: Principal) -> Callable[[], Authorizer]:
+        """Return a function that yields the latest known permissions of a token, starting with ``principal``'s."""
+        token_hash = self.hash_for(secret)
+
+        def current() -> Authorizer:
+            nonlocal principal
+            principal = self.tokens.resolve_nowait(token_hash) or principal
+            return principal.authorizer
+
+        return current
+
     def hash_for(self, secret: str, kind: str = "default") -> str:
         """Return the hash of a request's secret, or of the agent's own token for requests without one.
 

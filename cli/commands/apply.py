@@ -174,6 +174,7 @@ def _json(change: Change) -> dict[str, Any]:
 def _reject_conflicts(api: Api, changes: list[Change], existing: list[Row]) -> None:
     """Reject conflicting entries. This runs on the client, so that it covers dry runs with read-only tokens."""
     from raftstate.chain import combined_problem, stored_kinds
+    from raftstate.chain.permissive import permissive_problem
     from raftstate.chain.plan_limits import size_problem
 
     after: dict[tuple[str, str], Mapping[str, Any] | None] = {
@@ -184,7 +185,8 @@ def _reject_conflicts(api: Api, changes: list[Change], existing: list[Row]) -> N
     if after:
         before = {(row.kind, row.name): row.fields for row in existing if row.kind in stored_kinds()}
         datacenter = api.datacenter or api.get("/v1/catalog/datacenters").json()[0]  # the agent's own comes first
-        if problem := size_problem(after, before, datacenter) or combined_problem(after, before, datacenter):
+        problem = permissive_problem(after, before) or size_problem(after, before, datacenter)
+        if problem := problem or combined_problem(after, before, datacenter):
             raise CliError(problem)
 
 

@@ -12,6 +12,7 @@ from cli.client import API_FLAGS, Api
 from cli.errors import NoAgent, NoLeader
 from cli.flags import Args, Commands, Flag
 from cli.output import Styled, echo, has_colours, one_line, print_json, print_table
+from node.mesh.plaintext import permissive_services
 from raftstate.model.address import host_port
 from raftstate.model.catalog import GATEWAYS
 
@@ -23,6 +24,7 @@ REPORT_WAIT_S = 3.0
 WAIT_S = 5.0
 RETRY_S = 1.0
 COLUMNS = ("Service", "Sidecars", "Callers", "Calls/s", "Errors/s", "Rejected/s", "p50 ms", "p99 ms", "Open")
+PLAINTEXT_HEADING = "Plaintext callers (permissive mTLS)"
 
 commands = Commands()
 
@@ -39,6 +41,8 @@ class View:
     """The nodes whose agents sent no report."""
     egress: Sequence[dict[str, Any]] = ()
     """The connections that leave the mesh, most recent first."""
+    permissive: Sequence[dict[str, Any]] = ()
+    """The services with permissive mTLS, and their plaintext callers."""
 
 
 def build_view(traffic: dict[str, Any], leader: str) -> View:
@@ -76,7 +80,7 @@ def build_view(traffic: dict[str, Any], leader: str) -> View:
         by_service.values(), key=lambda item: (not has_problems(item), -item["CallsPerSecond"], item["Service"])
     )
     egress = sorted(traffic.get("Egress", ()), key=_last_egress, reverse=True)
-    return View(leader, services, denied, traffic["Silent"], egress)
+    return View(leader, services, denied, traffic["Silent"], egress, permissive_services(traffic))
 
 
 def _last_egress(row: dict[str, Any]) -> str:
@@ -145,6 +149,21 @@ def denial_line(pair: dict[str, Any]) -> str:
     return one_line(f"{last_denial(pair)[11:19]}  {cause['Text']} {outcome} {times}.")
 
 
+def plaintext_lines(permissive: Iterable[dict[str, Any]]) -> Iterator[str]:
+    """Yield a line for each plaintext caller of a permissive service."""
+    for row in permissive:
+        for caller in row["Callers"]:
+            count, last = (
+                caller["Connections"],
+                time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(caller["LastSeen"])),
+            )
+            counts = f"{count} connection{'' if count == 1 else 's'}, {caller['Active']} open"
+            yield one_line(f"{caller['Address']} -> {row['Service']}: {counts}, last seen {last}")
+        if not row["Callers"]:
+            yield one_line(f"{row['Service']}: none seen")
+        yield from map(one_line, row["Notes"])
+
+
 @commands.add(
     "top",
     Flag("once", "print once and exit (the default if stdout is not a terminal)", switch=True),
@@ -167,6 +186,7 @@ def top(args: Args) -> None:
             print_json({
                 "Leader": view.leader, "Services": view.services, "Refused": view.denied, "Silent": view.unreported,
                 "Egress": view.egress,
+                "Permissive": view.permissive,
             })  # fmt: skip
         else:
             _print(view)
@@ -212,6 +232,10 @@ def _print(view: View) -> None:
         echo("\nLeaving the mesh:")
         for row in view.egress:
             echo(f"  {egress_line(row)}")
+    if view.permissive:
+        echo(f"\n{PLAINTEXT_HEADING}:")
+        for line in plaintext_lines(view.permissive):
+            echo(f"  {line}")
     if view.unreported:
         echo(f"\nNo report from the agents of: {', '.join(view.unreported)}")
 
@@ -245,7 +269,8 @@ def render(view: View, height: int) -> RenderableType:
 
     denied = view.denied[: max(1, height // 4)]
     egress = view.egress[: max(1, height // 5)]
-    visible_rows = max(1, height - 6 - sum(len(rows) + 2 for rows in (denied, egress) if rows))
+    plaintext = list(plaintext_lines(view.permissive))[: max(1, height // 5)]
+    visible_rows = max(1, height - 6 - sum(len(rows) + 2 for rows in (denied, egress, plaintext) if rows))
     table = Table(box=None, pad_edge=False, header_style="bold")
     for position, heading in enumerate(COLUMNS):
         table.add_column(heading, justify="right" if position else "left", no_wrap=True)
@@ -267,6 +292,8 @@ def render(view: View, height: int) -> RenderableType:
         lines += [Text(), Text("Denied", style="bold"), *_no_wrap(text(denial_line(pair)) for pair in denied)]
     if egress:
         lines += [Text(), Text("Leaving the mesh", style="bold"), *_no_wrap(text(egress_line(row)) for row in egress)]
+    if plaintext:
+        lines += [Text(), Text(PLAINTEXT_HEADING, style="bold"), *_no_wrap(map(text, plaintext))]
     if view.unreported:
         lines += [Text(), text(Styled(f"No report from the agents of: {', '.join(view.unreported)}", "yellow"))]
     return Group(*lines)

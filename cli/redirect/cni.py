@@ -16,8 +16,8 @@ import msgspec
 
 from cli.redirect import installed, values
 from cli.redirect.nft import RedirectError
-from cli.redirect.registration import DEFAULT_OUTBOUND_PORT
 from cli.redirect.rules import Inbound, Redirection, table_name
+from raftstate.model.transparent import DEFAULT_OUTBOUND_PORT
 
 ABOUT = "Lictor's CNI plugin, compatible with consul-cni v1.4.2"
 """Nomad takes the last word as the plugin's version, and requires at least 1.4.2."""

@@ -10,9 +10,10 @@ from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, port
 from cli.output import echo, note
 from cli.redirect import installed, values
-from cli.redirect.registration import DEFAULT_OUTBOUND_PORT, SidecarPorts, fetch_ports
+from cli.redirect.registration import SidecarPorts, fetch_ports
 from cli.redirect.rules import Dns, Inbound, Range, Redirection, render, table_name
 from raftstate.model.catalog import SIDECAR_SUFFIX
+from raftstate.model.transparent import DEFAULT_OUTBOUND_PORT
 
 CGROUP_ROOT = Path("/sys/fs/cgroup")
 _WHERE = "lictor connect redirect-traffic"

@@ -10,8 +10,8 @@ from cli.client import Api, quote
 from cli.errors import CliError
 from raftstate.model.catalog import SIDECAR_SUFFIX
 from raftstate.model.sidecar import settings_of
+from raftstate.model.transparent import DEFAULT_OUTBOUND_PORT, DNS_PORT_KEY, TRANSPARENT
 
-DEFAULT_OUTBOUND_PORT = 15001
 _METRICS_SETTINGS = ("envoy_prometheus_bind_addr", "envoy_stats_bind_addr")
 
 
@@ -73,10 +73,10 @@ def ports_of(
     return SidecarPorts(
         inbound=_port(config.get("bind_port")) or _port(row.get("Port")),
         outbound=_port(first("TransparentProxy", "OutboundListenerPort")) or DEFAULT_OUTBOUND_PORT,
-        dns=_port(config.get("transparent_dns_port")),
+        dns=_port(config.get(DNS_PORT_KEY)),
         app=tuple(sorted({_port(row["Proxy"].get("LocalServicePort")), _port(app_port)} - {0})),
         plaintext=tuple(filter(None, map(_port, plaintext))),
-        is_transparent=next(filter(None, (source.get("Mode") for source in sources)), "") == "transparent",
+        is_transparent=next(filter(None, (source.get("Mode") for source in sources)), "") == TRANSPARENT,
     )
 
 

@@ -11,8 +11,10 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 
+from raftstate.model.transparent import VIRTUAL_V4, VIRTUAL_V6
+
 TABLE_PREFIX = "lictor_"
-VIRTUAL_NETWORKS = (IPv4Network("240.0.0.0/4"), IPv6Network("fd6c:6963:746f::/96"))
+VIRTUAL_NETWORKS = (VIRTUAL_V4, VIRTUAL_V6)
 # Connection tracking also picks up connections that predate the rules. Translating those would break them.
 _NOT_A_NEW_CONNECTION = "tcp flags & (syn | ack) != syn"
 _ISOLATION = {

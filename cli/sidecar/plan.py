@@ -111,6 +111,7 @@ class SidecarPlan:
             "Kind": "connect-proxy",
             "Port": self.public.registered_port or ports.public_port,
             "Proxy": {
+                **(self.preserved_fields or {}).get("Proxy", {}),
                 "DestinationServiceName": self.service,
                 "DestinationServiceID": self.service_id,
                 "LocalServiceAddress": self.app_address,

@@ -53,7 +53,8 @@ def as_proxy_service(row: Mapping[str, Any], *, with_upstreams: bool = True) -> 
 
 def preserved_fields(row: Mapping[str, Any]) -> dict[str, Any]:
     """Return the fields that the sidecar's own registration keeps."""
-    return {key: row[key] for key in PRESERVED_FIELDS if row.get(key)}
+    proxy = {key: value for key in ("Mode", "TransparentProxy") if (value := (row.get("Proxy") or {}).get(key))}
+    return {key: row[key] for key in PRESERVED_FIELDS if row.get(key)} | ({"Proxy": proxy} if proxy else {})
 
 
 def _upstream(where: str, row: Mapping[str, Any]) -> UpstreamSpec:

@@ -115,6 +115,7 @@ class TrafficReports:
             self._sidecar.config.mode,
             tuple(counts for counts in changed if counts.destination),
             ejected=report.ejected if self.accepts_details else (),
+            plaintext=report.plaintext,
             observations=report.observations if self._watch.reason_codes else None,
             routes=self._changed_routes(report.routes) if self._watch.reason_codes else (),
             egress=tuple(item for item in report.egress if self._sent_egress.get((item.host, item.port)) != item),

@@ -204,6 +204,8 @@ class LocalAgent:
         views = self.cache.views_for(row.id, proxy.destination_service_name, kind)
         feed = SidecarFeed(self.options, views, self.leaves, row, proxy.expose, key_sets=self.key_sets, gateway=kind)
         feed.gateway_modes = proxy.gateway_modes()
+        services, instance = self.local.services, proxy.destination_service_id
+        feed.registered_port = lambda: services[instance].row.port if instance in services else 0
         return feed
 
     async def _register_sidecar(self, definition: ServiceDefinition, origin: SidecarOrigin) -> None:

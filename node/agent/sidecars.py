@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import AsyncGenerator, Iterable, Mapping
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
 from dataclasses import dataclass
 from itertools import chain
 from operator import attrgetter
@@ -23,6 +23,7 @@ from node.agent.caller_trust import CallerTrustFeed
 from node.agent.external_services import ExternalServices, without_gateways
 from node.agent.gateway_certificates import GatewayCertificates
 from node.agent.gateway_listeners import GatewayListeners
+from node.agent.intended_upstreams import IntendedUpstreamsFeed
 from node.agent.jwt_providers import JwtProviders, required_by_intentions, required_by_routes
 from node.agent.key_sets import KeySets
 from node.agent.leaf import LeafEntry, LeafManager
@@ -45,6 +46,7 @@ from node.agent.upstream_feed import UpstreamFeed, UpstreamSet
 from node.agent.views import View, ViewSet
 from node.tasks import wait_for_event
 from raftstate.chain.kinds.mesh import normalization_of
+from raftstate.chain.permissive import is_permissive
 from raftstate.model.address import listen_address
 from raftstate.model.catalog import GATEWAYS, KIND_MESH_GATEWAY, KIND_TERMINATING_GATEWAY, ServiceInstance, Upstream
 from raftstate.model.certificates import CARoots, Revocation
@@ -131,6 +133,8 @@ class SidecarFeed:
         """What the sidecar is asked to report; None if the sidecar sends no reports."""
         self.namespaced = False
         """Whether the app has its own network namespace. This implies transparent mode and ``Expose.Checks``."""
+        self.registered_port: Callable[[], int] = lambda: 0
+        """Returns the port in the app's own registration; 0 if there is none."""
         self.supports_gateways = False
         """Whether the sidecar supports terminating gateways. Older releases do not."""
         self.supports_clusters = False
@@ -171,6 +175,7 @@ class SidecarFeed:
 
         self._registered_upstreams, self._mirrors = UpstreamSet(feed_of), UpstreamSet(feed_of)
         """The registered upstreams, and the targets of mirrored requests."""
+        self._feed_of = feed_of
         self.transparent = TransparentFeed(options, self._view_set, feed_of, self._wake.set)
         self.transparent.want(views.on_demand)
         self.is_replaced = False
@@ -195,6 +200,11 @@ class SidecarFeed:
     def mode(self) -> str:
         """The intention mode that was sent to the sidecar."""
         return str(self._sent.get("mode", ENFORCE))
+
+    @property
+    def plaintext_port(self) -> int:
+        """The port at which the sidecar was told to accept plaintext; 0 in strict mode."""
+        return int(self._sent["self"].plaintext_port) if "self" in self._sent else 0
 
     @property
     def external_names(self) -> list[str]:
@@ -337,6 +347,12 @@ class SidecarFeed:
         until all sections are known.
         """
         self._views.is_starting, self._takes_over = True, takes_over
+
+    def derive_upstreams(self) -> None:
+        """In transparent mode, derive the upstreams from intentions instead of waiting for the proxy to ask."""
+        if not self._gateway:
+            self.transparent = IntendedUpstreamsFeed(self._options, self._view_set, self._feed_of, self._wake.set)
+            self.transparent.enabled = True
 
     def add_former_endpoints(self, departed: Mapping[str, Iterable[Endpoint]]) -> None:
         """Record the instances that the sidecar used before this stream opened, by upstream."""
@@ -588,6 +604,7 @@ class SidecarFeed:
         config = sidecar_config(normalize_config(proxy.config), defaults, proxy_defaults)
         if proxy_defaults and (proxy_defaults.get("AccessLogs") or {}).get("Enabled"):
             config = {**config, "access_logs": proxy_defaults["AccessLogs"]}
+        permissive = is_permissive(defaults, proxy_defaults) and proxy.local_service_port and not self._gateway
         return SidecarSelf(
             proxy_id=row.id,
             service=proxy.destination_service_name,
@@ -605,6 +622,7 @@ class SidecarFeed:
             listen_address=listen_address(config, row.address, self._options.address),
             exposed=exposed_paths(self._exposed.paths, defaults, proxy_defaults),
             normalization=normalization_of(self._mesh.row),
+            plaintext_port=(self.registered_port() or proxy.local_service_port) if permissive else 0,
         )
 
     def _upstream(self, upstream: UpstreamFeed, partial: bool) -> SidecarUpstream | None:

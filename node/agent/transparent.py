@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 from msgspec import UNSET
@@ -136,7 +136,7 @@ class TransparentFeed:
 
     def upstreams(
         self, proxy: ServiceProxy, configure: Callable[[UpstreamFeed], SidecarUpstream | None]
-    ) -> list[SidecarUpstream]:
+    ) -> Sequence[SidecarUpstream | None]:
         """Return the on-demand upstreams that are known. The sidecar keeps its copies of the others."""
         token, allowed, denied = self.authorizer(), [], []
         # As in Consul, a declared upstream's settings apply to the transparent calls too.

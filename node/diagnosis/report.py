@@ -33,6 +33,7 @@ from node.diagnosis.route_errors import route_errors
 from node.diagnosis.routing import Routing
 from node.diagnosis.services import services, upstreams
 from node.mesh.instance_status import Reason
+from node.mesh.plaintext import permissive_notes
 from node.mesh.problems import INFO, STOPPED, Problem, envoy_services, join_names, worst_first
 from node.mesh.root_causes import find_problems
 from raftstate.model.observations import ABANDONED, FailureStreak
@@ -102,6 +103,7 @@ def diagnose(evidence: Evidence) -> Report:
     problems += closed_ports(evidence, declared)
     problems += blocked_egress(traffic, evidence.entries, evidence.mesh.now)
     notes = [*evidence.notes, *_unobserved(evidence), *failures.notes(streaks, evidence.entries)]
+    notes += permissive_notes(traffic)
     return Report(worst_first(problems), states_of(declared.values()), notes[:NOTES_MAX], evidence.unverified)
 
 

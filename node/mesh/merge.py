@@ -46,6 +46,7 @@ def traffic_of(reports: Sequence[tuple[str, AgentTraffic]], silent: Iterable[str
                 "Copied": msgspec.to_builtins(sidecar.mirrored),
                 "Outside": [_external_service_row(entry) for entry in sidecar.external],
                 "Observations": msgspec.to_builtins(sidecar.observations),
+                "Plaintext": msgspec.to_builtins(sidecar.plaintext),
                 "Dependencies": msgspec.to_builtins(sidecar.dependencies),
                 "LeftOut": [
                     {**msgspec.to_builtins(entry), "Until": time_text(entry.until)} for entry in sidecar.ejected

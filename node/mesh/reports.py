@@ -10,6 +10,7 @@ from node.errors import BadRequest
 from raftstate.model.external import ExternalState
 from raftstate.model.intention import ENFORCE
 from raftstate.model.observations import Dependencies, ProxyObservations
+from raftstate.model.permissive import PlaintextReport
 from raftstate.model.request_tests import MirrorCounts
 from raftstate.model.sidecar import ProbeResult
 from raftstate.model.traffic import NO_CAUSE, EjectedInstance, ObservedRequest, Refusal, RefusalCause, Tap, TappedCall
@@ -140,6 +141,8 @@ class SidecarState(_Row, frozen=True):
     """Whether a process holds its configuration stream; None if the agent does not report this."""
     transparent: bool = False
     """Whether it runs in transparent mode, so that it needs no declared upstreams."""
+    plaintext: PlaintextReport | None = None
+    """None unless it is permissive."""
 
 
 class EgressTraffic(_Row, frozen=True):

@@ -21,6 +21,7 @@ from raftstate.chain.checks import body_fields
 from raftstate.chain.entry_limits import intention_entry, limit_problem
 from raftstate.chain.ingress import INGRESS
 from raftstate.chain.listener_plan import ListenerCompiler
+from raftstate.chain.permissive import permissive_problem
 from raftstate.chain.plan_limits import size_problem
 from raftstate.model.intention import Intention
 from raftstate.model.wire import to_msgpack
@@ -98,7 +99,7 @@ class _LimitCheck:
         self._compiler = compiler
 
     def run(self) -> None:
-        """Raise ``Refused`` if the write is too large."""
+        """Raise ``Refused`` if the write is too large, or turns on permissive mTLS where that is not allowed."""
         for problem in filter(None, self._problems()):
             raise Refused(INVALID, problem)
 
@@ -113,6 +114,7 @@ class _LimitCheck:
         except BadEntry:
             return  # the state machine rejects the write
         if any(entry is not None for entry in changes.values()):
+            yield permissive_problem(changes, self._entries)
             yield size_problem(changes, self._entries, self._datacenter, lambda: self._services, self._compiler)
 
 

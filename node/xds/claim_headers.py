@@ -69,6 +69,14 @@ def edits_after_verification(snapshot: Snapshot) -> bool:
     ) or any(map(jwt_forwarding.removed_cookies, snapshot.jwt_providers))
 
 
+def for_plaintext(snapshot: Snapshot) -> list[EnvoyConfig]:
+    """Return the filter that removes all claim headers from a caller without an identity, if there are any."""
+    if not (names := protected(snapshot)):
+        return []
+    code = _REMOVE % (lua.set_of(names), "{}", "{}", "{}")
+    return [{"name": types.REMOVE_CLAIMS, "typed_config": lua.filter_config(code)}]
+
+
 def filters(snapshot: Snapshot) -> dict[str, EnvoyConfig]:
     """Return the configurations of the Lua filters that are needed, by name."""
     configs: dict[str, EnvoyConfig] = {}

@@ -43,14 +43,18 @@ def handshake_log() -> dict[str, Any]:
     return _log("TcpGrpcAccessLogConfig", {"extension_filter": failed})
 
 
-def _log(kind: str, condition: EnvoyConfig) -> dict[str, Any]:
-    common = {
-        "log_name": "denied",
+def agent_log(name: str) -> EnvoyConfig:
+    """Return the common settings of an access log that goes to the agent."""
+    return {
+        "log_name": name,
         "transport_api_version": "V3",
         "grpc_service": {"envoy_grpc": {"cluster_name": types.AGENT_CLUSTER}},
         "buffer_flush_interval": FLUSH_INTERVAL,
     }
-    logger = extension("denied", f"envoy.extensions.access_loggers.grpc.v3.{kind}", common_config=common)
+
+
+def _log(kind: str, condition: EnvoyConfig) -> dict[str, Any]:
+    logger = extension("denied", f"envoy.extensions.access_loggers.grpc.v3.{kind}", common_config=agent_log("denied"))
     return {"access_log": [{**logger, "filter": condition}]}
 
 

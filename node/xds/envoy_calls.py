@@ -16,6 +16,7 @@ from cryptography.x509.oid import NameOID
 from envoy.config.core.v3.base_pb2 import RequestMethod
 
 from node.xds import jwt, rbac
+from node.xds.plaintext import EnvoyPlaintextCallers
 from node.xds.snapshot import Snapshot
 from proxy.authz import Decision, JwtVerifier, Policy, Request, compile_policy, refusal_of
 from raftstate.model.identity import Identity, InvalidSpiffeId, SpiffeId
@@ -47,12 +48,19 @@ class EnvoyCalls:
         self._cached_policy: tuple[Snapshot, Policy] | None = None
         self._verifier = JwtVerifier(unavailable_reason=UNKNOWN_JWT_FAILURE)
         self._saw_unknown_key = False
+        self._plaintext = EnvoyPlaintextCallers()
 
     def report(self) -> SidecarTraffic:
         """Return all counts so far."""
         snapshot = self._snapshot()
         mode = snapshot.mode if snapshot is not None else ENFORCE
-        return SidecarTraffic(self._since, tuple(self._counts.values()), mode, counts_admitted=False)
+        return SidecarTraffic(
+            self._since,
+            tuple(self._counts.values()),
+            mode,
+            counts_admitted=False,
+            plaintext=self._plaintext.report(snapshot),
+        )
 
     def providers_to_refresh(self) -> tuple[str, ...]:
         """Return the names of the JWT providers whose JWKS may be out of date.
@@ -70,6 +78,8 @@ class EnvoyCalls:
     def record(self, message: Any) -> None:
         """Process a ``StreamAccessLogsMessage``."""
         for entry in message.http_logs.log_entry:
+            if self._plaintext.record(entry.common_properties, self._clock(), http=True):
+                continue
             method = RequestMethod.DESCRIPTOR.values_by_number.get(entry.request.request_method)
             request = Request.of(method.name if method is not None else "?", entry.request.path or "/")
             self._count(
@@ -77,6 +87,8 @@ class EnvoyCalls:
             )
         for entry in message.tcp_logs.log_entry:
             common = entry.common_properties
+            if self._plaintext.record(common, self._clock(), http=False):
+                continue
             failure = common.downstream_transport_failure_reason
             if common.stream_id in self._connections or (failure and SAN_MISMATCH not in failure):
                 continue

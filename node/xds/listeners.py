@@ -126,7 +126,7 @@ def _chain(
         filters += _merge_custom_manager(custom_filters, manager) or [manager]
     else:
         filters.append(_ecds_filter(_for_service(types.NETWORK_RBAC, service), types.NETWORK_RBAC_TYPE))
-        proxy = _tcp_proxy(types.LOCAL_APP, _stat_prefix(instance))
+        proxy = tcp_proxy(types.LOCAL_APP, _stat_prefix(instance))
         if report_denials:
             proxy["typed_config"] |= denied_calls.tcp_log()
         _add_access_logs(proxy["typed_config"], access_logs.tcp_access_log(snapshot.self))
@@ -238,7 +238,7 @@ def exposed_listeners(snapshot: Snapshot) -> dict[str, EnvoyConfig]:
         )
         filters = [
             limit,
-            _connection_manager(
+            connection_manager(
                 name, {"route_config": _routes(name, routes)}, [forged_headers.removal_filter()], extra
             ),
         ]
@@ -261,7 +261,7 @@ def upstream_listener(upstream: SidecarUpstream, sidecar: SidecarSelf, generatio
     if is_http(upstream.protocol):
         routes = {"rds": {"config_source": types.ADS, "route_config_name": name}}
         options = http1.server_options(upstream.name)
-        network_filter = _connection_manager(
+        network_filter = connection_manager(
             name, routes, [DEDICATED_CONNECTION_FILTER], {"http_protocol_options": options, **tracing_fields(sidecar)}
         )
         _add_access_logs(network_filter["typed_config"], access_logs.http_access_log(sidecar))
@@ -269,7 +269,7 @@ def upstream_listener(upstream: SidecarUpstream, sidecar: SidecarSelf, generatio
         destination = (
             None if upstream.plan is None or upstream.loopback_port else tcp_destination(upstream.plan, name)
         )
-        network_filter = _tcp_proxy(name, name, destination)
+        network_filter = tcp_proxy(name, name, destination)
         _add_access_logs(network_filter["typed_config"], access_logs.tcp_access_log(sidecar))
     return {
         "name": name,
@@ -284,7 +284,7 @@ def upstream_routes(upstream: SidecarUpstream) -> EnvoyConfig:
     """Return the routes of an HTTP upstream."""
     name = cluster_name(upstream)
     if upstream.plan is None or upstream.loopback_port:
-        return _route_table(name, name, {"retry_policy": DEFAULT_RETRY})
+        return route_table(name, name, {"retry_policy": DEFAULT_RETRY})
     return _routes(name, http_routes(upstream.plan, name))
 
 
@@ -363,7 +363,8 @@ def _ecds_filter(name: str, type_url: str) -> EnvoyConfig:
     return {"name": name, "config_discovery": {"config_source": types.ADS, "type_urls": [type_url]}}
 
 
-def _tcp_proxy(cluster: str, prefix: str, destination: EnvoyConfig | None = None) -> EnvoyConfig:
+def tcp_proxy(cluster: str, prefix: str, destination: EnvoyConfig | None = None) -> EnvoyConfig:
+    """Return a TCP proxy filter. ``destination`` replaces the cluster, and ``prefix`` names the statistics."""
     return extension(
         "envoy.filters.network.tcp_proxy",
         "envoy.extensions.filters.network.tcp_proxy.v3.TcpProxy",
@@ -387,7 +388,7 @@ def _inbound_manager(snapshot: Snapshot, features: _Features, service: str, *, s
     then, it reconnects to that chain, where it is not affected when other callers lose access.
     """
     timeout = {"timeout": configured_timeout(snapshot.self, "local_request_timeout_ms")}
-    routes = {"route_config": _route_table("inbound", types.LOCAL_APP, timeout)}
+    routes = {"route_config": route_table("inbound", types.LOCAL_APP, timeout)}
     denial = json.dumps({"error": f"destination {snapshot.self.service!r} denies this request"}) + "\n"
     extra: EnvoyConfig = {
         # Normalize even without a path-based policy: a new one would take effect before an updated listener does.
@@ -433,12 +434,13 @@ def _inbound_manager(snapshot: Snapshot, features: _Features, service: str, *, s
         _ecds_filter(_for_service(types.HTTP_RBAC + suffix, service), types.HTTP_RBAC_TYPE),
         DEDICATED_CONNECTION_FILTER,
     ]
-    return _connection_manager(_stat_prefix(not shared), routes, filters, extra)
+    return connection_manager(_stat_prefix(not shared), routes, filters, extra)
 
 
-def _connection_manager(
+def connection_manager(
     prefix: str, routes: EnvoyConfig, filters: list[EnvoyConfig], extra: EnvoyConfig | None = None
 ) -> EnvoyConfig:
+    """Return an HTTP connection manager with these filters before the router. ``extra`` overrides its fields."""
     kind = "envoy.extensions.filters.http.router.v3.Router"
     router = extension("envoy.filters.http.router", kind, suppress_envoy_headers=True)
     return extension(
@@ -462,7 +464,8 @@ def _connection_manager(
     )
 
 
-def _route_table(name: str, cluster: str, extra: EnvoyConfig) -> EnvoyConfig:
+def route_table(name: str, cluster: str, extra: EnvoyConfig) -> EnvoyConfig:
+    """Return routes that send every request to one cluster."""
     return _routes(name, [{"match": {"prefix": "/"}, "route": {"cluster": cluster, "timeout": "0s", **extra}}])
 
 

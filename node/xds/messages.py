@@ -32,11 +32,13 @@ import envoy.extensions.filters.http.lua.v3.lua_pb2
 import envoy.extensions.filters.http.rbac.v3.rbac_pb2 as http_rbac_pb2
 import envoy.extensions.filters.http.router.v3.router_pb2
 import envoy.extensions.filters.http.set_filter_state.v3.set_filter_state_pb2
+import envoy.extensions.filters.listener.original_dst.v3.original_dst_pb2
 import envoy.extensions.filters.listener.tls_inspector.v3.tls_inspector_pb2
 import envoy.extensions.filters.network.connection_limit.v3.connection_limit_pb2
 import envoy.extensions.filters.network.http_connection_manager.v3.http_connection_manager_pb2 as manager_pb2
 import envoy.extensions.filters.network.rbac.v3.rbac_pb2 as network_rbac_pb2
 import envoy.extensions.filters.network.tcp_proxy.v3.tcp_proxy_pb2
+import envoy.extensions.matching.common_inputs.network.v3.network_inputs_pb2
 import envoy.extensions.transport_sockets.raw_buffer.v3.raw_buffer_pb2
 import envoy.extensions.transport_sockets.tls.v3.secret_pb2 as secret_pb2
 import envoy.extensions.transport_sockets.tls.v3.tls_pb2

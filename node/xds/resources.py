@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from node.xds import clusters, listeners, rbac, types
+from node.xds import clusters, listeners, outbound, plaintext, rbac, types
 from node.xds.callers import DEFAULT_CALLER, CallerChain
 from node.xds.snapshot import Snapshot
 from node.xds.types import EnvoyConfig, is_http
@@ -38,9 +38,12 @@ def resources(
     by_type[types.EXTENSION] = listeners.rbac_filters(
         snapshot, access, dict.fromkeys(chain.caller.service for chain in chains)
     )
-    by_type[types.LISTENER][types.MESH_LISTENER] = listeners.mesh_listener(
-        snapshot, access, chains, http=http, report_denials=check_address is not None
-    )
+    reports = check_address is not None
+    mesh = listeners.mesh_listener(snapshot, access, chains, http=http, report_denials=reports)
+    if snapshot.is_transparent:
+        mesh = plaintext.with_redirected_calls(mesh, snapshot, report=reports)
+    by_type[types.LISTENER][types.MESH_LISTENER] = mesh
+    by_type[types.LISTENER] |= plaintext.plaintext_listeners(snapshot, report=reports)
     by_type[types.CLUSTER] |= clusters.exposed_clusters(snapshot)
     by_type[types.LISTENER] |= listeners.exposed_listeners(snapshot)
     for upstream in snapshot.upstreams:
@@ -49,9 +52,15 @@ def resources(
         removed = {group: withdrawn.in_cluster(group) for group in groups(upstream)} if withdrawn is not None else {}
         by_type[types.CLUSTER] |= clusters.upstream_clusters(upstream, snapshot, health_checks)
         by_type[types.ENDPOINTS] |= clusters.upstream_endpoints(upstream, snapshot, health_checks, removed)
-        by_type[types.LISTENER][name] = listeners.upstream_listener(upstream, snapshot.self, generations.get(name, 0))
+        if not upstream.on_demand:
+            by_type[types.LISTENER][name] = listeners.upstream_listener(
+                upstream, snapshot.self, generations.get(name, 0)
+            )
         if is_http(upstream.protocol):
             by_type[types.ROUTES][name] = listeners.upstream_routes(upstream)
+    if (config := snapshot.transparent) is not None and config.outbound_port:
+        by_type[types.LISTENER][outbound.LISTENER] = outbound.outbound_listener(snapshot, config, generations)
+        by_type[types.CLUSTER][outbound.PASSTHROUGH] = outbound.passthrough_cluster()
     return by_type
 
 

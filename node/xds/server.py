@@ -152,12 +152,18 @@ class XdsServer:
         try:
             definition = self._definition(first)
             watch_token = await self._authorize(_acl_token(context), definition)
+            authorizer = None
             if self._access is not None:
+                token = _acl_token(context)
+                authorizer = self._access.follow(token, await self._access.principal(token))
                 # For this stream's task: the servers check the token when they register and sign for the sidecar.
                 caller_token.set(self._access.secret_for(_acl_token(context)))
             resumes = bool(first.initial_resource_versions)
             async with self._agent.streams.open(definition, ENVOY_PID, resumes=resumes) as feed:
                 watch_token()
+                feed.derive_upstreams()
+                if authorizer is not None:
+                    feed.transparent.authorizer = authorizer
                 if not resumes:
                     feed.mark_starting(takes_over=False)
                 log.info("Envoy of %s has connected", _log_id(first))

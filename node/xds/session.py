@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import logging
 import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from node.xds import messages, types
+from node.xds import messages, outbound, types
 from node.xds.callers import CallerAccess, FilterChains
 from node.xds.delta import Push, Subscriber
 from node.xds.early_denials import EarlyDenials
@@ -128,6 +129,9 @@ class Session:
             state, _, _ = version.rpartition(STATE_SEPARATOR)
             if name == types.MESH_LISTENER:
                 self._chains.resume(state)
+            elif name == outbound.LISTENER:
+                for upstream, text in outbound.parse_state(state).items():
+                    self._generations.resume(upstream, text)
             elif state:
                 self._generations.resume(name, state)
         self.compile()
@@ -294,6 +298,10 @@ class Session:
         listeners = self._versions[types.LISTENER]
         for name, version in listeners.items():
             state = self._chains.state() if name == types.MESH_LISTENER else self._generations.state(name)
+            if name == outbound.LISTENER:
+                state = json.dumps(
+                    {item: self._generations.state(item) for item in outbound.upstream_names(snapshot)}
+                )
             listeners[name] = f"{state}{STATE_SEPARATOR}{version}"
 
     def publish_withdrawals(self) -> None:
@@ -394,7 +402,10 @@ class Session:
         self._warming = warming
         if not warming:
             unchecked.clear()  # an instance may have been removed before its first check
-        return {upstream_of(name) for name in warming}
+        blocked = {upstream_of(name) for name in warming}
+        if blocked and not blocked.isdisjoint(outbound.upstream_names(self._snapshot)):
+            blocked.add(outbound.LISTENER)
+        return blocked
 
     def close_inbound(self) -> list[Any]:
         """Return the messages that end all calls to the instance, because it was deregistered."""

@@ -10,6 +10,7 @@ from raftstate.model.certificates import Leaf, Revocation
 from raftstate.model.intention import AUDIT, ENFORCE, Intention
 from raftstate.model.jwt import SidecarJwtProvider
 from raftstate.model.sidecar import CallerTrust, SidecarSelf, SidecarUpdate, SidecarUpstream
+from raftstate.model.transparent import TransparentConfig
 
 
 class Snapshot(msgspec.Struct, frozen=True):
@@ -28,6 +29,12 @@ class Snapshot(msgspec.Struct, frozen=True):
     """The JWT providers that the intentions require."""
     trust: CallerTrust | None = None
     """None while the servers run a release that does not report trusted gateways."""
+    transparent: TransparentConfig | None = None
+
+    @property
+    def is_transparent(self) -> bool:
+        """Whether traffic is redirected to the proxy."""
+        return self.transparent is not None and bool(self.transparent.outbound_port)
 
     @property
     def audits(self) -> bool:
@@ -67,4 +74,5 @@ class SnapshotBuilder:
 
     def missing(self) -> list[str]:
         """Return the names of the missing sections."""
-        return [name for name in Snapshot.__struct_fields__ if name not in self._sections and name != "trust"]
+        known = self._sections.keys() | {"trust", "transparent"}
+        return [name for name in Snapshot.__struct_fields__ if name not in known]

@@ -75,6 +75,10 @@ def is_http(protocol: str) -> bool:
     return protocol in ("http", "http2", "grpc")
 
 
+ORIGINAL_DST = extension(
+    "envoy.filters.listener.original_dst", "envoy.extensions.filters.listener.original_dst.v3.OriginalDst"
+)
+"""The listener filter that restores the destination of a redirected connection."""
 DENIED: EnvoyConfig = {
     "status_code_filter": {
         "comparison": {"op": "EQ", "value": {"default_value": 403, "runtime_key": "lictor.denied"}}

@@ -13,6 +13,7 @@ import logging
 import os
 import ssl
 import time
+from collections.abc import Callable
 from typing import Any
 
 from proxy.admission.call import Call
@@ -70,6 +71,8 @@ class MeshListener:
     ) -> None:
         self.sessions: dict[MuxSession, HandshakeResult] = {}
         self.callers: dict[InboundPeerChannel, HandshakeResult] = {}
+        self.take_plaintext: Callable[[int, tuple[Any, ...]], bool] = lambda fd, address: False
+        """Takes over a redirected plaintext connection, if the service is permissive."""
         self._config = config
         self._inbound = inbound
         self._metrics = metrics
@@ -93,6 +96,8 @@ class MeshListener:
         return [{"peer": session.name, "streams": len(session.core.streams)} for session in self.sessions]
 
     def _accept(self, fd: int, address: tuple[Any, ...]) -> None:
+        if self.take_plaintext(fd, address):
+            return
         if self.connection_count >= MAX_CONNECTIONS:
             self._metrics.count("lictor_refused_total", direction="inbound", reason="too-many-connections")
             os.close(fd)

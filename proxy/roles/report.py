@@ -9,6 +9,7 @@ import msgspec
 from proxy.admission import callers
 from raftstate.model.external import ExternalState
 from raftstate.model.observations import ProxyObservations, merged_observations
+from raftstate.model.permissive import PlaintextReport, merged_plaintext
 from raftstate.model.request_tests import MirrorCounts, merged_mirror_counts
 from raftstate.model.route_traffic import RouteCounts, merged_route_counts
 from raftstate.model.traffic import CallerCounts, EjectedInstance
@@ -38,6 +39,8 @@ class ProxyReport(msgspec.Struct, frozen=True, kw_only=True):
     """The requests to an ingress gateway, by listener and route, and the outbound requests by destination."""
     egress: tuple[EgressCounts, ...] = ()
     """In transparent mode, the connections to destinations outside the mesh."""
+    plaintext: PlaintextReport | None = None
+    """None unless the sidecar is permissive."""
 
 
 def merged(reports: Sequence[ProxyReport]) -> ProxyReport:
@@ -51,6 +54,7 @@ def merged(reports: Sequence[ProxyReport]) -> ProxyReport:
         mirrored=merged_mirror_counts(item for report in reports for item in report.mirrored),
         # Every worker has the same external services.
         external=next((report.external for report in reports if report.external), ()),
+        plaintext=merged_plaintext(report.plaintext for report in reports),
         mesh_connections=sum(report.mesh_connections for report in reports),
         observations=merged_observations(report.observations for report in reports),
         routes=merged_route_counts(counts for report in reports for counts in report.routes),

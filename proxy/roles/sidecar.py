@@ -13,6 +13,7 @@ from proxy.clusters.local_app import LocalAppCluster
 from proxy.config import configuration as sections
 from proxy.listeners.exposed import ExposedPaths
 from proxy.listeners.local import LocalListener
+from proxy.listeners.plaintext import PlaintextListener
 from proxy.roles.context import ProxyContext
 from proxy.roles.report import ProxyReport
 from proxy.roles.role import Role
@@ -35,6 +36,9 @@ class SidecarRole(Role):
             shared=context.options.shared,
             namespace=context.namespace,
         )
+        self.plaintext = PlaintextListener(
+            context.config, self.inbound.service, context.sockets, context.metrics, shared=context.options.shared
+        )
         self._draining = False
 
     def listen(self, name: str) -> None:
@@ -50,14 +54,22 @@ class SidecarRole(Role):
                 self.listen(spec.name)
         if changed & {sections.SELF, sections.JWT} and not self._draining:
             self._exposed.update()
+        if changed & {sections.SELF, sections.JWT, sections.REGISTERED}:
+            self.plaintext.update()
 
     def tick(self, now: float, *, sweep: bool) -> None:
+        self.plaintext.retry()
         if sweep:
             self._exposed.retry()
 
     def report(self) -> ProxyReport:
         service = self.inbound.service
-        return ProxyReport(traffic=service.report(), error=service.config_error, mirrored=self.mirrored())
+        return ProxyReport(
+            traffic=service.report(),
+            error=service.config_error,
+            plaintext=self.plaintext.report(),
+            mirrored=self.mirrored(),
+        )
 
     def mirrored(self) -> tuple[MirrorCounts, ...]:
         return self.inbound.service.mirrored()
@@ -68,7 +80,9 @@ class SidecarRole(Role):
     def drain(self) -> None:
         self._draining = True
         self._exposed.drain()
+        self.plaintext.drain()
 
     async def close(self) -> None:
         self._draining = True
         await self._exposed.close()
+        await self.plaintext.close()

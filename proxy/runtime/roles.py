@@ -83,8 +83,9 @@ class Roles:
         yield from filter(attrgetter("was_called"), self.terminating.inbound_handlers())
 
     def inbound_call_count(self) -> int:
-        """Return the number of calls from the mesh that are in flight."""
-        return sum(len(handler.live.all) for handler in self._active_inbound_handlers())
+        """Return the number of inbound calls that are in flight."""
+        from_mesh = sum(len(handler.live.all) for handler in self._active_inbound_handlers())
+        return from_mesh + len(self.sidecar.plaintext.connections)
 
     def live_calls(self) -> int:
         """Return the number of calls in flight, in both directions."""

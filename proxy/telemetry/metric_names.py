@@ -39,6 +39,7 @@ HELP: Final = {
     "lictor_mesh_gateway_control_connections": "Open control connections to or from gateways behind NAT, by cluster.",
     "lictor_mesh_gateway_received_bytes_total": "Bytes received from destinations on connections that have ended.",
     "lictor_mesh_gateway_sent_bytes_total": "Bytes sent to destinations on relayed connections that have ended.",
+    "lictor_plaintext_connections_total": "Connections accepted without mTLS, because the service is permissive.",
     "lictor_public_certificate_expiry_seconds": "Unix time at which a gateway's certificate expires.",
     "lictor_public_certificate_lifetime_seconds": "Length of the validity period of a gateway's certificate.",
     "lictor_public_handshake_failures_total": "Failed TLS handshakes with ingress clients, by cause.",

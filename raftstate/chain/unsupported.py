@@ -1,7 +1,7 @@
 """Fields of Consul's configuration entries that Lictor does not support. Pure.
 
 Clients send whole entries, so a value is accepted if it is empty or describes what Lictor does anyway. Any other
-value is rejected, so that ``MutualTLSMode = "permissive"`` never appears to be applied. Only user input is checked.
+value is rejected, so that a setting never appears to be applied. Only user input is checked.
 Replicas skip the check, so that they apply whatever an older release accepted.
 """
 
@@ -19,7 +19,6 @@ CONNECTION_BALANCE = (
 )
 MESH_GATEWAY = ("Mode must be none, local or remote", GATEWAY_MODES)
 PROXY_FIELDS: UnsupportedFields = {
-    "MutualTLSMode": ("connections between sidecars always use mutual TLS", ("strict",)),
     "MeshGateway": MESH_GATEWAY,
     "EnvoyExtensions": (
         "Envoy extensions are not supported: use request-limits for rate limits, JWT in intentions for "

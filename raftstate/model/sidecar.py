@@ -66,6 +66,8 @@ class SidecarSelf(Wire, frozen=True):
     """Served on ``listen_address``, by both kinds of sidecar."""
     normalization: RequestNormalization | None = None
     """From the ``mesh`` entry; None if it sets nothing."""
+    plaintext_port: int = 0
+    """With permissive mTLS: the app's registered port, at which plaintext is accepted. 0 in strict mode."""
 
 
 class Endpoint(Wire, frozen=True):

@@ -12,6 +12,7 @@ import msgspec
 from raftstate.model.grpc import FAILED_GRPC_NAMES
 from raftstate.model.intention import ENFORCE
 from raftstate.model.observations import ProxyObservations
+from raftstate.model.permissive import PlaintextReport
 from raftstate.model.route_traffic import RouteCounts
 from raftstate.model.transparent import EgressCounts
 from raftstate.model.wire import Wire
@@ -161,6 +162,8 @@ class SidecarTraffic(Wire, frozen=True, omit_defaults=True):
     """The routes and destinations whose counts changed. Sent only if the agent sets ``Watch.reason_codes``."""
     egress: tuple[EgressCounts, ...] = ()
     """In transparent mode: the destinations outside the mesh whose counts changed."""
+    plaintext: PlaintextReport | None = None
+    """None unless the sidecar is permissive."""
 
 
 class Tap(Wire, frozen=True):

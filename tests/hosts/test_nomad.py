@@ -1,5 +1,5 @@
-"""Nomad with Lictor replacing Consul: `nomad setup consul`, and a job with sidecars, upstreams, checks, exposed paths
-and gateways, on an agent with ACLs enabled.
+"""Nomad with Lictor replacing Consul: `nomad setup consul`, and a job with sidecars, upstreams, checks, exposed
+paths, gateways and a transparent proxy, on an agent with ACLs enabled.
 
 Runs where ``NOMAD_PROGRAM`` names Nomad, and Debian's ``containernetworking-plugins`` and ``iptables`` are installed;
 `.ci/run` installs them where it can. With ``NOMAD_MINUTES=10`` the job has to stay healthy for so long.
@@ -25,14 +25,16 @@ NOMAD, PLUGINS = os.environ.get("NOMAD_PROGRAM", ""), Path("/usr/lib/cni")
 HELD_S = 60 * float(os.environ.get("NOMAD_MINUTES", "0"))
 OWN_PROCESSES = ("unshare", "--pid", "--fork", "--mount-proc", "--kill-child")
 """Ends the tasks together with Nomad. They outlive it by design, in networks that the test does not clean up."""
+OWN_NETWORKS = ("sh", "-c", 'mount -t tmpfs tmpfs /run/netns && exec "$@"', "sh")
+"""Keeps the files of the allocations' namespaces off this machine, where they would outlive the test."""
 TOKEN = "11111111-2222-3333-4444-555555555555"
 ACL = f"""
     node_name = "n1"
-    addresses {{ http = "127.0.0.1 unix://HERE/http.sock" }}
+    addresses {{ http = "127.0.0.1 unix://HERE/http.sock" dns = "ADDRESS" }}
     acl {{
       enabled = true
       default_policy = "deny"
-      tokens {{ initial_management = "{TOKEN}" }}
+      tokens {{ initial_management = "{TOKEN}" dns = "{TOKEN}" }}
     }}
 """
 AGENT = """
@@ -44,7 +46,8 @@ AGENT = """
       enabled = true
       alloc_dir = "HERE/a"
       network_interface = "eth0"
-      cni_path = "/usr/lib/cni"
+      cni_path = "/usr/lib/cni:HERE/cni"
+      meta { "connect.transparent_proxy.default_uid" = "0" }
       options = {
         "driver.allowlist" = "raw_exec"
         "fingerprint.denylist" = "env_aws,env_azure,env_digitalocean,env_gce"
@@ -161,6 +164,28 @@ JOB = """
           }
         }
       }
+      group "cart" {
+        network { mode = "bridge" }
+        service {
+          name = "cart"
+          port = "9004"
+          connect {
+            sidecar_service {
+              proxy {
+                transparent_proxy {}
+              }
+            }
+            SIDECAR
+          }
+        }
+        task "cart" {
+          driver = "raw_exec"
+          config {
+            command = "setpriv"
+            args = ["--reuid", "65534", "sh", "-c", "CART"]
+          }
+        }
+      }
       group "web" {
         network { mode = "bridge" }
         service {
@@ -192,6 +217,11 @@ JOB = """
       }
     }
 """  # noqa: E501 - HCL has no line continuation
+CART = (
+    "while sleep .2; do api=$(dig +short +time=1 @ADDRESS api.virtual.consul); "
+    "echo mesh=$(curl -sm1 http://$api/health) outside=$(curl -sm1 http://ADDRESS:9003/health); done"
+)
+"""An app without upstreams. ``raw_exec`` tasks keep the host's resolv.conf, so it names the resolver itself."""
 
 
 def asked(host: Host, path: str, *options: str) -> Any:
@@ -202,6 +232,20 @@ def asked(host: Host, path: str, *options: str) -> Any:
 
 def curl(host: Host, *arguments: str) -> str:
     return host.run("curl", "-s", *arguments, check=False).stdout
+
+
+def transparent_proxy_follows_the_mesh(host: Host, output: Path) -> None:
+    """Check that the app's calls reach a service and pass through to other addresses, until each is disallowed."""
+
+    def wait_for(line: str) -> None:
+        wait_until(lambda: output.read_text().splitlines()[-1:] == [line])
+
+    wait_for("mesh=health outside=health")
+    mesh = {"Kind": "mesh", "TransparentProxy": {"MeshDestinationsOnly": True}}
+    assert asked(host, "/v1/config", "-X", "PUT", "-d", json.dumps(mesh)) is True
+    wait_for("mesh=health outside=")
+    assert asked(host, "/v1/connect/intentions/exact?source=cart&destination=api", "-X", "DELETE") is True
+    wait_for("mesh= outside=")
 
 
 def stays_healthy(host: Host, answers: Path) -> None:
@@ -235,6 +279,10 @@ def test_nomad_runs_a_job_with_sidecars_exposed_paths_and_gateways() -> None:
         (here / "bin").mkdir()
         for name in ("lictor", "consul"):  # Nomad runs `consul connect envoy`
             (here / "bin" / name).symlink_to(Path(sys.executable).parent / "lictor")
+        plugin = here / "cni" / "consul-cni"
+        plugin.parent.mkdir()
+        plugin.write_text(f"#!/bin/sh\nexec {sys.executable} -P -m cli.redirect.cni\n")
+        plugin.chmod(0o755)
         shell = environment() | {
             "CONSUL_HTTP_TOKEN": TOKEN,
             "NOMAD_ADDR": f"http://{host.address}:4646",
@@ -245,8 +293,8 @@ def test_nomad_runs_a_job_with_sidecars_exposed_paths_and_gateways() -> None:
         def filled(text: str) -> str:
             for name, value in {
                 "ON_THE_HOST": GATEWAY % "", "ON_THE_BRIDGE": GATEWAY % '"-http-addr", "unix://HERE/http.sock"',
-                "SIDECAR": SIDECAR, "ENVOY": find_binary(""), "PYTHON": sys.executable, "ADDRESS": host.address,
-                "TOKEN": TOKEN, "HERE": str(here),
+                "SIDECAR": SIDECAR, "ENVOY": find_binary(""), "PYTHON": sys.executable, "CART": CART,
+                "ADDRESS": host.address, "TOKEN": TOKEN, "HERE": str(here),
             }.items():  # fmt: skip
                 text = text.replace(name, value)
             return text
@@ -260,13 +308,13 @@ def test_nomad_runs_a_job_with_sidecars_exposed_paths_and_gateways() -> None:
             options: dict[str, Any] = {"env": shell, "cwd": here, "stdout": log, "stderr": log}
             host.start(*LICTOR, "agent", "-dev", "-config-file", "acl.hcl", **options)
             wait_until(lambda: bool(asked(host, "/v1/status/leader")))
-            host.start(*OWN_PROCESSES, NOMAD, "agent", "-config", "nomad.hcl", **options)
+            host.start(*OWN_PROCESSES, *OWN_NETWORKS, NOMAD, "agent", "-config", "nomad.hcl", **options)
             wait_until(lambda: " ready" in nomad("node", "status", check=False))
             nomad("setup", "consul", "-y", "-jwks-url", f"{shell['NOMAD_ADDR']}/.well-known/jwks.json")
             host.start(sys.executable, "-m", "http.server", "9003", "--directory", str(here / "pages"))
             legacy = {"Node": "legacy", "Address": host.address, "Service": {"Service": "legacy", "Port": 9003}}
             asked(host, "/v1/catalog/register", "-X", "PUT", "-d", json.dumps(legacy))
-            for pair in (("web", "api"), ("edge", "api"), ("edge", "legacy")):
+            for pair in (("web", "api"), ("cart", "api"), ("edge", "api"), ("edge", "legacy")):
                 host.run(*LICTOR, "intentions", "create", *pair, env=shell)
             try:
                 nomad("job", "run", "job.hcl")  # returns when its deployment is healthy, or has failed
@@ -283,6 +331,7 @@ def test_nomad_runs_a_job_with_sidecars_exposed_paths_and_gateways() -> None:
                     assert other.stdout == "404"
                 wait_until(lambda: curl(host, f"http://{host.address}:8088/health") == "health")
                 wait_until(lambda: curl(host, f"http://{host.address}:8089/health") == "health")  # both gateways
+                transparent_proxy_follows_the_mesh(host, *here.glob("a/*/alloc/logs/cart.stdout.0"))
                 (answers,) = here.glob("a/*/alloc/logs/web.stdout.0")
                 stays_healthy(host, answers)
             except AssertionError:

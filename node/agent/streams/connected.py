@@ -11,6 +11,7 @@ from node.mesh.route_traffic import RouteWindow
 from raftstate.model.external import ExternalState
 from raftstate.model.intention import ENFORCE
 from raftstate.model.observations import ProxyObservations
+from raftstate.model.permissive import PlaintextReport
 from raftstate.model.request_limits import Demand
 from raftstate.model.request_tests import MirrorCounts
 from raftstate.model.traffic import EjectedInstance
@@ -50,6 +51,8 @@ class ConnectedSidecar:
     """Outcomes of its mirrored requests."""
     observations: ProxyObservations | None = None
     """None until its first report, and for Envoy and sidecars of releases before 0.4.0."""
+    plaintext: PlaintextReport | None = None
+    """Its plaintext callers; None unless it has reported that it is permissive."""
     routes: RouteWindow = field(default_factory=RouteWindow)
     """An ingress gateway's recent requests."""
     outbound: RouteWindow = field(default_factory=RouteWindow)

@@ -14,6 +14,7 @@ from node.mesh.reports import EJECTED_MAX, MESSAGE_CHARS_MAX, EgressTraffic, Pai
 from raftstate.model.external import STATES_MAX
 from raftstate.model.intention import AUDIT, ENFORCE
 from raftstate.model.observations import merged_observations
+from raftstate.model.permissive import PlaintextReport, merged_plaintext
 from raftstate.model.route_traffic import BY_DESTINATION
 from raftstate.model.sidecar import SidecarAck, Watch
 from raftstate.model.traffic import TappedCall
@@ -61,6 +62,7 @@ class TrafficReports:
         if ack.traffic is None:
             return
         sidecar.ejected = ack.traffic.ejected
+        sidecar.plaintext = merged_plaintext([ack.traffic.plaintext])
         if ack.traffic.observations is not None:
             sidecar.observations = merged_observations([ack.traffic.observations])  # applies the size limits
         counts, times = ack.traffic.routes, (sidecar.acked_at, time.time())
@@ -118,7 +120,15 @@ class TrafficReports:
             external=sidecar.external[:STATES_MAX],
             observations=sidecar.observations,
             transparent=sidecar.feed.transparent.is_active,
+            plaintext=_plaintext(sidecar),
             dependencies=sidecar.feed.dependencies(),
             routes=() if sidecar.unresponsive else sidecar.routes.rows(),  # its last rates are stale
             outbound=() if sidecar.unresponsive else sidecar.outbound.rows(),
         )
+
+
+def _plaintext(sidecar: ConnectedSidecar) -> PlaintextReport | None:
+    if not (port := sidecar.feed.plaintext_port):
+        return None
+    note = "the sidecar has not confirmed permissive mode yet; one of an older release never does, and stays strict"
+    return sidecar.plaintext or PlaintextReport(port, note=note)

@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable
 
 import msgspec
 from aiohttp import web
 
 from node.access.permissions import service_write
-from node.acl_tokens import AccessControl, Principal
 from node.agent.definitions import ServiceDefinition
 from node.agent.sidecars import SidecarFeed
 from node.http.acl.middleware import request_token
@@ -24,7 +22,6 @@ from node.http.respond import empty, json_response, query_headers
 from node.http.responses.connect import Authorization, Roots
 from node.http.writing import body_as
 from proxy.authz import compile_policy
-from raftstate.acl import Authorizer
 from raftstate.model.certificates import Leaf, Revocation
 from raftstate.model.identity import Identity, InvalidSpiffeId, SpiffeId
 from raftstate.model.intention import Intention
@@ -156,7 +153,7 @@ async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
         feed.is_older_release = not feed.supports_gateways
         feed.transparent.enabled = request.headers.get(TRANSPARENT_HEADER, "") == "1"
         if ctx.access is not None:
-            feed.transparent.authorizer = _current_authorizer(ctx.access, request)
+            feed.transparent.authorizer = ctx.access.follow(request_token(request), request[PRINCIPAL])
         if request.headers.get(STARTING_HEADER, "") == "1":
             feed.mark_starting(takes_over=bool(replaces))
         if ctx.access is not None and not is_replaced:
@@ -191,19 +188,6 @@ async def want_upstreams(ctx: Context, request: web.Request) -> web.StreamRespon
     if not ctx.agent.streams.want_upstreams(sidecar_id, _pid(request), names):
         raise NotFound(f"this process does not hold the configuration stream of sidecar {sidecar_id!r}")
     return empty()
-
-
-def _current_authorizer(access: AccessControl, request: web.Request) -> Callable[[], Authorizer]:
-    """Return a function that yields the latest known permissions of a stream's token."""
-    principal: Principal = request[PRINCIPAL]
-    token_hash = access.hash_for(request_token(request))
-
-    def current() -> Authorizer:
-        nonlocal principal
-        principal = access.tokens.last_known(token_hash) or principal
-        return principal.authorizer
-
-    return current
 
 
 def _accepts(request: web.Request) -> Accepts:

@@ -11,6 +11,7 @@ from node.mesh.instance_status import Reason
 from node.mesh.problems import Problem
 from raftstate.chain.ingress_paths import IngressPath
 from raftstate.model.observations import Dependencies, ProxyObservations
+from raftstate.model.permissive import PlaintextReport
 from raftstate.model.request_tests import MirrorCounts
 from raftstate.model.sidecar import ProbeResult
 from raftstate.model.traffic import Refusal, RefusalCause
@@ -92,6 +93,8 @@ class SidecarState(TypedDict):
     LeftOut: list[LeftOut]
     Observations: ProxyObservations | None
     Dependencies: Dependencies | None
+    Plaintext: PlaintextReport | None
+    """With permissive mTLS: its plaintext callers."""
 
 
 class EgressRow(TypedDict):

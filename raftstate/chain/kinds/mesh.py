@@ -102,7 +102,6 @@ class MeshEntry(Entry, frozen=True):
     peering: Peering | None = None
 
     unsupported_fields = {
-        "AllowEnablingPermissiveMutualTLS": ("connections between sidecars always use mutual TLS", ()),
         "ValidateClusters": ("is specific to Envoy and not supported", ()),
     }
 

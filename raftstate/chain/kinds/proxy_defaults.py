@@ -9,10 +9,12 @@ import msgspec
 
 from raftstate.chain.exposed import exposed_problems
 from raftstate.chain.kinds.definition import EditorHelp, Kind
+from raftstate.chain.permissive import tls_mode_level, tls_mode_problems
 from raftstate.chain.schema import Entry, Problems, Schema
 from raftstate.chain.transparent import transparent_problems
 from raftstate.chain.unsupported import CONNECTION_BALANCE, NO_LOCALITY, PROXY_FIELDS, is_non_default
 from raftstate.model.input_warnings import warn
+from raftstate.model.levels import RequiredLevel
 from raftstate.model.plan import PROTOCOLS
 from raftstate.model.sidecar import settings_of
 from raftstate.model.suggestions import most_similar
@@ -80,6 +82,10 @@ class GlobalEntry(Entry, frozen=True):
         "PrioritizeByLocality": (NO_LOCALITY, ("none",)),
     }
 
+    def needed_level(self) -> RequiredLevel:
+        """Return the feature level that ``MutualTLSMode`` requires."""
+        return tls_mode_level(self.mutual_tls_mode)
+
     def problems(self) -> Problems:
         protocol = settings_of(self.config).get("protocol", "")
         if protocol not in ("", *PROTOCOLS):
@@ -87,6 +93,7 @@ class GlobalEntry(Entry, frozen=True):
 
     def input_problems(self) -> Problems:
         yield from exposed_problems({"Expose": self.expose})
+        yield from tls_mode_problems(self.mutual_tls_mode)
         yield from transparent_problems(self.mode, self.transparent_proxy)
         for name, value in (self.config or {}).items():
             at, key = f"Config[{str(name)[:80]!r}]", str(name).lower()

@@ -9,10 +9,12 @@ import msgspec
 from raftstate.chain.destination import BadDestination, destination
 from raftstate.chain.exposed import exposed_problems
 from raftstate.chain.kinds.definition import EditorHelp, Kind
+from raftstate.chain.permissive import tls_mode_level, tls_mode_problems
 from raftstate.chain.rate_limits import rate_limit_problems
 from raftstate.chain.schema import Duration, Entry, NamespacedSchema, Problems, Schema
 from raftstate.chain.transparent import transparent_problems
 from raftstate.chain.unsupported import CONNECTION_BALANCE, MESH_GATEWAY, PROXY_FIELDS
+from raftstate.model.levels import RequiredLevel
 from raftstate.model.plan import PROTOCOLS
 
 _LAMBDA = "serverless.consul.hashicorp.com/"
@@ -115,6 +117,10 @@ class DefaultsEntry(Entry, frozen=True):
         "ExternalSNI": ("is not supported: set the service's SNI in a terminating-gateway", ()),
     }
 
+    def needed_level(self) -> RequiredLevel:
+        """Return the feature level that ``MutualTLSMode`` requires."""
+        return tls_mode_level(self.mutual_tls_mode)
+
     def problems(self) -> Problems:
         if self.protocol not in ("", *PROTOCOLS):
             yield "Protocol", f"{self.protocol!r} is not one of {', '.join(PROTOCOLS)}"
@@ -142,6 +148,7 @@ class DefaultsEntry(Entry, frozen=True):
         except BadDestination as error:
             yield f"Destination.{error.field}".rstrip("."), str(error)
         yield from exposed_problems({"Expose": self.expose})
+        yield from tls_mode_problems(self.mutual_tls_mode)
         yield from transparent_problems(self.mode, self.transparent_proxy)
         yield from rate_limit_problems({"RateLimits": self.rate_limits})
 

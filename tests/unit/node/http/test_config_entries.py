@@ -53,7 +53,7 @@ async def test_entries_are_validated_and_form_a_chain(tmp_path: Path) -> None:
                 {"Kind": "service-defaults", "Name": "web", "Protocol": "tcp"},
                 "Routes: routing requires an HTTP protocol",
             ),
-            ({"Kind": "service-defaults", "Name": "web", "MutualTLSMode": "permissive"}, "MutualTLSMode: c"),
+            ({"Kind": "service-defaults", "Name": "web", "MutualTLSMode": "off"}, "MutualTLSMode: 'off' is not"),
         ):
             async with node.http.put(node.url + "/v1/config", json=entry) as answer:
                 assert (answer.status, said in await answer.text()) == (400, True), await answer.text()

@@ -21,7 +21,6 @@ from raftstate.chain import BadEntry
             "HTTP.Incoming.RequestNormalization.PathWithEscapedSlashesAction",
         ),
         ({"Peering": {"PeerThroughMeshGateways": True}}, "Peering.PeerThroughMeshGateways"),
-        ({"AllowEnablingPermissiveMutualTLS": True}, "AllowEnablingPermissiveMutualTLS"),
         ({"Peerings": {}}, "Peerings"),
     ],
 )

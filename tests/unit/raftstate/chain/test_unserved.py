@@ -33,7 +33,7 @@ def served(kind: str, entry: dict[str, Any]) -> None:
         (DEFAULTS, {"Meta": {"lictor-intentions": "off"}}, "Meta['lictor-intentions']"),
         (GLOBAL, {"meta": {"lictor-intentions": ""}}, "Meta['lictor-intentions']"),
         (RESOLVER, {"Meta": {"lictor-intentions": "audit"}}, "Meta['lictor-intentions']"),
-        (DEFAULTS, {"mutual_tls_mode": "permissive"}, "MutualTLSMode"),
+        (DEFAULTS, {"mutual_tls_mode": "off"}, "MutualTLSMode"),
         (DEFAULTS, {"TransparentProxy": {"OutboundListenerPort": 70000}}, "TransparentProxy"),
         (DEFAULTS, {"MeshGateway": {"Mode": "nearest"}}, "MeshGateway"),
         (DEFAULTS, {"Expose": {"Paths": [{"Path": "/health", "ListenerPort": 21500}]}}, "Expose"),

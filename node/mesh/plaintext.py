@@ -1,0 +1,39 @@
+"""The permissive services in the mesh's traffic, and who still calls them in plaintext. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+import msgspec
+
+from raftstate.model.permissive import PlaintextReport, merged_callers
+
+ADDRESSES_SHOWN = 3
+
+
+def permissive_services(traffic: Mapping[str, Any]) -> list[dict[str, Any]]:
+    """Return ``Service``, ``Callers`` and ``Notes`` for each permissive service in ``/v1/mesh/traffic``."""
+    reports: dict[str, list[tuple[str, PlaintextReport]]] = {}
+    for sidecar in traffic["Sidecars"]:
+        if report := sidecar.get("Plaintext"):
+            row = sidecar["Instance"], msgspec.convert(report, PlaintextReport)
+            reports.setdefault(sidecar["Service"], []).append(row)
+    return [
+        {
+            "Service": service,
+            "Callers": list(msgspec.to_builtins(merged_callers(item for _, part in parts for item in part.callers))),
+            "Notes": [f"{instance}: {part.note}" for instance, part in parts if part.note],
+        }
+        for service, parts in sorted(reports.items())
+    ]
+
+
+def permissive_notes(traffic: Mapping[str, Any]) -> Iterator[str]:
+    """Yield a note for ``lictor status`` on each permissive service."""
+    for row in permissive_services(traffic):
+        addresses = [caller["Address"] for caller in row["Callers"]]
+        more = f" and {len(addresses) - ADDRESSES_SHOWN} more" if len(addresses) > ADDRESSES_SHOWN else ""
+        callers = ", ".join(addresses[:ADDRESSES_SHOWN]) + more if addresses else "none seen"
+        text = f"{row['Service']} has permissive mTLS, so plaintext callers bypass intentions: {callers}"
+        yield "; ".join((text, *row["Notes"][:1]))

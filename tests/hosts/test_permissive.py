@@ -1,0 +1,161 @@
+"""A migration on real hosts, with Lictor's sidecar and with Envoy: permissive mTLS, then redirection, then strict."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any
+
+import pytest
+
+from tests.e2e.support_envoy import need_envoy
+from tests.hosts.cluster import LICTOR, environment, wait_until
+from tests.support.hosts import Host, Network
+
+APP_UID = 61001
+APP = """
+import http.server, socket, sys, threading
+
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(self.headers.get("X-Forwarded-Client-Cert", "anonymous").encode())
+
+if sys.argv[1] == "http":
+    http.server.ThreadingHTTPServer((sys.argv[2], int(sys.argv[3])), Handler).serve_forever()
+server, clients = socket.create_server((sys.argv[2], int(sys.argv[3]))), []
+while True:
+    clients.append(server.accept()[0])
+    clients[-1].sendall(b"hello\\n")  # the server speaks first
+"""
+CALLER = """
+import os, socket, sys
+os.setuid(int(sys.argv[3]))
+try:
+    with socket.create_connection((sys.argv[1], int(sys.argv[2]))) as sock:
+        while data := sock.recv(99):
+            print(data.decode(), end="", flush=True)
+except OSError:
+    pass
+"""
+"""Prints what it receives, and exits when the connection ends."""
+
+
+@dataclass
+class Mesh:
+    """A host with an agent, and a host outside the mesh."""
+
+    host: Host
+    legacy: Host
+
+    def api(self, path: str, body: object = None) -> str:
+        options = ("-X", "PUT", "-d", json.dumps(body)) if body else ()
+        return self.host.run("curl", "-s", *options, f"http://127.0.0.1:8500/v1/{path}", check=False).stdout
+
+    def lictor(self, *words: str) -> str:
+        return self.host.run(*LICTOR, *words, env=environment(), check=False).stdout
+
+    def mode(self, service: str, mode: str, protocol: str = "tcp") -> str:
+        entry = {"Kind": "service-defaults", "Name": service, "Protocol": protocol, "MutualTLSMode": mode}
+        return self.api("config", entry)
+
+    def allow(self, allowed: bool) -> None:
+        assert self.api("config", {"Kind": "mesh", "AllowEnablingPermissiveMutualTLS": allowed}).strip() == "true"
+
+    def start(self, kind: str, name: str, port: int, proxy: dict[str, Any]) -> None:
+        """Register a service, and start its sidecar."""
+        service = {"Name": name, "Port": port, "Connect": {"SidecarService": {"Proxy": proxy}}}
+        assert self.api("agent/service/register", service) == ""
+        envoy = ("envoy", "-admin-bind", f"127.0.0.1:{port + 10000}") if kind == "envoy" else ()
+        with (self.host.directory / "log").open("a") as log:
+            self.host.start(
+                *LICTOR, "connect", *envoy, "-sidecar-for", name, env=environment(), stdout=log, stderr=log
+            )
+
+    def callers(self, service: str) -> list[tuple[str, int]] | None:
+        """Return the address and open connections of each plaintext caller; None unless the service is permissive."""
+        rows = [
+            row["Plaintext"] for row in json.loads(self.api("mesh/traffic"))["Sidecars"] if row["Service"] == service
+        ]
+        return [(item["Address"], item["Active"]) for item in rows[0]["Callers"]] if rows and rows[0] else None
+
+
+def connect(host: Host, address: str, port: int, uid: int = 0) -> subprocess.Popen[bytes]:
+    """Return a process that holds a connection, once the app has greeted it."""
+    callers: list[subprocess.Popen[bytes]] = []
+
+    def greeted() -> bool:
+        caller = host.start(sys.executable, "-S", "-c", CALLER, address, str(port), str(uid), stdout=subprocess.PIPE)
+        callers.append(caller)
+        assert caller.stdout is not None
+        with caller.stdout:
+            return bool(caller.stdout.readline() == b"hello\n")
+
+    wait_until(greeted)
+    return callers[-1]
+
+
+@pytest.fixture(scope="module")
+def mesh() -> Iterator[Mesh]:
+    with Network() as network:
+        mesh = Mesh(network.add("mesh"), network.add("legacy"))
+        with (mesh.host.directory / "log").open("a") as log:
+            mesh.host.start(
+                *LICTOR, "agent", "-dev", "-bind", mesh.host.address, env=environment(), stdout=log, stderr=log
+            )
+        wait_until(lambda: len(mesh.api("status/leader")) > 5)
+        yield mesh
+        print((mesh.host.directory / "log").read_text()[-8000:])
+
+
+def test_the_mesh_entry_must_allow_permissive_mode(mesh: Mesh) -> None:
+    mesh.allow(False)
+    assert "AllowEnablingPermissiveMutualTLS=false" in mesh.mode("old", "permissive")
+    mesh.allow(True)
+    wait_until(lambda: mesh.mode("old", "permissive").strip() == "true")
+    mesh.allow(False)
+    assert mesh.mode("old", "permissive", "http").strip() == "true"  # it may stay permissive
+
+
+@pytest.mark.parametrize(("kind", "port"), [("lictor", 7000), ("envoy", 7100)])
+def test_plaintext_callers_are_listed_until_strict_mode_cuts_them(mesh: Mesh, kind: str, port: int) -> None:
+    if kind == "envoy":
+        need_envoy()
+    host, legacy, db, web = mesh.host, mesh.legacy, f"db-{kind}", f"web-{kind}"
+    mesh.allow(True)
+    wait_until(lambda: mesh.mode(db, "permissive").strip() == mesh.mode(web, "permissive", "http").strip() == "true")
+    # db listens on all addresses, behind redirection. web listens on loopback, and its sidecar takes its place.
+    web_port = port + 1 if kind == "lictor" else port + 2
+    host.start(sys.executable, "-S", "-c", APP, "tcp", "", str(port))
+    host.start(sys.executable, "-S", "-c", APP, "http", "127.0.0.1", str(web_port))
+    mesh.start(kind, db, port, {"Mode": "transparent", "TransparentProxy": {"OutboundListenerPort": port + 3}})
+    mesh.start(kind, web, port + 1, {"LocalServicePort": web_port})
+    uid = APP_UID + port
+    assert "Successfully" in mesh.lictor("connect", "redirect-traffic", "-proxy-id", db, "-app-uid", str(uid))
+
+    def get() -> str:
+        forged = "X-Forwarded-Client-Cert: URI=spiffe://forged"
+        return legacy.run("curl", "-s", "-m5", "-H", forged, f"http://{host.address}:{port + 1}/", check=False).stdout
+
+    plaintext = connect(legacy, host.address, port)
+    wait_until(lambda: get() == "anonymous")
+    assert mesh.api(f"connect/intentions/exact?source={db}&destination={db}", {"Action": "allow"}).strip() == "true"
+    virtual = host.run("dig", "+short", "-p8600", "@127.0.0.1", f"{db}.virtual.consul").stdout.strip()
+    mtls = connect(host, virtual, 1, uid)
+    wait_until(lambda: mesh.callers(db) == [(legacy.address, 1)] and mesh.callers(web) == [(legacy.address, 0)])
+    if kind == "lictor":
+        assert f"{legacy.address} -> {db}: 1 connection, 1 open" in mesh.lictor("top")
+        assert f"{web} has permissive mTLS, so plaintext callers bypass intentions: {legacy.address}" in mesh.api(
+            "mesh/status"
+        )
+
+    mesh.mode(db, "strict")
+    mesh.mode(web, "strict", "http")
+    wait_until(lambda: plaintext.poll() is not None and get() == "")
+    assert legacy.run("curl", "-s", "-m1", "--http0.9", f"http://{host.address}:{port}/", check=False).stdout == ""
+    wait_until(lambda: mesh.callers(db) is None)
+    assert mtls.poll() is None
