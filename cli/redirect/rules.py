@@ -116,7 +116,7 @@ def render(rules: Redirection) -> str:
     if rules.inbound:
         chains["inbound"] = _inbound(rules.inbound)
     if rules.isolated:
-        chains |= _ISOLATION
+        chains |= {**_ISOLATION, "untracked": _untracked(rules)}
     lines = [f"table inet {rules.table} {{"]
     for name, statements in chains.items():
         lines += [f"  chain {name} {{", *(f"    {statement};" for statement in statements), "  }"]
@@ -155,6 +155,14 @@ def _unredirected(rules: Redirection) -> Iterator[str]:
         yield f"{match} ct state invalid drop"  # a reset would end the redirected connection that it belongs to
         yield f"{match} meta l4proto tcp reject with tcp reset"
         yield f"{match} reject"
+
+
+def _untracked(rules: Redirection) -> Iterator[str]:
+    """Skip connection tracking for loopback connections that are not redirected, such as the sidecar's to the app."""
+    ports = {53, rules.outbound_port, rules.dns.port if rules.dns else 53}
+    translated = f"{{ {', '.join(map(str, sorted(ports)))} }}"
+    yield "type filter hook output priority -300"
+    yield f"ip daddr 127.0.0.0/8 tcp dport != {translated} tcp sport != {translated} notrack"
 
 
 def _inbound(inbound: Inbound) -> Iterator[str]:

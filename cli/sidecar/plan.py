@@ -90,8 +90,9 @@ class SidecarPlan:
             return {}
         ports = {spec.name: spec.bind_port for spec in self.upstreams}
         taken = {self.app_port, *self.namespace.pass_tcp, *ports.values()}
-        for name in [name for name, port in ports.items() if not port]:
-            candidates = chain([self.ports.previous.get((UPSTREAM, name), 0)], count(FIRST_UPSTREAM_PORT))
+        previous = {name: self.ports.previous.get((UPSTREAM, name), 0) for name, port in ports.items() if not port}
+        for name in sorted(previous, key=lambda name: not previous[name]):  # the app may still use previous ports
+            candidates = chain([previous[name]], count(FIRST_UPSTREAM_PORT))
             ports[name] = next(port for port in candidates if port and port not in taken)
             taken.add(ports[name])
         return ports

@@ -79,11 +79,15 @@ class PrivateNamespaces:
     def kill_processes(self) -> None:
         """Kill all other processes in the namespaces, including daemons that the app has left behind."""
         deadline = time.monotonic() + KILL_TIMEOUT_S
+        zombies: set[int] = set()  # they keep their user namespace until they are reaped
         while time.monotonic() < deadline and (pids := self._processes()):
             for pid in pids:
                 with suppress(ProcessLookupError, PermissionError):
                     os.kill(pid, signal.SIGKILL)
             time.sleep(0.01)
+            if zombies.issuperset(pids):
+                return
+            zombies = {pid for pid in pids if not os.path.exists(f"/proc/{pid}/ns/net")}
 
     def _processes(self) -> list[int]:
         pids = (int(name) for name in os.listdir("/proc") if name.isdigit())

@@ -125,7 +125,7 @@ SEARCH_TERMS = {
     "concepts/service-discovery.md": ("service discovery", "health checks", "DNS"),
     "concepts/sidecars.md": ("graceful shutdown",),
     "getting-started/migrate-from-consul.md": ("migrate",),
-    "reference/limitations.md": ("multi-datacenter", "transparent proxy", "Kubernetes"),
+    "reference/limitations.md": ("multi-datacenter", "Kubernetes"),
     "tasks/automatic-https.md": ("automatic HTTPS", "ACME", "Let's Encrypt"),
     "tasks/backup-and-restore.md": ("backup", "disaster recovery"),
     "tasks/circuit-breaking.md": ("circuit breaking", "retries", "outlier detection"),
@@ -135,6 +135,7 @@ SEARCH_TERMS = {
     "tasks/rate-limiting.md": ("rate limiting",),
     "tasks/rolling-upgrade.md": ("rolling upgrade", "rollback", "downtime"),
     "tasks/traffic-routing.md": ("canary", "failover"),
+    "tasks/transparent-proxy.md": ("transparent proxy", "without root"),
     "tasks/web-ui.md": ("web UI",),
 }
 

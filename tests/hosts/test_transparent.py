@@ -17,6 +17,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from cli.transparent.private import KILL_TIMEOUT_S
 from raftstate.model.transparent import VIRTUAL_V4
 from tests.e2e.support_e2e import need
 from tests.hosts.cluster import LICTOR, ROOT, host_cluster, wait_until
@@ -203,11 +204,38 @@ def test_nothing_is_left_after_kill_9(mesh: Mesh, victim: str) -> None:
         processes[victim] = sidecar.wait_for("is the sidecar now").successor()
     try:
         processes[victim].kill()
+        killed_at = time.monotonic()
         wait_until(lambda: all(map(_is_gone, (daemon, *processes.values()))))
+        assert time.monotonic() - killed_at < KILL_TIMEOUT_S * 2, "something waited for a timeout"
     finally:
         with suppress(psutil.NoSuchProcess):
             daemon.kill()
     assert sidecar.process.wait() != 0
+
+
+def test_the_hosts_resolver_daemons_are_hidden(mesh: Mesh) -> None:
+    mesh.bob.register("resolving")
+    host_files = (
+        "mount -t tmpfs tmpfs /run && mkdir -p /run/nscd /run/systemd/resolve && touch /run/nscd/socket "
+        "/run/systemd/resolve/io.systemd.Resolve && echo 'nameserver 127.0.0.53\nsearch lan' >/run/resolv.conf && "
+        'mount --bind /run/resolv.conf /etc/resolv.conf && exec "$@"'
+    )  # in a mount namespace of this command
+    app = "echo ===; find /run/nscd /run/systemd -type f -name '*[te]'; cat /etc/resolv.conf; echo ==="
+    connect = (*LICTOR, "connect", "-service-id", "resolving-1", "-transparent", "--", "sh", "-c", app)
+    bob = mesh.bob
+    done = bob.host.run("sh", "-c", host_files, "sh", *bob.prefix, *connect, cwd=bob.home, env=bob.environment)
+    assert done.stdout.split("===\n")[1] == "nameserver 127.0.0.1\nsearch lan\n"
+
+
+def test_an_agent_restart_fails_no_check(mesh: Mesh) -> None:
+    cluster = mesh.bob.cluster
+    cluster.stop("server-1")
+    assert mesh.web.run(CURL) == (0, HELLO)
+    logged = len(cluster.log("server-1").read_text())
+    cluster.start()
+    cluster.wait_ready()
+    wait_until(lambda: any("Success" in check["Output"] for check in mesh.bob.checks("cache")))
+    assert "service:cache-1 is now critical" not in cluster.log("server-1").read_text()[logged:]
 
 
 def test_errors_name_the_alternative(mesh: Mesh) -> None:

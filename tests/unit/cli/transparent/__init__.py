@@ -1,0 +1,1 @@
+"""Tests of the rootless transparent proxy."""
