@@ -3,7 +3,7 @@
     python -m benchmarks.transparent [--seconds 1.5] [--rounds 3]
 
 wrk calls nginx through two sidecars: once on the host's network through a declared upstream, and once by name, with
-both apps under ``lictor connect -transparent``. The two alternate, with and without a new connection for each request.
+both apps under ``lictor connect -transparent``. The two alternate, with kept-alive and with new connections.
 The CPU time is that of both sidecars and their namespace keepers, and the median of the rounds is shown. The first
 call to a service is timed by curl, from before the DNS query to the end of the response.
 

@@ -222,6 +222,8 @@ def connect(args: Args) -> int:
                 entry, app_port = declared, declared.port or app_port
         _warn_removed_upstreams(row, upstreams)
 
+    if namespace is not None and not startup.supports_namespaces:
+        raise CliError("the agent runs a release without the transparent proxy: upgrade it, or declare upstreams")
     needs_ttl_check = not app_port and (registered_here or _has_check(api, instance, SIDECAR_CHECK))
     if needs_ttl_check:
         register_check(api, instance)

@@ -79,6 +79,8 @@ class Startup(Wire, frozen=True):
     """The gateway's kind in its last run."""
     proxy_defaults: dict[str, Any] | None = None
     """The last known ``Config`` of ``proxy-defaults``."""
+    supports_namespaces: bool = False
+    """Whether the agent supports ``-transparent``, ``-container`` and ``-netns``."""
 
 
 def fetch_startup(api: Api, service: str, instance: str) -> Startup:

@@ -180,6 +180,18 @@ def test_checks_report_the_app_and_survive_a_new_registration(mesh: Mesh) -> Non
     assert ip_address(address) in VIRTUAL_V4, "the mode is still transparent"
 
 
+def test_expose_checks_without_a_namespace(mesh: Mesh) -> None:
+    bob = mesh.bob
+    # The app listens on loopback only, so the agent cannot reach it at the host's address.
+    bob.register("plain", 6400, Check={"TCP": f"{bob.host.address}:6400", "Interval": "1s"})
+    Sidecar(bob, "plain", "--", "redis-server", "--bind", "127.0.0.1", "--port", "6400", "--save", "").wait_for(
+        "Ready to accept"
+    )
+    assert "critical" in {check["Status"] for check in bob.checks("plain")}
+    bob.api("PUT", "config", {"Kind": "service-defaults", "Name": "plain", "Expose": {"Checks": True}})
+    bob.wait_healthy("plain")
+
+
 def _is_gone(process: psutil.Process) -> bool:
     with suppress(psutil.NoSuchProcess):
         return not process.is_running() or process.status() == psutil.STATUS_ZOMBIE

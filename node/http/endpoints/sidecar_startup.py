@@ -39,6 +39,7 @@ async def startup(ctx: Context, request: web.Request) -> web.StreamResponse:
             reserved_ports=sorted(port for port in reserved if port in AUTOMATIC_PORTS),
             upstream_ports=app.upstream_ports if app is not None and app.row.service == service else {},
             declared=declared,
+            supports_namespaces=True,
             gateway_kind=agent.cache.gateway_kind(sidecar_id, service),
             proxy_defaults=None if defaults is None else next((row.get("Config") or {} for row in defaults), {}),
         )

@@ -33,6 +33,8 @@ class SidecarStartup(ResponseBody, frozen=True, kw_only=True):
     """The kind that a gateway last ran as; empty if that is not known."""
     proxy_defaults: dict[str, Any] | None
     """The last known ``Config`` of ``proxy-defaults``; null if it is not cached."""
+    supports_namespaces: bool
+    """Whether the agent supports ``-transparent``, ``-container`` and ``-netns``."""
 
 
 class RootRow(CARoot, frozen=True, kw_only=True):

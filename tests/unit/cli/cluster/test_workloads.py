@@ -31,6 +31,13 @@ def test_replicas_get_consecutive_ports_and_are_spread_over_the_agents():
     ]
 
 
+def test_transparent_services_use_no_port_of_the_host():
+    table = 'command = "serve"\nport = 80\ntransparent = true\n'
+    a, b = workloads_of(parse(f'[services.a]\n{table}[services.b]\n{table}pass_ports = ["5432", "8125/udp"]'))
+    assert (a.arguments[3:], b.arguments[3:]) == (("-transparent",), ("-transparent", "-pass", "5432,8125/udp"))
+    assert (a.port, a.host_port) == (80, 0)
+
+
 @pytest.mark.parametrize(
     ("tables", "error"),
     [
@@ -39,6 +46,8 @@ def test_replicas_get_consecutive_ports_and_are_spread_over_the_agents():
         ('[services.a]\ncommand = "serve | tee log"', "without a shell"),
         ('[services.a]\ncommand = "serve $PORT"', "without a shell"),
         ("[services.a]\nport = 80\nreplicas = 2\n[services.b]\nport = 81", "b-1 would use port 81, as a-2 does"),
+        ("[services.a]\ntransparent = true", "it needs a command"),
+        ('[services.a]\npass_ports = ["80"]', "it needs transparent = true"),
         ("[services.client]", "client-1 is already used by nodes.client-1"),
         ('[gateways."../x"]', "a name must consist of"),
     ],

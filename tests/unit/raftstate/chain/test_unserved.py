@@ -37,7 +37,6 @@ def served(kind: str, entry: dict[str, Any]) -> None:
         (DEFAULTS, {"TransparentProxy": {"OutboundListenerPort": 70000}}, "TransparentProxy"),
         (DEFAULTS, {"MeshGateway": {"Mode": "nearest"}}, "MeshGateway"),
         (DEFAULTS, {"Expose": {"Paths": [{"Path": "/health", "ListenerPort": 21500}]}}, "Expose"),
-        (DEFAULTS, {"expose": {"checks": True}}, "Expose"),
         (DEFAULTS, {"expose": {"paths": [{"port": 1}]}}, "Expose.Paths[0].port"),
         (DEFAULTS, {"EnvoyExtensions": [{"Name": "builtin/lua"}]}, "EnvoyExtensions"),
         (DEFAULTS, {"BalanceInboundConnections": "fair"}, "BalanceInboundConnections"),
@@ -120,6 +119,7 @@ NOTHING = {"MeshGateway": {}, "TransparentProxy": {}, "Expose": {"Checks": False
     ("kind", "entry"),
     [
         (DEFAULTS, {**NOTHING, "Protocol": "http", "Destination": None, "RateLimits": None, "EnvoyExtensions": []}),
+        (DEFAULTS, {"expose": {"checks": True}}),
         (DEFAULTS, {"expose": {"paths": {"path": "/a", "listener_port": 1, "local_path_port": 2}}}),
         (
             GLOBAL,
