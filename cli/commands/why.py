@@ -32,7 +32,8 @@ commands = Commands()
     *API_FLAGS,
     arguments="[SOURCE] DESTINATION",
     details="Without SOURCE, it shows the gateways, listeners and routes through which external clients reach the "
-    "service. If DESTINATION is a URL, it follows that request through the gateway.\n\n"
+    "service. If DESTINATION is a URL, it follows that request through the gateway. Write a service in "
+    "another cluster as SERVICE@DATACENTER or SERVICE@PEER.peer.\n\n"
     "The source's sidecar sends probes, which the destination's sidecars authorize. The probes\n"
     "never reach the apps. You can run this against any agent.\n" + _CODES,
     example="web api -path /v2/users",

@@ -489,7 +489,7 @@ class Runner:
             else:
                 count = len(by_key(_instances(spec)))
                 instances = f"{count} instance{'' if count == 1 else 's'}"
-                line = f"upstream {spec.name} routes to {_destination_of(spec)}, {instances}"
+                line = f"upstream {spec.name} routes to {describe_service(spec.service, spec.cluster)}, {instances}"
             self._print_upstream_line(spec.name, line)
 
     def _print_upstream_line(self, upstream: str, line: str) -> None:
@@ -599,9 +599,3 @@ def run_sidecar(plan: SidecarPlan, api: Api, *, verbose: bool = False) -> int:
 
     with asyncio.Runner(loop_factory=SidecarLoop) as runner:
         return runner.run(main())
-
-
-def _destination_of(spec: SidecarUpstream) -> str:
-    """Return an upstream's service, with its cluster if all its targets are in the same one."""
-    clusters = {target.cluster for target in spec.plan.targets.values()} if spec.plan is not None else set()
-    return describe_service(spec.service, clusters.pop() if len(clusters) == 1 else "")

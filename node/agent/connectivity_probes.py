@@ -10,12 +10,15 @@ import os
 from collections.abc import Sequence
 
 from node.agent.leaf import LeafManager
+from node.agent.listed_instances import instances_query, remote_endpoints
 from node.agent.streams.probes import SidecarProbes
 from node.agent.traffic import endpoints_of
-from node.backend import Backend
+from node.backend import Backend, backend_of
 from node.mesh.reports import AgentProbeRequest
 from raftstate.model.address import host_port
 from raftstate.model.catalog import InstanceHealth
+from raftstate.model.clusters import LinkedTrust, split_service_key
+from raftstate.model.plan import Target
 from raftstate.model.sidecar import PROBE_TARGETS_MAX, Endpoint, ProbeResult
 
 CONNECT_TIMEOUT_S = 4.0
@@ -33,32 +36,42 @@ async def run_probes(
     callees = request.callees[:PROBE_TARGETS_MAX]
     endpoints: dict[tuple[str, str, str], Endpoint] = {}
     for service in {service for service, _, _ in callees}:
-        response = await backend.query("health.connect", {"service": service}, mode="stale")
-        rows = response.decode(list[InstanceHealth])
-        endpoints |= {
-            (service, endpoint.node, endpoint.service_id): endpoint
-            for endpoint in endpoints_of(rows, destination=service)
-        }
+        endpoints |= {(service, item.node, item.service_id): item for item in await _endpoints(backend, service)}
     targets = [endpoints[callee] for callee in callees if callee in endpoints]
     if not request.instance:
         results: tuple[ProbeResult, ...] | None = tuple(await asyncio.gather(*map(_connect, targets)))
     else:
         results = await probes.run(request.instance, targets)
     if results is None:
-        results = await _probe_from_agent(leaves, request, targets)
+        results = await _probe_from_agent(backend, leaves, request, targets)
     outcomes = dict(zip((callee for callee in callees if callee in endpoints), results, strict=False))
     return tuple(outcomes.get(callee, GONE) for callee in callees)
 
 
+async def _endpoints(backend: Backend, key: str) -> Sequence[Endpoint]:
+    """Return the endpoints of the service with this `service_key`."""
+    service, cluster = split_service_key(key)
+    response = await backend_of(backend, cluster).query(instances_query(cluster), {"service": service}, mode="stale")
+    rows = response.decode(list[InstanceHealth])
+    if cluster:
+        return [endpoint for _, endpoint in remote_endpoints(rows, Target("", service, cluster=cluster))]
+    return endpoints_of(rows, destination=service)
+
+
 async def _probe_from_agent(
-    leaves: LeafManager, request: AgentProbeRequest, callees: Sequence[Endpoint]
+    backend: Backend, leaves: LeafManager, request: AgentProbeRequest, callees: Sequence[Endpoint]
 ) -> tuple[ProbeResult, ...]:
     from proxy.clusters.probe import probe_instances  # imported lazily: it loads the cryptography package
+    from proxy.identity.peer import Revoked
 
     leaf, bundle = leaves.cached(request.service, request.instance), leaves.roots()
     if leaf is None or bundle is None:
         return (ProbeResult("certificate", f"the agent has no certificate for {request.instance}"),) * len(callees)
-    return await probe_instances(leaf, [root.root_cert for root in bundle.roots], callees)
+    linked: list[LinkedTrust] = []
+    if any(callee.cluster for callee in callees):
+        linked = (await backend.query("connect.linked_trust", mode="stale")).decode(list[LinkedTrust])
+    roots = [root.root_cert for root in bundle.roots]
+    return await probe_instances(leaf, roots, callees, Revoked((), linked), linked)
 
 
 async def _connect(callee: Endpoint) -> ProbeResult:

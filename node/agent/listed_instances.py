@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from operator import itemgetter
 from typing import Any, NamedTuple
 
@@ -11,6 +12,7 @@ from node.agent.traffic import endpoint_of, endpoint_sort_key, protocol_of, sele
 from node.agent.views import View
 from node.queries.wan_addresses import translate_instance
 from raftstate.model.catalog import InstanceHealth
+from raftstate.model.clusters import federated_datacenter
 from raftstate.model.plan import Target
 from raftstate.model.sidecar import Endpoint, Instances, Key, key_of
 
@@ -40,10 +42,11 @@ def _instances(view: View, target: Target = ALL_INSTANCES) -> list[_Instance]:
     destination = str(view.params.get("service", ""))
 
     def convert(key: str, _: Any) -> _Instance | None:
-        row = translate_instance(rows[key]) if view.cluster else rows[key]
-        endpoint, proxy = endpoint_of(row, target, destination), row.service.proxy
-        if view.cluster:  # zones of different clusters are unrelated
-            endpoint = msgspec.structs.replace(endpoint, cluster=view.cluster, zone="")
+        row, cluster = rows[key], view.cluster
+        endpoint = (
+            _remote_endpoint(row, target, destination, cluster) if cluster else endpoint_of(row, target, destination)
+        )
+        proxy = row.service.proxy
         if not matches(rows[key]):
             return None
         protocol = protocol_of(proxy.config) if proxy is not None else None
@@ -51,6 +54,24 @@ def _instances(view: View, target: Target = ALL_INSTANCES) -> list[_Instance]:
 
     name = ("instances", target.subset_filter, target.only_passing)
     return view.memo(name, lambda: [item for item in view.mapped(name, convert).values() if item is not None])
+
+
+def instances_query(cluster: str) -> str:
+    """Return the query for the mesh endpoints of a service in a cluster."""
+    return "link.instances" if federated_datacenter(cluster) else "health.connect"
+
+
+def _remote_endpoint(row: InstanceHealth, target: Target, destination: str, cluster: str) -> Endpoint:
+    """Return an endpoint at its WAN address. It has no zone, because the zones of different clusters are unrelated."""
+    return msgspec.structs.replace(
+        endpoint_of(translate_instance(row), target, destination), cluster=cluster, zone=""
+    )
+
+
+def remote_endpoints(rows: Iterable[InstanceHealth], target: Target) -> list[tuple[InstanceHealth, Endpoint]]:
+    """Return the instances of a target in a linked cluster, each with its endpoint. Raises BadFilter."""
+    matching = filter(selector(target), rows)
+    return [(row, _remote_endpoint(row, target, target.service, target.cluster)) for row in matching]
 
 
 def endpoints_in(view: View, target: Target = ALL_INSTANCES) -> tuple[Endpoint, ...]:

@@ -13,11 +13,11 @@ from itertools import chain
 import msgspec
 
 from node.agent.departures import Departures
-from node.agent.listed_instances import endpoints_in, instances_by_key, registered_protocol
+from node.agent.listed_instances import endpoints_in, instances_by_key, instances_query, registered_protocol
 from node.agent.views import View, ViewSet
 from node.backend import ViewEvent
 from raftstate.chain.listener_name import is_listener
-from raftstate.model.clusters import peer_of, service_key, split_service_key
+from raftstate.model.clusters import describe_service, peer_of, service_key, split_service_key
 from raftstate.model.filter import BadFilter
 from raftstate.model.keyed_changes import changed_items, with_items
 from raftstate.model.plan import Target
@@ -71,13 +71,15 @@ class PlanInstances:
 
     @property
     def remote_error(self) -> str:
-        """Why there are no endpoints, if all targets are in linked clusters and one of them cannot be read."""
+        """Why there are no endpoints, if all targets are in linked clusters."""
         error = ""
         for service in self._by_service:
             view = self._views[service][0]
             if not view.cluster or view.rows:
                 return ""
-            error = error or view.error
+            cause = ", or is not exported" if peer_of(view.cluster) else ""
+            text = f"{describe_service(*split_service_key(service))} has no instance with a sidecar{cause}"
+            error = error or view.error or text
         return error
 
     def prefetch(self, service: str) -> None:
@@ -177,8 +179,7 @@ class PlanInstances:
         if service not in self._views:
             name, cluster = split_service_key(service)
             if cluster:
-                query = "health.connect" if peer_of(cluster) else "link.instances"
-                view = self._view_set.acquire(query, {"service": name}, cluster=cluster)
+                view = self._view_set.acquire(instances_query(cluster), {"service": name}, cluster=cluster)
             elif is_listener(service):  # a synthetic service, which never has instances
                 view = View("health.connect", {"service": service})
                 view.apply(ViewEvent(0, True, {}))

@@ -269,7 +269,7 @@ class SidecarFeed:
         upstreams = [item for item in self._sent.get("upstreams", ()) if not (item.mirror_only or item.loopback_port)]
         return Dependencies(
             tuple(
-                UpstreamState(upstream.name, upstream.service, upstream.error, on_demand=upstream.on_demand)
+                UpstreamState(upstream.name, upstream.destination, upstream.error, on_demand=upstream.on_demand)
                 for upstream in upstreams
             ),
             {item.name: item.problem for item in self._sent.get("jwt_providers", ())},

@@ -16,6 +16,7 @@ from raftstate.chain.kinds.mesh import is_mesh_only
 from raftstate.chain.transparent import transparent_proxy_of
 from raftstate.model.address import LOOPBACK
 from raftstate.model.catalog import ServiceProxy, Upstream
+from raftstate.model.clusters import peer_of, split_qualified_name
 from raftstate.model.sidecar import SidecarUpstream, settings_of
 from raftstate.model.transparent import (
     DEFAULT_OUTBOUND_PORT,
@@ -112,7 +113,7 @@ class TransparentFeed:
     def _visible_services(self, rows: tuple[MeshService, ...]) -> tuple[MeshService, ...]:
         token = self.authorizer()
         if self._visible[0] is not rows or self._visible[1] is not token:
-            visible = (row for row in rows if token.allows("service", row.name, READ))
+            visible = (row for row in rows if token.allows("service", row.service, READ))
             self._visible = rows, token, tuple(replace(row, create_index=0, modify_index=0) for row in visible)
         return self._visible[2]
 
@@ -134,17 +135,24 @@ class TransparentFeed:
         """The feeds of the on-demand upstreams."""
         return self._upstreams.feeds
 
+    def _locate(self, name: str) -> tuple[str, str]:
+        """Return the service and peer of a `MeshService.name`."""
+        service, cluster = split_qualified_name(name)
+        row = self._addresses.by_key(MeshService).get(name.lower()) if self._addresses is not None else None
+        return (service, peer_of(cluster)) if peer_of(cluster) and (row is None or row.imported) else (name, "")
+
     def upstreams(
         self, proxy: ServiceProxy, configure: Callable[[UpstreamFeed], SidecarUpstream | None]
     ) -> Sequence[SidecarUpstream | None]:
         """Return the on-demand upstreams that are known. The sidecar keeps its copies of the others."""
         token, allowed, denied = self.authorizer(), [], []
         # As in Consul, a declared upstream's settings apply to the transparent calls too.
-        settings = {upstream.destination_name: upstream.config for upstream in proxy.upstreams}
+        settings = {(item.destination_name, item.destination_peer): item.config for item in proxy.upstreams}
         for name in self.wanted if self._addresses is not None else ():
-            service = parse_upstream_name(name)[0]
+            service, peer = self._locate(parse_upstream_name(name)[0])
             if token.allows("service", service, READ):
-                allowed.append(Upstream(service, upstream_name=name, config=settings.get(service, {})))
+                config = settings.get((service, peer), {})
+                allowed.append(Upstream(service, upstream_name=name, config=config, destination_peer=peer))
             else:
                 error = f"the sidecar's ACL token lacks service:read on {service!r}; add it to the token's policy"
                 denied.append(SidecarUpstream(name, service, "", 0, error=error, on_demand=True))

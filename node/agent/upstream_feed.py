@@ -164,9 +164,8 @@ class UpstreamFeed:
         if instances.bad_filter:
             text = f"a subset of {result.service!r} has no instances: {instances.bad_filter}"
             return msgspec.structs.replace(result, error=text)
-        if error := instances.remote_error:
-            protocol = upstream_protocol(result.config, "", plan)
-            return msgspec.structs.replace(result, protocol=protocol, error=error)
+        if self.listener is None and (error := instances.remote_error):
+            result = msgspec.structs.replace(result, error=error)
         protocol = upstream_protocol(result.config, instances.protocol, plan)
         if plan.default:
             (endpoints,) = instances.endpoints.values()

@@ -40,6 +40,8 @@ log = logging.getLogger("lictor.ca")
 
 RETRY_S = 0.25
 TRUST_BYTES_MAX = 512 * 1024
+IMPORTED_SERVICES_MAX, NAME_CHARS_MAX = 2000, 128
+"""How many of a peer's services get a virtual address, and the longest name of one."""
 WRITE_BYTES_PER_S = 64 * 1024
 """Limits how fast a linked cluster can make the Raft log grow."""
 
@@ -136,7 +138,15 @@ class TrustFollower:
 
 
 def _row_of(cluster: str, link: LinkedCluster, trust: MeshTrust) -> LinkedTrust:
-    return from_fields_of(LinkedTrust, trust, cluster=cluster, link_id=link.link_id, datacenter=link.datacenter)
+    names = tuple(name for name in trust.exported_services if 0 < len(name) <= NAME_CHARS_MAX and name.isprintable())
+    return from_fields_of(
+        LinkedTrust,
+        trust,
+        exported_services=names[:IMPORTED_SERVICES_MAX],
+        cluster=cluster,
+        link_id=link.link_id,
+        datacenter=link.datacenter,
+    )
 
 
 def roots_problem(roots: tuple[str, ...], other_roots: Iterable[str]) -> str:

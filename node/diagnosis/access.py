@@ -52,7 +52,8 @@ class Access:
 
     def _only_redirects(self, service: str) -> bool:
         resolver = self._evidence.entries.get((SERVICE_RESOLVER.name, service), {})
-        return (resolver.get("Redirect") or {}).get("Service", "") not in ("", service)
+        redirect = resolver.get("Redirect") or {}
+        return redirect.get("Service", "") not in ("", service) or any(map(redirect.get, ("Datacenter", "Peer")))
 
     @cached_property
     def sole_targets(self) -> set[str]:

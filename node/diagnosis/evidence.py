@@ -80,6 +80,8 @@ class Evidence:
     """What was left out of the evidence, and why."""
     unverified: str = ""
     """Why some entries were left out although they may apply in this datacenter."""
+    trusted_clusters: frozenset[str] = frozenset()
+    """The linked clusters whose mesh roots are stored."""
 
     @property
     def entries(self) -> Entries:

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from node.diagnosis.objects import SERVICE, object_id
+from node.diagnosis.remote_services import remote_references
 from raftstate.chain.kinds import KINDS
 from raftstate.chain.references import references_of_entry
 from raftstate.model.suggestions import nearest
@@ -16,7 +17,8 @@ def services_of(kind: str, entry: Mapping[str, Any]) -> list[str]:
     """Return the services that an entry sends calls to."""
     if kind not in KINDS or not KINDS[kind].destination_fields:
         return []
-    return list(dict.fromkeys(KINDS[kind].references(_drop_zero_weights(entry))))
+    local = (name for _, name in KINDS[kind].located_references(_drop_zero_weights(entry)))
+    return list(dict.fromkeys((*local, *remote_references(entry))))
 
 
 def needs_of(kind: str, entry: Mapping[str, Any]) -> tuple[str, ...]:

@@ -10,6 +10,7 @@ from node.diagnosis.access import Access
 from node.diagnosis.evidence import Evidence, ListenerKey, ProxyState
 from node.diagnosis.objects import SERVICE, UPSTREAM, WORKING, DeclaredObject, Finding, failing, object_id
 from node.diagnosis.references import services_of, suggestion
+from node.diagnosis.remote_services import remote_service
 from node.mesh.instance_status import Reason, gateways_among
 from node.mesh.older import Entries
 from node.mesh.problems import DEGRADED, STOPPED, Problem, join_names
@@ -17,6 +18,7 @@ from node.mesh.root_causes import service_problems
 from raftstate.chain.destination import stored_destination
 from raftstate.chain.kinds.terminating_gateway import TERMINATING_GATEWAY
 from raftstate.chain.listener_name import is_listener
+from raftstate.model.clusters import split_qualified_name
 from raftstate.model.observations import UpstreamState
 from raftstate.model.sidecar import ProbeResult
 
@@ -70,6 +72,14 @@ def _unusable(evidence: Evidence, proxy: ProxyState, upstream: UpstreamState) ->
     if proxy.observations is not None and (error := proxy.observations.unbound.get(upstream.name)):
         remedy = "free the port, or give the upstream another one"
         return failing("port", f"{subject} is not listening: {error}", remedy, service=proxy.service, node=proxy.node)
+    if upstream.error and (cluster := split_qualified_name(upstream.service)[1]):
+        if cluster not in evidence.trusted_clusters:
+            return None  # reported for the service
+        text, remedy = (
+            f"{subject} has no destination: {upstream.error}",
+            shlex.join((proxy.service, upstream.service)),
+        )
+        return failing("upstream", text, f"lictor why {remedy}", service=upstream.service, source=proxy.service)
     if upstream.error:
         remedy = (
             f"lictor config chain {shlex.quote(upstream.service)}" if upstream.service else "correct the upstream"
@@ -124,6 +134,8 @@ def _service(
     needed_by = f"it is needed by {join_names(users)}"
     # Calls are known to fail only if a route or upstream has no other destination. A failover target may be unused.
     level = STOPPED if name in access.sole_targets else DEGRADED
+    if not exists and split_qualified_name(name)[1]:
+        return remote_service(name, evidence.trusted_clusters, needed_by, level)
     if exists:
         text = f"{name} has no sidecar, and no terminating gateway serves it; {needed_by}"
         remedy = f"add {name} to a terminating-gateway entry"

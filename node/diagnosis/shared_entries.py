@@ -14,6 +14,7 @@ from node.diagnosis.services import needed_services
 from node.mesh.older import Entries
 from node.mesh.problems import Problem, join_names
 from raftstate.model.catalog import ALL_GATEWAYS
+from raftstate.model.clusters import split_qualified_name
 
 _REMOVAL = re.compile(r"remove the reference|lictor (config|intentions) delete")
 
@@ -37,7 +38,7 @@ def local_entries(
             if parents := [parent for parent in entry["Parents"] if parent.get("Name") not in gateways]:
                 kept[kind, name] = {**entry, "Parents": parents}
         else:
-            targets = set(services_of(kind, entry))
+            targets = {split_qualified_name(target)[0] for target in services_of(kind, entry)}
             is_remote = (
                 targets and name not in local and targets - {name} <= elsewhere and {name, *targets} & elsewhere
             )

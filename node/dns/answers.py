@@ -32,7 +32,7 @@ from node.dns.recursion import Recursors
 from node.dns.response_cache import rebuild_with
 from node.errors import NoPath
 from raftstate.model.durations import parse_duration_s
-from raftstate.model.transparent import ipv6_of
+from raftstate.model.transparent import imported_name, ipv6_of
 
 REFRESH_S, RETRY_S, EXPIRE_S, NEGATIVE_TTL_S = 3600, 600, 86400, 0
 BUILTIN_DOMAINS = ("consul", "lictor")
@@ -146,6 +146,8 @@ class Zone:
 
     async def _lookup(self, question: _Question, labels: list[str]) -> bool:
         """Answer for ``<name>.<lookup type>[.<datacenter>]``; return whether the name exists."""
+        if (imported := imported_name(labels)) and labels[-1] != self._datacenter:
+            return await self._virtual(question, imported)
         position = next(
             (position for position in range(len(labels) - 1, -1, -1) if labels[position] in _LOOKUP_TYPES), None
         )

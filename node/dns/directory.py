@@ -131,7 +131,7 @@ class ViewDirectory:
             authorizer = await self._authorizer()
             depend_on(view.unchanged_check())
             row = view.by_key(MeshService).get(service)
-            return row.address if row is not None and authorizer.allows("service", row.name, READ) else ""
+            return row.address if row is not None and authorizer.allows("service", row.service, READ) else ""
 
     def _target(self, _: str, row: Any) -> Target | None:
         return target_of(_health(row), self._datacenter, self._location, only_passing=self.only_passing)

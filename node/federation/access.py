@@ -44,7 +44,7 @@ MESH_QUERIES = frozenset({"link.trust", "link.instances", "mesh_gateway.list"})
 """What the proxies of a federated datacenter need for their calls. As locally, agents need no token to read it."""
 CATALOG_QUERIES = frozenset({
     "catalog.node_name", "catalog.node_rows", "catalog.services_by_port", "catalog.services_by_address",
-    "gateway.plan", "gateway.trust",
+    "connect.linked_trust", "gateway.plan", "gateway.trust",
 })  # fmt: skip
 """Like `CATALOG_RPCS`: queries that have no filtering rule."""
 

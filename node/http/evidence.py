@@ -23,6 +23,7 @@ from node.mesh.problems import Mesh, join_names
 from node.mesh.reports import PROBE, ROUTES, AgentProbeReply, AgentProbeRequest, RouteTraffic
 from raftstate.chain.listener_name import is_listener
 from raftstate.model.catalog import InstanceHealth
+from raftstate.model.clusters import LinkedTrust, split_qualified_name
 from raftstate.model.intention import Intention
 from raftstate.model.sidecar import ProbeResult
 from raftstate.model.wire import to_msgpack
@@ -71,10 +72,19 @@ async def collect_evidence(ctx: Context, mesh: Mesh, *, probe: bool) -> Evidence
         app_probes=app_probes,
         notes=notes,
         unverified=unverified,
+        trusted_clusters=await _trusted_clusters(ctx) if any("@" in name for name in unreported) else frozenset(),
         route_traffic=await route_traffic(ctx) if server_errors(sustained_streaks(proxies)) else {},
     )
     paths = await asyncio.gather(*(_probe_path(ctx, *path) for path in (stalled_paths(evidence) if probe else ())))
     return replace(evidence, path_probes=[result for results in paths for result in results])
+
+
+async def _trusted_clusters(ctx: Context) -> frozenset[str]:
+    try:
+        rows = (await ctx.unfiltered.query("connect.linked_trust", mode="stale")).decode(list[LinkedTrust])
+    except BadRequest:  # an older server has no links
+        return frozenset()
+    return frozenset(row.cluster for row in rows)
 
 
 async def _without_remote_entries(
@@ -85,6 +95,7 @@ async def _without_remote_entries(
     Return the mesh, notes about the omitted entries, and why some are unverified (empty if none is).
     """
     missing = {*gateway_names(mesh.entries, ()), *needed_services(mesh.entries, ())} - services
+    missing = {name for name in missing if not split_qualified_name(name)[1]}
     if not missing:
         return mesh, [], ""
     shared = await shared_services(ctx)

@@ -1,4 +1,5 @@
-"""The traffic of services whose sidecars do not report the calls that they allow, as with Envoy. Pure.
+"""The traffic of services whose sidecars do not report the calls that they allow, as with Envoy, or that are in
+another cluster. Pure.
 
 The callers' own counts of HTTP requests are used instead. Rejections and audited calls still come from the
 destination.
@@ -23,6 +24,8 @@ def pairs_by_key(reports: Sequence[AgentTraffic]) -> dict[tuple[str, str], list[
     """Group the traffic rows by (source, destination), without counting any call twice."""
     proxies = [proxy for report in reports for proxy in report.sidecars]
     unreported = {proxy.service for proxy in proxies if not reports_calls(proxy)}
+    local = {proxy.service for proxy in proxies}
+    unreported |= {row.route for proxy in proxies for row in proxy.outbound if "@" in row.route} - local
     pairs: dict[tuple[str, str], list[PairTraffic]] = {}
     for proxy in proxies if unreported else ():
         for pair in _outbound_pairs(proxy, unreported):

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from node.external.assignment import EXTERNAL_NODE, is_set
 from node.mesh.restart import restart_command, uses_envoy
 from raftstate.model.catalog import CRITICAL, SERF_HEALTH, SIDECAR_CHECK, TOKEN_CHECK_SUFFIX, Check, InstanceHealth
+from raftstate.model.clusters import peer_of, split_qualified_name
 from raftstate.model.sidecar import ProbeResult
 from raftstate.model.wire import Wire
 
@@ -58,6 +59,8 @@ class InstanceStatus(Wire, frozen=True):
     jwt_error: str = ""
     """Callees only: why its sidecar cannot verify the JWTs that the intentions require."""
     probe: ProbeResult | None = None
+    cluster: str = ""
+    """The linked cluster that it is in, where only its health is known."""
     """Callees only: the result of the probe; None if it was not probed."""
     hung: str = ""
     """Callees only: the agent's evidence that the application is stopped or hung."""
@@ -111,6 +114,14 @@ def blockers(instance: InstanceStatus, service: str) -> Iterator[Reason]:
             f"the identity of {instance.id} is revoked: {instance.revoked}",
             f"lictor identity restore {flags}",
         )
+
+
+def remote_allow_remedy(source: str, destination: str) -> str:
+    """Return how to allow calls to a destination such as ``api@dc2``, whose own cluster authorizes them."""
+    service, cluster = split_qualified_name(destination)
+    if peer := peer_of(cluster):
+        return f"the operator of peer {peer} must allow {source} from this cluster, in the intentions of {service}"
+    return f"to allow these calls: lictor intentions create -datacenter {shlex.join((cluster, source, service))}"
 
 
 def exited_app(instance: InstanceStatus) -> Reason | None:

@@ -7,13 +7,17 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from node.mesh.instance_status import remote_allow_remedy
 from node.mesh.older import Entries
 from raftstate.chain.certificate_status import CertificateStatus
 from raftstate.model.catalog import (
     Check,
     InstanceHealth,
 )
+from raftstate.model.clusters import split_qualified_name
 from raftstate.model.exposed_key import ExposedKey
+from raftstate.model.identity import Identity
+from raftstate.model.intention import peer_reference
 from raftstate.model.wire import Wire
 
 STOPPED, REFUSED, DEGRADED, INFO = range(4)
@@ -104,7 +108,15 @@ def allow_remedy(mesh: Mesh, source: str, destination: str) -> str:
             f"{shlex.quote(destination)}"
         )
     flags = " -replace" if (source, destination) in mesh.explicitly_denied else ""
-    return f"to allow these calls: lictor intentions create{flags} {shlex.quote(source)} {shlex.quote(destination)}"
+    if split_qualified_name(destination)[1]:
+        return remote_allow_remedy(source, destination)
+    caller = Identity.named(source)
+    command = (
+        f"lictor intentions create{flags} {shlex.join((peer_reference(caller.peer, caller.service), destination))}"
+    )
+    return (
+        f"to allow these calls{f', export {destination} to {caller.peer} and run' if caller.peer else ''}: {command}"
+    )
 
 
 def envoy_services(traffic: Mapping[str, Any]) -> set[str]:

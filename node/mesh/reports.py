@@ -170,7 +170,7 @@ class AgentProbeRequest(_Row, frozen=True):
     instance: str
     """The caller. If empty, the agent itself opens plain connections."""
     callees: tuple[tuple[str, str, str], ...]
-    """The service, node and instance ID of each callee."""
+    """The `service_key`, node and instance ID of each callee."""
     id: str = ""
     """Assigned by the server that forwards the request."""
     local_only: bool = msgspec.field(default=False, name="own")

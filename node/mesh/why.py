@@ -11,7 +11,18 @@ from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
 
-from node.mesh.instance_status import InstanceStatus, Reason, blockers, exited_app, health_problem, hung_app
+from node.mesh.instance_status import (
+    InstanceStatus,
+    Reason,
+    blockers,
+    exited_app,
+    health_problem,
+    hung_app,
+    remote_allow_remedy,
+)
+from raftstate.model.clusters import describe_cluster, qualified_name, split_qualified_name
+from raftstate.model.identity import Identity
+from raftstate.model.intention import peer_reference
 from raftstate.model.sidecar import ProbeResult
 from raftstate.model.suggestions import most_similar
 from raftstate.model.traffic import INJECTED_FAULT
@@ -138,6 +149,10 @@ class Facts(Wire, frozen=True):
     """The settings on the path whose outcome depends on the client, so that probes cannot verify them."""
     other_failure: str = ""
     """A description of calls between the two services that keep failing, but do not block this one."""
+    remote_problem: Reason | None = None
+    """Why a target in another cluster has no instances."""
+    is_unexported: bool = False
+    """Whether the source is in a peer to which the destination is not exported."""
 
 
 def explain(facts: Facts) -> Reason:
@@ -178,6 +193,9 @@ def _success_text(facts: Facts) -> str:
     )
     subject = f"calls from {facts.source} to {facts.destination}"
     text = conclusion(subject, facts.gates, facts.other_failure, probe_summary)
+    usable = [callee for callee in facts.callees if not (callee.agent or callee.sidecar or callee.failing)]
+    if usable and usable[0].cluster and not split_qualified_name(facts.destination)[1]:
+        text += f". The calls go to {describe_cluster(usable[0].cluster)}"
     if facts.active_tests:
         text += f". But {facts.active_tests}"
     if not facts.verdict.audited:
@@ -198,6 +216,8 @@ def _reasons(facts: Facts) -> Iterator[Reason]:
             f"the configuration entries produce no route to {facts.destination}: {facts.route_error}",
             f"lictor config chain {shlex.quote(facts.destination)}",
         )
+    if not facts.callees and facts.remote_problem is not None:
+        yield facts.remote_problem
     if not facts.callees and not facts.routed_to and not facts.subset:
         yield _unregistered(facts.destination, facts.services)
     if not facts.has_upstream and facts.is_gateway:
@@ -350,8 +370,12 @@ def _first_with_count(found: list[Reason]) -> Iterator[Reason]:
 
 
 def _denied(facts: Facts) -> Reason:
-    source, verdict = facts.source, facts.verdict
+    caller, verdict = Identity.named(facts.source), facts.verdict
+    source = peer_reference(caller.peer, caller.service) if facts.callers[0].cluster else facts.source
     destination = (facts.routed_to or (facts.destination,))[0]
+    if facts.is_unexported:
+        remedy = f"add {caller.peer} to its Consumers in the exported-services entry"
+        return Reason("denied", f"denied: {destination} is not exported to peer {caller.peer}", remedy)
     if not verdict.intention:
         return Reason(
             "denied",
@@ -421,6 +445,16 @@ def _probe_reason(facts: Facts, callee: InstanceStatus, probe: ProbeResult) -> R
     clock_skew = next((side.clock for side in (*facts.callers, callee) if side.clock), "")
     if probe.cause in _CERTIFICATE_CAUSES and clock_skew:
         return Reason("clock", f"{clock_skew} ({probe.text})", CLOCK_REMEDY)
+    if callee.cluster and probe.cause in ("peer-rejects-us", "app-down", "unusable-answer"):
+        text, where = (
+            f"{callee.display_name} does not accept the call: {probe.text}",
+            describe_cluster(callee.cluster),
+        )
+        if probe.cause != "peer-rejects-us":
+            return Reason("app", text, f"check the application in {where}")
+        return Reason(
+            "certificate", text, f"in {where}, check the link, and that the sidecar supports other clusters"
+        )
     if probe.cause in _CERTIFICATE_CAUSES:
         return Reason(
             "certificate",
@@ -471,6 +505,10 @@ def _probe_reason(facts: Facts, callee: InstanceStatus, probe: ProbeResult) -> R
             "check the application's log, and that it uses the declared protocol: lictor config read -kind "
             f"service-defaults -name {shlex.quote(service)}",
         )
+    if probe.cause == "denied" and callee.cluster:
+        service = split_qualified_name((facts.routed_to or (facts.destination,))[0])[0]
+        remedy = remote_allow_remedy(facts.source, qualified_name(service, callee.cluster))
+        return Reason("denied", f"denied by {callee.display_name}: {probe.text}", remedy)
     if probe.cause == "denied":
         return Reason(
             "denied",

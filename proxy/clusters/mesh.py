@@ -141,7 +141,7 @@ class MeshCluster(Cluster):
         return channel
 
     def count(self, name: str, reason: str = "") -> None:
-        destination = self._spec.service if self._spec is not None else ""
+        destination = self._spec.destination if self._spec is not None else ""
         extra = {"reason": reason} if reason else {}
         self._metrics.count(name, 1, upstream=self.name, source=self._source, destination=destination, **extra)
 

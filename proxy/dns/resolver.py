@@ -20,7 +20,7 @@ from proxy.config.configuration import Configuration
 from proxy.logs.limited_log import BurstLog
 from proxy.net.dns_exchange import HEADER_BYTES, exchange_tcp, exchange_udp
 from raftstate.model.address import is_ip
-from raftstate.model.transparent import MeshService, ipv6_of
+from raftstate.model.transparent import MeshService, imported_name, ipv6_of
 
 log = logging.getLogger("lictor.proxy")
 
@@ -92,6 +92,8 @@ class Resolver:
         """Return the service whose virtual address answers a query. ``name`` is without the domain."""
         if self._config.self is not None:
             name = name.removesuffix(f".{self._config.self.datacenter.lower()}")
+        if imported := imported_name(name.split(".")):
+            return self._config.destinations.services.get(imported)
         service_name, _, lookup = name.rpartition(".")
         service = self._config.destinations.services.get(service_name)
         if service is None or lookup == "virtual":

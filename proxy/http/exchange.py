@@ -75,6 +75,8 @@ class Exchange(RequestView):
         """The instance of the last attempt."""
         self.verified_request: Request | None = None
         """The request as checked by intentions or a route's JWT requirement, including its token and claims."""
+        self.cluster = ""
+        """The linked cluster that ``instance`` is in; empty for a local one."""
         self.authorized_target = b""
         """The request target that intentions allowed."""
         self.counted_client: str | None = None
@@ -109,6 +111,7 @@ class Exchange(RequestView):
     def record_attempt(self, key: Key) -> None:
         """Record that the request is sent to this instance."""
         self.instance = key.instance
+        self.cluster = key.cluster
         if self.trace is not None:
             self.trace.sent_to(key)
 

@@ -16,6 +16,7 @@ from proxy.http.exchange import Exchange
 from proxy.message.head import ResponseHead
 from proxy.message.local_reply import APP, FILTER_FAILED, UPSTREAM_UNAVAILABLE, LocalReply
 from proxy.net.mypyc_hints import mypyc_attr
+from raftstate.model.clusters import qualified_name
 from raftstate.model.grpc import FAILED_GRPC
 from raftstate.model.observations import ABANDONED
 from raftstate.model.traffic import SERVER_ERROR
@@ -178,6 +179,8 @@ class Pipeline:
             route.counters.request(exchange.status, exchange.grpc_status, bucket)
         if exchange.instance and _counts_as_call(exchange):
             service = route.service if route is not None else ""
+            if exchange.cluster and service:
+                service = qualified_name(service, exchange.cluster)
             counters.forwarded(service, exchange.status, exchange.grpc_status, bucket)
         if exchange.received.grpc:
             counters.grpc(exchange.received.target, exchange.grpc_status, exchange.origin)
@@ -245,7 +248,8 @@ def _count_failure(exchange: Exchange) -> None:
         reason, message = ABANDONED, f"the request ended after {exchange.seconds:.1f} s without a response"
     if status >= 400 or (reply is None and not exchange.response_bytes):
         counters, route = exchange.client.counters, exchange.route
-        calls, destination = counters.latency_count, route.service if route is not None else ""
+        calls = counters.latency_count
+        destination = qualified_name(route.service, exchange.cluster) if route is not None and route.service else ""
         entry: tuple[str, ...] = reply.entry if reply is not None else ()
         head, on_rejection, regressed = exchange.received, counters.on_rejection, False
         if on_rejection is not None and reply is not None and status < 500 and not entry:

@@ -141,8 +141,11 @@ class Upstreams:
         """Return the calls that were rejected locally, the ejected instances, the failures and the request counts."""
         now, unix_now = asyncio.get_running_loop().time(), time.time()
         upstreams = self.by_name.values()
+        telemetries = [upstream.router.telemetry for upstream in upstreams]
+        # Upstreams to the same destination share their counters.
+        remote = {counts.destination: counts for item in telemetries if (counts := item.remote_connections(unix_now))}
         return ProxyReport(
-            traffic=callers.merge_counts([upstream.router.telemetry.refusals.report() for upstream in upstreams]),
+            traffic=callers.merge_counts([*(item.refusals.report() for item in telemetries), remote.values()]),
             ejected=tuple(
                 ejection for upstream in upstreams for ejection in upstream.cluster.ejections(now, unix_now)
             ),
@@ -156,7 +159,7 @@ class Upstreams:
         """Yield the counters of the app's HTTP requests, by upstream."""
         source = self._config.self.service if self._config.self else ""
         for upstream in self.by_name.values():
-            destination = upstream.spec.service if upstream.spec else ""
+            destination = upstream.spec.destination if upstream.spec else ""
             labels = (("direction", "outbound"), ("source", source), ("destination", destination or upstream.name))
             if upstream.http_counters.latency_count:
                 yield labels, upstream.http_counters
@@ -196,7 +199,7 @@ def _failures(upstream: Upstream) -> Iterable[FailureStreak]:
 
 
 def _destination_counts(upstream: Upstream) -> Iterable[RouteCounts]:
-    default = upstream.spec.service if upstream.spec is not None else ""
+    default = upstream.spec.destination if upstream.spec is not None else ""
     by_destination = upstream.http_counters.by_destination
     return [counters.counts(BY_DESTINATION, service or default) for service, counters in by_destination.items()]
 

@@ -55,7 +55,7 @@ class LocalRejections:
 
     def destination(self, upstream: SidecarUpstream, routed_to: str) -> str:
         """Return a call's destination service; empty for an unrouted call on a listener with several services."""
-        name = upstream.denied or upstream.service or upstream.name
+        name = upstream.denied or upstream.destination or upstream.name
         if not is_listener(name):
             return name
         if upstream.plan is not self._plan:

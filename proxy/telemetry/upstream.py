@@ -6,6 +6,8 @@ import logging
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
+from msgspec.structs import replace
+
 from proxy.logs.limited_log import LimitedLog
 from proxy.message.local_reply import ADDRESS_DENIED, LIMITED, LocalReply
 from proxy.telemetry.access_log import OUTBOUND, Entry, IngressInfo, Observer
@@ -16,7 +18,9 @@ from proxy.telemetry.refusals import LocalRejections
 from proxy.telemetry.served_traffic import ServedTraffic
 from raftstate.chain.listener_name import is_listener
 from raftstate.model import observations
+from raftstate.model.plan import HTTP_PROTOCOLS
 from raftstate.model.sidecar import SidecarSelf, SidecarUpstream
+from raftstate.model.traffic import CallerCounts
 
 log = logging.getLogger("lictor.proxy.outbound")
 
@@ -47,14 +51,17 @@ class UpstreamTelemetry:
         """The number of finished TCP connections that got a response."""
         self._name, self._metrics = name, metrics
         self._spec: SidecarUpstream | None = None
+        self._destination = name
+        self._remote_counts: CallerCounts | None = None
         self._own_config: SidecarSelf | None = None
         self._log = LimitedLog(log)
 
     def update(self, spec: SidecarUpstream | None, me: SidecarSelf | None) -> None:
         """Apply a new configuration."""
         self._spec, self._own_config = spec, me
+        self._destination = spec.destination if spec is not None else self._name
         if spec is not None:
-            self.stats = self._metrics.pair("outbound", me.service if me else "", spec.service or self._name)
+            self.stats = self._metrics.pair("outbound", me.service if me else "", spec.destination or self._name)
 
     def connection_refused(self, cause: str, text: str) -> None:
         """Count and log a client's connection that no instance accepted."""
@@ -136,7 +143,7 @@ class UpstreamTelemetry:
         """Yield the current failures of handshakes, connections and ``requests``."""
         if self._own_config is None or self._spec is None:
             return
-        now, source, service = time.time(), self._own_config.service, self._spec.service
+        now, source, service = time.time(), self._own_config.service, self._destination
         labels = (
             (observations.INGRESS, source, "") if is_listener(service) else (observations.OUTBOUND, source, service)
         )
@@ -146,7 +153,20 @@ class UpstreamTelemetry:
         yield from self._abandoned.streaks(self._finished_count(), now, *labels, self._name)
         yield from self._denied.streaks(self.stats.total, now, *labels, self._name)
         yield from self._queues.streaks(self._queue_checks, now, *labels, self._name)
-        yield from requests.streaks(request_count, now, *labels, self._name)
+        for streak in requests.streaks(request_count, now, *labels, self._name):
+            yield replace(streak, destination=service) if streak.destination == self._spec.service else streak
+
+    def remote_connections(self, now: float) -> CallerCounts | None:
+        """Return the counts of a TCP upstream to another cluster, whose sidecars report only to their own servers."""
+        me, spec, last = self._own_config, self._spec, self._remote_counts
+        if me is None or spec is None or not spec.cluster or spec.protocol in HTTP_PROTOCOLS or not self.stats.total:
+            return None
+        calls = max(0, self.stats.total - self.failed_connections)
+        last_call = now if calls > (last.calls if last else 0) else last.last_call if last else 0.0
+        self._remote_counts = CallerCounts(
+            me.service, destination=self._destination, calls=calls, active=self.stats.active, last_call=last_call
+        )
+        return self._remote_counts
 
     def not_forwarded(self, text: str, routed_to: str = "", *, is_overflow: bool = False) -> None:
         """Count a call that was not forwarded, for the mesh's topology. ``routed_to``: its route's service.
@@ -165,7 +185,7 @@ class UpstreamTelemetry:
         """Log a TCP connection that has ended; ``instance`` is empty if none accepted it."""
         if self.observer is None:
             return
-        me, service = self._own_config, self._spec.service if self._spec else self._name
+        me, service = self._own_config, self._destination
         source = (me.service, me.service_id) if me else ("", "")
         origin = "app" if instance else "cut"
         call = (OUTBOUND, "tcp", *source, service, instance, "", "", 0, origin, received, seconds)

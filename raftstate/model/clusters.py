@@ -88,6 +88,8 @@ class MeshTrust(Wire, frozen=True):
     revocations: tuple[Revocation, ...] = ()
     acknowledged_root: str = ""
     """The fingerprint of the reader's active root, as this cluster has stored it."""
+    exported_services: tuple[str, ...] = ()
+    """For a peer: the names of the services that it may call."""
 
 
 class LinkedTrust(Row, frozen=True):
@@ -102,3 +104,5 @@ class LinkedTrust(Row, frozen=True):
     """The datacenter's cluster ID, or the peering's ID. A later link with the same name does not inherit this row."""
     acknowledged_root: str = ""
     """The fingerprint of the newest local root that the other cluster is known to trust."""
+    exported_services: tuple[str, ...] = ()
+    """The services that a peer exports to this cluster. Each has a virtual address. Not sent to proxies."""

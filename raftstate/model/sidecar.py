@@ -19,7 +19,7 @@ import msgspec
 
 from raftstate.model.acme import AcmeChallenge
 from raftstate.model.certificates import Leaf, Revocation
-from raftstate.model.clusters import LinkedTrust
+from raftstate.model.clusters import LinkedTrust, qualified_name
 from raftstate.model.expose import ExposedPath
 from raftstate.model.external import ExternalService, ExternalState
 from raftstate.model.intention import Intention
@@ -268,6 +268,19 @@ class SidecarUpstream(Wire, frozen=True):
     """The sidecar has asked for the upstream to route intercepted connections. It has no listener of its own."""
     gateway_paths: dict[str, GatewayPath] = {}
     """By cluster: the mesh gateways that lead to it. The instances of other clusters are dialed directly."""
+
+    @property
+    def cluster(self) -> str:
+        """The linked cluster that all calls go to; empty if some may stay local or go elsewhere."""
+        clusters = (
+            {target.cluster for target in self.plan.targets.values()} if self.plan and not self.listener else ()
+        )
+        return min(clusters) if len(clusters) == 1 else ""
+
+    @property
+    def destination(self) -> str:
+        """The destination's name in metrics and reports: ``api``, or ``api@dc2``."""
+        return qualified_name(self.service, self.cluster)
 
 
 class Splice(Wire, frozen=True, omit_defaults=True):

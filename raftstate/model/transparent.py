@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 
+from raftstate.model.clusters import cluster_of, qualified_name, split_qualified_name
 from raftstate.model.wire import Row, Wire
 
 DIRECT, TRANSPARENT = "direct", "transparent"
@@ -35,6 +37,21 @@ def parse_upstream_name(name: str) -> tuple[str, str]:
     """Return the service and instance in the result of :func:`upstream_name`."""
     service, found, instance = name.partition(_SUFFIX + "/")
     return (service, instance) if found else (name.removesuffix(_SUFFIX), "")
+
+
+def imported_name(labels: Sequence[str]) -> str:
+    """Return the `MeshService.key` for a DNS name without its domain; empty if it is not a peer's virtual address.
+
+    The forms are ``SERVICE.virtual.PEER`` and ``SERVICE.virtual.[default.ns.]PEER.peer``.
+    """
+    match labels:
+        case (
+            [*name, "virtual", peer]
+            | [*name, "virtual", peer, "peer"]
+            | [*name, "virtual", "default", "ns", peer, "peer"]
+        ) if name:
+            return qualified_name(".".join(name), cluster_of(peer=peer))
+    return ""
 
 
 class TransparentProxy(Wire, frozen=True, omit_defaults=True):
@@ -74,6 +91,13 @@ class MeshService(Row, frozen=True, omit_defaults=True):
     dialed_directly: bool = False
     instances: tuple[DirectInstance, ...] = ()
     """With ``dialed_directly``: its instances. They are not stored; the query adds them."""
+    imported: bool = False
+    """Whether a peer exports the service. ``name`` is then ``SERVICE@PEER.peer``; such rows are not stored either."""
+
+    @property
+    def service(self) -> str:
+        """The name without the peer, which ACL rules apply to."""
+        return split_qualified_name(self.name)[0] if self.imported else self.name
 
     @property
     def key(self) -> str:

@@ -15,6 +15,7 @@ from raftstate.model.certificates import Revocation
 from raftstate.model.clusters import LinkedTrust, MeshTrust, cluster_of, describe_cluster, peer_of
 from raftstate.state import catalog_queries, certificate_authority
 from raftstate.state.commands import DeleteLinkedTrust, SetLinkedTrust
+from raftstate.state.exports import EXPORT_KEYS, NAMES_KEY, exported_to
 from raftstate.state.links import LINKS, Links
 from raftstate.state.peerings import PEERINGS, Peerings
 from raftstate.state.refusal import INVALID, Refused
@@ -107,12 +108,13 @@ def delete(step: Step, command: DeleteLinkedTrust) -> bool:
 
 def list_all(store: Store) -> ReadResult:
     """The trust of all linked clusters."""
-    return store.result(trusted_rows(store), LINKED_TRUST, *LINK_KEYS)
+    return store.result([replace(row, exported_services=()) for row in trusted_rows(store)], LINKED_TRUST, *LINK_KEYS)
 
 
 def published(store: Store, cluster: str) -> ReadResult:
     """What the linked ``cluster`` needs in order to verify this one's identities; None until the CA has a root."""
     bundle, trust = certificate_authority.roots(store).value, None
+    peer = peer_of(cluster)
     if bundle.roots:
         stored = store.of(LinkedTrusts).rows.get(cluster)
         trust = MeshTrust(
@@ -120,8 +122,10 @@ def published(store: Store, cluster: str) -> ReadResult:
             tuple(root.root_cert for root in bundle.roots),
             tuple(Revocation(row.kind, row.value, row.service) for row in in_order(store.revocations.rows)),
             fingerprint(stored.roots[0]) if stored is not None else "",
+            tuple(exported_to(store, peer)) if peer else (),
         )
-    return store.result(trust, ("ca-roots",), ("revocations",), LINKED_TRUST)
+    exports = (*EXPORT_KEYS, NAMES_KEY) if peer else ()
+    return store.result(trust, ("ca-roots",), ("revocations",), LINKED_TRUST, *exports)
 
 
 def instances(store: Store, service: str) -> ReadResult:

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from raftstate.chain.destination import stored_destination
 from raftstate.chain.transparent import transparent_proxy_of
 from raftstate.model.catalog import ServiceInstance
+from raftstate.model.clusters import qualified_name
 from raftstate.model.transparent import TAGGED_ADDRESS, VIRTUAL_V4, VIRTUAL_V6, DirectInstance, MeshService
 from raftstate.state import levels
 from raftstate.state.catalog_tables import destination_of
@@ -25,6 +26,7 @@ from raftstate.state.changes import WatchKey
 from raftstate.state.commands import SetManualAddresses
 from raftstate.state.external import KIND as TERMINATING_GATEWAY
 from raftstate.state.external import gateways_to
+from raftstate.state.linked_trust import LINK_KEYS, LINKED_TRUST, trusted_rows
 from raftstate.state.refusal import INVALID, Refused
 from raftstate.state.result import ReadResult
 from raftstate.state.step import Step
@@ -184,14 +186,29 @@ def with_tagged_address(store: Store, row: ServiceInstance) -> ServiceInstance:
 
 
 def list_all(store: Store) -> ReadResult:
-    """The services of the mesh with their addresses, sorted by name."""
+    """The services of the mesh with their addresses, sorted by name, then those imported from peers."""
     rows = in_order(store.of(VirtualAddresses).rows)
     watch: list[WatchKey] = [ADDRESSES]
     for number, row in enumerate(rows):
         if row.dialed_directly:
             watch += [("connect", row.name), ("service", row.name)]
             rows[number] = replace(row, instances=tuple(_direct_instances(store, row.name)))
-    return store.result(rows, *watch)
+    return store.result([*rows, *_imported(store)], *watch, LINKED_TRUST, *LINK_KEYS)
+
+
+def _imported(store: Store) -> Iterator[MeshService]:
+    """Yield the services that peers export. The hash includes the peering's ID, so that a peer cannot choose a name
+    that takes the address of another peer's service."""
+    table, peers = store.of(VirtualAddresses), [row for row in trusted_rows(store) if row.exported_services]
+    taken, keys = set(table.by_address if peers else ()), set(table.rows if peers else ())
+    for peer in sorted(peers, key=lambda row: row.create_index):
+        for name in (qualified_name(service, peer.cluster) for service in peer.exported_services):
+            if name.lower() not in keys:
+                candidates = candidate_addresses(f"{peer.link_id} {name.lower()}")
+                address = next(item for item in candidates if item not in taken)
+                taken.add(address)
+                keys.add(name.lower())
+                yield MeshService(name, address, imported=True)
 
 
 def _direct_instances(store: Store, name: str) -> Iterator[DirectInstance]:

@@ -12,6 +12,7 @@ from node.agent.local import LocalCheck, LocalService, LocalState
 from node.http.context import Context
 from node.mesh.view import MeshView
 from raftstate.model.catalog import Check
+from raftstate.model.clusters import split_qualified_name
 
 T = TypeVar("T", bound=LocalService | LocalCheck)
 
@@ -77,7 +78,7 @@ class FilteredTraffic(MeshView):
         if wait_s:
             await self._reader.refresh()
         visible = {
-            "Pairs": [row for row in value["Pairs"] if self._may_read("service", row["Source"], row["Destination"])],
+            "Pairs": [row for row in value["Pairs"] if self._may_read_pair(row["Source"], row["Destination"])],
             "Sidecars": [
                 self._sidecar(row)
                 for row in value["Sidecars"]
@@ -93,6 +94,10 @@ class FilteredTraffic(MeshView):
     def is_fresh(self) -> bool:
         """See MeshView.is_fresh."""
         return self._unfiltered.is_fresh
+
+    def _may_read_pair(self, *names: str) -> bool:
+        """Whether both services are readable. ``web@dc2`` also needs the permission for ``web``."""
+        return self._may_read("service", *names, *(split_qualified_name(name)[0] for name in names))
 
     def _sidecar(self, row: dict[str, Any]) -> dict[str, Any]:
         """Return the visible part of a sidecar's state.

@@ -13,12 +13,14 @@ from aiohttp import web
 
 from node.config import is_loopback
 from node.diagnosis.datacenters import Datacenters
+from node.diagnosis.remote_services import without_local_datacenter
 from node.diagnosis.report import Report, diagnose
 from node.diagnosis.shared_entries import with_shared_scope
 from node.errors import BadRequest, NodeError, NoLeader, NoPath
 from node.external.rpcs import NO_AGENT, ExternalNode, ListExternal
 from node.http.context import FILTER, Context, Routes
 from node.http.datacenter_status import collect_datacenters
+from node.http.endpoints.intentions import peer_intentions
 from node.http.evidence import collect_evidence, may_diagnose
 from node.http.instances import CatalogInstances
 from node.http.respond import filtered_by_acls, json_response
@@ -169,6 +171,7 @@ async def _mesh(ctx: Context, lost_quorum: str) -> tuple[Mesh, dict[str, int], b
     unreachable = frozenset() if lost_quorum else await _unreachable_servers(ctx)
     external = [] if lost_quorum else await _external(ctx)
     entries, modified = ({}, {}) if lost_quorum else await entries_with_indexes(ctx.unfiltered)
+    entries = dict(without_local_datacenter(entries, ctx.datacenter))
     allowed, per_request, explicitly_denied = await _classify_pairs(ctx, traffic["Pairs"])
     mesh = Mesh(
         traffic,
@@ -263,14 +266,16 @@ async def _classify_pairs(ctx: Context, pairs: Iterable[dict[str, Any]]) -> tupl
     for destination in {to for _, to in denied}:
         params = {"by": "destination", "name": destination, "instance": "*"}
         rows = (await ctx.unfiltered.query("intentions.match", params, mode="stale")).decode(list[Intention])
+        if any(to == destination and Identity.named(source).peer for source, to in denied):
+            rows += await peer_intentions(ctx, destination, "*")
         policy = compile_policy(rows, ctx.default_allow)
         for source, to in denied:
             if to == destination:
-                decision = policy.decide(Identity(service=source), destination, "")
+                decision = policy.decide(caller := Identity.named(source), destination, "")
                 if decision.permissions:
                     per_request.add((source, destination))
                 elif decision.allowed:
                     allowed.add((source, destination))
-                elif (row := decision.intention) and (row.source_name, row.destination_name) == (source, to):
+                elif (row := decision.intention) and (row.source_name, row.destination_name) == (caller.service, to):
                     explicitly_denied.add((source, destination))
     return frozenset(allowed), frozenset(per_request), frozenset(explicitly_denied)

@@ -11,6 +11,7 @@ from node.http.context import BODY, Context, Routes
 from node.http.endpoints.intentions import resolve_reference
 from node.http.endpoints.mesh_status import RESTRICTED, report_of
 from node.http.endpoints.why_calls import diagnose_calls
+from node.http.endpoints.why_remote import locate
 from node.http.endpoints.why_url import explain_url
 from node.http.errors import BadRequest
 from node.http.evidence import may_diagnose
@@ -49,8 +50,9 @@ async def why(ctx: Context, request: web.Request) -> web.StreamResponse:
         await resolve_reference(ctx, query["source"]),
         await resolve_reference(ctx, query["destination"]),
     )
-    permissions = (Permission("service", READ, source[0]), Permission("service", READ, destination[0]))
-    require_permissions(request, *permissions, intention_permission(destination[0], READ))
+    (caller, _), (callee, _) = await locate(ctx, source[0]), await locate(ctx, destination[0])
+    permissions = (Permission("service", READ, caller), Permission("service", READ, callee))
+    require_permissions(request, *permissions, intention_permission(callee, READ))
     request_line = (method or "GET", path or "/") if path or method else None
     facts, reason = await diagnose_calls(ctx, source, destination, request_line)
     probes = tuple(

@@ -16,6 +16,9 @@ from node.diagnosis.evidence import proxies_of
 from node.errors import BadRequest as BadRequestFromServer
 from node.http.context import Context
 from node.http.endpoints.gateways import ingress_routes_to
+from node.http.endpoints.intentions import peer_intentions
+from node.http.endpoints.why_remote import locate, remote_callees
+from node.http.errors import BadRequest
 from node.http.evidence import probe_apps
 from node.mesh.instance_status import InstanceStatus, gateways_among, instance_status, proxied_id
 from node.mesh.merge import time_text
@@ -47,6 +50,7 @@ from raftstate.model.catalog import (
     InstanceHealth,
 )
 from raftstate.model.certificates import Revocation
+from raftstate.model.clusters import peer_of, qualified_name, service_key
 from raftstate.model.filter import BadFilter
 from raftstate.model.identity import Identity
 from raftstate.model.intention import ALLOW_JWT, AUDIT, Intention, without_jwt
@@ -78,19 +82,30 @@ class FactCollector:
         self._revocations: tuple[Revocation, ...] = ()
         self._clocks: dict[str, str] = {}
         """Clock skew warnings by node."""
+        self._source_cluster = ""
 
     async def facts(self) -> Facts:
         """Return all the facts, including probe results if there is anything to probe."""
-        source, destination = self._source[0], self._destination[0]
+        source, self._source_cluster = await locate(self._ctx, self._source[0])
+        destination, cluster = await locate(self._ctx, self._destination[0])
+        if cluster and self._source_cluster:
+            raise BadRequest("the source or the destination must be in this cluster")
+        self._source, self._destination = (source, self._source[1]), (destination, self._destination[1])
         datacenter = self._ctx.datacenter
         names: dict[str, Any] = (await self._ctx.backend.query("catalog.services")).value
-        plan: Plan = await self._rows("discovery.chain", Plan, service=destination, datacenter=datacenter)
         self._revocations = await self._rows("connect.revocations", tuple[Revocation, ...])
         warning_checks: list[Check] = await self._rows("health.state", list[Check], state=WARNING)
         self._clocks = {
             check.node: check.output for check in warning_checks if check.check_id == f"{NODE_WARNING}clock"
         }
-        callers, sidecars, _ = await self._statuses(*self._source)
+        if self._source_cluster:  # nothing is known about its side, and its own cluster has routed the call
+            callers, sidecars = [InstanceStatus(source, "", cluster=self._source_cluster)], list[InstanceHealth]()
+            plan = Plan(destination)
+        else:
+            callers, sidecars, _ = await self._statuses(*self._source)
+            cluster = cluster or _upstream_cluster(sidecars, destination, datacenter)
+            params = {"datacenter": datacenter, **({"cluster": cluster} if cluster else {})}
+            plan = await self._rows("discovery.chain", Plan, service=destination, **params)
         splits, routed_by = self._splits(plan)
         # Failover targets come last.
         targets = list(
@@ -102,7 +117,15 @@ class FactCollector:
         callees_by_target: dict[Target, frozenset[tuple[str, str]]] = {}
         endpoints: dict[tuple[str, str], Endpoint] = {}
         ports: set[int] = set()
+        remote_problem = None
         for target in targets:
+            if target.cluster:
+                remote = await remote_callees(self._ctx, target)
+                callees += remote.statuses
+                endpoints |= remote.endpoints
+                callees_by_target[target] = frozenset(remote.endpoints)
+                remote_problem = remote_problem or remote.problem
+                continue
             statuses, proxies, apps = await self._statuses(target.service, self._destination[1])
             ports |= {app.service.port for app in apps}
             try:
@@ -120,19 +143,25 @@ class FactCollector:
             callees_by_target[target] = frozenset((item.node, item.id) for item in target_callees)
         services = tuple(dict.fromkeys(target.service for target in targets))
         routed_to = () if destination in services else services  # splits or failover may add other services
-        caller, verdict = await self._verdict(services[0] if services else destination, callers, callees)
+        local_callees = [callee for callee in callees if not callee.cluster]
+        if callees and not local_callees:  # the other cluster's intentions decide, and the probes reveal the result
+            caller, verdict = "", Verdict()
+        else:
+            caller, verdict = await self._verdict(services[0] if services else destination, callers, local_callees)
+        clusters = {target.cluster for target in targets}
+        only_cluster = clusters.pop() if len(clusters) == 1 else ""
         is_gateway, has_route = await self._gateway(destination)
         callers.sort(key=lambda item: item.id != caller)  # this caller sends the probes
         facts = Facts(
-            source,
-            destination,
+            qualified_name(source, self._source_cluster),
+            qualified_name(destination, only_cluster),
             services=tuple(names),
             callers=tuple(callers),
             is_gateway=is_gateway,
             has_upstream=has_route
             if is_gateway
             else not sidecars
-            or any(_has_upstream(row, destination, ports) for row in sidecars)
+            or any(_has_upstream(row, destination, ports, cluster, datacenter) for row in sidecars)
             or await self._is_transparent(sidecars)
             or await self._mirrors(destination),
             route_error=plan.error,
@@ -150,6 +179,8 @@ class FactCollector:
                 for split in (splits if not self._destination[1] else ())
             ),
             verdict=verdict,
+            remote_problem=remote_problem,
+            is_unexported=await self._is_unexported(destination),
             request=" ".join(self._request_line or ()),
             uses_envoy=bool(sidecars)
             and all(any(check.notes == ENVOY_NOTE for check in row.checks) for row in sidecars),
@@ -259,6 +290,13 @@ class FactCollector:
             await self._ctx.mesh.refresh()  # it has just started
         return any(row.get("Transparent") for row in await reports())
 
+    async def _is_unexported(self, service: str) -> bool:
+        peer = peer_of(self._source_cluster)
+        return (
+            bool(peer)
+            and peer not in (await self._ctx.unfiltered.query("exports.consumers", {"service": service})).value
+        )
+
     async def _has_destination(self, service: str) -> bool:
         """Whether the service's defaults declare an external destination."""
         entry = (await self._ctx.backend.query("config.get", {"kind": "service-defaults", "name": service})).value
@@ -325,15 +363,18 @@ class FactCollector:
         working_callers = [item.id for item in callers if not (item.agent or item.sidecar)] or [
             item.id for item in callers
         ]
-        audited = await self._is_audited(service)
+        cluster, peer = self._source_cluster, peer_of(self._source_cluster)
+        audited = not peer and await self._is_audited(service)
         first_denial: tuple[str, Verdict] | None = None
         for callee in [item.id for item in callees[:PROBE_TARGETS_MAX]] or [""]:
             rows = await self._rows(
                 "intentions.match", list[Intention], by="destination", name=service, instance=callee or "*"
             )
+            if peer:
+                rows = await peer_intentions(self._ctx, service, callee or "*")
             policy, older_policy = self._policy(rows), self._policy(map(without_jwt, rows))
             for caller in working_callers[:PROBE_TARGETS_MAX] or [self._source[1]]:
-                source = Identity(service=self._source[0], instance=caller)
+                source = Identity(self._source[0], caller, cluster=cluster, peer=peer)
                 decision = policy.decide(source, service, callee)
                 if decision.permissions and self._request_line is not None:
                     request = Request.of(*self._request_line)
@@ -366,7 +407,7 @@ class FactCollector:
 
     async def _with_probes(self, facts: Facts, endpoints: dict[tuple[str, str], Endpoint]) -> Facts:
         """Return the facts with the results of probes from the first caller that can send them."""
-        caller = next((item for item in facts.callers if not (item.agent or item.sidecar)), None)
+        caller = next((item for item in facts.callers if not (item.agent or item.sidecar or item.cluster)), None)
         targets = [
             endpoints[callee.node, callee.id]
             for callee in facts.callees
@@ -375,10 +416,17 @@ class FactCollector:
         if caller is None or not targets:
             return facts
         outcomes, apps = await asyncio.gather(
-            self._probe(caller, [(item.service, item.node, item.service_id) for item in targets]),
-            probe_apps(self._ctx, [(item.node, item.service_id) for item in targets if not item.gateway]),
+            self._probe(
+                caller, [(service_key(item.service, item.cluster), item.node, item.service_id) for item in targets]
+            ),
+            probe_apps(
+                self._ctx, [(item.node, item.service_id) for item in targets if not (item.gateway or item.cluster)]
+            ),
         )
-        probes = {(item.node, item.service_id): outcome for item, outcome in zip(targets, outcomes, strict=False)}
+        probes = {
+            (qualified_name(item.node, item.cluster), item.service_id): outcome
+            for item, outcome in zip(targets, outcomes, strict=False)
+        }
         callees = [
             msgspec.structs.replace(callee, probe=probes.get(key), hung=apps[key].text if key in apps else "")
             for callee in facts.callees
@@ -399,12 +447,19 @@ class FactCollector:
         return msgspec.convert(reply, AgentProbeReply).results
 
 
-def _has_upstream(sidecar: InstanceHealth, service: str, ports: set[int]) -> bool:
-    """Whether a sidecar has an upstream for a service, by name or by port."""
+def _upstream_cluster(sidecars: Iterable[InstanceHealth], service: str, datacenter: str) -> str:
+    """Return the cluster in which these sidecars call a service; the local one if any upstream is for that."""
+    upstreams = (item for row in sidecars if row.service.proxy is not None for item in row.service.proxy.upstreams)
+    return min((item.cluster(datacenter) for item in upstreams if item.destination_name == service), default="")
+
+
+def _has_upstream(sidecar: InstanceHealth, service: str, ports: set[int], cluster: str, datacenter: str) -> bool:
+    """Whether a sidecar has an upstream for a service in a cluster, by name or by port."""
     proxy = sidecar.service.proxy
     return proxy is None or any(
         (upstream.destination_name or upstream.upstream_name) == service or (upstream.destination_port or -1) in ports
         for upstream in proxy.upstreams
+        if upstream.cluster(datacenter) == cluster
     )
 
 

@@ -62,24 +62,26 @@ class Kind:
     """Whether it is stored as an entry. Intentions are separate rows, of which the entry is only a view."""
 
     def references(self, entry: Entry) -> Iterator[str]:
-        """Yield the services that an entry routes to."""
-        return (name for _, name in self.located_references(entry))
+        """Yield the services that an entry routes to, in any cluster."""
+        return (name for path in self.destination_fields for _, name in _service_names(entry, "", *path.split(".")))
 
     def located_references(self, entry: Entry) -> Iterator[tuple[str, str]]:
-        """Yield (field path, service name) for each service that an entry routes to."""
+        """Yield (field path, service name) for each service that an entry routes to, unless it names a cluster."""
         for path in self.destination_fields:
-            yield from _service_names(entry, "", *path.split("."))
+            yield from _service_names(entry, "", *path.split("."), local_only=True)
 
 
-def _service_names(value: Any, at: str, *path: str) -> Iterator[tuple[str, str]]:
+def _service_names(value: Any, at: str, *path: str, local_only: bool = False) -> Iterator[tuple[str, str]]:
     """Yield the service names at a path of an entry, which need not be valid. The wildcard ``*`` is skipped."""
     if isinstance(value, list | tuple):
         for position, item in enumerate(value):
-            yield from _service_names(item, f"{at}[{position}]", *path)
+            yield from _service_names(item, f"{at}[{position}]", *path, local_only=local_only)
     elif path and path[0] == "*" and isinstance(value, Mapping):
         for key, item in value.items():
-            yield from _service_names(item, f"{at}[{key!r}]", *path[1:])
+            yield from _service_names(item, f"{at}[{key!r}]", *path[1:], local_only=local_only)
     elif path and isinstance(value, Mapping):
-        yield from _service_names(value.get(path[0]), f"{at}.{path[0]}" if at else path[0], *path[1:])
+        if not (local_only and (value.get("Peer") or all(value.get("Datacenters") or [value.get("Datacenter")]))):
+            where = f"{at}.{path[0]}" if at else path[0]
+            yield from _service_names(value.get(path[0]), where, *path[1:], local_only=local_only)
     elif not path and isinstance(value, str) and value not in ("", "*"):
         yield at, value

@@ -17,7 +17,7 @@ const granted = () => h("p", { class: "granted" }, badge("Allowed, starting with
 
 /** Return a button "Allow web to call api", or null where no intention would help. */
 export function allowButton({ Source, Destination, RefusedBy }) {
-  if (!["denied", ""].includes(RefusedBy.Reason)) return null;
+  if (!["denied", ""].includes(RefusedBy.Reason) || locate(Destination).service !== Destination) return null;
   const pair = `${Source}\n${Destination}`;
   // Sidecar reports lag by a few seconds, so the pair still appears denied until its next call is reported.
   if (Date.now() - (allowed.get(pair) ?? 0) < REPORT_DELAY_MS) return granted();

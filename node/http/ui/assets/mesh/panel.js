@@ -12,6 +12,13 @@ import { formatErrorRate, isAudited, isBlocked, isRejected, NOT_REPORTED, tone, 
 const NEIGHBOURS_MAX = 40;
 
 /** Return the two names of a pair with an arrow between them. */
+/** A link to a service's page, which may be in another datacenter. A peer's service has no page. */
+function openLink(name, label, kind) {
+  const { service, datacenter, peer } = locate(name);
+  const href = datacenter ? path`/ui/services/${service}?dc=${datacenter}` : serviceLink(name, kind);
+  return !peer && h("a", { class: "button small", href, dir: "auto" }, label);
+}
+
 export const pairName = ({ Source, Destination }) => [
   h("bdi", {}, Source), h("span", { class: "to", "aria-label": "calls" }, "→"), h("bdi", {}, Destination),
 ];
@@ -48,7 +55,7 @@ export function pairPanel(pair, samples) {
       pair.LastError && [h("dt", {}, "Last error"), h("dd", {}, ago(pair.LastError), pair.FailedBy && `: ${pair.FailedBy}`)],
       pair.LastRefusal && [h("dt", {}, "Last rejection"), h("dd", {}, ago(pair.LastRefusal), !refused && pair.RefusedBy.Text && `: ${pair.RefusedBy.Text}`)],
     ),
-    h("p", { class: "actions" }, [pair.Source, pair.Destination].map((name) => h("a", { class: "button small", href: path`/ui/services/${name}`, dir: "auto" }, name))),
+    h("p", { class: "actions" }, [pair.Source, pair.Destination].map((name) => openLink(name, name))),
   ];
 }
 
@@ -73,7 +80,7 @@ export function nodePanel(node, pairs, status, { select, focus, focused }) {
   return [
     h("h2", { dir: "auto" }, node.name || "Others"),
     isGroup(node.id) ? h("p", { class: "faint" }, node.name ? `${plural(node.members.length, "service")} whose names begin with “${node.name}”` : plural(node.members.length, "service with few neighbours", "services with few neighbours")) : h("p", {}, health(status), " ", kindLabel(node.kind)),
-    h("p", { class: "actions" }, button, !isGroup(node.id) && h("a", { class: "button small", href: serviceLink(node.name, node.kind) }, isGateway(node.kind) ? "Open the gateway" : "Open the service")),
+    h("p", { class: "actions" }, button, !isGroup(node.id) && openLink(node.name, isGateway(node.kind) ? "Open the gateway" : "Open the service", node.kind)),
     neighbourList("Called by", callers, "Source", node.unreported ? NOT_REPORTED : undefined),
     neighbourList("Calls", callees, "Destination"),
   ];

@@ -1,0 +1,65 @@
+"""The facts that ``lictor why`` needs about the far side of a call between clusters."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from msgspec.structs import replace
+
+from node.agent.listed_instances import instances_query, remote_endpoints
+from node.backend import backend_of
+from node.diagnosis.remote_services import not_trusted
+from node.errors import NodeError
+from node.http.context import Context
+from node.mesh.instance_status import InstanceStatus, Reason
+from raftstate.model.catalog import CRITICAL, InstanceHealth
+from raftstate.model.clusters import LinkedTrust, describe_cluster, peer_of, qualified_name, split_qualified_name
+from raftstate.model.plan import Target
+from raftstate.model.sidecar import Endpoint
+
+
+@dataclass
+class RemoteCallees:
+    """The instances of a target in another cluster. Their nodes are named ``NODE@CLUSTER``."""
+
+    statuses: list[InstanceStatus] = field(default_factory=list)
+    endpoints: dict[tuple[str, str], Endpoint] = field(default_factory=dict)
+    """By the node and ID of a status."""
+    problem: Reason | None = None
+    """Why there are none."""
+
+
+async def locate(ctx: Context, name: str) -> tuple[str, str]:
+    """Return the service and cluster of ``api``, ``api@dc2`` or ``api@eu.peer``. A local service takes precedence."""
+    service, cluster = split_qualified_name(name)
+    if not cluster or (await ctx.backend.query("intentions.resolve", {"reference": name})).value.get("Exists"):
+        return name, ""
+    return service, "" if cluster == ctx.datacenter.lower() else cluster
+
+
+async def remote_callees(ctx: Context, target: Target) -> RemoteCallees:
+    """Read a target's instances, as the callers' agents do. Raises BadFilter."""
+    cluster = target.cluster
+    trusted = (await ctx.unfiltered.query("connect.linked_trust", mode="stale")).decode(list[LinkedTrust])
+    if all(row.cluster != cluster for row in trusted):
+        return RemoteCallees(problem=not_trusted(cluster))
+    try:
+        backend = backend_of(ctx.unfiltered, cluster)
+        result = await backend.query(instances_query(cluster), {"service": target.service}, mode="stale")
+    except NodeError as error:
+        text = f"the instances of {target.description} are not known: {error}"
+        return RemoteCallees(problem=Reason("route", text, "check the link: lictor status"))
+    rows = [row for row in result.decode(list[InstanceHealth]) if ctx.may_read("node", row.node.node)]
+    callees = RemoteCallees()
+    for row, endpoint in remote_endpoints(rows, target):
+        node = qualified_name(endpoint.node, cluster)
+        failing = next((check.name or check.check_id for check in row.checks if check.status == CRITICAL), "")
+        status = InstanceStatus(endpoint.service_id, node, cluster=cluster)
+        callees.statuses.append(replace(status, failing=repr(failing)) if failing else status)
+        callees.endpoints[node, endpoint.service_id] = endpoint
+    if not callees.statuses:
+        action = "export it to this cluster, and start it" if peer_of(cluster) else "start it"
+        exported = ", or is not exported" if peer_of(cluster) else ""
+        text = f"{target.description} has no instance with a sidecar{exported}"
+        callees.problem = Reason("not-registered", text, f"in {describe_cluster(cluster)}: {action} with its sidecar")
+    return callees
