@@ -62,7 +62,7 @@ def instances_query(cluster: str) -> str:
 
 
 def _remote_endpoint(row: InstanceHealth, target: Target, destination: str, cluster: str) -> Endpoint:
-    """Return an endpoint at its WAN address. It has no zone, because the zones of different clusters are unrelated."""
+    """Return an endpoint at its WAN address. It has no zone, because zones belong to one cluster."""
     return msgspec.structs.replace(
         endpoint_of(translate_instance(row), target, destination), cluster=cluster, zone=""
     )

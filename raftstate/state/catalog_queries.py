@@ -6,6 +6,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from msgspec.structs import replace
+
 from raftstate.model.catalog import (
     NODE_WARNING,
     PASSING,
@@ -143,6 +145,16 @@ def health_connect(store: Store, service: str, passing: bool = False) -> ReadRes
         names = (*names, *gateways)
     rows = _instances_named(store.services.by_destination, names)
     return _health(store, rows, passing, *_keys(("connect", "connect-health"), names), *watch)
+
+
+def link_instances(store: Store, service: str) -> ReadResult:
+    """For the proxies of federated datacenters: `health_connect` without the checks' output and notes."""
+    result = health_connect(store, service)
+    rows = [
+        replace(row, checks=tuple(replace(check, output="", notes="") for check in row.checks))
+        for row in result.value
+    ]
+    return ReadResult(result.index, rows, result.watch)
 
 
 @dataclass(frozen=True, slots=True)

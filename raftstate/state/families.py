@@ -227,7 +227,7 @@ FAMILIES: dict[str, Family] = {
         commands={c.SetLinkedTrust: linked_trust.put, c.DeleteLinkedTrust: linked_trust.delete},
         queries={
             "connect.linked_trust": linked_trust.list_all, "link.trust": linked_trust.published,
-            "link.instances": linked_trust.instances,
+            "link.instances": catalog_queries.link_instances,
         },
     ),
     "mesh gateways": Family(

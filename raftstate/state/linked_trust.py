@@ -10,10 +10,9 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from raftstate.model.catalog import InstanceHealth
 from raftstate.model.certificates import Revocation
 from raftstate.model.clusters import LinkedTrust, MeshTrust, cluster_of, describe_cluster, peer_of
-from raftstate.state import catalog_queries, certificate_authority
+from raftstate.state import certificate_authority
 from raftstate.state.commands import DeleteLinkedTrust, SetLinkedTrust
 from raftstate.state.exports import EXPORT_KEYS, NAMES_KEY, exported_to
 from raftstate.state.links import LINKS, Links
@@ -126,13 +125,3 @@ def published(store: Store, cluster: str) -> ReadResult:
         )
     exports = (*EXPORT_KEYS, NAMES_KEY) if peer else ()
     return store.result(trust, ("ca-roots",), ("revocations",), LINKED_TRUST, *exports)
-
-
-def instances(store: Store, service: str) -> ReadResult:
-    """For the proxies of federated datacenters: ``health.connect`` without check details."""
-    result = catalog_queries.health_connect(store, service)
-    return ReadResult(result.index, [_without_check_details(row) for row in result.value], result.watch)
-
-
-def _without_check_details(row: InstanceHealth) -> InstanceHealth:
-    return replace(row, checks=tuple(replace(check, output="", notes="") for check in row.checks))

@@ -1,6 +1,7 @@
 // The details panel next to the graph, for the selected service or pair.
 import { path } from "../api.js";
 import { h, s } from "../dom.js";
+import { locate } from "../intentions/decide.js";
 import { badge, health } from "../parts/badge.js";
 import { ago, count, ms, plural, rate } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
@@ -11,7 +12,6 @@ import { formatErrorRate, isAudited, isBlocked, isRejected, NOT_REPORTED, tone, 
 
 const NEIGHBOURS_MAX = 40;
 
-/** Return the two names of a pair with an arrow between them. */
 /** A link to a service's page, which may be in another datacenter. A peer's service has no page. */
 function openLink(name, label, kind) {
   const { service, datacenter, peer } = locate(name);
@@ -19,6 +19,7 @@ function openLink(name, label, kind) {
   return !peer && h("a", { class: "button small", href, dir: "auto" }, label);
 }
 
+/** Return the two names of a pair with an arrow between them. */
 export const pairName = ({ Source, Destination }) => [
   h("bdi", {}, Source), h("span", { class: "to", "aria-label": "calls" }, "→"), h("bdi", {}, Destination),
 ];
