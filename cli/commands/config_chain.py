@@ -14,6 +14,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from raftstate.model.clusters import cluster_of, describe_service
+
 _WIDTH = 40
 
 
@@ -48,6 +50,7 @@ class _ChainFormatter:
     def __init__(self, chain: Mapping[str, Any]) -> None:
         self._nodes: Mapping[str, Any] = chain["Nodes"]
         self._targets: Mapping[str, Any] = chain["Targets"]
+        self._datacenter = chain.get("Datacenter") or ""
 
     def label(self, name: str) -> str:
         """Return a node's display name, such as ``splitter of web`` or ``subset v1 of web``."""
@@ -59,7 +62,9 @@ class _ChainFormatter:
     def target(self, id: str) -> str:
         target = self._targets[id]
         subset = target.get("ServiceSubset")
-        return f"subset {subset} of {target['Service']}" if subset else str(target["Service"])
+        cluster = cluster_of(target.get("Datacenter") or "", target.get("Peer") or "", self._datacenter)
+        service = describe_service(target["Service"], cluster)
+        return f"subset {subset} of {service}" if subset else service
 
     def routes(self, router: Mapping[str, Any]) -> Iterator[str]:
         *routes, last = router["Routes"]

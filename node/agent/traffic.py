@@ -49,15 +49,16 @@ def sidecar_config(config: dict[str, Any], defaults: Entry | None, proxy_default
     return {**normalize_config(global_config or {}), **values, **config}
 
 
-def upstream_config(config: dict[str, Any], service: str, defaults: Entry | None) -> dict[str, Any]:
+def upstream_config(config: dict[str, Any], service: str, defaults: Entry | None, peer: str = "") -> dict[str, Any]:
     """Return the configuration of an upstream to ``service``. ``defaults`` is the caller's ``service-defaults``."""
     config = normalize_config(config)
     section = defaults.get("UpstreamConfig") if defaults else None
     if not isinstance(section, Mapping):
         return config
     merged = _upstream_part(section.get("Defaults"))
-    for override in section.get("Overrides") or ():
-        if isinstance(override, Mapping) and override.get("Name") == service:
+    overrides = [item for item in section.get("Overrides") or () if isinstance(item, Mapping)]
+    for override in sorted(overrides, key=lambda item: bool(item.get("Peer"))):
+        if override.get("Name") == service and (override.get("Peer") or "").lower() in ("", peer):
             merged = _merged(merged, _upstream_part(override))
     return _merged(merged, config)
 
@@ -70,7 +71,7 @@ def upstream_overrides(defaults: Entry | None) -> dict[str, dict[str, Any]]:
     common = _upstream_part(section.get("Defaults"))
     overrides: dict[str, dict[str, Any]] = {}
     for override in section.get("Overrides") or ():
-        if isinstance(override, Mapping) and (name := override.get("Name")):
+        if isinstance(override, Mapping) and (name := override.get("Name")) and not override.get("Peer"):
             overrides[name] = _merged(overrides.get(name, common), _upstream_part(override))
     return overrides
 

@@ -124,7 +124,7 @@ class UpstreamFeed:
             loopback_port=resolution.loopback_port,
             error=resolution.error,
             denied=resolution.denied,
-            config=upstream_config(upstream.config, resolution.service, defaults),
+            config=upstream_config(upstream.config, resolution.service, defaults, peer_of(self._cluster)),
             listener=self.listener,
             overrides=upstream_overrides(defaults) if self.listener is not None else {},
         )

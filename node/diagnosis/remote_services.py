@@ -9,7 +9,7 @@ from node.diagnosis.objects import SERVICE, DeclaredObject, failing
 from node.mesh.instance_status import Reason
 from node.mesh.older import Entries
 from raftstate.chain.kinds.service_resolver import SERVICE_RESOLVER
-from raftstate.model.clusters import cluster_of, describe_cluster, peer_of, qualified_name, split_qualified_name
+from raftstate.model.clusters import cluster_of, describe_cluster, qualified_name, split_qualified_name
 
 
 def remote_references(resolver: Mapping[str, Any]) -> Iterator[str]:
@@ -40,11 +40,10 @@ def without_local_datacenter(entries: Entries, datacenter: str) -> Entries:
 
 def not_trusted(cluster: str) -> Reason:
     """Describe a cluster whose mesh roots are not stored."""
-    command = "lictor peering list" if peer_of(cluster) else "lictor operator federation status"
     return Reason(
         "certificate",
         f"{describe_cluster(cluster)} is not linked with this cluster, or its mesh roots have not been accepted",
-        f"check the name and the link: {command}; the leader logs why it rejects a cluster's roots",
+        "check the name and the link: lictor status; the leader logs why it rejects a cluster's roots",
     )
 
 

@@ -75,11 +75,9 @@ def _unusable(evidence: Evidence, proxy: ProxyState, upstream: UpstreamState) ->
     if upstream.error and (cluster := split_qualified_name(upstream.service)[1]):
         if cluster not in evidence.trusted_clusters:
             return None  # reported for the service
-        text, remedy = (
-            f"{subject} has no destination: {upstream.error}",
-            shlex.join((proxy.service, upstream.service)),
-        )
-        return failing("upstream", text, f"lictor why {remedy}", service=upstream.service, source=proxy.service)
+        text = f"{subject} has no destination: {upstream.error}"
+        remedy = f"lictor why {shlex.join((proxy.service, upstream.service))}"
+        return failing("upstream", text, remedy, service=upstream.service, source=proxy.service)
     if upstream.error:
         remedy = (
             f"lictor config chain {shlex.quote(upstream.service)}" if upstream.service else "correct the upstream"

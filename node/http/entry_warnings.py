@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from functools import partial
 from typing import Any
 
@@ -14,7 +14,6 @@ from node.http.context import Context
 from node.http.shared_datacenters import shared_services
 from raftstate.acl import READ
 from raftstate.chain import INTENTIONS
-from raftstate.chain.kinds.service_resolver import SERVICE_RESOLVER, ResolverEntry
 from raftstate.chain.lint import ClusterView, warnings_about
 from raftstate.state import commands as c
 
@@ -41,43 +40,14 @@ async def warnings_of(ctx: Context, commands: Iterable[Any]) -> list[str]:
         return await asyncio.to_thread(warnings_about, view, entries, intentions)
 
     warnings = await warnings_with(set(services))
-    if_shared = [
-        text
-        for (kind, name), entry in entries.items()
-        if kind == SERVICE_RESOLVER.name and entry is not None
-        for text in _datacenter_warnings(name, entry)
-    ]
-    if not (warnings or if_shared):
+    if not warnings:
         return []
     shared = await shared_services(ctx)  # a replicated entry may refer to a service of another datacenter
     if shared.results:
         warnings = await warnings_with(set(services).union(*shared.results.values()))
     if warnings and shared.unchecked:
         warnings.append(f"the services of datacenter {', '.join(shared.unchecked)} could not be checked")
-    return warnings + if_shared if shared.results or shared.unchecked else warnings
-
-
-def _datacenter_warnings(name: str, entry: Any) -> Iterator[str]:
-    """Yield what a resolver that names a datacenter does in the others that it is replicated to."""
-    try:
-        resolver = msgspec.convert(entry, ResolverEntry)
-    except msgspec.ValidationError:  # the write reports this
-        return
-    subject = f"{SERVICE_RESOLVER.name} {name!r}"
-    cause = "the entry is replicated and mesh traffic cannot cross datacenters"
-    if resolver.redirect is not None and (datacenter := resolver.redirect.datacenter):
-        yield (
-            f"{subject} redirects to datacenter {datacenter!r}, but {cause}, so calls to {name!r} fail in all "
-            "other datacenters. Remove Redirect.Datacenter"
-        )
-    named: set[str] = set()
-    for failover in (resolver.failover or {}).values():
-        named.update(failover.datacenters or (), (target.datacenter for target in failover.targets or ()))
-    for datacenter in sorted(named - {""}):
-        yield (
-            f"{subject} fails over to datacenter {datacenter!r}, but {cause}, so all other datacenters ignore "
-            "this failover target. Remove the datacenter from Failover"
-        )
+    return warnings
 
 
 def _may_read(ctx: Context, kind: str, name: str) -> bool:

@@ -6,9 +6,18 @@ import time
 from contextlib import AsyncExitStack
 from pathlib import Path
 
+import pytest
+
+from node.ca import authority as ca
+from tests.e2e.test_federation_status import advised, lictor
+from tests.support.advice import Advice
 from tests.support.federation import federation
 from tests.support.linked_mesh import Workload, allow
 from tests.support.rpc import eventually
+from tests.support.small_mesh import poll
+
+REPAIRS = {Advice("instance_status.remote_allow_remedy", "intentions create")}
+"""What this file covers, for ``tests/gate/test_advice.py``."""
 
 
 async def test_calls_follow_intentions_revocations_and_the_link(tmp_path: Path) -> None:
@@ -20,8 +29,15 @@ async def test_calls_follow_intentions_revocations_and_the_link(tmp_path: Path) 
         await allow(dc1, "web", "api")
         await web.until_reply("api", "api@dc1")
         assert await web.call("far") == "", "the destination's intentions decide"
-        await allow(dc2, "web", "api")
+        why = await poll(
+            lambda: dc1.get("/v1/mesh/why?source=web&destination=api@dc2"), lambda why: why["Cause"] == "denied"
+        )
+        await lictor(dc1, *advised(why, "intentions create"), "-token", dc2.token)
         await web.until_reply("far", "api@dc2")
+        (problem,) = (
+            row for row in (await dc1.get("/v1/mesh/status?fresh"))["Troubles"] if row["Service"] == "api@dc9"
+        )
+        assert "datacenter dc9 is not linked" in problem["Text"]
         assert await web.call("lost") == ""
         assert "No path to datacenter 'dc9'" in web.config.upstreams[2].error
 
@@ -64,9 +80,12 @@ async def test_failover_and_redirect_with_replicated_entries(tmp_path: Path) -> 
 
         await dc1.put("/v1/config", {"Kind": "service-resolver", "Name": "api", "Redirect": {"Datacenter": "dc1"}})
         await web.until_reply("api", "api@dc1")
+        assert "api in datacenter dc1" in await lictor(dc2, "config", "chain", "api")
 
 
-async def test_rotations_and_restarts_while_the_link_is_down_break_no_call(tmp_path: Path) -> None:
+async def test_rotations_and_restarts_while_the_link_is_down_break_no_call(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async with federation(tmp_path) as fed, AsyncExitStack() as stack:
         dc1, dc2 = fed["dc1"], fed["dc2"]
         await allow(dc2, "web", "api")
@@ -82,6 +101,18 @@ async def test_rotations_and_restarts_while_the_link_is_down_break_no_call(tmp_p
             assert (await web.call("api"), await live.ask()) == ("api@dc2", "api@dc2")
         assert len(web.config.linked_trust[0].roots) == 1
 
+        # The old roots outlive their leaves until dc1 has acknowledged the new one.
+        authority = (await dc2.leader()).backend.authority
+        assert authority is not None
+
+        async def roots_after_retiring() -> int:
+            with monkeypatch.context() as patch:
+                patch.setattr(ca, "RETIRE_MARGIN_S", -authority.leaf_ttl_s())
+                await authority.retire_old_roots()
+            return len((await dc2.get("/v1/connect/ca/roots"))["Roots"])
+
+        assert await roots_after_retiring() == 3
+
         await web.stop()
         await dc1.stop()
         await dc1.start()
@@ -92,3 +123,5 @@ async def test_rotations_and_restarts_while_the_link_is_down_break_no_call(tmp_p
         await fed.heal()
         await eventually(lambda: len(web.config.linked_trust[0].roots) == 3)
         assert await web.call("api") == "api@dc2"
+        await poll(roots_after_retiring, lambda count: count == 1)
+        await web.until_reply("api", "api@dc2")

@@ -80,16 +80,14 @@ async def test_a_gateway_of_another_datacenter_is_not_a_problem(fed: Federation)
     assert "edge is registered in dc1" in status["Notes"][0]
 
 
-async def test_a_failover_to_the_primary_warns_and_keeps_local_routing(fed: Federation) -> None:
+async def test_a_secondary_accepts_targets_in_the_primary(fed: Federation) -> None:
     dc2 = fed["dc2"]
     entry = {"Kind": "service-resolver", "Name": "db", "Failover": {"*": {"Datacenters": ["dc1"]}}}
     await dc2.put("/v1/config", entry)
-    assert list((await dc2.get("/v1/discovery-chain/db"))["Chain"]["Targets"]) == ["db.default.default.dc2"]
-    redirect = {"Kind": "service-resolver", "Name": "db", "Redirect": {"Datacenter": "dc1"}}
-    for item, effect in ((entry, "ignore this failover target"), (redirect, "calls to 'db' fail")):
-        for name in ("dc1", "dc2"):
-            assert effect in str(await fed[name].put("/v1/batch/warnings", [{"ConfigEntry": item}]))
-        assert effect not in str(await fed["dc3"].put("/v1/batch/warnings", [{"ConfigEntry": item}]))
+    targets = (await dc2.get("/v1/discovery-chain/db"))["Chain"]["Targets"]
+    assert sorted(target["Datacenter"] for target in targets.values()) == ["dc1", "dc2"]
+    redirect = {"Kind": "service-resolver", "Name": "db", "Redirect": {"Datacenter": "dc1", "Service": "remote-db"}}
+    assert "remote-db" not in str(await dc2.put("/v1/batch/warnings", [{"ConfigEntry": redirect}]))
 
 
 async def test_an_unreachable_datacenter_is_named(fed: Federation, tmp_path: Path) -> None:

@@ -56,7 +56,7 @@ def _proxy(
 
     def upstream(item: Upstream) -> Upstream:
         name = item.destination_name
-        config = upstream_config(item.config, name, service_defaults)
+        config = upstream_config(item.config, name, service_defaults, item.destination_peer.lower())
         return msgspec.structs.replace(
             item, config=_with_protocol(config, protocol_of(config), defaults.get(name), proxy_defaults)
         )

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Mapping
+from typing import Any, ClassVar
 
 import msgspec
 
@@ -64,7 +65,9 @@ class UpstreamSchema(NamespacedSchema, frozen=True):
     passive_health_check: PassiveHealthCheck | None = None
     mesh_gateway: dict[str, Any] | None = None
     balance_outbound_connections: str = ""
+    peer: str = ""
 
+    field_levels: ClassVar[Mapping[str, int]] = {"peer": 2}
     unsupported_fields = {"MeshGateway": MESH_GATEWAY, "BalanceOutboundConnections": CONNECTION_BALANCE}
 
     def problems(self) -> Problems:
@@ -88,6 +91,8 @@ class UpstreamConfig(Schema, frozen=True):
     def input_problems(self) -> Problems:
         if self.defaults is not None and self.defaults.name:
             yield "Defaults.Name", "is allowed only in Overrides: Defaults apply to all upstreams"
+        if self.defaults is not None and self.defaults.peer:
+            yield "Defaults.Peer", "is allowed only in Overrides: Defaults apply to all upstreams"
 
 
 class DefaultsEntry(Entry, frozen=True):

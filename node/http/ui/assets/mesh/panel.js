@@ -12,11 +12,11 @@ import { formatErrorRate, isAudited, isBlocked, isRejected, NOT_REPORTED, tone, 
 
 const NEIGHBOURS_MAX = 40;
 
-/** A link to a service's page, which may be in another datacenter. A peer's service has no page. */
+/** A link to a service's page, which is loaded anew in another datacenter. A peer's service has no page. */
 function openLink(name, label, kind) {
   const { service, datacenter, peer } = locate(name);
   const href = datacenter ? path`/ui/services/${service}?dc=${datacenter}` : serviceLink(name, kind);
-  return !peer && h("a", { class: "button small", href, dir: "auto" }, label);
+  return !peer && h("a", { class: "button small", href, dir: "auto", target: datacenter ? "_self" : undefined }, label);
 }
 
 /** Return the two names of a pair with an arrow between them. */
