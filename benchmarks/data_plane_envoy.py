@@ -69,6 +69,15 @@ def outbound(ca: TestCA, port: int, peer_port: int, protocol: str) -> dict[str, 
     return _bootstrap(port, chain, peer)
 
 
+def mesh_gateway(port: int, next_port: int, server_name: str) -> dict[str, Any]:
+    """Return a listener that relays the TLS connections with this SNI, without terminating them."""
+    chain = {"filter_chain_match": {"server_names": [server_name]}, "filters": [_tcp("next")]}
+    config = _bootstrap(port, chain, {"name": "next", **_to(next_port, "next", "tcp")})
+    inspector = _filter("listener.tls_inspector", "filters.listener.tls_inspector.v3.TlsInspector")
+    config["static_resources"]["listeners"][0]["listener_filters"] = [inspector]
+    return config
+
+
 def _uri(ca: TestCA, service: str) -> str:
     return f"spiffe://{ca.trust_domain}/ns/default/dc/dc1/svc/{service}"
 

@@ -22,7 +22,7 @@ from pathlib import Path
 import msgspec
 
 from proxy.net.event_loop import SidecarLoop
-from proxy.roles.options import SidecarOptions
+from proxy.roles.options import OFF, SidecarOptions
 from proxy.runtime.proxy import Proxy
 from proxy.workers.supervisor import WorkerGroup
 from raftstate.model.intention import HTTPMatch, Intention, Permission
@@ -53,6 +53,9 @@ class Spec(msgspec.Struct, frozen=True):
     update: SidecarUpdate
     workers: int = 1
     access_log: str = ""
+    admin_port: int = OFF
+    gateway_port: int = 0
+    """The port on which a mesh gateway listens."""
 
 
 def start(
@@ -122,7 +125,13 @@ def new_loop(name: str) -> asyncio.AbstractEventLoop:
 
 async def run_sidecar(spec: Spec) -> None:
     """Run one sidecar until it is killed."""
-    options = SidecarOptions(public_port=spec.public_port, upstreams=spec.upstreams, access_log=spec.access_log)
+    options = SidecarOptions(
+        public_port=spec.public_port,
+        upstreams=spec.upstreams,
+        access_log=spec.access_log,
+        admin_port=spec.admin_port,
+        mesh_gateway_addresses=(("127.0.0.1", spec.gateway_port),) if spec.gateway_port else (),
+    )
     sidecar = Proxy(options) if spec.workers == 1 else WorkerGroup(options, spec.workers)
     await sidecar.bind()
 
