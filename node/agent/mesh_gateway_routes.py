@@ -17,6 +17,7 @@ from node.errors import NodeError
 from node.operator_rpcs import GetFederation
 from node.tasks import Tasks
 from raftstate.chain.kinds.service_resolver import SERVICE_RESOLVER
+from raftstate.model.certificates import Revocation
 from raftstate.model.filter import BadFilter
 from raftstate.model.mesh_gateway import GatewayCluster, MeshGateway, Route, instance_route, service_route
 from raftstate.model.plan import Target
@@ -36,6 +37,7 @@ class MeshGatewayRoutes:
         self._names = view_set.acquire("mesh_gateway.services")
         self._clusters = view_set.acquire("mesh_gateway.clusters")
         self._resolvers = view_set.acquire("config.list", {"kind": SERVICE_RESOLVER.name})
+        self._revocations = view_set.acquire("connect.revocations")
         self._instances: dict[str, View] = {}
         self._gateways: dict[str, View] = {}
         self._was_complete = False
@@ -52,7 +54,7 @@ class MeshGatewayRoutes:
         await self._tasks.close()
 
     def _routes(self, allow_unknown: bool) -> dict[str, Route] | None:
-        if not (self._names.is_loaded and self._resolvers.is_loaded):
+        if not (self._names.is_loaded and self._resolvers.is_loaded and self._revocations.is_loaded):
             return None
         self._watch(
             self._instances,
@@ -65,10 +67,11 @@ class MeshGatewayRoutes:
         if not (self._was_complete or allow_unknown):
             return None
         subsets = self._resolvers.memo("subsets", lambda: _subsets_by_service(self._resolvers.rows.values()))
+        revoked = self._revocations.memo("revoked instances", lambda: _revoked_instances(self._revocations))
         routes: dict[str, Route] = {}
         for name, view in loaded.items():
             own = subsets.get(name, ())
-            routes |= view.memo(("gateway routes", own), partial(_routes_of, name, view, own))
+            routes |= view.memo(("gateway routes", own, revoked), partial(_routes_of, name, view, own, revoked))
         return routes
 
     def _linked_clusters(self, allow_unknown: bool) -> tuple[GatewayCluster, ...] | None:
@@ -122,15 +125,26 @@ def _subsets_by_service(resolvers: Iterable[dict[str, Any]]) -> dict[str, Subset
     }
 
 
-def _routes_of(service: str, view: View, subsets: Subsets) -> dict[str, Route]:
-    """Return the routes to each instance of a service, to the whole service, and to its subsets."""
+def _revoked_instances(view: View) -> frozenset[tuple[str, str]]:
+    return frozenset((row.service, row.value) for row in view.typed(Revocation) if row.kind == "instance")
+
+
+def _routes_of(service: str, view: View, subsets: Subsets, revoked: frozenset[tuple[str, str]]) -> dict[str, Route]:
+    """Return the routes to each instance of a service, to the whole service, and to its subsets.
+
+    The last two leave out revoked instances, which an Envoy that lets the gateway choose cannot avoid by itself.
+    """
     routes = {}
     for endpoint in endpoints_in(view):
         proxy = endpoint.gateway or endpoint.service
         routes[instance_route(endpoint.node, proxy, endpoint.service_id)] = _route(proxy, [endpoint])
     for subset_filter, only_passing in (("", False), *subsets):
         with suppress(BadFilter):  # the caller's agent reports it
-            endpoints = endpoints_in(view, Target("", service, filter=subset_filter, only_passing=only_passing))
+            endpoints = [
+                item
+                for item in endpoints_in(view, Target("", service, filter=subset_filter, only_passing=only_passing))
+                if revoked.isdisjoint(((item.service, item.service_id), ("", item.service_id)))
+            ]
             healthy = [endpoint for endpoint in endpoints if endpoint.healthy]
             routes[service_route(service, subset_filter, only_passing=only_passing)] = _route(
                 service, healthy or endpoints

@@ -21,8 +21,8 @@ def without_remote_endpoints(upstream: SidecarUpstream) -> SidecarUpstream:
     resolvers = [node for node in plan.nodes.values() if isinstance(node, ResolverNode)]
     if upstream.listener is None and all(plan.targets[node.target].cluster for node in resolvers):
         text = (
-            f"this proxy cannot call {remote[0].description}, because it does not support other clusters; restart an "
-            "older sidecar, or replace Envoy with a Lictor sidecar"
+            f"this proxy cannot call {remote[0].description}, because it does not support other clusters; restart it "
+            "with this release"
         )
         return replace(upstream, error=text, plan=None, targets={})
     return replace(upstream, targets=upstream.targets | {target.id: () for target in remote})

@@ -15,7 +15,13 @@ from node.errors import BadRequest
 from node.peering.messages import PeerRequest
 from node.protocol import QueryReply, QueryRequest
 from raftstate.model.catalog import PASSING, CatalogNode, Check, InstanceHealth, to_catalog_service
-from raftstate.model.exported_instance import exported_instance, is_printable_name, is_valid_instance
+from raftstate.model.exported_instance import (
+    exported_instance,
+    is_printable_name,
+    is_valid_gateway,
+    is_valid_instance,
+)
+from raftstate.model.mesh_gateway import GATEWAYS_MAX, MeshGateway
 from raftstate.model.peering import ExportedService
 from raftstate.model.wire import to_msgpack
 from raftstate.state.peer_queries import PEER_QUERIES
@@ -110,6 +116,8 @@ def import_reply(query: QueryRequest, source: str, data: bytes) -> QueryReply:
         raise ValueError("its index is out of range")
     if value_type == list[InstanceHealth]:
         value = list(filter(is_valid_instance, map(exported_instance, value)))
+    elif value_type == list[MeshGateway]:
+        value = [replace(row, lan=row.wan) for row in value if is_valid_gateway(row)][:GATEWAYS_MAX]
     elif value_type == list[ExportedService]:
         value = [
             row if row.protocol in PROTOCOLS else replace(row, protocol="")

@@ -69,6 +69,8 @@ class CallerAccess:
         self._revoked |= {(row.value, "") for row in snapshot.revocations if row.kind == "service"}
         self.serials = frozenset(row.value for row in snapshot.revocations if row.kind == "serial")
         self.roots = frozenset(snapshot.roots)
+        self.remote: dict[str, CallerAccess] = {}
+        """The permissions of other clusters' callers, by the cluster's label (:mod:`node.xds.remote_callers`)."""
         self._trust_state = json.dumps([sorted(self.serials), sorted(self.roots)])
 
     def permissions(self, service: str, instance: str) -> frozenset[str]:
@@ -139,7 +141,8 @@ def _is_reduced(now: frozenset[str], before: frozenset[str]) -> bool:
 class FilterChains:
     """Tracks the mesh listener's filter chains across configuration changes."""
 
-    def __init__(self) -> None:
+    def __init__(self, chains_max: int = CHAINS_MAX) -> None:
+        self._chains_max = chains_max
         self._counter = 0
         self._chains: dict[Caller, int] = {}
         self._access: CallerAccess | None = None
@@ -195,7 +198,7 @@ class FilterChains:
             elif chain.service and access.admits(chain.service):
                 deregistered.append(chain)
         callers = dict.fromkeys([DEFAULT_CALLER, *retained, *current, *deregistered[-DEREGISTERED_CHAINS_MAX:]])
-        return dict.fromkeys(list(callers)[:CHAINS_MAX])
+        return dict.fromkeys(list(callers)[: self._chains_max])
 
     def _drain(self, callers: Iterable[Caller]) -> None:
         drained = list(callers)

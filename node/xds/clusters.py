@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import quote
 
 from node.xds import http1, plan, rbac, types, withdrawn_endpoints
+from node.xds.mesh_gateways import routed_name, without_repeated_gateways
 from node.xds.settings import (
     ClusterSettings,
     circuit_breakers,
@@ -18,8 +19,9 @@ from node.xds.settings import (
 from node.xds.snapshot import Snapshot
 from node.xds.types import EnvoyConfig, address, extension, is_http, typed
 from node.xds.withdrawn_endpoints import HealthCheckAddress, WithdrawnEndpoint, cluster_name
-from raftstate.model.caller_name import caller_name
+from raftstate.model.caller_name import caller_name, hashed_label
 from raftstate.model.expose import ExposedPath
+from raftstate.model.mesh_gateway import RoutedName, cluster_label
 from raftstate.model.plan import CONNECT_TIMEOUT_S
 from raftstate.model.sidecar import Endpoint, Key, SidecarSelf, SidecarUpstream, key_of
 
@@ -31,6 +33,27 @@ EJECTION_FAILURES_MIN = 3
 """Consecutive connection failures before ejection, in clusters where ejection closes an instance's connections."""
 CHECK_INTERVAL_S = 0.5
 """Delay between a health check response and the next request, which the agent holds open."""
+
+
+class _Callee(NamedTuple):
+    """What determines the TLS settings for an endpoint."""
+
+    service: str
+    cluster: str = ""
+    name: RoutedName | None = None
+    """Set if it is reached through mesh gateways."""
+
+    @property
+    def label(self) -> str:
+        return _socket_label(self.service, self.cluster, self.name.route if self.name is not None else "")
+
+
+_NOBODY = _Callee(UNMATCHABLE_SERVICE)
+
+
+def _socket_label(service: str, cluster: str, route: str) -> str:
+    """Return the value by which an endpoint's metadata selects its transport socket."""
+    return hashed_label(service.lower(), cluster, route) if cluster else service
 
 
 def local_app(snapshot: Snapshot) -> EnvoyConfig:
@@ -74,13 +97,17 @@ def upstream_clusters(
         settings = ClusterSettings(upstream, snapshot.self)
         return {
             name: _cluster(
-                name, [upstream.service or UNMATCHABLE_SERVICE], upstream, snapshot, settings, check_address
+                name, [_Callee(upstream.service or UNMATCHABLE_SERVICE)], upstream, snapshot, settings, check_address
             )
         }
     clusters = {}
     for node_name, node in plan.resolvers(upstream.plan).items():
         resolver_cluster = plan.node_cluster(name, node_name)
-        services = plan.services(upstream.plan, node) or [UNMATCHABLE_SERVICE]
+        callees = [
+            _Callee(target.service, target.cluster, routed_name(upstream, target))
+            for target in plan.targets(upstream.plan, node)
+        ]
+        services = list(dict.fromkeys(callees)) or [_NOBODY]
         settings = ClusterSettings(upstream, snapshot.self, node)
         clusters[resolver_cluster] = _cluster(resolver_cluster, services, upstream, snapshot, settings, check_address)
     return clusters
@@ -88,7 +115,7 @@ def upstream_clusters(
 
 def _cluster(
     name: str,
-    services: list[str],
+    services: list[_Callee],
     upstream: SidecarUpstream,
     snapshot: Snapshot,
     settings: ClusterSettings,
@@ -105,8 +132,8 @@ def _cluster(
     matches: list[EnvoyConfig] = []
     if len(services) > 1:
         matches = [
-            {"name": service, "match": {"service": service}, "transport_socket": _upstream_tls(service, snapshot)}
-            for service in services
+            {"name": item.label, "match": {"service": item.label}, "transport_socket": _upstream_tls(item, snapshot)}
+            for item in services
         ]
     if check_address is not None:
         cluster |= _health_check_fields(check_address, cluster["outlier_detection"])
@@ -115,7 +142,7 @@ def _cluster(
             {
                 "name": "withdrawn",
                 "match": {"withdrawn": True},
-                "transport_socket": _upstream_tls(UNMATCHABLE_SERVICE, snapshot),
+                "transport_socket": _upstream_tls(_NOBODY, snapshot),
             },
             *matches,
         ]
@@ -192,10 +219,9 @@ def _load_assignment(
         [
             item
             for item in group
-            if key_of(item) not in withdrawn_by_key
-            and not rbac.is_revoked(item.service, item.service_id, snapshot.revocations)
+            if key_of(item) not in withdrawn_by_key and not rbac.is_endpoint_revoked(item, snapshot)
         ]
-        for group in groups
+        for group in without_repeated_gateways(groups)
     ]
     for item in withdrawn_by_key.values():
         usable[min(item.group, len(usable) - 1)].append(item.endpoint)
@@ -223,7 +249,9 @@ def _endpoint(
             "address": address(check_address.address, check_address.port),
             "hostname": withdrawn_endpoints.label(cluster, key_of(instance)),
         }
-    socket_match: EnvoyConfig = {"withdrawn": True} if withdrawn else {"service": instance.service}
+    route = "" if instance.node else instance.service_id  # see `node.xds.mesh_gateways`
+    label = _socket_label(instance.service, instance.cluster, route)
+    socket_match: EnvoyConfig = {"withdrawn": True} if withdrawn else {"service": label}
     return {
         "endpoint": endpoint,
         "health_status": "HEALTHY" if instance.healthy and not withdrawn else "UNHEALTHY",
@@ -239,8 +267,12 @@ def secrets(snapshot: Snapshot, access: rbac.Access, *, http: bool) -> dict[str,
     first byte, and with a server-first protocol the app would already have sent data.
     """
     leaf, sidecar = snapshot.leaf, snapshot.self
-    bundle: EnvoyConfig = {"trusted_ca": {"inline_string": "\n".join(snapshot.roots)}}
-    names: list[EnvoyConfig] = [{"prefix": f"spiffe://{sidecar.trust_domain}/"}]
+    bundle = _bundle(snapshot)
+    prefix = f"spiffe://{sidecar.trust_domain}/"
+    if any(row.trust_domain == sidecar.trust_domain for row in snapshot.linked_trust):
+        prefix = rbac.spiffe_uri("", snapshot)  # datacenters that share a trust domain may also share a root
+    names: list[EnvoyConfig] = [{"prefix": prefix}]
+    inbound = snapshot.scoped(types.INBOUND_TRUST_SECRET)
     if not http and access.sources is not None:
         # If no caller is allowed, use a name that no certificate has: an empty list would match every name.
         names = [{"exact": uri} for uri in access.sources] or [{"exact": _unmatchable_name(snapshot)}]
@@ -252,12 +284,22 @@ def secrets(snapshot: Snapshot, access: rbac.Access, *, http: bool) -> dict[str,
                 "private_key": {"inline_string": leaf.private_key_pem},
             },
         },
-        types.TRUST_SECRET: {"name": types.TRUST_SECRET, "validation_context": bundle},
-        types.INBOUND_TRUST_SECRET: {
-            "name": types.INBOUND_TRUST_SECRET,
+        **trust_secret(snapshot),
+        inbound: {
+            "name": inbound,
             "validation_context": {**bundle, "match_typed_subject_alt_names": _uri_sans(names)},
         },
     }
+
+
+def trust_secret(snapshot: Snapshot) -> dict[str, EnvoyConfig]:
+    """Return the secret with the roots of ``snapshot.cluster``, by its name."""
+    name = snapshot.scoped(types.TRUST_SECRET)
+    return {name: {"name": name, "validation_context": _bundle(snapshot)}}
+
+
+def _bundle(snapshot: Snapshot) -> EnvoyConfig:
+    return {"trusted_ca": {"inline_string": "\n".join(snapshot.roots)}}
 
 
 def common_tls(validation: EnvoyConfig) -> EnvoyConfig:
@@ -285,7 +327,7 @@ def peer_validation(service: str, snapshot: Snapshot) -> EnvoyConfig:
     return {
         "combined_validation_context": {
             "default_validation_context": {"match_typed_subject_alt_names": _uri_sans([{"exact": uri}])},
-            "validation_context_sds_secret_config": secret(types.TRUST_SECRET),
+            "validation_context_sds_secret_config": secret(snapshot.scoped(types.TRUST_SECRET)),
         }
     }
 
@@ -295,13 +337,16 @@ _PLAINTEXT = extension(
 )
 
 
-def _upstream_tls(service: str, snapshot: Snapshot) -> EnvoyConfig:
-    sidecar = snapshot.self
+def _upstream_tls(callee: _Callee, snapshot: Snapshot) -> EnvoyConfig:
+    sidecar, issuer = snapshot.self, snapshot.for_cluster(callee.cluster)
+    validation = peer_validation(callee.service if issuer is not None else UNMATCHABLE_SERVICE, issuer or snapshot)
+    origin = cluster_label(sidecar.trust_domain, sidecar.datacenter) if callee.cluster else ""
+    name = caller_name(sidecar.service, sidecar.service_id, origin)
     return extension(
         "envoy.transport_sockets.tls",
         "envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext",
-        common_tls_context=common_tls(peer_validation(service, snapshot)),
-        sni=caller_name(sidecar.service, sidecar.service_id),
+        common_tls_context=common_tls(validation),
+        sni=name if callee.name is None else callee.name.server_name(name),
         # As a client, Envoy verifies the certificate of a resumed session again, and drops sessions with their
         # context. As a server it does not: see listeners.py and docs/design/identity.md.
         max_session_keys=4,

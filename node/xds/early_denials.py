@@ -37,7 +37,8 @@ class EarlyDenials:
         removed = set(now.services_removed_since(before))
         self._own_filters |= {service: {} for service in removed}
         for name, config in filters.items():
-            if types.service_of(name) in removed and name.startswith((types.HTTP_RBAC, types.NETWORK_RBAC)):
+            is_removed = types.service_of(name) in removed and not types.origin_of(name)
+            if is_removed and name.startswith((types.HTTP_RBAC, types.NETWORK_RBAC)):
                 self._own_filters[types.service_of(name)][name] = deny_all(config)
 
     def clear(self) -> None:

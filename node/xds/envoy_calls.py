@@ -7,7 +7,7 @@ as those of the built-in sidecar.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import msgspec
@@ -19,8 +19,11 @@ from node.xds import jwt, rbac
 from node.xds.plaintext import EnvoyPlaintextCallers
 from node.xds.snapshot import Snapshot
 from proxy.authz import Decision, JwtVerifier, Policy, Request, compile_policy, refusal_of
+from raftstate.model.caller_name import cluster_domain
+from raftstate.model.clusters import LinkedTrust, peer_of
 from raftstate.model.identity import Identity, InvalidSpiffeId, SpiffeId
 from raftstate.model.intention import ENFORCE
+from raftstate.model.mesh_gateway import cluster_label
 from raftstate.model.traffic import CALLERS_MAX, CallerCounts, Refusal, SidecarTraffic
 
 CONNECTIONS_MAX = 10_000
@@ -98,17 +101,18 @@ class EnvoyCalls:
             self._count(common, None, refused=bool(failure) or _denied_by_rbac(common.connection_termination_details))
 
     def _count(self, common: Any, request: Request | None, *, refused: bool) -> None:
-        caller, snapshot = _caller(common), self._snapshot()
+        snapshot = self._snapshot()
+        caller = _caller(common, snapshot.linked_trust if snapshot is not None else ())
         failure = jwt.failure(common.metadata)
         self._verifier.unavailable_reason = failure or UNKNOWN_JWT_FAILURE
         self._saw_unknown_key |= failure.startswith(jwt.UNKNOWN_KEY)
         if caller is None or snapshot is None:
             return
-        counts = self._counts.get(caller.service)
+        counts = self._counts.get(caller.name)
         if counts is None:
             if len(self._counts) >= CALLERS_MAX:
                 return
-            counts = CallerCounts(caller.service, snapshot.self.protocol)
+            counts = CallerCounts(caller.name, snapshot.self.protocol)
         now = self._clock()
         reason = self._reason(snapshot, caller, request)
         if refused:
@@ -120,11 +124,11 @@ class EnvoyCalls:
                 "calls": counts.calls + 1, "last_call": now,
                 "audited": counts.audited + 1, "last_audited": now, "audited_by": reason,
             }  # fmt: skip
-        self._counts[caller.service] = msgspec.structs.replace(counts, **changes)
+        self._counts[caller.name] = msgspec.structs.replace(counts, **changes)
 
     def _reason(self, snapshot: Snapshot, caller: Identity, request: Request | None) -> Refusal:
         sidecar = snapshot.self
-        if rbac.is_revoked(caller.service, caller.instance, snapshot.revocations):
+        if rbac.is_revoked(caller.service, caller.instance, snapshot.revocations_of(caller.cluster)):
             return Refusal("revoked", "", f"The identity of {caller.instance or caller.service} is revoked.")
         if self._cached_policy is None or self._cached_policy[0] is not snapshot:
             self._cached_policy = (
@@ -146,7 +150,7 @@ class EnvoyCalls:
         request_text = (
             f"{request.method} {request.path}"[:REQUEST_TEXT_MAX] if per_request and request is not None else ""
         )
-        return refusal_of(decision, request_text, caller.service, sidecar.service)
+        return refusal_of(decision, request_text, caller.name, sidecar.service)
 
 
 def _denied_by_rbac(details: str) -> bool:
@@ -154,15 +158,18 @@ def _denied_by_rbac(details: str) -> bool:
     return details.startswith("rbac_access_denied")
 
 
-def _caller(common: Any) -> Identity | None:
-    """Return the caller's identity from its certificate."""
+def _caller(common: Any, linked: Sequence[LinkedTrust]) -> Identity | None:
+    """Return the caller's identity from its certificate, in the cluster whose filter chain has verified it."""
+    sni = common.tls_properties.tls_sni_hostname
+    domains = ((row.cluster, cluster_domain(cluster_label(row.trust_domain, row.datacenter))) for row in linked)
+    cluster = next((cluster for cluster, domain in domains if sni.endswith(f".{domain}")), "")
     peer = common.tls_properties.peer_certificate_properties
     for name in peer.subject_alt_name:
         try:
             service = SpiffeId.parse(name.uri).service
         except InvalidSpiffeId:
             continue
-        return Identity(service, _instance(peer.subject))
+        return Identity(service, _instance(peer.subject), cluster=cluster, peer=peer_of(cluster))
     return None
 
 

@@ -58,8 +58,8 @@ class FilterUpdates:
 
         If a service no longer has a filter chain, it has lost all access, so its configurations are removed at once.
         """
-        services = {types.service_of(name) for name in self._latest}
-        replaced = [name for name in subscribed if name not in self._latest and types.service_of(name) in services]
+        services = set(map(_callers_of, self._latest))
+        replaced = [name for name in subscribed if name not in self._latest and _callers_of(name) in services]
         self._replaced_at = {name: self._replaced_at.get(name, now) for name in replaced}
         return {name for name in replaced if self._removal_at(name) > now}
 
@@ -70,6 +70,10 @@ class FilterUpdates:
     def _removal_at(self, name: str) -> float:
         replaced_at = self._replaced_at[name]
         return min(max(replaced_at, self._postponed_at) + REMOVAL_DELAY_S, replaced_at + REMOVAL_DELAY_MAX_S)
+
+
+def _callers_of(name: str) -> tuple[str, str]:
+    return types.origin_of(name), types.service_of(name)
 
 
 def _union(old: EnvoyConfig, new: EnvoyConfig) -> EnvoyConfig:

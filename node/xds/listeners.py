@@ -16,7 +16,8 @@ from node.xds.settings import configured_timeout, custom_message, exact_balance,
 from node.xds.snapshot import Snapshot
 from node.xds.types import EnvoyConfig, address, extension, is_http
 from node.xds.withdrawn_endpoints import cluster_name
-from raftstate.model.caller_name import caller_name, service_domain
+from raftstate.model.caller_name import caller_name, cluster_domain, service_domain
+from raftstate.model.clusters import describe_cluster
 from raftstate.model.expose import CONNECTIONS_MAX as EXPOSED_CONNECTIONS_MAX
 from raftstate.model.expose import IDLE_S as EXPOSED_IDLE_S
 from raftstate.model.expose import ExposedPath
@@ -75,6 +76,14 @@ def mesh_listener(
     return _add_access_logs(listener, access_logs.listener_access_log(sidecar))
 
 
+def remote_chains(
+    snapshot: Snapshot, access: rbac.Access, chains: Sequence[CallerChain], *, http: bool, report_denials: bool
+) -> list[EnvoyConfig]:
+    """Return the filter chains for the callers of ``snapshot.cluster``."""
+    features = _features(snapshot, access)
+    return [_chain(chain, snapshot, features, http=http, report_denials=report_denials) for chain in chains]
+
+
 class _Features(NamedTuple):
     """What the intentions require of every HTTP filter chain. Computed once for all of them."""
 
@@ -107,25 +116,31 @@ def _chain(
 ) -> EnvoyConfig:
     """Return a caller's filter chain: matched by server name, and restricted to the caller's certificate."""
     service, instance = chain.caller
-    filters = [_peer_state_filter(), _ecds_filter(_for_service(types.REVOKED_RBAC, service), types.NETWORK_RBAC_TYPE)]
+    filters = [
+        _peer_state_filter(),
+        _ecds_filter(_for_service(snapshot.scoped(types.REVOKED_RBAC), service), types.NETWORK_RBAC_TYPE),
+    ]
     if service:
         validation = peer_validation(service, snapshot)
-        names = [caller_name(service, instance) if instance else f"*.{service_domain(service)}"]
+        names = [caller_name(service, instance) if instance else f"*.{service_domain(service, snapshot.origin)}"]
         match: EnvoyConfig = {"filter_chain_match": {"server_names": names}}
     else:
-        validation = {"validation_context_sds_secret_config": secret(types.INBOUND_TRUST_SECRET)}
-        match = {}
+        validation = {"validation_context_sds_secret_config": secret(snapshot.scoped(types.INBOUND_TRUST_SECRET))}
+        names = [f"*.{cluster_domain(snapshot.origin)}"]
+        match = {"filter_chain_match": {"server_names": names}} if snapshot.cluster else {}
     if instance:
         filters.append(_instance_filter(service, instance))
     custom_filters = _custom_filters(snapshot)
     if http:
-        manager = _inbound_manager(snapshot, features, service, shared=not instance)
+        manager = _inbound_manager(snapshot, features, service, shared=not (instance or snapshot.cluster))
         if report_denials:
             manager["typed_config"] |= denied_calls.http_log()
         _add_access_logs(manager["typed_config"], access_logs.http_access_log(snapshot.self))
         filters += _merge_custom_manager(custom_filters, manager) or [manager]
     else:
-        filters.append(_ecds_filter(_for_service(types.NETWORK_RBAC, service), types.NETWORK_RBAC_TYPE))
+        filters.append(
+            _ecds_filter(_for_service(snapshot.scoped(types.NETWORK_RBAC), service), types.NETWORK_RBAC_TYPE)
+        )
         proxy = tcp_proxy(types.LOCAL_APP, _stat_prefix(instance))
         if report_denials:
             proxy["typed_config"] |= denied_calls.tcp_log()
@@ -145,6 +160,8 @@ def _chain(
         disable_stateful_session_resumption=True,
     )
     caller_label = ":".join(part for part in chain.caller if part) or "everyone else"
+    if snapshot.cluster:
+        caller_label += f" of {describe_cluster(snapshot.cluster)}"
     return {
         "name": f"{caller_label} #{chain.generation}",
         **match,
@@ -305,11 +322,13 @@ def rbac_filters(snapshot: Snapshot, access: rbac.Access, services: Iterable[str
         if snapshot.audits:
             shadow = rbac.policies_for(service, audited, snapshot)
             allow["shadow_rules"] = {"action": "ALLOW", "policies": shadow}
-        configs[_for_service(types.REVOKED_RBAC, service)] = rbac.denial_filter(rbac.revoked(snapshot, service))
+        configs[_for_service(snapshot.scoped(types.REVOKED_RBAC), service)] = rbac.denial_filter(
+            rbac.revoked(snapshot, service)
+        )
         configs[_for_service(types.HTTP_RBAC + suffix, service)] = {"@type": http, **allow}
         if not access.http:
             config = {"@type": network, "stat_prefix": "intentions", **allow}
-            configs[_for_service(types.NETWORK_RBAC, service)] = config
+            configs[_for_service(snapshot.scoped(types.NETWORK_RBAC), service)] = config
     return {name: {"name": name, "typed_config": config} for name, config in configs.items()}
 
 
@@ -334,7 +353,7 @@ def variant(snapshot: Snapshot, access: rbac.Access) -> str:
     policies would run in the previous chain, which might not verify JWTs or reject ``_`` in header names.
     """
     features = {"headers": access.headers, "joined": rbac.matched_headers(snapshot), "jwt": snapshot.jwt_providers}
-    return "".join(f"-{name}" for name, used in features.items() if used)
+    return snapshot.scoped("".join(f"-{name}" for name, used in features.items() if used))
 
 
 def _peer_state_filter() -> EnvoyConfig:

@@ -20,6 +20,7 @@ from raftstate.model.plan import (
     Route,
     RouterNode,
     SplitterNode,
+    Target,
 )
 
 DEFAULT_RETRY: EnvoyConfig = {"retry_on": "connect-failure,refused-stream,reset-before-request", "num_retries": 2}
@@ -38,10 +39,10 @@ def node_cluster(upstream: str, node: str) -> str:
     return f"{upstream}|{node.removeprefix('resolver:')}"
 
 
-def services(plan: Plan, node: ResolverNode) -> list[str]:
-    """Return the services that a resolver may route to, in order of preference."""
+def targets(plan: Plan, node: ResolverNode) -> list[Target]:
+    """Return the targets that a resolver may route to, in order of preference."""
     ids = [node.target, *node.failover]
-    return list(dict.fromkeys(plan.targets[item].service for item in ids if item in plan.targets))
+    return [plan.targets[item] for item in ids if item in plan.targets]
 
 
 def tcp_destination(plan: Plan, upstream: str) -> EnvoyConfig:

@@ -25,6 +25,7 @@ from raftstate.model.certificates import Revocation
 from raftstate.model.identity import SpiffeId
 from raftstate.model.intention import ALLOW, ALLOW_JWT, DENY, WILDCARD, Intention, precedence
 from raftstate.model.jwt import JwtForwarding, JwtRequirement
+from raftstate.model.sidecar import Endpoint
 
 Source = tuple[str, str]
 """(service, instance id); the instance is empty for a whole service, and the service is ``*`` for anyone."""
@@ -187,6 +188,11 @@ def is_revoked(service: str, instance: str, revocations: Iterable[Revocation]) -
     )
 
 
+def is_endpoint_revoked(endpoint: Endpoint, snapshot: Snapshot) -> bool:
+    """Whether an upstream's instance is revoked by its own cluster."""
+    return is_revoked(endpoint.service, endpoint.service_id, snapshot.revocations_of(endpoint.cluster))
+
+
 def principal(source: Source, snapshot: Snapshot) -> EnvoyConfig:
     """Return the RBAC principal of a source."""
     service, instance = source
@@ -222,6 +228,7 @@ def _applicable_intentions(snapshot: Snapshot) -> list[Intention]:
     applicable = [
         intention
         for intention in snapshot.intentions
+        if not intention.source_peer  # see `node.xds.remote_callers`
         if intention.destination_name == WILDCARD
         or (not intention.destination_service and intention.destination_name == sidecar.service)
         or (intention.destination_service == sidecar.service and intention.destination_name == sidecar.service_id)

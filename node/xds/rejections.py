@@ -26,7 +26,6 @@ _REGEX_TOO_LONG = "max program size"
 """Part of the error from an Envoy whose bootstrap allows only short regular expressions."""
 _RBAC_TYPES = types.NETWORK_RBAC_TYPE, types.HTTP_RBAC_TYPE
 _MESH = types.LISTENER, types.MESH_LISTENER
-_TRUST = types.SECRET, types.INBOUND_TRUST_SECRET
 
 Key = tuple[str, str]
 """Type URL and name of a resource."""
@@ -150,7 +149,16 @@ class Rejections:
         if accepted_version is not None and accepted_version.access is None:
             return False
         before = self.resumed_access if accepted_version is None else accepted_version.access
-        return before is None or access is None or access.revokes_from(before, Caller(_service(key), ""))
+        if before is None or access is None:
+            return True
+        caller, origin = Caller(_service(key), ""), types.origin_of(key[1])
+        if not origin and access.revokes_from(before, caller):
+            return True
+        origins = before.remote.keys() if key == _MESH else before.remote.keys() & {origin}
+        return any(
+            item not in access.remote or access.remote[item].revokes_from(before.remote[item], caller)
+            for item in origins
+        )
 
     def apply_fallbacks(self, resources: Resources) -> None:
         """Apply the fallbacks to a new configuration that still contains the rejected resources."""
@@ -192,7 +200,7 @@ class Rejections:
 
 def _controls_access(key: Key) -> bool:
     """Whether this resource affects which callers are allowed."""
-    return key[0] == types.EXTENSION or key in (_MESH, _TRUST) or key[1].startswith(types.EXPOSED)
+    return key[0] == types.EXTENSION or key == _MESH or key[1].startswith((types.EXPOSED, types.INBOUND_TRUST_SECRET))
 
 
 def _service(key: Key) -> str:

@@ -10,6 +10,7 @@ import msgspec
 
 from node.xds import clusters, listeners, outbound, plaintext, rbac, types
 from node.xds.callers import DEFAULT_CALLER, CallerChain
+from node.xds.remote_callers import RemoteChains
 from node.xds.snapshot import Snapshot
 from node.xds.types import EnvoyConfig, is_http
 from node.xds.withdrawn_endpoints import HealthCheckAddress, WithdrawnEndpoints, cluster_name, groups
@@ -24,6 +25,7 @@ def resources(
     generations: Mapping[str, int] = {},
     check_address: HealthCheckAddress | None = None,
     withdrawn: WithdrawnEndpoints | None = None,
+    remote: Sequence[RemoteChains] = (),
 ) -> Resources:
     """Compile all resources.
 
@@ -31,7 +33,7 @@ def resources(
     and default to 0; see :mod:`node.xds.listeners`.
     """
     access = rbac.access(snapshot.enforced())
-    http = is_http(snapshot.self.protocol) or access.http or bool(snapshot.trust and snapshot.trust.claim_headers)
+    http = _inspects_requests(snapshot, access)
     by_type: Resources = {url: {} for url in types.PUSH_ORDER}
     by_type[types.CLUSTER][types.LOCAL_APP] = clusters.local_app(snapshot)
     by_type[types.SECRET] = clusters.secrets(snapshot, access, http=http)
@@ -40,6 +42,7 @@ def resources(
     )
     reports = check_address is not None
     mesh = listeners.mesh_listener(snapshot, access, chains, http=http, report_denials=reports)
+    mesh["filter_chains"] += _add_linked_clusters(by_type, snapshot, remote, report_denials=reports)
     if snapshot.is_transparent:
         mesh = plaintext.with_redirected_calls(mesh, snapshot, report=reports)
     by_type[types.LISTENER][types.MESH_LISTENER] = mesh
@@ -62,6 +65,29 @@ def resources(
         by_type[types.LISTENER][outbound.LISTENER] = outbound.outbound_listener(snapshot, config, generations)
         by_type[types.CLUSTER][outbound.PASSTHROUGH] = outbound.passthrough_cluster()
     return by_type
+
+
+def _inspects_requests(snapshot: Snapshot, access: rbac.Access) -> bool:
+    return is_http(snapshot.self.protocol) or access.http or bool(snapshot.trust and snapshot.trust.claim_headers)
+
+
+def _add_linked_clusters(
+    by_type: Resources, snapshot: Snapshot, remote: Sequence[RemoteChains], *, report_denials: bool
+) -> list[EnvoyConfig]:
+    """Add the secrets and filters for calls to and from other clusters; return the filter chains of their callers."""
+    called = {item.cluster for up in snapshot.upstreams if up.plan is not None for item in up.plan.targets.values()}
+    for issuer in filter(None, map(snapshot.for_cluster, sorted(called - {""}))):
+        by_type[types.SECRET] |= clusters.trust_secret(issuer)
+    filter_chains = []
+    for callers, chains in remote:
+        access = rbac.access(callers.enforced())
+        http = _inspects_requests(callers, access)
+        by_type[types.SECRET] |= clusters.secrets(callers, access, http=http)
+        by_type[types.EXTENSION] |= listeners.rbac_filters(
+            callers, access, (chain.caller.service for chain in chains)
+        )
+        filter_chains += listeners.remote_chains(callers, access, chains, http=http, report_denials=report_denials)
+    return filter_chains
 
 
 def _text(value: object) -> bytes:

@@ -164,6 +164,7 @@ class XdsServer:
                 feed.derive_upstreams()
                 if authorizer is not None:
                     feed.transparent.authorizer = authorizer
+                feed.supports_clusters = True
                 if not resumes:
                     feed.mark_starting(takes_over=False)
                 log.info("Envoy of %s has connected", _log_id(first))

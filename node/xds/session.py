@@ -16,6 +16,7 @@ from node.xds.encoded_resources import EncodedResources
 from node.xds.envoy_health_checks import HealthChecks
 from node.xds.filter_updates import FilterUpdates
 from node.xds.rejections import Rejections
+from node.xds.remote_callers import RemoteCallers
 from node.xds.resources import Resources, resources, version_of
 from node.xds.snapshot import Snapshot, SnapshotBuilder
 from node.xds.upstream_generations import UpstreamGenerations
@@ -63,6 +64,7 @@ class Session:
         self._resources: Resources = {}
         self._versions: dict[str, dict[str, str]] = {}
         self._chains, self._generations = FilterChains(), UpstreamGenerations()
+        self._remote_callers = RemoteCallers()
         self._access: CallerAccess | None = None
         self._callers: tuple[list[str], bool] = [], False
         self._instances: Mapping[str, Sequence[str]] = {}
@@ -128,7 +130,7 @@ class Session:
         for name, version in versions.items():
             state, _, _ = version.rpartition(STATE_SEPARATOR)
             if name == types.MESH_LISTENER:
-                self._chains.resume(state)
+                self._chains.resume(self._remote_callers.resume(state))
             elif name == outbound.LISTENER:
                 for upstream, text in outbound.parse_state(state).items():
                     self._generations.resume(upstream, text)
@@ -175,6 +177,7 @@ class Session:
         snapshot = self._snapshot = self._builder.snapshot()
         if snapshot is not None:
             previous, self._access = self._access, CallerAccess(snapshot.enforced())
+            self._access.remote = self._remote_callers.receive(snapshot)
             if previous is not None:
                 self._early_denials.record(previous, self._access, snapshot, self._resources[types.EXTENSION])
         return True
@@ -205,8 +208,10 @@ class Session:
             return False
         self._callers = self._access.services(), self._access.allows_unnamed
         self._chains.update(self._access, self._instances, self._services)
-        if self._chains.access_unchanged:
-            self._rejections.resumed_access, self._chains.access_unchanged = self._access, False
+        is_remote_unchanged = self._remote_callers.update(self._access.remote)
+        if self._chains.access_unchanged and is_remote_unchanged:
+            self._rejections.resumed_access = self._access
+        self._chains.access_unchanged = False
         untracked: set[str] = set()
         if self._check_address is not None:
             untracked = self._withdrawn_endpoints.update(snapshot, self._clock())
@@ -289,6 +294,7 @@ class Session:
             self._generations.generations,
             self._check_address,
             self._withdrawn_endpoints,
+            self._remote_callers.all(),
         )
         self._filter_updates.widen(self._resources[types.EXTENSION])
         self._rejections.apply_fallbacks(self._resources)
@@ -297,7 +303,9 @@ class Session:
         }
         listeners = self._versions[types.LISTENER]
         for name, version in listeners.items():
-            state = self._chains.state() if name == types.MESH_LISTENER else self._generations.state(name)
+            state = self._generations.state(name)
+            if name == types.MESH_LISTENER:
+                state = self._remote_callers.state(self._chains.state())
             if name == outbound.LISTENER:
                 state = json.dumps(
                     {item: self._generations.state(item) for item in outbound.upstream_names(snapshot)}

@@ -6,9 +6,12 @@ from typing import Any
 
 import msgspec
 
+from node.xds.mesh_gateways import through_gateways
 from raftstate.model.certificates import Leaf, Revocation
+from raftstate.model.clusters import LinkedTrust
 from raftstate.model.intention import AUDIT, ENFORCE, Intention
 from raftstate.model.jwt import SidecarJwtProvider
+from raftstate.model.mesh_gateway import cluster_label
 from raftstate.model.sidecar import CallerTrust, SidecarSelf, SidecarUpdate, SidecarUpstream
 from raftstate.model.transparent import TransparentConfig
 
@@ -30,11 +33,41 @@ class Snapshot(msgspec.Struct, frozen=True):
     trust: CallerTrust | None = None
     """None while the servers run a release that does not report trusted gateways."""
     transparent: TransparentConfig | None = None
+    linked_trust: tuple[LinkedTrust, ...] = ()
 
     @property
     def is_transparent(self) -> bool:
         """Whether traffic is redirected to the proxy."""
         return self.transparent is not None and bool(self.transparent.outbound_port)
+
+    @property
+    def cluster(self) -> str:
+        """The linked cluster whose identities this snapshot describes (:meth:`for_cluster`); empty if local."""
+        names = self.self.trust_domain, self.self.datacenter
+        return next((row.cluster for row in self.linked_trust if (row.trust_domain, row.datacenter) == names), "")
+
+    @property
+    def origin(self) -> str:
+        """The label of ``cluster``; empty for the local one."""
+        return cluster_label(self.self.trust_domain, self.self.datacenter) if self.cluster else ""
+
+    def scoped(self, name: str) -> str:
+        """Return the name of a filter configuration or a secret for the identities of ``cluster``."""
+        return f"{name}@{self.origin}" if self.cluster else name
+
+    def for_cluster(self, cluster: str) -> Snapshot | None:
+        """Return the snapshot with a cluster's trust domain, roots and revocations; None if it is not linked."""
+        row = next((row for row in self.linked_trust if row.cluster == cluster), None)
+        if row is None:
+            return None if cluster else self
+        names = msgspec.structs.replace(self.self, trust_domain=row.trust_domain, datacenter=row.datacenter)
+        return msgspec.structs.replace(self, self=names, roots=row.roots, revocations=row.revocations)
+
+    def revocations_of(self, cluster: str) -> tuple[Revocation, ...]:
+        """Return the revocations that apply to a cluster's identities."""
+        if not cluster:
+            return self.revocations
+        return next((row.revocations for row in self.linked_trust if row.cluster == cluster), ())
 
     @property
     def audits(self) -> bool:
@@ -59,7 +92,7 @@ class SnapshotBuilder:
         for name in Snapshot.__struct_fields__:
             value = getattr(update, name)
             if name == "upstreams" and value is not None:
-                value = tuple(item for item in value if not item.mirror_only)
+                value = tuple(through_gateways(item) for item in value if not item.mirror_only)
             if value is not None and self._sections.get(name, msgspec.UNSET) != value:
                 self._sections[name] = value
                 changed = True
@@ -74,5 +107,5 @@ class SnapshotBuilder:
 
     def missing(self) -> list[str]:
         """Return the names of the missing sections."""
-        known = self._sections.keys() | {"trust", "transparent"}
+        known = self._sections.keys() | {"trust", "transparent", "linked_trust"}
         return [name for name in Snapshot.__struct_fields__ if name not in known]

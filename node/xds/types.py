@@ -55,6 +55,11 @@ def service_of(filter_name: str) -> str:
     return filter_name.partition(":")[2]
 
 
+def origin_of(name: str) -> str:
+    """Return the label of the cluster whose callers a filter configuration or secret is for; empty if local."""
+    return name.partition(":")[0].partition("@")[2]
+
+
 def typed(name: str, **fields: Any) -> EnvoyConfig:
     """Return a message inside an Any; ``name`` is the message's full name."""
     return {"@type": _PREFIX + name, **fields}

@@ -23,19 +23,33 @@ Revocations = frozenset[tuple[str, str, str]]
 """Revocations, as (kind, service, value)."""
 
 
-def revocations_for(upstream: SidecarUpstream, revocations: Iterable[Revocation]) -> Revocations:
-    """Return the revocations of an upstream's services and instances."""
-    services = {upstream.service}
-    if upstream.plan is not None:
-        services |= {target.service for target in upstream.plan.targets.values()}
+def revocations_for(upstream: SidecarUpstream, revocations: Iterable[Revocation], cluster: str = "") -> Revocations:
+    """Return a cluster's revocations of an upstream's services and instances."""
+    targets = upstream.plan.targets.values() if upstream.plan is not None else ()
+    services = {target.service for target in targets if target.cluster == cluster}
+    if not cluster and (services or not targets):
+        services.add(upstream.service)
     groups = (upstream.endpoints, upstream.deregistered, *upstream.targets.values())
-    instances = {item.service_id for group in groups for item in group}
+    instances = {item.service_id for group in groups for item in group if item.cluster == cluster}
     return frozenset(
         (row.kind, row.service, row.value)
         for row in revocations
         if (row.kind == "service" and row.value in services)
         or (row.kind == "instance" and (row.service in services or (not row.service and row.value in instances)))
     )
+
+
+def remote_revocations_for(upstream: SidecarUpstream, snapshot: Snapshot) -> Revocations:
+    """Return the revocations of an upstream's targets in other clusters. A removed link revokes all of them."""
+    targets = upstream.plan.targets.values() if upstream.plan is not None else ()
+    rows: set[tuple[str, str, str]] = set()
+    for cluster in {target.cluster for target in targets} - {""}:
+        if (issuer := snapshot.for_cluster(cluster)) is None:
+            rows.add((f"link {cluster}", "", ""))
+            continue
+        revoked = revocations_for(upstream, issuer.revocations, cluster)
+        rows.update((f"{kind} {cluster}", service, value) for kind, service, value in revoked)
+    return frozenset(rows)
 
 
 class UpstreamGenerations:
@@ -55,9 +69,11 @@ class UpstreamGenerations:
         """Apply a new snapshot. ``closes_per_instance`` tests whether an upstream needs no new generation."""
         for upstream in snapshot.upstreams:
             name, current = cluster_name(upstream), revocations_for(upstream, snapshot.revocations)
-            if not current <= self._revocations.get(name, current) and (
-                name in self.untracked or not closes_per_instance(name)
-            ):
+            remote = remote_revocations_for(upstream, snapshot)
+            current |= remote
+            added = current - self._revocations.get(name, current)
+            # Behind a mesh gateway, it is not known which instance a connection goes to.
+            if added and (name in self.untracked or not closes_per_instance(name) or added & remote):
                 self.increment(name)
             self._revocations[name] = current
         self._increment_changed_since_resume()

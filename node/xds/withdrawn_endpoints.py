@@ -138,7 +138,7 @@ class WithdrawnEndpoints:
             key_of(item): (group, item)
             for group, part in reversed(list(enumerate(rows)))
             for item in part
-            if not rbac.is_revoked(item.service, item.service_id, snapshot.revocations)
+            if not rbac.is_endpoint_revoked(item, snapshot)
         }
         before, self._endpoints[cluster] = self._endpoints.get(cluster, {}), live
         # An instance that is registered again stays withdrawn until its earlier calls have ended: a deregistered
@@ -148,7 +148,7 @@ class WithdrawnEndpoints:
         for key, (group, item) in before.items():
             if key in live or key in withdrawn:
                 continue
-            if key in deregistered or rbac.is_revoked(item.service, item.service_id, snapshot.revocations):
+            if key in deregistered or rbac.is_endpoint_revoked(item, snapshot):
                 withdrawn[key] = WithdrawnEndpoint(item, group, now)
             else:
                 untracked = True

@@ -21,7 +21,12 @@ def caller_name(service: str, instance: str, origin: str = "") -> str:
 
 def service_domain(service: str, origin: str = "") -> str:
     """Return the parent domain of the SNI names of a service's instances."""
-    return f"{hashed_label('from', origin, service) if origin else hashed_label(service)}.{DOMAIN}"
+    return f"{hashed_label(service)}.{cluster_domain(origin)}"
+
+
+def cluster_domain(origin: str) -> str:
+    """Return the parent domain of the SNI names of the callers from the cluster with this label."""
+    return f"{origin}.from.{DOMAIN}" if origin else DOMAIN
 
 
 def hashed_label(*parts: str) -> str:

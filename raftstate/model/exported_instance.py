@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from raftstate.model.catalog import CRITICAL, STATUSES, Check, InstanceHealth, ServiceProxy, Weights
 from raftstate.model.clean import bare_host
+from raftstate.model.mesh_gateway import MeshGateway
 
 NAME_CHARS_MAX, ADDRESS_CHARS_MAX = 1024, 255
 WEIGHT_MAX = 65535
@@ -87,3 +88,10 @@ def is_valid_instance(row: InstanceHealth) -> bool:
         and all(map(_is_host, (node.address, service.address, *node.tagged_addresses.values())))
         and _is_port(service.port)
     )
+
+
+def is_valid_gateway(gateway: MeshGateway) -> bool:
+    """Whether a peer's mesh gateway has a usable address, and names that are safe to print."""
+    host, port = gateway.wan
+    names = gateway.node, gateway.service, gateway.id
+    return bool(host and port) and _is_host(host) and _is_port(port) and all(map(is_printable_name, names))

@@ -6,17 +6,21 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from msgspec.structs import replace
+
 from raftstate.chain.kinds.proxy_defaults import PROXY_DEFAULTS
 from raftstate.chain.kinds.service_defaults import SERVICE_DEFAULTS
 from raftstate.model.catalog import InstanceHealth
 from raftstate.model.clusters import MeshTrust, cluster_of
 from raftstate.model.exported_instance import exported_instance
+from raftstate.model.mesh_gateway import MeshGateway
 from raftstate.model.peering import ExportedService
 from raftstate.state import catalog_queries
 from raftstate.state.catalog_tables import INSTANCE_LIST
 from raftstate.state.config_entries import StoredEntries
 from raftstate.state.exports import EXPORT_KEYS, NAMES_KEY, exported_to, is_exported
 from raftstate.state.linked_trust import published
+from raftstate.state.mesh_gateways import list_gateways
 from raftstate.state.peerings import Peerings
 from raftstate.state.result import ReadResult
 from raftstate.state.store import Store
@@ -66,8 +70,14 @@ def _exports(store: Store, peer: str) -> ReadResult:
     return store.result(rows, *entries.watch, *EXPORT_KEYS, NAMES_KEY)
 
 
+def _mesh_gateways(store: Store, peer: str) -> ReadResult:
+    result = list_gateways(store)
+    return store.result([replace(gateway, lan=gateway.wan) for gateway in result.value], *result.watch)
+
+
 PEER_QUERIES: dict[str, PeerQuery] = {
     "link.trust": PeerQuery(lambda store, peer: published(store, cluster_of(peer=peer)), MeshTrust | None),
+    "mesh_gateway.list": PeerQuery(_mesh_gateways, list[MeshGateway]),
     "peering.exports": PeerQuery(_exports, list[ExportedService]),
     "peering.instances": PeerQuery(_all_instances, list[InstanceHealth]),
     "health.service": _instances_query(catalog_queries.health_service),

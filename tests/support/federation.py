@@ -144,6 +144,7 @@ class Federation:
         name: str = "",
         has_key: bool = True,
         dialable: bool = True,
+        xds: bool = False,
     ) -> Datacenter:
         """Configure a datacenter, without starting it.
 
@@ -162,10 +163,9 @@ class Federation:
         text += f'retry_join = ["{self[join].config.servers()[0].rpc_endpoint}"]\n' if join else ""
         for role, count in (("server", servers), ("client", clients)):
             for number in range(1, count + 1):
-                http, dns, rpc = free_ports(3)
-                text += (
-                    f'[nodes.{role}-{number}]\nrole = "{role}"\nhttp_port = {http}\ndns_port = {dns}\ngrpc_port = 0\n'
-                )
+                http, dns, rpc, grpc = free_ports(4)
+                text += f'[nodes.{role}-{number}]\nrole = "{role}"\nhttp_port = {http}\ndns_port = {dns}\n'
+                text += f"grpc_port = {grpc if xds else 0}\n"
                 text += f"rpc_port = {rpc}\n" if role == "server" else ""
         path = directory / "cluster.toml"
         path.write_text(text)

@@ -1,0 +1,51 @@
+"""Routes an Envoy's upstreams through mesh gateways. Pure.
+
+Envoy identifies an endpoint by its address, so it cannot have one for each instance behind a gateway. The gateways
+become the endpoints instead, and the remote gateway chooses the instance.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from raftstate.model.mesh_gateway import RoutedName, service_route
+from raftstate.model.plan import Target
+from raftstate.model.sidecar import Endpoint, SidecarUpstream
+
+
+def routed_name(upstream: SidecarUpstream, target: Target) -> RoutedName | None:
+    """Return the name by which gateways route to a target; None if its instances are dialed directly."""
+    path = upstream.gateway_paths.get(target.cluster)
+    if path is None:
+        return None
+    route = service_route(target.service, target.subset_filter, only_passing=target.only_passing)
+    return RoutedName(route, path.cluster_label)
+
+
+def through_gateways(upstream: SidecarUpstream) -> SidecarUpstream:
+    """Replace the instances behind mesh gateways with those gateways. Their ``service_id`` is the route."""
+    if upstream.plan is None or not upstream.gateway_paths:
+        return upstream
+    targets = dict(upstream.targets)
+    for id, target in upstream.plan.targets.items():
+        if (name := routed_name(upstream, target)) is not None and (instances := targets.get(id)):
+            healthy = any(instance.healthy for instance in instances)
+            targets[id] = tuple(
+                Endpoint("", host, port, target.service, name.route, healthy=healthy, cluster=target.cluster)
+                for host, port in upstream.gateway_paths[target.cluster].addresses
+            )
+    return replace(upstream, targets=targets)
+
+
+def without_repeated_gateways(groups: Sequence[Sequence[Endpoint]]) -> list[list[Endpoint]]:
+    """Keep each gateway only for the first healthy target that it leads to, because Envoy ignores repetitions."""
+    chosen: dict[tuple[str, int], Endpoint] = {}
+    for endpoint in sorted(
+        (item for group in groups for item in group if item.cluster), key=lambda item: not item.healthy
+    ):
+        chosen.setdefault((endpoint.address, endpoint.port), endpoint)
+    return [
+        [item for item in group if not item.cluster or chosen[item.address, item.port] is item] for group in groups
+    ]

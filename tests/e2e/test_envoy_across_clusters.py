@@ -1,0 +1,139 @@
+"""Envoy sidecars as callers and destinations across a federation and a peering, directly and through gateways."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from contextlib import AsyncExitStack, suppress
+from pathlib import Path
+
+from cli.ready_line import READY
+from tests.e2e.support_envoy import need_envoy
+from tests.support.federation import Datacenter, federation
+from tests.support.linked_mesh import Connection, Workload, allow
+from tests.support.mesh_gateways import Gateway
+from tests.support.peering import export, peer
+from tests.support.ports import free_ports
+from tests.support.promises import PATIENCE_S
+from tests.support.rpc import eventually
+from tests.support.sidecars import App, naming
+from tests.support.small_mesh import poll
+
+
+class EnvoyWorkload(Workload):
+    """An instance with Envoy as its sidecar."""
+
+    async def run(self, **upstreams: dict[str, object]) -> EnvoyWorkload:
+        """``upstreams``: the fields of each, by a name for `connect`."""
+        datacenter, instance = self.datacenter, f"{self.service}-1"
+        self.app = await App(naming(f"{self.service}@{datacenter.name}")).start()
+        self._stack.push_async_callback(self.app.stop)
+        public, *ports = free_ports(len(upstreams) + 1)
+        self.ports = dict(zip(upstreams, ports, strict=True))
+        rows = [{**fields, "LocalBindPort": self.ports[name]} for name, fields in upstreams.items()]
+        sidecar = {"SidecarService": {"Port": public, "Proxy": {"Upstreams": rows}}}
+        body = {"Name": self.service, "ID": instance, "Port": self.app.port, "Connect": sidecar}
+        await datacenter.put("/v1/agent/service/register", body)
+        command = ("-m", "cli", "connect", "envoy", "-sidecar-for", instance, "-drain", "0s", "-http-addr")
+        process = await asyncio.create_subprocess_exec(
+            sys.executable, *command, datacenter.config.node("server-1").http_endpoint, "--", "--concurrency", "1",
+            stdout=asyncio.subprocess.PIPE,
+        )  # fmt: skip
+        self._stack.push_async_callback(_stop, process)
+        assert process.stdout is not None
+        await asyncio.wait_for(process.stdout.readuntil(READY.encode()), PATIENCE_S)
+        return self
+
+    async def connect(self, upstream: str) -> Connection:
+        connection = Connection(*await asyncio.open_connection("127.0.0.1", self.ports[upstream]))
+        self._stack.callback(connection.writer.close)
+        return connection
+
+    async def call(self, upstream: str) -> str:
+        with suppress(ConnectionError):
+            return await super().call(upstream)
+        return ""
+
+
+async def _stop(process: asyncio.subprocess.Process) -> None:
+    process.terminate()
+    await process.communicate()
+
+
+async def live(caller: Workload, upstream: str, reply: str) -> Connection:
+    await caller.until_reply(upstream, reply)
+    connection = await caller.connect(upstream)
+    assert await connection.ask() == reply
+    return connection
+
+
+async def set_sources(datacenter: Datacenter, *sources: dict[str, str]) -> None:
+    await datacenter.put("/v1/config", {"Kind": "service-intentions", "Name": "api", "Sources": sources})
+
+
+async def test_envoy_calls_and_is_called_across_clusters(tmp_path: Path) -> None:
+    need_envoy()
+    async with federation(tmp_path, datacenters=0) as fed, AsyncExitStack() as stack:
+        dc1, dc2 = fed.add("dc1", xds=True), fed.add("dc2", join="dc1")
+        await asyncio.gather(dc1.start(), dc2.start())
+        await fed.wait_for_mesh()
+        eu = fed.add("eu", has_key=False)
+        await eu.start()
+        await peer(eu, dc1, "eu", "us")
+        await export(dc1, eu=["api"])
+        await export(eu, us=["db"])
+        await allow(dc2, "api", "db")
+        await allow(eu, "api", "db", Peer="us")
+        failover = {"*": {"Targets": [{"Service": "none", "Datacenter": "dc2"}, {"Service": "db", "Peer": "eu"}]}}
+        await dc1.put("/v1/config", {"Kind": "service-resolver", "Name": "any", "Failover": failover})
+        near, far = await Gateway(stack, dc1).start(), await Gateway(stack, eu).start()
+        await Gateway(stack, dc2).start()
+        for cluster in (dc2, eu):
+            await Workload(stack, cluster, "db").start()
+        envoy = await EnvoyWorkload(stack, dc1, "api").run(
+            federated={"DestinationName": "db", "Datacenter": "dc2"},
+            peered={"DestinationName": "db", "DestinationPeer": "eu"},
+            failover={"DestinationName": "any", "MeshGateway": {"Mode": "local"}},
+        )
+        web_dc2, web_eu = await Workload(stack, dc2, "web").start("api@dc1"), Workload(stack, eu, "web")
+        await web_eu.start("api@us.peer")
+
+        # As the caller: directly, through the peer's gateway, and through both gateways.
+        to_dc2, to_eu = await live(envoy, "federated", "db@dc2"), await live(envoy, "peered", "db@eu")
+        assert (far.relayed("inbound") > 0, near.relayed("outbound")) == (True, 0)
+        await envoy.until_reply("failover", "db@eu")
+        assert near.relayed("outbound")
+
+        # As the destination: a wildcard matches a federated caller, and never a peer's.
+        anyone = {"Name": "*", "Action": "allow"}
+        await set_sources(dc1, anyone, {"Name": "other", "Peer": "eu", "Action": "allow"})
+        from_dc2 = await live(web_dc2, "api", "api@dc1")
+
+        async def denied() -> set[str]:
+            assert await web_eu.call("api") == ""
+            return {pair["Source"] for pair in (await dc1.get("/v1/mesh/traffic"))["Pairs"] if pair["Refusals"]}
+
+        await poll(denied, lambda sources: "web@eu.peer" in sources)
+        await set_sources(dc1, anyone, {"Name": "web", "Peer": "eu", "Action": "allow"})
+        from_eu = await live(web_eu, "api", "api@dc1")
+        assert near.relayed("inbound")
+
+        leaf = web_eu.config.leaf
+        for cluster in (dc1, eu):
+            await cluster.put("/v1/connect/ca/rotate")
+        await eventually(lambda: web_eu.config.leaf != leaf and len(web_eu.config.linked_trust[0].roots) == 2)
+        assert (await web_eu.call("api"), await envoy.call("peered")) == ("api@dc1", "db@eu")
+
+        # A revocation applies only to the identities of the cluster that issued it.
+        await dc2.put("/v1/connect/revocations", {"Kind": "service", "Value": "web"})
+        await from_dc2.closed()
+        await dc2.put("/v1/connect/revocations", {"Kind": "instance", "Value": "db-1"})
+        await to_dc2.closed()
+        assert (await from_eu.ask(), await to_eu.ask()) == ("api@dc1", "db@eu")
+
+        # Deleting the peering ends the calls in both directions, although the peer cannot learn of it.
+        await eu.stop()
+        assert (await dc1.request("DELETE", "/v1/peering/eu")).status == 200
+        await from_eu.closed()
+        await to_eu.closed()
+        assert await web_eu.call("api") == ""
