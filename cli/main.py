@@ -46,6 +46,7 @@ TOP_LEVEL_COMMANDS = {
     "intentions": ("cli.commands.intentions", "Allow and deny calls between services"),
     "identity": ("cli.commands.identity", "Revoke and restore identities"),
     "config": ("cli.commands.config", "Manage configuration entries: routing, traffic splitting, failover"),
+    "peering": ("cli.commands.peering", "Peer with other clusters, to share selected services"),
     "why": ("cli.commands.why", "Diagnose why calls from one service to another fail, and how to fix it"),
     "check": ("cli.check.command", "Check host and cluster health: clocks, ports, certificates, Raft, sidecars"),
     "apply": (
@@ -102,7 +103,7 @@ TOP_LEVEL_COMMANDS = {
 """The module and the help summary of each top-level command."""
 GROUPS = {
     "OBSERVE": ("demo", "ui", "status", "sidecars", "members", "health", "top", "tap", "why", "logs", "check"),
-    "SERVICE MESH": ("services", "catalog", "connect", "gateway", "acme", "intentions", "identity", "config"),
+    "SERVICE MESH": ("services", "catalog", "connect", "gateway", "acme", "intentions", "identity", "config", "peering"),
     "FILES": ("apply", "export", "import", "validate"),
     "KEYS, LOCKS, EVENTS": ("kv", "session", "lock", "watch", "event"),
     "ACCESS": ("acl", "login", "logout", "join-token", "keygen", "ca", "tls"),

@@ -5,9 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 _NO_TENANCY = "a cluster has no namespaces or partitions; run a separate cluster for each"
-_NO_PEERS = (
-    "cluster peering is not supported. Register remote services as external services: docs/reference/http-api.md"
-)
 
 COMMANDS = {
     "acl translate-rules": "legacy ACL rules (before Consul 1.4) are not supported. See docs/tasks/acl.md",
@@ -21,11 +18,7 @@ COMMANDS = {
     "operator license": "Lictor needs no license",
     "operator utilization": "there is no such report. See lictor operator usage",
     "partition": _NO_TENANCY,
-    "peering": _NO_PEERS,
     "resource": "use configuration entries instead: lictor config",
-    "services export": _NO_PEERS,
-    "services exported-services": _NO_PEERS,
-    "services imported-services": _NO_PEERS,
     "troubleshoot": "use lictor tap SERVICE to watch calls to a service, and see docs/tasks/troubleshooting.md",
 }
 """Reasons by command name."""
@@ -53,6 +46,7 @@ FLAGS = {
     "operator upgrade-version-tag": "servers are replaced one by one: docs/tasks/rolling-upgrade.md",
     "partition": "there are no partitions",
     "segment": "there are no network segments",
+    "services consumer-partitions": "there are no partitions: use -consumer-peers",
     "services kind": "define the proxy in a service definition file",
     "services socket": "apps must listen on a TCP port",
     "snapshot kvdepth": "list the keys with lictor kv get -keys",

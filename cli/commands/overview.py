@@ -7,6 +7,7 @@ from typing import Any
 
 from cli.client import Api
 from cli.errors import CliError
+from cli.commands.peering import styled_state
 from cli.output import Styled, echo, one_line, print_table
 
 PROBLEMS_MAX = 8
@@ -69,6 +70,17 @@ def _datacenter_cells(row: dict[str, Any]) -> tuple[str, ...]:
         replication,
         "-" if row["LagMs"] is None else f"{row['LagMs'] / 1000:.1f}s",
     )
+
+
+def print_peerings(rows: Sequence[dict[str, Any]]) -> None:
+    """Print the table of peerings."""
+    columns = ("Peer", "State", "RTT", "Imported", "Exported")
+    print_table(columns, list(map(_peering_cells, rows)))
+
+
+def _peering_cells(row: dict[str, Any]) -> tuple[object, ...]:
+    round_trip = "-" if row["RoundTripMs"] is None else f"{row['RoundTripMs']:.1f}ms"
+    return row["Name"], styled_state(row["State"]), round_trip, len(row["Imported"]), len(row["Exported"])
 
 
 def print_datacenter_note(api: Api) -> None:

@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 from cli.client import API_FLAGS, READ_FLAGS, Api, quote
+from cli.commands import exported_services
 from cli.commands.catalog import not_registered
 from cli.commands.files import read_object
 from cli.commands.health import INSTANCE_COLUMNS, instance_rows
@@ -224,3 +225,6 @@ def format_error_rate(pair: dict[str, Any]) -> str:
         return "not measured"
     rate = f"{100 * errors / calls:.0f} %" if calls else "-"
     return Styled(rate, "red") if errors else rate
+
+
+commands |= exported_services.commands

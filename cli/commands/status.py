@@ -9,7 +9,7 @@ from typing import Any
 
 from cli.client import API_FLAGS, READ_FLAGS, Api, quote
 from cli.commands.files import read_text
-from cli.commands.overview import is_healthy, mesh_status, print_datacenter_note, print_datacenters, status_lines
+from cli.commands.overview import is_healthy, mesh_status, print_datacenter_note, print_datacenters, print_peerings, status_lines
 from cli.commands.rows import Columns, print_if_json, print_rows
 from cli.errors import EXIT_FAILED, EXIT_NO_LEADER, EXIT_USAGE, CliError, Rejected, UsageError
 from cli.flags import Args, Commands, Flag

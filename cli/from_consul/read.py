@@ -72,7 +72,8 @@ def read_unsupported(source: Source) -> list[Skipped]:
         for row in reader.rows(kind, f"/v1/config/{kind}") or ()
     ]
     for row in reader.rows("peering", "/v1/peerings") or ():
-        skipped.append(Skipped("peering", name_of(row), "cluster peering is not supported"))
+        reason = "once the peer runs Lictor too, peer again under the same name: lictor peering generate-token"
+        skipped.append(Skipped("peering", name_of(row), reason))
     if sessions := reader.rows("session", "/v1/session/list"):
         reason = "clients must create new sessions and acquire their locks again"
         skipped.append(Skipped("session", f"{len(sessions)} of them", reason))

@@ -94,7 +94,8 @@ class Datacenters:
                 yield from _replication(name, status, is_linked=name != own or primary.lower() in linked)
 
 
-def _duration(ms: int) -> str:
+def duration_text(ms: int) -> str:
+    """Return a duration in its largest sensible unit."""
     seconds = ms // 1000
     return f"{seconds} s" if seconds < 120 else f"{seconds // 60} min" if seconds < 7200 else f"{seconds // 3600} h"
 
@@ -102,7 +103,7 @@ def _duration(ms: int) -> str:
 def _link_down(own: str, link: LinkStatus, *, is_primary: bool) -> Problem:
     name, flags = link["Datacenter"], f"-datacenter {shlex.quote(own)}"
     text = (
-        f"the link from {own} to datacenter {name} has been down for {_duration(link['DownForMs'])}: "
+        f"the link from {own} to datacenter {name} has been down for {duration_text(link['DownForMs'])}: "
         f"{link['LastError'] or 'no server has responded yet'}. Requests for {name} fail"
     )
     addresses = join_names([server["Address"] for server in link["Servers"]]) if link["Servers"] else "them"
@@ -170,7 +171,7 @@ def _replication(name: str, status: ReplicationStatus, *, is_linked: bool) -> It
             f"overwrite the rest: lictor operator federation replicate -replace {flags}",
         )
     elif status["State"] == FAILING:
-        age = "has never succeeded" if lag_ms is None else f"last succeeded {_duration(lag_ms)} ago"
+        age = "has never succeeded" if lag_ms is None else f"last succeeded {duration_text(lag_ms)} ago"
         yield Problem(
             "replication-failing",
             DEGRADED,
@@ -182,7 +183,7 @@ def _replication(name: str, status: ReplicationStatus, *, is_linked: bool) -> It
             f"primary_datacenter, and run on a server of {name}: lictor join -wan ADDRESS",
         )
     elif lag_ms is None or lag_ms > LAG_MS_MAX:
-        progress = "has not finished its initial sync" if lag_ms is None else f"is {_duration(lag_ms)} behind"
+        progress = "has not finished its initial sync" if lag_ms is None else f"is {duration_text(lag_ms)} behind"
         yield Problem(
             "replication-lag",
             DEGRADED,

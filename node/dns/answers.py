@@ -31,6 +31,7 @@ from node.dns.message import (
 from node.dns.recursion import Recursors
 from node.dns.response_cache import rebuild_with
 from node.errors import NoPath
+from raftstate.model.clusters import cluster_of, peer_of
 from raftstate.model.durations import parse_duration_s
 from raftstate.model.transparent import imported_name, ipv6_of
 
@@ -162,6 +163,8 @@ class Zone:
         if lookup_type == "virtual":
             return datacenter == self._datacenter and await self._virtual(question, ".".join(name_labels))
         directory = self._directory if datacenter == self._datacenter else await self._other_directory(datacenter)
+        if directory is None:
+            return False
         if lookup_type == "node":
             return await self._node(question, directory, ".".join(name_labels))
         if lookup_type == "query":
@@ -197,9 +200,11 @@ class Zone:
             question.reply.answer(QTYPE.AAAA, ipaddress.ip_address(ipv6_of(address)).packed, ttl_s)
         return bool(address)
 
-    async def _other_directory(self, datacenter: str) -> Directory:
+    async def _other_directory(self, datacenter: str) -> Directory | None:
         if self._others is None:
             raise NoPath.unknown(datacenter)
+        if peer := peer_of(datacenter):
+            return await self._others.peer_directory(peer)
         return await self._others.directory(datacenter)
 
     async def _find_instances(
@@ -227,13 +232,16 @@ class Zone:
     def _datacenter_in(self, suffix: list[str]) -> str | None:
         """Parse the labels that follow the lookup type, and return their datacenter; None if they are invalid.
 
-        They have the form ``dc1`` or ``default.ns.default.ap.dc1.dc``, or are absent.
+        They have the form ``dc1`` or ``default.ns.default.ap.dc1.dc``, or are absent. ``eu.peer`` gives ``peer:eu``.
         """
         if len(suffix) == 1:
             return suffix[0]
         pairs = list(zip(suffix[1::2], suffix[::2], strict=False))
-        is_valid = all(label == "dc" or (label in ("ns", "ap") and name == "default") for label, name in pairs)
-        return dict(pairs).get("dc", self._datacenter) if is_valid and len(suffix) % 2 == 0 else None
+        is_valid = all(label in ("dc", "peer") or (label in ("ns", "ap") and name == "default") for label, name in pairs)
+        names = dict(pairs)
+        if not is_valid or len(suffix) % 2 or {"dc", "peer"} <= names.keys():
+            return None
+        return cluster_of(peer=names["peer"]) if names.get("peer") else names.get("dc", self._datacenter)
 
     async def _addresses(self, question: _Question, instances: Instances, ttl_s: int) -> None:
         reply, limit = question.reply, self._settings.udp_answers_max if question.limit_answers else -1

@@ -1,4 +1,4 @@
-"""The DNS data of other datacenters: federated ones, and those behind ``consul_fallback``.
+"""The DNS data of other clusters: federated datacenters, those behind ``consul_fallback``, and peers.
 
 The other datacenter filters its rows by this agent's DNS token. A federated datacenter is read through watches, so
 names that were in use keep resolving while its link is down.
@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from msgspec.structs import replace
 
+from node.access.readable import can_read_imports
 from node.acl_tokens import AccessControl, using_token
 from node.agent.options import AgentOptions
 from node.backend import Backend, QueryResult
@@ -52,6 +53,27 @@ class OtherDatacenters:
                 raise
             depend_on(always_stale)
             return _ConsulDirectory(self, await self._fallback.find(datacenter), self._fallback)
+        return directory
+
+    async def peer_directory(self, peer: str) -> Directory | None:
+        """Return a peer's directory; None if there is no such peer, or the DNS token may not read imported services.
+
+        Raises NoPath if the peer is unreachable.
+        """
+        if (access := self._access) is not None:
+            token_hash, principal = access.hash_for("", "dns"), await access.principal("", "dns")
+            depend_on(lambda: access.hash_for("", "dns") == token_hash)
+            depend_on(lambda: access.tokens.resolve_nowait(token_hash) is principal)
+            if not can_read_imports(principal.authorizer):
+                return None
+        directory = _PeerDirectory(self, f"{peer}.peer", self._backend.peer(peer))
+        try:
+            await directory.read("catalog.services")
+        except NoPath as error:
+            if error.reason != NoPath.UNKNOWN:
+                raise
+            depend_on(always_stale)
+            return None
         return directory
 
     @property
@@ -140,7 +162,7 @@ class _FederatedDirectory:
                 rows = [] if query.token_hash else (await instances(self._backend, query.service, "stale"))[0]
                 if not rows and (query.token_hash or query.service.failover.is_set):
                     found = await execute_on_server(self._backend, name, token, "stale")
-                    rows, datacenter = found.instances, found.datacenter
+                    rows, datacenter = found.instances, found.dns_suffix
             except Refused as error:
                 if error.http_status == 403:
                     raise
@@ -153,6 +175,16 @@ class _FederatedDirectory:
         key = self._datacenter, "nodes"
         nodes = self._shared.memo(key, result, lambda: {row.node.lower(): row for row in result.decode(list[Node])})
         return self._shared.translated(nodes.get(name), self._datacenter)
+
+
+class _PeerDirectory(_FederatedDirectory):
+    """See `Directory`. A peer exports neither its ingress gateways nor its prepared queries."""
+
+    async def gateways(self, service: str) -> Instances:
+        return Instances(())
+
+    async def run_prepared_query(self, name: str, client: str) -> tuple[Instances, str, str]:
+        return Instances(()), "", ""
 
 
 class _ConsulDirectory:

@@ -178,9 +178,9 @@ class ViewDirectory:
                 raise
             return Instances(())
         if found.outage_ms > self.max_stale_s * 1000:
-            raise NodeError(f"the data of datacenter {found.datacenter} is older than max_stale")
+            raise NodeError(f"the data of {found.dns_suffix} is older than max_stale")
         rows = (without_ignored_checks(row, query) for row in found.instances)
-        return remote_instances(rows, found.datacenter, translate=self.translate_wan_addrs and found.failovers > 0)
+        return remote_instances(rows, found.dns_suffix, translate=self.translate_wan_addrs and found.failovers > 0)
 
     async def node(self, name: str) -> Node | None:
         """Return a node by name, matched case-insensitively."""

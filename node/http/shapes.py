@@ -121,7 +121,7 @@ def health_shape(row: InstanceHealth) -> HealthRow:
 
 
 def peer_health_shape(peer: str, row: InstanceHealth) -> HealthRow:
-    """Like `health_shape`, for an instance that a peer exports."""
+    """Like `health_shape`, for an instance that ``peer`` exports; an empty name means a local one."""
     shape = health_shape(row)
     shape["Service"] = replace(shape["Service"], peer_name=peer)
     return shape

@@ -42,7 +42,7 @@ from raftstate.model.peering import (
 )
 from raftstate.state.commands import DeletePeering, SetPeering
 from raftstate.state.linked_trust import trusted_rows
-from raftstate.state.peerings import trust_domain_conflict
+from raftstate.state.peerings import identity_conflict
 from raftstate.transport.link import server_address
 
 log = logging.getLogger("lictor.peering")
@@ -59,6 +59,8 @@ class Establishing:
 
     async def _row_for(self, name: str, meta: dict[str, str], *, dials: bool) -> tuple[Peering, Peering | None]:
         """Return the row to continue with, and the stored one. A terminated peering starts again with a new ID."""
+        if not self._own.local.config.peering_enabled:
+            raise Refused("peering must be enabled to use this endpoint: set peering.enabled (cluster.peering_enabled)")
         new = Peering(name, str(uuid.uuid4()), PENDING, dials, meta)
         if problem := peering_problem(new):
             raise BadRequest(problem)
@@ -76,12 +78,12 @@ class Establishing:
             )
         return replace(old, meta=meta), old
 
-    def _conflict(self, name: str, trust_domain: str) -> str:
-        store = self._own.local.store()
+    def _conflict(self, name: str, peer: PeerDescription) -> str:
+        store, trust_domain = self._own.local.store(), peer.trust_domain
         for row in trusted_rows(store):
             if not peer_of(row.cluster) and row.trust_domain.lower() == trust_domain.lower():
                 return f"the two clusters are federated (trust domain {trust_domain}), and cannot also be peers"
-        return trust_domain_conflict(store, name, trust_domain)
+        return identity_conflict(store, name, peer)
 
     async def _write(self, row: Peering, old: Peering | None) -> None:
         if not await self._own.write(row, old):
@@ -115,7 +117,7 @@ class Establishing:
         token = parse_token(request.token)
         row, old = await self._row_for(request.name, request.meta, dials=True)
         own = self._own.describe(row)
-        if problem := self._conflict(row.name, token.remote.trust_domain):
+        if problem := self._conflict(row.name, token.description):
             raise Refused(problem)
         remote = await _exchange(token, Exchange(token.peer_id, token.establishment_secret, row.id, own))
         await self._write(replace(row, state=ESTABLISHING, peer_id=token.peer_id, remote=remote), old)
@@ -137,7 +139,7 @@ class Establishing:
         else:
             if problem := peer_problem(dialer) or ("" if is_peering_id(request.dialer_id) else "invalid peering ID"):
                 raise BadRequest(problem)
-            if problem := self._conflict(old.name, dialer.trust_domain):
+            if problem := self._conflict(old.name, dialer):
                 raise Refused(problem)
             row = replace(old, state=ESTABLISHING, peer_id=request.dialer_id, remote=dialer, secret_used=True)
             await self._write(row, old)

@@ -13,7 +13,8 @@ import msgspec
 from node.backend import ReadMode, Reads
 from node.operator_rpcs import ExecuteQuery, call_operator
 from raftstate.model.catalog import InstanceHealth
-from raftstate.model.prepared_query import QueryFailover
+from raftstate.model.prepared_query import QueryFailover, QueryFailoverTarget
+from raftstate.model.clusters import cluster_of
 
 
 class Execution(msgspec.Struct, frozen=True):
@@ -27,14 +28,24 @@ class Execution(msgspec.Struct, frozen=True):
     """Whether ACLs may hide instances."""
     outage_ms: int = 0
     """The age of the instances if their datacenter is unreachable or has no leader; otherwise 0."""
+    peer: str = ""
+    """Set instead of `datacenter` if the instances are a peer's."""
+
+    @property
+    def dns_suffix(self) -> str:
+        """The labels that select the instances' cluster in a DNS name."""
+        return f"{self.peer}.peer" if self.peer else self.datacenter
 
 
 def failover_order(failover: QueryFailover, nearest: Sequence[str]) -> list[str]:
-    """Return the datacenters to try. ``nearest``: all other datacenters, by distance. Unknown names are skipped."""
+    """Return the datacenters to try, and the peers as ``peer:NAME``.
+
+    ``nearest``: all other datacenters, by distance. Unknown datacenters are skipped.
+    """
     known = {name.lower(): name for name in nearest}
-    named = (*failover.datacenters, *(target.datacenter for target in failover.targets))
-    listed = [known[name.lower()] for name in named if name.lower() in known]
-    return list(dict.fromkeys((*nearest[: failover.nearest_n], *listed)))
+    targets = (*map(QueryFailoverTarget, failover.datacenters), *failover.targets)
+    listed = [cluster_of(peer=item.peer) or known.get(item.datacenter.lower(), "") for item in targets]
+    return list(dict.fromkeys((*nearest[: failover.nearest_n], *filter(None, listed))))
 
 
 async def execute_on_server(

@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from node import protocol
+from node.access.readable import can_read_imports
+from raftstate.model.clusters import describe_cluster, peer_of
 from node.access.reading import FilteredBackend, Reader
 from node.acl_tokens import TokenResolver, using_token
 from node.backend import Backend, ReadMode, Reads
@@ -82,11 +84,12 @@ class QueryExecutor:
         empty, stale = local, None
         for count, datacenter in enumerate(targets, 1):
             read = self._read_consul if datacenter in in_consul else self._read_linked
+            read = self._read_peer if peer_of(datacenter) else read
             try:
                 async with asyncio.timeout(TARGET_TIMEOUT_S):
                     found = replace(await read(datacenter, query, token, mode), filtered=local.filtered)
             except (NodeError, TimeoutError) as error:
-                log.info("prepared query: skipping datacenter %s: %s", datacenter, str(error) or "it timed out")
+                log.info("prepared query: skipping %s: %s", describe_cluster(datacenter), str(error) or "it timed out")
                 continue
             if not found.outage_ms:
                 if found.instances:
@@ -110,6 +113,13 @@ class QueryExecutor:
         with using_token(token):
             rows, result = await instances(self._backend.at(datacenter), query, mode)
         return Execution(rows, datacenter, outage_ms=0 if result.known_leader else max(result.last_contact_ms, 1))
+
+    async def _read_peer(self, cluster: str, query: ServiceQuery, token: str, mode: ReadMode) -> Execution:
+        peer = peer_of(cluster)
+        if self._tokens is not None and not can_read_imports((await self._tokens.resolve(token)).authorizer):
+            return Execution([], "", peer=peer)
+        rows, result = await instances(self._backend.peer(peer), query, mode if mode == "consistent" else "stale")
+        return Execution(rows, "", outage_ms=0 if result.known_leader else max(result.last_contact_ms, 1), peer=peer)
 
     async def _read_consul(self, datacenter: str, query: ServiceQuery, token: str, mode: ReadMode) -> Execution:
         kind = "connect" if query.connect else "service"

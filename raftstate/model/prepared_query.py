@@ -24,9 +24,10 @@ class QueryTemplate(Wire, frozen=True):
 
 
 class QueryFailoverTarget(Wire, frozen=True):
-    """A datacenter to try."""
+    """A datacenter or a peer to try."""
 
     datacenter: str = ""
+    peer: str = ""
 
 
 class QueryFailover(Wire, frozen=True):

@@ -80,11 +80,13 @@ def _check(store: Store, query: PreparedQuery) -> None:
         raise Refused(INVALID, f"Bad NearestN '{failover.nearest_n}', must be >= 0 and fit in 32 bits")
     if failover.targets and (failover.nearest_n or failover.datacenters):
         raise Refused(INVALID, "Service.Failover: Targets cannot be populated with NearestN or Datacenters")
+    if any(target.datacenter and target.peer for target in failover.targets):
+        raise Refused(INVALID, "Service.Failover.Targets: a target has either a Datacenter or a Peer, not both")
     lists = {
         "Tags": service.tags,
         "IgnoreCheckIDs": service.ignore_check_ids,
         "Failover.Datacenters": failover.datacenters,
-        "Failover.Targets": tuple(target.datacenter for target in failover.targets),
+        "Failover.Targets": tuple(target.datacenter or target.peer for target in failover.targets),
     }
     for what, texts in lists.items():
         if len(texts) > LIST_MAX or any(len(text) > TEXT_MAX for text in texts):

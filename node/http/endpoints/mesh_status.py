@@ -14,6 +14,8 @@ from aiohttp import web
 from node.config import is_loopback
 from node.diagnosis.datacenters import Datacenters
 from node.diagnosis.remote_services import without_local_datacenter
+from node.diagnosis.peerings import Peerings
+from node.http.peering_status import collect_peerings
 from node.diagnosis.report import Report, diagnose
 from node.diagnosis.shared_entries import with_shared_scope
 from node.errors import BadRequest, NodeError, NoLeader, NoPath
@@ -110,6 +112,10 @@ async def _status(ctx: Context, request: web.Request, no_quorum: str) -> web.Str
     if datacenters is not None:
         problems = [with_shared_scope(problem, datacenters.sharing()) for problem in report.problems]
         report = replace(report, problems=worst_first([*problems, *datacenters.problems()]))
+    peerings, unverified_peerings = await _peerings(ctx, no_quorum)
+    unverified = unverified or unverified_peerings
+    if peerings.stored:
+        report = replace(report, problems=worst_first([*report.problems, *peerings.problems()]))
     body = {
         **counts,
         "Troubles": report.problems,
@@ -118,6 +124,7 @@ async def _status(ctx: Context, request: web.Request, no_quorum: str) -> web.Str
         "Notes": report.notes,
         "Objects": report.objects if "objects" in request.query else (),
         "Datacenters": datacenters.rows() if datacenters is not None else (),
+        "Peerings": peerings.rows(),
         "DefaultIntentionPolicy": "allow" if ctx.default_allow else "deny",
     }
     return json_response(body, headers=filtered_by_acls(hidden))
@@ -132,6 +139,15 @@ async def _datacenters(ctx: Context, no_quorum: str) -> tuple[Datacenters | None
             return await collect_datacenters(ctx, has_leader=not no_quorum), ""
     except (NodeError, TimeoutError) as error:
         return None, f"the links to other datacenters cannot be read: {error}"
+
+
+async def _peerings(ctx: Context, no_quorum: str) -> tuple[Peerings, str]:
+    """Return the state of the peerings, and why it could not be read."""
+    try:
+        async with asyncio.timeout(TIMEOUT_S if no_quorum else None):
+            return await collect_peerings(ctx), ""
+    except (NodeError, TimeoutError) as error:
+        return Peerings(), f"the peerings cannot be read: {error}"
 
 
 async def report_of(ctx: Context, *, probe: bool = True) -> Report:

@@ -27,6 +27,8 @@ from node.operator_rpcs import (
     GetRaftStatus,
     GetRowCounts,
 )
+from node.peering_rpcs import GetPeerLinks
+from raftstate.model.peering import PENDING, Peering
 from node.replication_rpcs import PRIMARY, REPLICATING, GetReplicationStatus, ReplicationStatus
 from raftstate.model.acme import AcmeCertificate
 
@@ -65,6 +67,10 @@ HELP_TEXTS = {
     "lictor.federation.link_rtt_seconds": "Round-trip time of a link that is up, by remote_datacenter.",
     "lictor.federation.unreachable_servers": "Servers that this server cannot reach, by remote_datacenter.",
     "lictor.federation.join_failing": "1 while retry_join_wan has not succeeded and there is no link; else absent.",
+    "lictor.peering.link_up": "Whether the link of an established or terminated peering is up, by peer: 1 or 0.",
+    "lictor.peering.link_rtt_seconds": "Round-trip time of a peering's link that is up, by peer.",
+    "lictor.peering.exported_services": "Services that are exported, by peer.",
+    "lictor.peering.imported_services": "Services that are imported, by peer.",
     "lictor.replication.healthy": "Whether this secondary datacenter is replicating: 1 or 0 (leader only).",
     "lictor.replication.lag_seconds": "Time since this secondary's copy was last known to be current (leader only).",
     "lictor.state.rows": "Rows of the replicated state, by table (servers only).",
@@ -99,6 +105,7 @@ async def gauges(ctx: Context) -> list[Sample]:
         status, rows = await asyncio.gather(try_operator(ctx, GetRaftStatus()), try_operator(ctx, GetRowCounts()))
         samples += [*_raft_gauges(status or {}), *_state_gauges(rows or {})]
         samples += _link_gauges(await try_operator(ctx, GetFederation()))
+        samples += await _peering_gauges(ctx)
         if status and status["state"] == "leader":
             samples += _autopilot_gauges(await try_operator(ctx, GetAutopilotHealth()))
             samples += _replication_gauges(await try_operator(ctx, GetReplicationStatus()))
@@ -180,6 +187,26 @@ def _link_gauges(federation: FederationStatus | None) -> Iterator[Sample]:
         yield Sample("lictor.federation.unreachable_servers", unreachable, labels)
         if link["State"] == UP:
             yield Sample("lictor.federation.link_rtt_seconds", link["RTTMs"] / 1000, labels)
+
+
+async def _peering_gauges(ctx: Context) -> list[Sample]:
+    stored = ctx.unfiltered.query_now("peering.list", {})
+    if stored is None or not stored.raw:
+        return []
+    links, samples = await try_operator(ctx, GetPeerLinks()) or {}, []
+    for row in stored.decode(list[Peering]):
+        link, labels = links.get(row.id), (("peer", row.name),)
+        consul_labels = (("peer_id", row.id), ("peer_name", row.name))
+        is_up = link is not None and link["Up"]
+        if row.state != PENDING:
+            samples.append(Sample("lictor.peering.link_up", float(is_up), labels))
+            samples.append(Sample("consul.peering.healthy", float(is_up), consul_labels))
+        if link is not None:
+            samples += [Sample("lictor.peering.link_rtt_seconds", link["RTTMs"] / 1000, labels)] if is_up else []
+            samples.append(Sample("lictor.peering.imported_services", len(link["ImportedServices"]), labels))
+            samples.append(Sample("lictor.peering.exported_services", len(link["ExportedServices"]), labels))
+            samples.append(Sample("consul.peering.exported_services", len(link["ExportedServices"]), consul_labels))
+    return samples
 
 
 def _replication_gauges(status: ReplicationStatus | None) -> Iterator[Sample]:

@@ -21,7 +21,7 @@ from node.http.reading import consistency_name, headers_of, query_response, read
 from node.http.respond import empty, freshness, json_response, query_headers
 from node.http.responses.catalog import HealthRow
 from node.http.responses.common import Created, FreshnessRow, ResponseBody
-from node.http.shapes import health_shape
+from node.http.shapes import peer_health_shape
 from node.http.write_permissions import authorize_command
 from node.http.writing import body_as, request_id, write
 from node.queries.failover import Execution, execute_on_server
@@ -189,7 +189,7 @@ def query_row(row: PreparedQuery, token: str) -> PreparedQueryRow:
         failover={
             "NearestN": failover.nearest_n,
             "Datacenters": list(failover.datacenters) or None,
-            "Targets": [{"Peer": "", "Datacenter": target.datacenter} for target in failover.targets] or None,
+            "Targets": [{"Peer": item.peer, "Datacenter": item.datacenter} for item in failover.targets] or None,
         },
         ignore_check_ids=service_query.ignore_check_ids or None,
         tags=service_query.tags or None,
@@ -291,10 +291,10 @@ async def execute(ctx: Context, request: web.Request) -> web.StreamResponse:
         matches, headers = list(map(translate_instance, matches)), headers | TRANSLATED_HEADER
     value: ExecutedRow = {
         "Service": row.service.service,
-        "Nodes": [health_shape(item) for item in matches],
+        "Nodes": [peer_health_shape(found.peer, item) for item in matches],
         "DNS": DnsRow(row.dns_ttl),
         "Datacenter": found.datacenter,
-        "PeerName": "",
+        "PeerName": found.peer,
         "Failovers": found.failovers,
         # The body must not reveal whether hidden data exists; only the header does.
         **freshness(contact, consistency_name(mode), filtered=found.filtered),

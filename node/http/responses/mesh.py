@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import NotRequired, TypedDict
 
 from node.diagnosis.datacenters import DatacenterRow
+from node.diagnosis.peerings import PeeringSummary
 from node.diagnosis.objects import ObjectState
 from node.diagnosis.request import Step
 from node.mesh.instance_status import Reason
@@ -141,6 +142,7 @@ class MeshStatus(TypedDict):
     Notes: list[str]
     Objects: list[ObjectState]
     Datacenters: list[DatacenterRow]
+    Peerings: list[PeeringSummary]
     DefaultIntentionPolicy: str
 
 

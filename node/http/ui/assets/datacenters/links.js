@@ -47,9 +47,9 @@ function replication({ Replication, Primary, LagMs }) {
   return h("p", {}, health(...(REPLICATION[Replication] ?? ["warning", Replication])), ` from ${Primary}, `, h("span", { class: "lag" }, lag));
 }
 
-const problem = ({ Level, Text, Remedy }) => h("li", { class: Level < 2 ? "bad" : "warn" }, h("div", {}, h("p", {}, Text), h("p", { class: "remedy" }, withCommands(Remedy))));
+export const problem = ({ Level, Text, Remedy }) => h("li", { class: Level < 2 ? "bad" : "warn" }, h("div", {}, h("p", {}, Text), h("p", { class: "remedy" }, withCommands(Remedy))));
 
-function duration(milliseconds) {
+export function duration(milliseconds) {
   const seconds = Math.floor(milliseconds / 1000);
   return seconds < 120 ? `${seconds} s` : seconds < 7200 ? `${Math.floor(seconds / 60)} min` : `${Math.floor(seconds / 3600)} h`;
 }

@@ -1,5 +1,6 @@
-// The cluster view: links to other datacenters, servers and Raft status, the CA, certificates that expire soon, and live events.
+// The cluster view: links to other datacenters and to peers, servers and Raft status, the CA, certificates that expire soon, and live events.
 import { datacenterLinks } from "../datacenters/links.js";
+import { peeringLinks } from "../datacenters/peerings.js";
 import { selected as selectedDatacenter, TRAFFIC_DENIED } from "../datacenters/selected.js";
 import { fill, h } from "../dom.js";
 import { badge, health } from "../parts/badge.js";
@@ -20,6 +21,8 @@ export async function show(page) {
   const events = h("section", { class: "card" }, h("h2", {}, "Events"), eventList);
   const datacenters = datacenterLinks();
   onStatus(datacenters.update, page.signal);
+  const peers = peeringLinks();
+  onStatus(peers.update, page.signal);
   let before = null;
 
   /** Add a line to the event list. */
@@ -49,7 +52,7 @@ export async function show(page) {
 
   await Promise.all([
     page.follow("/v1/operator/autopilot/state", (state) => {
-      if (!summary.isConnected) fill(page.root, summary, datacenters.element, servers, h("div", { class: "cards halves" }, events, h("div", { class: "view" }, roots, leaves)));
+      if (!summary.isConnected) fill(page.root, summary, datacenters.element, peers.element, servers, h("div", { class: "cards halves" }, events, h("div", { class: "view" }, roots, leaves)));
       drawServers(state);
     }, { everyS: 2 }),
     page.follow("/v1/connect/ca/roots", withPrevious((old, now) => {

@@ -1,0 +1,97 @@
+"""The peerings as ``lictor status`` lists them, and their problems."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+
+from node.diagnosis.datacenters import duration_text
+from node.mesh.problems import DEGRADED, INFO, STOPPED, Problem, join_names
+from node.peering_rpcs import PeerLinkStatus, state_of
+from raftstate.model.peering import FAILING, PENDING, TERMINATED, Peering
+from raftstate.model.wire import Wire
+
+
+class PeeringSummary(Wire, frozen=True):
+    """A peering, and the state of its link."""
+
+    name: str
+    state: str
+    round_trip_ms: float | None = None
+    down_for_ms: int = 0
+    imported: tuple[str, ...] = ()
+    exported: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True)
+class Peerings:
+    """The stored peerings, and one server's links by peering ID."""
+
+    stored: Sequence[Peering] = ()
+    links: Mapping[str, PeerLinkStatus] | None = None
+    trust_domain: str = ""
+    """This cluster's own."""
+    now: float = 0.0
+    """Seconds since the epoch."""
+
+    def _link(self, row: Peering) -> PeerLinkStatus | None:
+        return (self.links or {}).get(row.id)
+
+    def rows(self) -> list[PeeringSummary]:
+        """Return a summary of each peering."""
+        return [_summary(row, self._link(row)) for row in self.stored]
+
+    def problems(self) -> Iterator[Problem]:
+        """Yield the problems of the peerings."""
+        for row in self.stored:
+            name, link = row.name, self._link(row)
+            state, delete = state_of(row, link), f"lictor peering delete -name {name}"
+            again = (
+                f"lictor peering establish -name {name} -peering-token @FILE, with a new token from the peer"
+                if row.dials
+                else f"lictor peering generate-token -name {name}"
+            )
+            if state == FAILING and link is not None:
+                yield _link_down(row, link, f"If it was rebuilt, peer again: {again}. If it is gone: {delete}")
+            elif state == TERMINATED:
+                text = f"the peer {name} has deleted the peering: its services cannot be discovered or called"
+                yield Problem("peering-terminated", DEGRADED, text, f"{delete}; or peer again: {again}")
+            elif state == PENDING and row.secret_expires_at <= self.now:
+                text = f"the token of the peering {name} has expired without being used"
+                yield Problem("peering-expired", INFO, text, f"{again}; or {delete}")
+            elif link is not None and link["Up"] and link["LastError"]:
+                text = f"the peer {name} has changed, but that cannot be stored: {link['LastError']}"
+                yield Problem("peering-changed", DEGRADED, text, again)
+            elif row.is_established and row.trust_domain.lower() == self.trust_domain.lower():
+                yield Problem(
+                    "peering-trust-domain",
+                    INFO,
+                    f"the peer {name} has this cluster's own trust domain, {row.trust_domain}: services can be "
+                    "discovered, but not called through the mesh",
+                    "bootstrap one of the two clusters without cluster.trust_domain (connect.ca_config.cluster_id)",
+                )
+
+
+def _summary(row: Peering, link: PeerLinkStatus | None) -> PeeringSummary:
+    if link is None:
+        return PeeringSummary(row.name, row.state)
+    return PeeringSummary(
+        row.name,
+        state_of(row, link),
+        link["RTTMs"] if link["Up"] else None,
+        link["DownForMs"],
+        tuple(link["ImportedServices"]),
+        tuple(link["ExportedServices"]),
+    )
+
+
+def _link_down(row: Peering, link: PeerLinkStatus, otherwise: str) -> Problem:
+    text = (
+        f"the link to the peer {row.name} has been down for {duration_text(link['DownForMs'])}: {link['LastError']}. "
+        "Changes to its services do not arrive"
+    )
+    if row.dials and row.remote is not None:
+        path = f"this cluster's servers can connect to {join_names(list(row.remote.addresses))}"
+    else:
+        path = f"they can connect to {join_names(list(row.external_addresses) or ['the servers of this cluster'])}"
+    return Problem("peering-down", STOPPED, text, f"check that its servers are running, and that {path}. {otherwise}")
