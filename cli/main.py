@@ -103,7 +103,17 @@ TOP_LEVEL_COMMANDS = {
 """The module and the help summary of each top-level command."""
 GROUPS = {
     "OBSERVE": ("demo", "ui", "status", "sidecars", "members", "health", "top", "tap", "why", "logs", "check"),
-    "SERVICE MESH": ("services", "catalog", "connect", "gateway", "acme", "intentions", "identity", "config", "peering"),
+    "SERVICE MESH": (
+        "services",
+        "catalog",
+        "connect",
+        "gateway",
+        "acme",
+        "intentions",
+        "identity",
+        "config",
+        "peering",
+    ),
     "FILES": ("apply", "export", "import", "validate"),
     "KEYS, LOCKS, EVENTS": ("kv", "session", "lock", "watch", "event"),
     "ACCESS": ("acl", "login", "logout", "join-token", "keygen", "ca", "tls"),

@@ -242,6 +242,8 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The decision when no rule matches."""
     acl_key_list_policy: Annotated[bool, Setting(consul="acl.enable_key_list_policy")] = False
     """Whether listing keys requires the ``list`` permission on their prefix."""
+    peering_enabled: Annotated[bool, Setting(consul="peering.enabled")] = True
+    """If false, the servers neither generate nor use peering tokens. Existing peerings keep working."""
     acme_proxy: Annotated[str, Setting(read=proxy_url)] = ""
     """The HTTP proxy through which servers reach ACME CAs; empty for none."""
     translate_wan_addrs: Annotated[bool, Setting(consul="translate_wan_addrs")] = False

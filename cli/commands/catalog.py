@@ -14,6 +14,7 @@ from cli.output import echo, note
 _META = Flag("node-meta", "only nodes with this metadata; may be repeated", "KEY=VALUE", many=True)
 _FILTER = Flag("filter", "only rows that match this expression, such as 'Meta.rack == \"r1\"'", "EXPRESSION")
 _NEAR = Flag("near", "sort by distance from this node; _agent means the local agent", "NODE")
+PEER = Flag("peer", "list what this peer exports to the cluster", "NAME")
 
 commands = Commands()
 
@@ -22,6 +23,7 @@ def filter_params(args: Args) -> list[tuple[str, str]]:
     """Return the query parameters that filter and sort a catalog list."""
     params = [("near", args.text("near"))] if args.text("near") else []
     params += [("node-meta", f"{key}:{value}") for key, value in args.pairs("node-meta").items()]
+    params += [("peer", args.text("peer"))] if args.text("peer") else []
     if args.text("filter"):
         params.append(("filter", resolve_text_argument(args.text("filter"), if_empty="nothing is filtered")))
     return params
@@ -38,6 +40,7 @@ def _pairs(field: str, row: dict[str, Any]) -> str:
     _NEAR,
     _META,
     _FILTER,
+    PEER,
     *READ_FLAGS,
     example="-detailed -node-meta zone=z1",
 )
@@ -70,6 +73,7 @@ def nodes(args: Args) -> None:
     Flag("node", "only services on this node", "NODE"),
     _META,
     _FILTER,
+    PEER,
     *READ_FLAGS,
     example="-tags",
 )
@@ -97,7 +101,7 @@ def not_registered(service: str) -> str:
 
 
 @commands.add(
-    "catalog instances", _NEAR, _META, _FILTER, *READ_FLAGS, arguments="SERVICE", example="-near _agent web"
+    "catalog instances", _NEAR, _META, _FILTER, PEER, *READ_FLAGS, arguments="SERVICE", example="-near _agent web"
 )
 def instances(args: Args) -> None:
     """List a service's instances."""

@@ -28,7 +28,7 @@ def _set_consumers(api: Api, service: str, add: list[str], remove: list[str] | N
     """Change a service's consumers with a check-and-set; return whether any changed. ``remove``: None for all."""
     for _ in range(ATTEMPTS):
         response = api.get(ENTRY_PATH, allow_404=True)
-        entry = response.json() if response.status == 200 else {"Kind": "exported-services", "Name": "default"}
+        entry: dict[str, Any] = response.json() if response.status == 200 else {}
         exports: list[dict[str, Any]] = entry.get("Services") or []
         own = [item for item in exports if item["Name"].lower() == service.lower()]
         old = list(dict.fromkeys(consumer["Peer"] for item in own for consumer in item["Consumers"]))
@@ -39,6 +39,7 @@ def _set_consumers(api: Api, service: str, add: list[str], remove: list[str] | N
         if new:
             position = exports.index(own[0]) if own else len(exports)
             entry["Services"].insert(position, {"Name": service, "Consumers": [{"Peer": peer} for peer in new]})
+        entry |= {"Kind": "exported-services", "Name": "default"}
         if api.put("/v1/config", entry, {"cas": str(entry.get("ModifyIndex", 0))}).json():
             return True
     raise CliError("the exported-services entry keeps being changed concurrently: try again")

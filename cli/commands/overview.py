@@ -6,8 +6,8 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from cli.client import Api
-from cli.errors import CliError
 from cli.commands.peering import styled_state
+from cli.errors import CliError
 from cli.output import Styled, echo, one_line, print_table
 
 PROBLEMS_MAX = 8

@@ -58,7 +58,9 @@ def generate_token(args: Args) -> None:
 @commands.add(
     "peering establish",
     _NAME,
-    Flag("peering-token", "the other cluster's token; @FILE reads a file, and - standard input", "TOKEN", required=True),
+    Flag(
+        "peering-token", "the other cluster's token; @FILE reads a file, and - standard input", "TOKEN", required=True
+    ),
     _META,
     *API_FLAGS,
     example="-name eu -peering-token @peering.token",

@@ -9,7 +9,14 @@ from typing import Any
 
 from cli.client import API_FLAGS, READ_FLAGS, Api, quote
 from cli.commands.files import read_text
-from cli.commands.overview import is_healthy, mesh_status, print_datacenter_note, print_datacenters, print_peerings, status_lines
+from cli.commands.overview import (
+    is_healthy,
+    mesh_status,
+    print_datacenter_note,
+    print_datacenters,
+    print_peerings,
+    status_lines,
+)
 from cli.commands.rows import Columns, print_if_json, print_rows
 from cli.errors import EXIT_FAILED, EXIT_NO_LEADER, EXIT_USAGE, CliError, Rejected, UsageError
 from cli.flags import Args, Commands, Flag
@@ -113,6 +120,9 @@ def status(args: Args) -> int:
         if mesh.get("Datacenters"):
             echo()
             print_datacenters(mesh["Datacenters"])
+        if mesh.get("Peerings"):
+            echo()
+            print_peerings(mesh["Peerings"])
         if rows := [(item["ID"], item["State"], one_line(item["Text"]) or "-") for item in mesh.get("Objects", ())]:
             print_table(("Object", "State", "Details"), rows)
     if not leader:

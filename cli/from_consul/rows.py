@@ -26,7 +26,7 @@ HIDDEN = "<hidden>"
 AGENT_CHECK = "serfHealth"
 """The check that a node has if and only if it runs an agent."""
 
-_NO_TENANCY = "Lictor has no namespaces, partitions or peers"
+_NO_TENANCY = "Lictor has no namespaces or partitions, and reads a peer's services from that peer"
 _VERBATIM_FIELDS = ("Weights", "Weight", "Config", "Meta")
 """Fields in which 0 and false are significant."""
 _EMPTY: tuple[Any, ...] = (None, "", {}, [])

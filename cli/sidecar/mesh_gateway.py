@@ -19,8 +19,9 @@ if TYPE_CHECKING:
 
 BIND_TAGGED = "envoy_gateway_bind_tagged_addresses"
 EXPOSE_SERVERS_NOTE = (
-    "-expose-servers has no effect: servers connect to each other directly, not through mesh gateways."
-    " If this cluster is behind NAT, set dialable = false under [federation] on its servers"
+    "-expose-servers has no effect: federated servers connect to each other directly, and peers use mesh gateways"
+    " if the mesh entry sets PeerThroughMeshGateways. If this cluster is behind NAT, set"
+    " dialable = false under [federation] on its servers"
 )
 
 

@@ -8,6 +8,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+import msgspec
 from msgspec.structs import replace
 
 from node.agent.cache.sidecars import SidecarViews
@@ -36,6 +37,7 @@ class MeshGatewayRoutes:
         self._view_set = view_set
         self._names = view_set.acquire("mesh_gateway.services")
         self._clusters = view_set.acquire("mesh_gateway.clusters")
+        self._servers = view_set.acquire("mesh_gateway.server_routes")
         self._resolvers = view_set.acquire("config.list", {"kind": SERVICE_RESOLVER.name})
         self._revocations = view_set.acquire("connect.revocations")
         self._instances: dict[str, View] = {}
@@ -54,7 +56,7 @@ class MeshGatewayRoutes:
         await self._tasks.close()
 
     def _routes(self, allow_unknown: bool) -> dict[str, Route] | None:
-        if not (self._names.is_loaded and self._resolvers.is_loaded and self._revocations.is_loaded):
+        if not all(view.is_loaded for view in (self._names, self._resolvers, self._revocations, self._servers)):
             return None
         self._watch(
             self._instances,
@@ -68,7 +70,7 @@ class MeshGatewayRoutes:
             return None
         subsets = self._resolvers.memo("subsets", lambda: _subsets_by_service(self._resolvers.rows.values()))
         revoked = self._revocations.memo("revoked instances", lambda: _revoked_instances(self._revocations))
-        routes: dict[str, Route] = {}
+        routes = dict(msgspec.convert(self._servers.row or {}, dict[str, Route]))
         for name, view in loaded.items():
             own = subsets.get(name, ())
             routes |= view.memo(("gateway routes", own, revoked), partial(_routes_of, name, view, own, revoked))

@@ -37,6 +37,7 @@ OPTIONAL_QUERIES = frozenset(
         "gateway.trust",
         "mesh_gateway.clusters",
         "mesh_gateway.services",
+        "mesh_gateway.server_routes",
     }
 )
 """Queries that older servers do not support and that have no fallback. Their views keep their rows, or stay empty."""

@@ -142,8 +142,8 @@ NOT_NEEDED = {
     "an agent leaves the cluster with `lictor leave`, and rejoins when it is started": """
         skip_leave_on_interrupt:bool rejoin_after_leave:bool
     """,
-    "cluster peering is not supported, and the API reports that": """
-        peering.enabled:bool peering.test_allow_peer_registrations:bool
+    "a peer's services cannot be registered in the catalog: they are read from the peer": """
+        peering.test_allow_peer_registrations:bool
     """,
     "it is for Consul Enterprise, and has no effect in Consul's community edition either": """
         read_replica:bool non_voting_server:bool segments:tables segment:str partition:str

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
@@ -45,20 +46,21 @@ class Peerings:
         """Yield the problems of the peerings."""
         for row in self.stored:
             name, link = row.name, self._link(row)
-            state, delete = state_of(row, link), f"lictor peering delete -name {name}"
+            state, delete = state_of(row, link), f"lictor peering delete -name {shlex.quote(name)}"
+            establish = f"lictor peering establish -name {shlex.quote(name)} -peering-token @FILE"
             again = (
-                f"lictor peering establish -name {name} -peering-token @FILE, with a new token from the peer"
+                f"get a new token from the peer, then run: {establish}"
                 if row.dials
-                else f"lictor peering generate-token -name {name}"
+                else f"lictor peering generate-token -name {shlex.quote(name)}"
             )
             if state == FAILING and link is not None:
-                yield _link_down(row, link, f"If it was rebuilt, peer again: {again}. If it is gone: {delete}")
+                yield _link_down(row, link, f"If it is gone: {delete}; if it was rebuilt: {again}")
             elif state == TERMINATED:
                 text = f"the peer {name} has deleted the peering: its services cannot be discovered or called"
-                yield Problem("peering-terminated", DEGRADED, text, f"{delete}; or peer again: {again}")
-            elif state == PENDING and row.secret_expires_at <= self.now:
+                yield Problem("peering-terminated", DEGRADED, text, f"{delete}; or to peer again: {again}")
+            elif state == PENDING and not row.dials and row.secret_expires_at <= self.now:
                 text = f"the token of the peering {name} has expired without being used"
-                yield Problem("peering-expired", INFO, text, f"{again}; or {delete}")
+                yield Problem("peering-expired", INFO, text, f"{again}; or run: {delete}")
             elif link is not None and link["Up"] and link["LastError"]:
                 text = f"the peer {name} has changed, but that cannot be stored: {link['LastError']}"
                 yield Problem("peering-changed", DEGRADED, text, again)

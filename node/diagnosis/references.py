@@ -9,13 +9,14 @@ from typing import Any
 from node.diagnosis.objects import SERVICE, object_id
 from node.diagnosis.remote_services import remote_references
 from raftstate.chain.kinds import KINDS
+from raftstate.chain.kinds.exported_services import EXPORTED_SERVICES
 from raftstate.chain.references import references_of_entry
 from raftstate.model.suggestions import nearest
 
 
 def services_of(kind: str, entry: Mapping[str, Any]) -> list[str]:
-    """Return the services that an entry sends calls to."""
-    if kind not in KINDS or not KINDS[kind].destination_fields:
+    """Return the services that an entry sends calls to. A service may be exported just for discovery."""
+    if kind not in KINDS or kind == EXPORTED_SERVICES.name or not KINDS[kind].destination_fields:
         return []
     local = (name for _, name in KINDS[kind].located_references(_drop_zero_weights(entry)))
     return list(dict.fromkeys((*local, *remote_references(entry))))

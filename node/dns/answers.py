@@ -237,7 +237,9 @@ class Zone:
         if len(suffix) == 1:
             return suffix[0]
         pairs = list(zip(suffix[1::2], suffix[::2], strict=False))
-        is_valid = all(label in ("dc", "peer") or (label in ("ns", "ap") and name == "default") for label, name in pairs)
+        is_valid = all(
+            label in ("dc", "peer") or (label in ("ns", "ap") and name == "default") for label, name in pairs
+        )
         names = dict(pairs)
         if not is_valid or len(suffix) % 2 or {"dc", "peer"} <= names.keys():
             return None

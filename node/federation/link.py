@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable
 
 from node.config import SERVER
-from node.errors import NodeError, NoPath, OtherCluster, Refused, TimedOut, Unreachable
+from node.errors import NodeError, NoPath, OtherCluster, PkiError, Refused, TimedOut, Unreachable
 from node.federation.api import DOWN, UP
 from node.federation.messages import PING, REMOVED, Pong, peer_name
 from node.operator_rpcs import LinkServerStatus, LinkStatus
@@ -27,7 +27,7 @@ log = logging.getLogger("lictor.federation")
 PING_INTERVAL_S = 1.0
 PING_TIMEOUT_S = 2.0
 """A server is down once it has sent nothing at all for this long after a ping."""
-DIAL_TIMEOUT_S = 3.0
+DIAL_TIMEOUT_S, OFFER_TIMEOUT_S = 3.0, 1.0
 RETRY_S_MIN, RETRY_S_MAX = 0.05, 2.0
 RTT_WEIGHT = 0.25
 """The weight of a new sample in the moving average of the round-trip time."""
@@ -43,6 +43,8 @@ class _RemoteServer:
         self.rtt_s = 0.0
         self.has_failed = False
         """Whether the last attempt failed. If not, and there is no connection, calls wait for the current attempt."""
+        self.offered: ClientConnection | None = None
+        """A reverse connection that the server has opened, and that is not in use yet."""
         self.wake = asyncio.Event()
         self.task: asyncio.Task[None] | None = None
 
@@ -86,8 +88,33 @@ class OutgoingLink:
         self._changed.set()
 
     def _stop(self, server: LinkServer) -> None:
-        if (task := self._servers.pop(server).task) is not None:
-            task.cancel()
+        remote = self._servers.pop(server)
+        if remote.task is not None:
+            remote.task.cancel()
+        if remote.offered is not None:
+            remote.offered.abort()
+
+    def accept_reverse(self, server: str) -> ClientConnection:
+        """Return the protocol for a reverse connection, which carries this server's calls. Raises PkiError."""
+        remote = next((item for item in self._servers.values() if item.server.name == server), None)
+        if remote is None or self.row.dialable:
+            raise PkiError(f"no reverse connection is expected from {peer_name(server, self.row.name)} yet")
+        for old in filter(None, (remote.offered, remote.connection)):
+            old.abort()
+        peer = Peer(peer_name(server, self.row.name), SERVER, self.row.name)
+        remote.offered = ClientConnection(peer, blocked=self._blocked, on_end=lambda connection: remote.wake.set())
+        remote.wake.set()
+        return remote.offered
+
+    async def _take_offered(self, remote: _RemoteServer) -> ClientConnection:
+        """Return the connection that a server behind NAT has opened. Raises Unreachable."""
+        if remote.offered is None:
+            remote.wake.clear()
+            await wait_for_event(remote.wake, OFFER_TIMEOUT_S)
+        connection, remote.offered = remote.offered, None
+        if connection is None:
+            raise Unreachable(f"{remote.server.name} cannot be dialed, and has not connected to this server")
+        return connection
 
     def retry_now(self) -> None:
         """End the backoff for the servers that are down."""
@@ -157,7 +184,10 @@ class OutgoingLink:
         while True:
             connection = None
             try:
-                connection = await self._dial(remote.server, lambda connection: remote.wake.set())
+                if self.row.dialable:
+                    connection = await self._dial(remote.server, lambda connection: remote.wake.set())
+                else:
+                    connection = await self._take_offered(remote)
                 while True:
                     remote.wake.clear()
                     await self._ping(remote, connection)
@@ -174,7 +204,7 @@ class OutgoingLink:
                     connection.abort()
             self._notify()
             remote.wake.clear()
-            if remote.has_failed:
+            if remote.has_failed and remote.offered is None:
                 failures += 1
                 backoff_s = min(RETRY_S_MAX, RETRY_S_MIN * 2 ** min(failures, 8))
                 await wait_for_event(remote.wake, backoff_s * random.uniform(0.5, 1.0))

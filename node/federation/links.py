@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import ssl
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from functools import partial
 from typing import Any
@@ -22,14 +22,25 @@ from node.federation.link import OutgoingLink
 from node.federation.local_cluster import LocalCluster
 from node.federation.membership import after_removal, after_update, removed_error, without_indexes
 from node.federation.messages import PING, UPDATE, Membership, Pong, peer_name
+from node.federation.reverse import ReverseConnections
 from node.federation.serving import RemoteCalls
 from node.operator_rpcs import LinkStatus, Removal
 from node.protocol import decode, encode
 from node.rpc.client import ClientConnection
+from node.rpc.connection import FrameConnection
 from node.rpc.listener import LinkEndpoint
 from node.rpc.server import Call, Methods, ServerConnection
 from node.tasks import Tasks, wait_for_event
-from node.tls.contexts import ALPN_LINK, ALPN_LINK_FROM, ALPN_PEER, Peer, TlsFiles, link_context, peer_of
+from node.tls.contexts import (
+    ALPN_LINK,
+    ALPN_LINK_FROM,
+    ALPN_PEER,
+    REVERSE_SUFFIX,
+    Peer,
+    TlsFiles,
+    link_context,
+    peer_of,
+)
 from node.version import LICTOR_VERSION
 from raftstate.errors import RaftError
 from raftstate.model.link import DATACENTER, Link
@@ -53,12 +64,15 @@ class Links:
         self._local, self._tasks = local, Tasks("links")
         self._outgoing: dict[str, OutgoingLink] = {}
         self._incoming: dict[ServerConnection, Link] = {}
-        self._contexts: dict[tuple[str, bool], tuple[tuple[str, str], ssl.SSLContext]] = {}
+        self._contexts: dict[tuple[str, bool, bool], tuple[tuple[str, str], ssl.SSLContext]] = {}
         """By link and direction: the TLS context, with the CAs and the cluster ID that it was built from."""
         self._sent: dict[str, tuple[Membership, float]] = {}
         """By link: the last view that the datacenter acknowledged, and when (event loop time)."""
         self._sending: set[str] = set()
         self._wake = asyncio.Event()
+        self._reverse = ReverseConnections(
+            partial(self._context, incoming=False, reverse=True), self._serve, self._tasks
+        )
         calls = RemoteCalls(local)
         methods.add(protocol.REMOTE, calls.call)
         methods.add_stream(protocol.REMOTE_STREAM, calls.stream)
@@ -97,6 +111,8 @@ class Links:
                 self._outgoing[key].update(row, context)
             else:
                 self._outgoing[key] = OutgoingLink(row, context, partial(self._blocked, row.name), self._tasks)
+        if not self._local.config.federation.dialable:
+            self._reverse.update(link.row for link in self._outgoing.values() if link.row.dialable)
         self._wake.set()
 
     def use_renewed_certificate(self) -> None:
@@ -104,17 +120,18 @@ class Links:
         self._contexts.clear()
         self.sync()
 
-    def _context(self, row: Link, *, incoming: bool) -> ssl.SSLContext:
+    def _context(self, row: Link, *, incoming: bool, reverse: bool = False) -> ssl.SSLContext:
         """Return a context that trusts only this datacenter's node CAs, so that datacenters cannot impersonate each
         other."""
         local = self._local
-        source, cached = (row.node_ca, local.replica.cluster_id), self._contexts.get((row.key, incoming))
+        source, cached = (row.node_ca, local.replica.cluster_id), self._contexts.get((row.key, incoming, reverse))
         if cached is None or cached[0] != source:
             origin = f"{ALPN_LINK_FROM}{local.config.datacenter.lower()}/{local.replica.cluster_id}"
+            origin += REVERSE_SUFFIX if reverse else ""
             protocols = [ALPN_LINK] if incoming else [ALPN_LINK, origin, ALPN_PEER]
             files = TlsFiles(local.config.tls_dir)
             context = link_context(files, local.replica.id, row.node_ca, protocols, incoming=incoming)
-            cached = self._contexts[row.key, incoming] = source, context
+            cached = self._contexts[row.key, incoming, reverse] = source, context
         return cached[1]
 
     def _blocked(self, datacenter: str, server: str) -> bool:
@@ -134,7 +151,11 @@ class Links:
     @asynccontextmanager
     async def bulk_connection(self, datacenter: str) -> AsyncIterator[ClientConnection]:
         """See Route.bulk_connection."""
-        connection = await self._link(datacenter).extra_connection()
+        link = self._link(datacenter)
+        if not link.row.dialable:  # only the other side can open connections
+            yield await link.connection()
+            return
+        connection = await link.extra_connection()
         try:
             yield connection
         finally:
@@ -154,33 +175,44 @@ class Links:
 
     def endpoint(self, origin: str) -> LinkEndpoint:
         """Return how to accept a connection that claims to come from ``DATACENTER/CLUSTER_ID``. Raises PkiError."""
-        name, _, cluster_id = origin.partition("/")
+        name, _, cluster_id = origin.removesuffix(REVERSE_SUFFIX).partition("/")
         row = self._local.rows().get(name)
         if row is None or row.cluster_id != cluster_id:
             raise PkiError(f"datacenter {name[:64]!r} is not federated with this one, or is a different cluster now")
-        return LinkEndpoint(self._context(row, incoming=True), partial(self._accept, row))
+        accept = partial(self._accept, row, origin.endswith(REVERSE_SUFFIX))
+        return LinkEndpoint(self._context(row, incoming=True), accept)
 
-    def _accept(self, claimed: Link, ssl_object: Any) -> ServerConnection:
+    def _accept(self, claimed: Link, reverse: bool, ssl_object: Any) -> FrameConnection:
         peer, row = peer_of(ssl_object, claimed.name), self._local.rows().get(claimed.key)
         if peer.role != SERVER:
             raise PkiError(f"{peer.node} is a {peer.role} in datacenter {claimed.name}: only servers may use a link")
         if row is None or row.cluster_id != claimed.cluster_id:
             raise PkiError(f"datacenter {claimed.name} was removed during the handshake")
+        if not reverse:
+            return self._serve(row, peer.node)
+        if row.key not in self._outgoing:
+            raise PkiError(f"datacenter {row.name} was removed from the federation")
+        return self._outgoing[row.key].accept_reverse(peer.node)
+
+    def _serve(self, row: Link, server: str, on_end: Callable[[], None] = lambda: None) -> ServerConnection:
+        """Return the protocol that serves the calls of another datacenter's server."""
+
+        def forget(connection: ServerConnection) -> None:
+            self._incoming.pop(connection, None)
+            on_end()
+
         connection = ServerConnection(
-            Peer(peer_name(peer.node, row.name), SERVER, row.name),
+            Peer(peer_name(server, row.name), SERVER, row.name),
             self._removed_methods if row.removed else self._methods_by_grade[row.grade],
             self._tasks,
             inflight_max=CALLS_MAX,
             blocked=partial(self._blocked, row.name),
-            on_end=self._forget,
+            on_end=forget,
         )
         self._incoming[connection] = row
         if (link := self._outgoing.get(row.key)) is not None:
             link.retry_now()
         return connection
-
-    def _forget(self, connection: ServerConnection) -> None:
-        self._incoming.pop(connection, None)
 
     def _ping(self, call: Call) -> bytes:
         replica = self._local.replica

@@ -45,19 +45,20 @@ DURATION = "duration in seconds"
 Duration = Annotated[float, DURATION]
 """A duration in seconds, which JSON may give as a Go duration string or as a number: see `input_duration_s`."""
 
-_ONE_DATACENTER = "the service mesh does not span datacenters or peers"
+_READ_FROM_PEER = "a peer's services are not registered: export them in that cluster"
+_NO_SAMENESS_GROUPS = "there are no sameness groups: name each peer"
 UNSUPPORTED_FIELDS: dict[str, str] = {
     "Namespace": "only the namespace 'default' exists",
     "Partition": "there is one partition, 'default'",
     "Datacenter": "select the datacenter with ?dc= or -datacenter, and remove the field",
-    "Peer": _ONE_DATACENTER,
-    "PeerName": _ONE_DATACENTER,
-    "PeerMeta": _ONE_DATACENTER,
-    "SamenessGroup": _ONE_DATACENTER,
+    "Peer": "a prepared query names peers in Failover.Targets, and an upstream in DestinationPeer",
+    "PeerName": _READ_FROM_PEER,
+    "PeerMeta": _READ_FROM_PEER,
+    "SamenessGroup": _NO_SAMENESS_GROUPS,
     "DestinationNamespace": "only the namespace 'default' exists",
     "DestinationPartition": "there is one partition, 'default'",
     "SourcePartition": "there is one partition, 'default'",
-    "SourceSamenessGroup": _ONE_DATACENTER,
+    "SourceSamenessGroup": _NO_SAMENESS_GROUPS,
     "Token": "send the token in the header X-Consul-Token",
     "DockerContainerID": "run the check's command on the host, or check over HTTP, TCP or gRPC",
     "Shell": "it applies only to DockerContainerID; specify the shell in Args",

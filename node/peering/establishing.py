@@ -20,16 +20,18 @@ from node.errors import BadRequest, NodeError, PkiError, Refused, Unreachable
 from node.levels import check_leader
 from node.operator_rpcs import RaiseFeatureLevel, call_operator
 from node.peering.connections import ImportConnection
+from node.peering.dialing import dial_peer
 from node.peering.messages import Exchange, printable
 from node.peering.own_cluster import OwnCluster
 from node.peering.token import PeeringToken, create_token, hash_secret, parse_token
 from node.peering_rpcs import TOKEN_TTL_S_MAX, Establish, GeneratedToken, GenerateToken, RemovePeering
 from node.protocol import PEERING_EXCHANGE, decode, encode
-from node.rpc.client import handshake
+from node.rpc.client import Handshake
 from node.rpc.server import Call
 from node.tls.contexts import ALPN_JOIN
 from raftstate.model.clusters import peer_of
 from raftstate.model.levels import RequiredLevel
+from raftstate.model.mesh_gateway import HostPort, cluster_label
 from raftstate.model.peering import (
     ESTABLISHING,
     PENDING,
@@ -40,14 +42,17 @@ from raftstate.model.peering import (
     is_peering_id,
     peering_problem,
 )
+from raftstate.state import certificate_authority as ca
 from raftstate.state.commands import DeletePeering, SetPeering
 from raftstate.state.linked_trust import trusted_rows
-from raftstate.state.peerings import identity_conflict
-from raftstate.transport.link import server_address
+from raftstate.state.peering_routes import link_gateways, peers_through_gateways
+from raftstate.state.peerings import trust_domain_conflict
 
 log = logging.getLogger("lictor.peering")
 
-DIAL_TIMEOUT_S, EXCHANGE_TIMEOUT_S, TOTAL_TIMEOUT_S = 3.0, 10.0, 20.0
+EXCHANGE_TIMEOUT_S, TOTAL_TIMEOUT_S = 10.0, 20.0
+ROUTE_ATTEMPTS, ROUTE_RETRY_S = 3, 0.3
+"""How long to wait for a mesh gateway to get the route to a new peer."""
 _ADVICE = "generate a new one with `lictor peering generate-token`"
 
 
@@ -60,7 +65,9 @@ class Establishing:
     async def _row_for(self, name: str, meta: dict[str, str], *, dials: bool) -> tuple[Peering, Peering | None]:
         """Return the row to continue with, and the stored one. A terminated peering starts again with a new ID."""
         if not self._own.local.config.peering_enabled:
-            raise Refused("peering must be enabled to use this endpoint: set peering.enabled (cluster.peering_enabled)")
+            raise Refused(
+                "peering must be enabled to use this endpoint: set peering.enabled (cluster.peering_enabled)"
+            )
         new = Peering(name, str(uuid.uuid4()), PENDING, dials, meta)
         if problem := peering_problem(new):
             raise BadRequest(problem)
@@ -79,11 +86,19 @@ class Establishing:
         return replace(old, meta=meta), old
 
     def _conflict(self, name: str, peer: PeerDescription) -> str:
+        """Return why a cluster cannot be a peer, or an empty string.
+
+        As in Consul, it may have this cluster's trust domain if its datacenter differs. Its mesh identities are then
+        not trusted.
+        """
         store, trust_domain = self._own.local.store(), peer.trust_domain
+        own = ca.roots(store).value.trust_domain, self._own.local.config.datacenter
+        if cluster_label(*own) == cluster_label(trust_domain, peer.datacenter):
+            return f"a cluster cannot peer with itself: both sides are {own[1]} in the trust domain {trust_domain}"
         for row in trusted_rows(store):
             if not peer_of(row.cluster) and row.trust_domain.lower() == trust_domain.lower():
                 return f"the two clusters are federated (trust domain {trust_domain}), and cannot also be peers"
-        return identity_conflict(store, name, peer)
+        return trust_domain_conflict(store, name, trust_domain)
 
     async def _write(self, row: Peering, old: Peering | None) -> None:
         if not await self._own.write(row, old):
@@ -99,6 +114,12 @@ class Establishing:
                 "cluster, and run `lictor peering establish` in this one"
             )
         row, old = await self._row_for(request.name, request.meta, dials=False)
+        store = self._own.local.store()
+        if peers_through_gateways(store) and not (request.external_addresses or link_gateways(store)):
+            raise Refused(
+                "the mesh entry sets PeerThroughMeshGateways, but no mesh gateway is registered: start one with "
+                "`lictor gateway -kind mesh`"
+            )
         secret, expires_at = secrets.token_hex(32), int(time.time() + request.ttl_s)
         row = replace(
             row,
@@ -113,13 +134,25 @@ class Establishing:
         return {"PeeringToken": token.text(), "ExpirationTime": expiration}
 
     async def establish(self, request: Establish) -> None:
-        """Use a token. Nothing is stored unless the other cluster accepts it. Raises NodeError."""
+        """Use a token. Nothing is kept unless the other cluster accepts it. Raises NodeError."""
         token = parse_token(request.token)
         row, old = await self._row_for(request.name, request.meta, dials=True)
         own = self._own.describe(row)
         if problem := self._conflict(row.name, token.description):
             raise Refused(problem)
-        remote = await _exchange(token, Exchange(token.peer_id, token.establishment_secret, row.id, own))
+        if problem := peer_problem(token.description):
+            raise BadRequest(f"the peering token is invalid: {problem}")
+        gateway = self._own.outgoing_gateway()
+        needs_route = gateway is not None and not row.is_established
+        if needs_route:  # the gateways get their route from the row
+            await self._write(replace(row, remote=token.description), old)
+            old = (await self._own.current_rows()).get(row.name)
+        try:
+            remote = await _exchange(token, gateway, Exchange(token.peer_id, token.establishment_secret, row.id, own))
+        except NodeError:
+            if needs_route and self._own.rows().get(row.name) == old:
+                await self._own.local.backend.apply(DeletePeering(row.name))
+            raise
         await self._write(replace(row, state=ESTABLISHING, peer_id=token.peer_id, remote=remote), old)
         log.warning("peering: established the peering %s with trust domain %s", row.name, remote.trust_domain)
 
@@ -176,16 +209,15 @@ def _verifying_context(peer: PeerDescription) -> ssl.SSLContext:
     return context
 
 
-async def _exchange(token: PeeringToken, request: Exchange) -> PeerDescription:
+async def _exchange(token: PeeringToken, gateway: HostPort | None, request: Exchange) -> PeerDescription:
     """Send the secret to the first of the token's servers that responds; return that cluster's description."""
     expected, failures = token.description, []
-    if problem := peer_problem(expected):
-        raise BadRequest(f"the peering token is invalid: {problem}")
     context, deadline = _verifying_context(expected), asyncio.get_running_loop().time() + TOTAL_TIMEOUT_S
-    for address in expected.addresses:
+    for address in expected.addresses * (1 if gateway is None else ROUTE_ATTEMPTS):
         try:
             async with asyncio.timeout_at(deadline):
-                remote = await _exchange_at(address, context, expected.datacenter, request)
+                await asyncio.sleep(0 if gateway is None else ROUTE_RETRY_S)
+                remote = await _send(await dial_peer(expected, address, gateway, context, ALPN_JOIN), request)
         except TimeoutError:
             failures.append(f"{address} did not respond in time")
             break
@@ -198,15 +230,14 @@ async def _exchange(token: PeeringToken, request: Exchange) -> PeerDescription:
             raise Refused(f"the server at {address} sent a description of its cluster that does not match the token")
         return remote
     raise Refused(
-        f"cannot reach the other cluster: {'; '.join(failures)}. This cluster's servers must be able to connect to "
-        "these addresses. To use other ones, generate the token with -server-external-addresses; if the other "
-        "cluster is behind NAT, generate the token in this one instead",
+        f"cannot reach the other cluster: {'; '.join(dict.fromkeys(failures))}. This cluster's servers must be able "
+        "to connect to these addresses. To use other ones, generate the token with -server-external-addresses; if "
+        "the other cluster is behind NAT, generate the token in this one instead",
         http_status=502,
     )
 
 
-async def _exchange_at(address: str, context: ssl.SSLContext, datacenter: str, request: Exchange) -> PeerDescription:
-    tls = await handshake(server_address(address), context, datacenter, timeout_s=DIAL_TIMEOUT_S, protocol=ALPN_JOIN)
+async def _send(tls: Handshake, request: Exchange) -> PeerDescription:
     connection = tls.attach(ImportConnection(tls.peer))
     try:
         response = await connection.call(PEERING_EXCHANGE, encode(request), EXCHANGE_TIMEOUT_S)
@@ -215,4 +246,4 @@ async def _exchange_at(address: str, context: ssl.SSLContext, datacenter: str, r
     try:
         return decode(response, PeerDescription)
     except BadRequest as error:
-        raise Unreachable(f"{address} sent an invalid response: {error}") from None
+        raise Unreachable(f"{tls.peer.node} sent an invalid response: {error}") from None

@@ -16,8 +16,9 @@ from functools import partial
 from typing import Any
 
 from node.config import SERVER
-from node.errors import NodeError, NoLeader, OtherCluster, PkiError, TimedOut, Unreachable
+from node.errors import NodeError, NoLeader, PkiError, TimedOut, Unreachable
 from node.peering.connections import ExportConnection, ImportConnection
+from node.peering.dialing import DIAL_TIMEOUT_S, dial_peer
 from node.peering.exporting import Exports
 from node.peering.messages import (
     HEARTBEAT,
@@ -31,7 +32,7 @@ from node.peering.messages import (
 )
 from node.peering.own_cluster import OwnCluster
 from node.protocol import decode, encode
-from node.rpc.client import ClientConnection, Handshake, handshake
+from node.rpc.client import ClientConnection, Handshake
 from node.rpc.connection import FrameConnection
 from node.rpc.listener import LinkEndpoint
 from node.rpc.server import Call, Methods
@@ -39,12 +40,10 @@ from node.tasks import Tasks, wait_for_event
 from node.tls.contexts import ALPN_LINK, PEERING_ORIGIN, REVERSE_SUFFIX, Peer, peer_of
 from raftstate.model.link import SERVERS_MAX
 from raftstate.model.peering import PeerDescription, Peering
-from raftstate.transport.link import server_address
 
 log = logging.getLogger("lictor.peering")
 
 HEARTBEAT_INTERVAL_S, HEARTBEAT_TIMEOUT_S = 1.0, 2.0
-DIAL_TIMEOUT_S = 3.0
 RETRY_S_MIN, RETRY_S_MAX, TOMBSTONE_RETRY_S_MAX = 0.05, 2.0, 10.0
 CONNECTIONS_MAX = 4 * SERVERS_MAX
 """Accepted connections of one peer. A new one beyond this closes the oldest."""
@@ -86,10 +85,18 @@ class PeerLink:
         """Follow a change of the peer's addresses or CAs, or of this server's certificate."""
         self.row, self._contexts = row, {}
         addresses = set(self._remote.addresses if row.dials else ())
-        for address in self._dialers.keys() - addresses:
-            self._dialers.pop(address).cancel()
         for address in addresses - self._dialers.keys():
             self._dialers[address] = self._tasks.spawn(self._keep_dialing(address))
+        self._drop_old_addresses(keep=SERVERS_MAX)
+
+    def _drop_old_addresses(self, keep: int) -> None:
+        """Stop dialing the addresses that the peer no longer has, except the newest ``keep``.
+
+        They stay until a current one works, because only a working link can tell this side of a correction.
+        """
+        old = [address for address in self._dialers if address not in self._remote.addresses]
+        for address in old[: max(0, len(old) - keep)]:
+            self._dialers.pop(address).cancel()
 
     def close(self) -> None:
         """Close all connections, which ends the peer's watches and this cluster's."""
@@ -163,16 +170,7 @@ class PeerLink:
         if self._blocked(""):
             raise Unreachable(f"{address} cannot be reached: simulated partition")
         context = self._context(PEERING_ORIGIN + self.row.peer_id + suffix)
-        try:
-            return await handshake(
-                server_address(address),
-                context,
-                self._remote.datacenter,
-                timeout_s=DIAL_TIMEOUT_S,
-                protocol=ALPN_LINK,
-            )
-        except OtherCluster:
-            raise Unreachable(f"the server at {address} does not know this peering") from None
+        return await dial_peer(self._remote, address, self._own.outgoing_gateway(), context, ALPN_LINK)
 
     async def _keep_dialing(self, address: str) -> None:
         """Keep a pair of connections to an address. When one of them ends, both are replaced."""
@@ -183,7 +181,7 @@ class PeerLink:
                 tls = await self._dial(address, REVERSE_SUFFIX)
                 serving = tls.attach(self._serving(tls.peer, ended))
                 tls = await self._dial(address, "")
-                await self._send_heartbeats(tls.attach(self._calling(tls.peer, ended)), ended)
+                await self._send_heartbeats(tls.attach(self._calling(tls.peer, ended)), ended, address)
             except NodeError as error:
                 self.error = printable(error)
             finally:
@@ -196,11 +194,13 @@ class PeerLink:
 
     # -- heartbeats ------------------------------------------------------------------------------------------------
 
-    async def _send_heartbeats(self, connection: ClientConnection, ended: asyncio.Event) -> None:
+    async def _send_heartbeats(self, connection: ClientConnection, ended: asyncio.Event, address: str = "") -> None:
         """Offer a connection for requests for as long as it responds to heartbeats, then close it."""
         try:
             while not ended.is_set():
                 await self._send_heartbeat(connection)
+                if address in self._remote.addresses:
+                    self._drop_old_addresses(keep=0)
                 await wait_for_event(ended, HEARTBEAT_INTERVAL_S * random.uniform(0.8, 1.0))
             self.error = f"the connection to {connection.peer.node} was closed"
         except NodeError as error:

@@ -18,8 +18,9 @@ from msgspec.structs import replace
 from node.backend import QUERY_TIMEOUT_S
 from node.config import SERVER
 from node.errors import NodeError, NoPath, PkiError, Refused, Unreachable
+from node.peering.dialing import DIAL_TIMEOUT_S
 from node.peering.importing import Imports
-from node.peering.link import DIAL_TIMEOUT_S, PeerLink
+from node.peering.link import PeerLink
 from node.peering.messages import QUERY, REPORTS, WATCH, LinkReport, PeerRequest, fingerprint
 from node.peering.own_cluster import OwnCluster
 from node.peering.upkeep import Upkeep

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 import ssl
 from collections.abc import Callable
 
@@ -10,9 +11,13 @@ from msgspec.structs import replace
 from node.errors import NoLeader
 from node.federation.local_cluster import LocalCluster
 from node.tls.contexts import ALPN_LINK, ALPN_LINK_FROM, TlsFiles, link_context
+from raftstate.model.address import host_port
+from raftstate.model.link import SERVERS_MAX
+from raftstate.model.mesh_gateway import HostPort, usable
 from raftstate.model.peering import PeerDescription, Peering
 from raftstate.state import certificate_authority as ca
 from raftstate.state.commands import SetPeering
+from raftstate.state.peering_routes import link_gateways
 from raftstate.state.peerings import DeletedPeerings, Peerings
 
 
@@ -55,8 +60,15 @@ class OwnCluster:
         own, trust_domain = self.local.describe(), ca.roots(self.local.store()).value.trust_domain
         if not trust_domain:
             raise NoLeader("No cluster leader: the mesh CA has not been created yet; try again in a moment")
-        addresses = () if row.dials else row.external_addresses or tuple(item.address for item in own.servers)
+        gateways = tuple(sorted({host_port(*item.wan) for item in link_gateways(self.local.store())}))[:SERVERS_MAX]
+        servers = tuple(item.address for item in own.servers)
+        addresses = () if row.dials else row.external_addresses or gateways or servers
         return PeerDescription(own.name, trust_domain, own.node_ca, addresses, own.dialable)
+
+    def outgoing_gateway(self) -> HostPort | None:
+        """Return a mesh gateway through which to dial peers; None if they are dialed directly."""
+        gateways = usable(tuple(link_gateways(self.local.store())))
+        return random.choice(gateways).lan if gateways else None
 
     def context(self, peer: PeerDescription, origin: str = "") -> ssl.SSLContext:
         """Return a context that trusts only this peer's node CAs. Raises PkiError.

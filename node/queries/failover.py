@@ -13,8 +13,8 @@ import msgspec
 from node.backend import ReadMode, Reads
 from node.operator_rpcs import ExecuteQuery, call_operator
 from raftstate.model.catalog import InstanceHealth
-from raftstate.model.prepared_query import QueryFailover, QueryFailoverTarget
 from raftstate.model.clusters import cluster_of
+from raftstate.model.prepared_query import QueryFailover, QueryFailoverTarget
 
 
 class Execution(msgspec.Struct, frozen=True):

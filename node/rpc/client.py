@@ -290,6 +290,7 @@ async def handshake(
     blocked: Callable[[str], bool] = lambda node: False,
     on_reached: Callable[[], None] = lambda: None,
     protocol: str,
+    sni: str = "",
 ) -> Handshake:
     """Connect to a server, and verify that its certificate has the server role and, if given, the name `expect_node`.
 
@@ -310,7 +311,7 @@ async def handshake(
                 lambda: early,
                 sock=sock,
                 ssl=context,
-                server_hostname="",  # `peer_of` checks the certificate's names
+                server_hostname=sni,  # `peer_of` checks the certificate's names
                 ssl_handshake_timeout=timeout_s,
                 ssl_shutdown_timeout=0.5,
             )
@@ -321,6 +322,7 @@ async def handshake(
             raise Overloaded(f"{server_label} has too many connections") from None
         if error.reason == OTHER_CLUSTER_ALERT:
             cause = "belongs to another cluster" if protocol == ALPN_RPC else "has no link to this datacenter"
+            cause = "does not know this peering, or is a mesh gateway without a route for it" if sni else cause
             raise OtherCluster(f"{server_label} {cause}") from None
         raise Unreachable(f"{server_label} cannot be reached: {_cause(error)}") from None
     except OSError as error:

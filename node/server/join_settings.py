@@ -19,6 +19,8 @@ def join_settings(config: ClusterConfig, level: int, *, is_server: bool) -> str:
     }
     if level >= 2 and config.acl_key_list_policy:  # the servers enforce it for older agents
         cluster["acl_key_list_policy"] = True
+    if level >= 2 and not config.peering_enabled:
+        cluster["peering_enabled"] = False
     if level >= 2 and is_server and config.primary_datacenter:
         cluster["primary_datacenter"] = config.primary_datacenter
     liveness = {

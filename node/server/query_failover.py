@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 from node import protocol
 from node.access.readable import can_read_imports
-from raftstate.model.clusters import describe_cluster, peer_of
 from node.access.reading import FilteredBackend, Reader
 from node.acl_tokens import TokenResolver, using_token
 from node.backend import Backend, ReadMode, Reads
@@ -22,6 +21,7 @@ from node.operator_rpcs import ExecuteQuery
 from node.queries.failover import Execution, failover_order
 from node.queries.prepared_queries import NOT_FOUND, instances, matches_query, resolve_query
 from node.server.token_secrets import TokenSecrets, query_secret_name
+from raftstate.model.clusters import describe_cluster, peer_of
 from raftstate.model.prepared_query import PreparedQuery, ServiceQuery
 
 if TYPE_CHECKING:
@@ -84,12 +84,13 @@ class QueryExecutor:
         empty, stale = local, None
         for count, datacenter in enumerate(targets, 1):
             read = self._read_consul if datacenter in in_consul else self._read_linked
-            read = self._read_peer if peer_of(datacenter) else read
             try:
                 async with asyncio.timeout(TARGET_TIMEOUT_S):
                     found = replace(await read(datacenter, query, token, mode), filtered=local.filtered)
             except (NodeError, TimeoutError) as error:
-                log.info("prepared query: skipping %s: %s", describe_cluster(datacenter), str(error) or "it timed out")
+                log.info(
+                    "prepared query: skipping %s: %s", describe_cluster(datacenter), str(error) or "it timed out"
+                )
                 continue
             if not found.outage_ms:
                 if found.instances:
@@ -110,12 +111,13 @@ class QueryExecutor:
         return [*up, *in_consul, *(link["Datacenter"] for link in linked if link["State"] != UP)], in_consul
 
     async def _read_linked(self, datacenter: str, query: ServiceQuery, token: str, mode: ReadMode) -> Execution:
+        if peer := peer_of(datacenter):
+            return await self._read_peer(peer, query, token, mode)
         with using_token(token):
             rows, result = await instances(self._backend.at(datacenter), query, mode)
         return Execution(rows, datacenter, outage_ms=0 if result.known_leader else max(result.last_contact_ms, 1))
 
-    async def _read_peer(self, cluster: str, query: ServiceQuery, token: str, mode: ReadMode) -> Execution:
-        peer = peer_of(cluster)
+    async def _read_peer(self, peer: str, query: ServiceQuery, token: str, mode: ReadMode) -> Execution:
         if self._tokens is not None and not can_read_imports((await self._tokens.resolve(token)).authorizer):
             return Execution([], "", peer=peer)
         rows, result = await instances(self._backend.peer(peer), query, mode if mode == "consistent" else "stale")

@@ -1,7 +1,7 @@
 """Serves the connections of a mesh gateway: reads the SNI, connects to the next hop, and relays.
 
-The only next hops are those in the gateway's configuration: sidecars of its own cluster, and gateways of linked
-clusters. Nothing that a client sends is used as an address.
+The only next hops are those in the gateway's configuration: sidecars of its own cluster, gateways of linked
+clusters, and servers if peering links use it. Nothing that a client sends is used as an address.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from proxy.net.tasks import Tasks
 from proxy.telemetry.metrics import Labels, Metrics
 from raftstate.model.address import host_port
 from raftstate.model.clusters import describe_cluster
-from raftstate.model.mesh_gateway import CONTROL_ROUTE, HostPort, RoutedName, usable
+from raftstate.model.mesh_gateway import CONTROL_ROUTE, SERVERS_ROUTE, HostPort, RoutedName, servers_route, usable
 
 log = logging.getLogger("lictor.proxy.mesh_gateway")
 
@@ -141,7 +141,10 @@ class GatewayListener:
             raise _Rejected("too-many-connections", "the gateway has too many connections", ALERT_BUSY)
         self._hello_ids.add(hello_id)
         try:
-            next_hop_fd, labels = await self._connect(name)
+            if name.route == SERVERS_ROUTE:
+                next_hop_fd, labels = await self._connect_servers(name, str(accepted.address[0]))
+            else:
+                next_hop_fd, labels = await self._connect(name)
         except BaseException:
             self._release(client, hello_id)
             raise
@@ -149,6 +152,19 @@ class GatewayListener:
         relay = Relay(self._on_closed)
         self._relays[relay] = _Connection(client, hello_id, labels)
         relay.start(self._poller, accepted.fd, next_hop_fd)
+
+    async def _connect_servers(self, name: RoutedName, source: str) -> tuple[int, Labels]:
+        """Like `_connect`, for a peering link. A peer chooses its addresses, so only our servers may go there."""
+        routing = self._config.mesh_gateway
+        own, route = (routing.routes.get(servers_route(label)) for label in (routing.own_label, name.cluster_label))
+        if own is None or route is None:
+            raise _Rejected(
+                "no-route", "it is a peering link, but PeerThroughMeshGateways is off or the peer is unknown"
+            )
+        if route is not own and all(host != source.removeprefix("::ffff:") for host, _ in own.addresses):
+            raise _Rejected("no-route", "it is for a peer's servers, but does not come from a server's address")
+        fd = await _dial(route.addresses, f"server of {describe_cluster('' if route is own else route.service)}")
+        return fd, (("direction", "inbound" if route is own else "outbound"), ("destination", route.service))
 
     async def _connect(self, name: RoutedName) -> tuple[int, Labels]:
         """Return a connection to the next hop, and the labels under which the relay is counted."""

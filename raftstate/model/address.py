@@ -23,6 +23,12 @@ def host_port(host: str, port: int | str) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
+def split_host_port(address: str) -> tuple[str, int]:
+    """Return the parts of an address that `host_port` has made. Raises ValueError."""
+    host, _, port = address.rpartition(":")
+    return host.removeprefix("[").removesuffix("]"), int(port)
+
+
 def listen_address(config: Mapping[str, object], registered: str, node_address: str) -> str:
     """Return the address on which a proxy listens.
 

@@ -19,6 +19,8 @@ GATEWAY_MODES = (NONE, LOCAL, REMOTE)
 DEFAULT_PORT = 8443
 CONTROL_ROUTE = "control"
 """The route of a control connection from a gateway behind NAT. It cannot collide with a hash."""
+SERVERS_ROUTE = "servers"
+"""The route of a peering link between servers."""
 GATEWAYS_MAX = 64
 """The maximum number of a cluster's gateways that are used."""
 _MARKER = "gw"
@@ -115,6 +117,11 @@ def instance_route(node: str, service: str, instance: str) -> str:
 def service_route(service: str, subset_filter: str = "", *, only_passing: bool = False) -> str:
     """Return the route to any healthy instance of a service or subset. Envoy callers use it."""
     return hashed_label("service", service.lower(), subset_filter, "passing" if only_passing else "")
+
+
+def servers_route(label: str) -> str:
+    """Return the key of the route to the servers of a cluster, which may be the gateway's own."""
+    return f"{SERVERS_ROUTE}.{label}"
 
 
 def usable(gateways: tuple[MeshGateway, ...]) -> tuple[MeshGateway, ...]:

@@ -61,7 +61,10 @@ def render(query: PreparedQuery, name: str) -> PreparedQuery:
     failover = replace(
         service.failover,
         datacenters=tuple(map(interpolate, service.failover.datacenters)),
-        targets=tuple(QueryFailoverTarget(interpolate(target.datacenter), interpolate(target.peer)) for target in service.failover.targets),
+        targets=tuple(
+            QueryFailoverTarget(interpolate(target.datacenter), interpolate(target.peer))
+            for target in service.failover.targets
+        ),
     )
     return replace(
         query,

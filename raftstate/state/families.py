@@ -34,6 +34,7 @@ from raftstate.state import (
     links,
     mesh_gateways,
     peer_queries,
+    peering_routes,
     peerings,
     prepared_queries,
     rename,
@@ -234,6 +235,7 @@ FAMILIES: dict[str, Family] = {
         queries={
             "mesh_gateway.list": mesh_gateways.list_gateways, "mesh_gateway.clusters": mesh_gateways.clusters,
             "mesh_gateway.services": mesh_gateways.services,
+            "mesh_gateway.server_routes": peering_routes.routes,
         },
     ),
     "replication": Family(

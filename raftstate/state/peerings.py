@@ -4,10 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from raftstate.model.peering import PEERINGS_MAX, PeerDescription, Peering, peering_problem
-from raftstate.state import certificate_authority as ca
+from raftstate.model.peering import PEERINGS_MAX, Peering, peering_problem
 from raftstate.state.commands import DeletePeering, ForgetPeering, SetPeering
-from raftstate.state.config_entries import datacenter_of
 from raftstate.state.refusal import INVALID, TOO_LARGE, Refused
 from raftstate.state.result import ReadResult
 from raftstate.state.step import Step, cas_matches
@@ -43,22 +41,18 @@ def put(step: Step, command: SetPeering) -> bool:
     is_new_trust = peering.is_established and not (
         old is not None and old.is_established and old.trust_domain == peering.trust_domain
     )
-    if is_new_trust and peering.remote and (problem := identity_conflict(step.store, peering.name, peering.remote)):
+    if is_new_trust and (problem := trust_domain_conflict(step.store, peering.name, peering.trust_domain)):
         raise Refused(INVALID, problem)
     step.put(table, peering, PEERINGS)
     return True
 
 
-def identity_conflict(store: Store, name: str, peer: PeerDescription) -> str:
-    """Return why a cluster cannot be the peer ``name``, or an empty string.
+def trust_domain_conflict(store: Store, name: str, trust_domain: str) -> str:
+    """Return why the peer ``name`` cannot have this trust domain, or an empty string.
 
-    A caller's trust domain determines which peer it is from, so no two peers may share one. As in Consul, a peer in
-    another datacenter may have this cluster's own; its mesh identities are then not trusted.
+    A caller's trust domain determines which peer it is from, so no two peers may share one.
     """
-    trust_domain, domain = peer.trust_domain, peer.trust_domain.lower()
-    is_own_domain = domain == ca.roots(store).value.trust_domain.lower()
-    if is_own_domain and peer.datacenter.lower() == datacenter_of(store).lower():
-        return f"a cluster cannot peer with itself: both sides have the trust domain {trust_domain}"
+    domain = trust_domain.lower()
     for other in in_order(store.of(Peerings).rows):
         if other.name != name and other.is_established and other.trust_domain.lower() == domain:
             return f"the two clusters are already peered (trust domain {trust_domain}): delete that peering first"

@@ -4,7 +4,13 @@ from __future__ import annotations
 
 import ast
 
-from tests.e2e import test_advice, test_advice_cluster, test_cross_cluster_traffic, test_federation_status
+from tests.e2e import (
+    test_advice,
+    test_advice_cluster,
+    test_cross_cluster_traffic,
+    test_federation_status,
+    test_peering,
+)
 from tests.support.advice import ROOT, SOURCES, Advice, advice_in, advice_in_source, unquoted_in
 
 IN_OTHER_FILES = {
@@ -16,6 +22,7 @@ IN_OTHER_FILES = {
 
 REPAIRS = {Advice(case.function, case.command) for case in test_advice.REPAIRS}
 REPAIRS |= test_advice_cluster.REPAIRS | test_federation_status.REPAIRS | test_cross_cluster_traffic.REPAIRS
+REPAIRS |= test_peering.REPAIRS
 
 
 def untested(advice: set[Advice]) -> set[Advice]:

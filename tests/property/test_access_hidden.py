@@ -144,7 +144,7 @@ def test_every_query_has_a_rule_or_is_for_servers() -> None:
         "catalog.node_name", "catalog.node_rows", "catalog.services_by_port", "catalog.services_by_address",
         "prepared_query.resolve", "gateway.plan", "gateway.trust",
         "connect.linked_trust", "link.trust", "link.instances",
-        "mesh_gateway.list", "mesh_gateway.clusters", "mesh_gateway.services",
+        "mesh_gateway.list", "mesh_gateway.clusters", "mesh_gateway.services", "mesh_gateway.server_routes",
     }  # fmt: skip
 
 

@@ -13,9 +13,8 @@ from aiohttp import web
 
 from node.config import is_loopback
 from node.diagnosis.datacenters import Datacenters
-from node.diagnosis.remote_services import without_local_datacenter
 from node.diagnosis.peerings import Peerings
-from node.http.peering_status import collect_peerings
+from node.diagnosis.remote_services import without_local_datacenter
 from node.diagnosis.report import Report, diagnose
 from node.diagnosis.shared_entries import with_shared_scope
 from node.errors import BadRequest, NodeError, NoLeader, NoPath
@@ -25,6 +24,7 @@ from node.http.datacenter_status import collect_datacenters
 from node.http.endpoints.intentions import peer_intentions
 from node.http.evidence import collect_evidence, may_diagnose
 from node.http.instances import CatalogInstances
+from node.http.peering_status import collect_peerings
 from node.http.respond import filtered_by_acls, json_response
 from node.http.responses.mesh import MeshStatus
 from node.mesh.problems import STOPPED, Mesh, worst_first

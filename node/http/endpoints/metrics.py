@@ -28,9 +28,9 @@ from node.operator_rpcs import (
     GetRowCounts,
 )
 from node.peering_rpcs import GetPeerLinks
-from raftstate.model.peering import PENDING, Peering
 from node.replication_rpcs import PRIMARY, REPLICATING, GetReplicationStatus, ReplicationStatus
 from raftstate.model.acme import AcmeCertificate
+from raftstate.model.peering import PENDING, Peering
 
 routes = Routes("metrics", read=AGENT_READ)
 
@@ -74,6 +74,8 @@ HELP_TEXTS = {
     "lictor.replication.healthy": "Whether this secondary datacenter is replicating: 1 or 0 (leader only).",
     "lictor.replication.lag_seconds": "Time since this secondary's copy was last known to be current (leader only).",
     "lictor.state.rows": "Rows of the replicated state, by table (servers only).",
+    "consul.peering.healthy": "Whether the link of a peering is up, by peer_name and peer_id: 1 or 0.",
+    "consul.peering.exported_services": "Services that are exported, by peer_name and peer_id.",
     "consul.runtime.alloc_bytes": "Peak resident memory since the process started.",
     "consul.runtime.num_goroutines": "Tasks in the event loop.",
     "consul.server.isLeader": "Whether this server is the Raft leader: 1 or 0.",

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import NotRequired, TypedDict
 
 from node.diagnosis.datacenters import DatacenterRow
-from node.diagnosis.peerings import PeeringSummary
 from node.diagnosis.objects import ObjectState
+from node.diagnosis.peerings import PeeringSummary
 from node.diagnosis.request import Step
 from node.mesh.instance_status import Reason
 from node.mesh.problems import Problem

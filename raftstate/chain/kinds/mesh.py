@@ -88,8 +88,6 @@ class Peering(Schema, frozen=True):
 
     peer_through_mesh_gateways: bool = False
 
-    unsupported_fields = {"PeerThroughMeshGateways": ("cluster peering is not supported", ())}
-
 
 class MeshEntry(Entry, frozen=True):
     """``mesh``"""

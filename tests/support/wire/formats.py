@@ -26,6 +26,8 @@ from node.http.endpoints.event import Event
 from node.http.responses.agent import Coordinate
 from node.join_port import discovery
 from node.mesh import reports
+from node.peering import messages as peering_messages
+from node.peering.token import PeeringToken
 from node.reads.views import VALUE_TYPES
 from node.rpc import frames
 from node.server import logins, mesh_traffic, rejoin, writes
@@ -66,6 +68,12 @@ _MESSAGES: dict[str, Any] = {
     "link membership": link_messages.Membership,
     "link join request": link_messages.LinkJoin,
     "link join offer": link_messages.JoinOffer,
+    "peering exchange": peering_messages.Exchange,
+    "peering heartbeat": peering_messages.Heartbeat,
+    "peering heartbeat reply": peering_messages.HeartbeatReply,
+    "peering request": peering_messages.PeerRequest,
+    "peering link report": peering_messages.LinkReport,
+    "peering token": PeeringToken,
     "join port greeting": discovery.Greeting,
     "oidc login state": logins._State,
     "mesh traffic report": reports.AgentTraffic,
@@ -112,6 +120,7 @@ def formats() -> dict[str, Any]:
     found |= {f"entry {name}": kind.schema for name, kind in KINDS.items()}
     found |= {f"rpc method {name}": None for name in _string_constants(protocol)}
     found |= {f"link constant {name}": None for name in _string_constants(link_messages)}
+    found |= {f"peering constant {name}": None for name in _string_constants(peering_messages)}
     found |= {f"verb {name}": None for name in _string_constants(reports)}
     found["agent folders"] = Literal[agent_store.SavedService.folder, agent_store.SavedCheck.folder]
     for rpc in structs():

@@ -65,7 +65,10 @@ async def test_queries_are_created_read_updated_and_deleted(tmp_path: Path) -> N
         ({"Name": "q"}, "Must provide a Service name"),
         ({"Service": {"Service": "web"}}, "Must be bound to a session"),
         ({"Name": "q", "Service": {"Service": "web", "Failover": {"NearestN": -1}}}, "Bad NearestN"),
-        ({"Name": "q", "Service": {"Service": "web", "Failover": {"Targets": [{"Peer": "p", "Datacenter": "a"}]}}}, "not both"),
+        (
+            {"Name": "q", "Service": {"Service": "web", "Failover": {"Targets": [{"Peer": "p", "Datacenter": "a"}]}}},
+            "not both",
+        ),
         (
             {
                 "Name": "q",

@@ -20,7 +20,6 @@ from raftstate.chain import BadEntry
             {"HTTP": {"Incoming": {"RequestNormalization": {"PathWithEscapedSlashesAction": "KEEP"}}}},
             "HTTP.Incoming.RequestNormalization.PathWithEscapedSlashesAction",
         ),
-        ({"Peering": {"PeerThroughMeshGateways": True}}, "Peering.PeerThroughMeshGateways"),
         ({"Peerings": {}}, "Peerings"),
     ],
 )

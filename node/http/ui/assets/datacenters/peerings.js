@@ -2,7 +2,7 @@
 import { h } from "../dom.js";
 import { health } from "../parts/badge.js";
 import { ms } from "../parts/format.js";
-import { renderIfChanged } from "../parts/keyed.js";
+import { renderIfChanged, renderKeyed } from "../parts/keyed.js";
 import { duration, problem } from "./links.js";
 
 const NAMES_MAX = 8;
@@ -18,7 +18,7 @@ export function peeringLinks() {
   function update({ Peerings = [], Troubles }) {
     const problems = Troubles.filter(({ Cause }) => Cause.startsWith("peering-"));
     element.hidden = !Peerings.length;
-    renderIfChanged(list, Peerings, () => Peerings.map(peering));
+    renderKeyed(list, Peerings, JSON.stringify, (row) => ({ element: peering(row) }));
     renderIfChanged(alerts, problems, () => h("ul", { class: "alerts" }, problems.map(problem)));
   }
   return { element, update };

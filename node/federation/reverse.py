@@ -1,0 +1,69 @@
+"""The reverse connections of a datacenter behind NAT: its servers open them, and the other side sends the calls."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+import ssl
+from collections.abc import Callable, Iterable
+
+from node.errors import NodeError
+from node.federation.link import DIAL_TIMEOUT_S, RETRY_S_MAX, RETRY_S_MIN
+from node.rpc.client import handshake
+from node.rpc.server import ServerConnection
+from node.tasks import Tasks, wait_for_event
+from node.tls.contexts import ALPN_LINK
+from raftstate.model.link import Link, LinkServer
+from raftstate.transport.link import server_address
+
+log = logging.getLogger("lictor.federation")
+
+SILENCE_S = 4.0
+"""The other side pings once a second, so a connection that has been silent for this long is replaced."""
+
+Serve = Callable[[Link, str, Callable[[], None]], ServerConnection]
+"""Takes the link, the server's name and a callback for the connection's end; returns the connection's protocol."""
+
+
+class ReverseConnections:
+    """Keeps a reverse connection to each server of the other datacenters."""
+
+    def __init__(self, context: Callable[[Link], ssl.SSLContext], serve: Serve, tasks: Tasks) -> None:
+        self._context, self._serve, self._tasks = context, serve, tasks
+        self._rows: dict[str, Link] = {}
+        self._running: dict[tuple[str, LinkServer], asyncio.Task[None]] = {}
+
+    def update(self, rows: Iterable[Link]) -> None:
+        """Follow a change of the links."""
+        self._rows = {row.key: row for row in rows}
+        wanted = {(key, server) for key, row in self._rows.items() for server in row.servers}
+        for target in self._running.keys() - wanted:
+            self._running.pop(target).cancel()
+        for target in wanted - self._running.keys():
+            self._running[target] = self._tasks.spawn(self._maintain(*target))
+
+    async def _maintain(self, key: str, server: LinkServer) -> None:
+        failures = 0
+        while True:
+            try:
+                failures = 0 if await self._hold(key, server) else failures + 1
+            except NodeError as error:
+                failures += 1
+                log.debug("federation: no reverse connection to datacenter %s: %s", key, error)
+            await asyncio.sleep(min(RETRY_S_MAX, RETRY_S_MIN * 2 ** min(failures, 8)) * random.uniform(0.5, 1.0))
+
+    async def _hold(self, key: str, server: LinkServer) -> bool:
+        """Serve one connection until it ends; return whether it was used."""
+        row, ended, loop = self._rows[key], asyncio.Event(), asyncio.get_running_loop()
+        tls = await handshake(
+            server_address(server.address), self._context(row), row.name,
+            expect_node=server.name, timeout_s=DIAL_TIMEOUT_S, protocol=ALPN_LINK,
+        )  # fmt: skip
+        connection = tls.attach(self._serve(row, server.name, ended.set))
+        try:
+            while not await wait_for_event(ended, SILENCE_S) and loop.time() < connection.last_read_at + SILENCE_S:
+                pass
+        finally:
+            connection.abort()
+        return connection.last_read_at > 0
