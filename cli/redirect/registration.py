@@ -24,7 +24,7 @@ class SidecarPorts:
     dns: int = 0
     app: tuple[int, ...] = ()
     plaintext: tuple[int, ...] = ()
-    """Exposed paths, exposed checks and metrics, which clients must reach without mTLS."""
+    """Exposed paths and metrics, which clients must reach without mTLS."""
     is_transparent: bool = True
 
 
@@ -48,14 +48,10 @@ def fetch_ports(api: Api, proxy_id: str, node: str = "") -> SidecarPorts:
         response = api.get(f"/v1/config/{path}", {"stale": ""}, allow_404=True)
         entries.append({} if response.status == 404 else response.json())
     instance = proxy.get("DestinationServiceID")
-    checks = {} if node else api.get("/v1/agent/checks").json()
-    exposed = [check.get("ExposedPort") for check in checks.values() if check.get("ServiceID") == instance]
-    return ports_of(row, *entries, app_port=rows.get(instance, {}).get("Port", 0), check_ports=exposed)
+    return ports_of(row, *entries, app_port=rows.get(instance, {}).get("Port", 0))
 
 
-def ports_of(
-    row: Mapping[str, Any], *entries: Mapping[str, Any], app_port: int = 0, check_ports: list[Any] | None = None
-) -> SidecarPorts:
+def ports_of(row: Mapping[str, Any], *entries: Mapping[str, Any], app_port: int = 0) -> SidecarPorts:
     """Return a sidecar's ports. Its registration takes precedence over ``entries``, which are in order."""
     sources = (row["Proxy"], *entries)
 
@@ -68,7 +64,6 @@ def ports_of(
     plaintext = [
         *(path.get("ListenerPort") for path in first("Expose", "Paths") or ()),
         *(str(config.get(name, "")).rpartition(":")[2] for name in _METRICS_SETTINGS),
-        *(check_ports or ()),
     ]
     return SidecarPorts(
         inbound=_port(config.get("bind_port")) or _port(row.get("Port")),

@@ -42,6 +42,7 @@ from node.xds.withdrawn_endpoints import HealthCheckAddress
 from raftstate.model.intention import AUDIT, MODE_KEY, RECORD
 from raftstate.model.reason_codes import TOKEN_UNVERIFIED
 from raftstate.model.sidecar import SidecarAck
+from raftstate.model.transparent import DNS_PORT_KEY
 
 log = logging.getLogger("lictor.xds")
 
@@ -389,7 +390,12 @@ class _Stream:
             ignored = (
                 f"{ignored}: not applied, because rate limits, fault injection and mirroring require a Lictor sidecar"
             )
-        unapplied = "; ".join(filter(None, (self._session.rejection_summary, unsupported, ignored)))
+        snapshot, no_resolver = self._session.snapshot, ""
+        if snapshot is not None and snapshot.transparent is not None and snapshot.transparent.dns_port:
+            no_resolver = (
+                f"{DNS_PORT_KEY}: Envoy has no DNS resolver; redirect DNS to the agent with -consul-dns-port"
+            )
+        unapplied = "; ".join(filter(None, (self._session.rejection_summary, unsupported, ignored, no_resolver)))
         if unapplied != self._reported_error:
             self._reported_error = unapplied
             self._on_unapplied(unapplied)
