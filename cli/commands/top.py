@@ -120,7 +120,8 @@ def last_denial(pair: dict[str, Any]) -> str:
 
 def cells(service: dict[str, Any]) -> tuple[object, ...]:
     """Return a service's table row; :data:`COLUMNS` lists the columns."""
-    sidecars = f"{service['Ready']}/{service['Sidecars']}"
+    is_remote = "@" in service["Service"] and not service["Sidecars"]
+    sidecars = "-" if is_remote else f"{service['Ready']}/{service['Sidecars']}"
     errors, is_measured = service["ErrorsPerSecond"], service["P99Ms"] or not service["CallsPerSecond"]
     is_reported = service["CallsPerSecond"] or service.get("ReportsCalls", True)
     return (

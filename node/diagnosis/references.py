@@ -7,9 +7,9 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from node.diagnosis.objects import SERVICE, object_id
-from node.diagnosis.remote_services import remote_references
 from raftstate.chain.kinds import KINDS
 from raftstate.chain.kinds.exported_services import EXPORTED_SERVICES
+from raftstate.chain.kinds.service_resolver import remote_references
 from raftstate.chain.references import references_of_entry
 from raftstate.model.suggestions import nearest
 

@@ -2,24 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator, Mapping
+from collections.abc import Container, Mapping
 from typing import Any
 
 from node.diagnosis.objects import SERVICE, DeclaredObject, failing
 from node.mesh.instance_status import Reason
 from node.mesh.older import Entries
 from raftstate.chain.kinds.service_resolver import SERVICE_RESOLVER
-from raftstate.model.clusters import cluster_of, describe_cluster, qualified_name, split_qualified_name
-
-
-def remote_references(resolver: Mapping[str, Any]) -> Iterator[str]:
-    """Yield the services in other clusters to which a ``service-resolver`` redirects or fails over."""
-    failovers = (resolver.get("Failover") or {}).values()
-    targets = (target for failover in failovers for target in failover.get("Targets") or ())
-    for item in (resolver.get("Redirect") or {}, *failovers, *targets):
-        for datacenter in item.get("Datacenters") or [item.get("Datacenter") or ""]:
-            if cluster := cluster_of(datacenter, item.get("Peer") or ""):
-                yield qualified_name(item.get("Service") or resolver.get("Name", ""), cluster)
+from raftstate.model.clusters import describe_cluster, split_qualified_name
 
 
 def without_local_datacenter(entries: Entries, datacenter: str) -> Entries:

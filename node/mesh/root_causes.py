@@ -20,16 +20,19 @@ from node.mesh.instance_status import (
     token_error,
     token_reason,
 )
+from node.mesh.older import Entries
 from node.mesh.problems import (
     DEGRADED,
     STOPPED,
     Key,
     Mesh,
     Problem,
+    join_names,
     one_line,
     worst_first,
 )
 from node.mesh.warnings import ejected_instances, mesh_warnings
+from raftstate.chain.kinds.service_resolver import SERVICE_RESOLVER, remote_references
 from raftstate.model.catalog import (
     ALL_GATEWAYS,
     CRITICAL,
@@ -108,7 +111,7 @@ def _failing_services(mesh: Mesh) -> dict[Key, Problem]:
         failing = [instance for instance in statuses if instance.agent or instance.sidecar or instance.failing]
         if failing:
             problems["service", service] = _service_problem(
-                service, failing, len(statuses), any(row.service.port for row in rows)
+                service, failing, len(statuses), any(row.service.port for row in rows), mesh.entries
             )
     return problems
 
@@ -136,7 +139,9 @@ def _instance_status(app: InstanceHealth, proxies: Sequence[InstanceHealth]) -> 
     return instance if has_sidecar else msgspec.structs.replace(instance, sidecar="")  # it is not part of the mesh
 
 
-def _service_problem(service: str, failing: Sequence[InstanceStatus], count: int, has_port: bool) -> Problem:
+def _service_problem(
+    service: str, failing: Sequence[InstanceStatus], count: int, has_port: bool, entries: Entries
+) -> Problem:
     first = min(failing, key=lambda item: (bool(item.agent), not item.failing, item.node, item.id))
     reason = next(blockers(first, service), None)
     if first.agent:
@@ -150,6 +155,9 @@ def _service_problem(service: str, failing: Sequence[InstanceStatus], count: int
         remedy = reason.remedy if reason else ""
     if len(failing) < count:
         level, text = DEGRADED, f"{len(failing)} of {count} instances of {service} are unavailable: {why}"
+    elif has_port and (remote := list(remote_references(entries.get((SERVICE_RESOLVER.name, service), {})))):
+        level = DEGRADED
+        text = f"no local instance of {service} is available, so calls depend on {join_names(remote)}: {why}"
     else:
         more = f" (and {len(failing) - 1} more with a problem)" if len(failing) > 1 else ""
         impact = f"nobody can call {service}"

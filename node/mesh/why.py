@@ -455,6 +455,9 @@ def _probe_reason(facts: Facts, callee: InstanceStatus, probe: ProbeResult) -> R
         return Reason(
             "certificate", text, f"in {where}, check the link, and that the sidecar supports other clusters"
         )
+    if probe.cause in _CERTIFICATE_CAUSES and callee.cluster:
+        text = f"{facts.source} does not accept the certificate of {callee.display_name}: {probe.text}"
+        return Reason("certificate", text, "restart its sidecar if that runs an older release: lictor sidecars")
     if probe.cause in _CERTIFICATE_CAUSES:
         return Reason(
             "certificate",

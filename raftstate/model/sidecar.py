@@ -26,7 +26,7 @@ from raftstate.model.intention import Intention
 from raftstate.model.jwt import SidecarJwtProvider
 from raftstate.model.mesh_gateway import GatewayCluster, GatewayPath, Route
 from raftstate.model.normalization import RequestNormalization
-from raftstate.model.plan import GatewayRoute, Node, Plan, Target
+from raftstate.model.plan import GatewayRoute, Node, Plan, ResolverNode, Target
 from raftstate.model.request_limits import Demand, LimitShare, RequestLimits
 from raftstate.model.request_tests import MirrorCounts, RequestTests
 from raftstate.model.traffic import SidecarTraffic, Tap, TappedCall
@@ -271,10 +271,11 @@ class SidecarUpstream(Wire, frozen=True):
 
     @property
     def cluster(self) -> str:
-        """The linked cluster that all calls go to; empty if some may stay local or go elsewhere."""
-        clusters = (
-            {target.cluster for target in self.plan.targets.values()} if self.plan and not self.listener else ()
-        )
+        """The linked cluster that all calls go to unless they fail over; empty if there is no such cluster."""
+        if self.plan is None or self.listener is not None:
+            return ""
+        resolvers = (node for node in self.plan.nodes.values() if isinstance(node, ResolverNode))
+        clusters = {target.cluster for node in resolvers if (target := self.plan.targets.get(node.target))}
         return min(clusters) if len(clusters) == 1 else ""
 
     @property

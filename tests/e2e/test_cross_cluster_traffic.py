@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import time
 from contextlib import AsyncExitStack
 from pathlib import Path
 
 import pytest
 
+from cli.sidecar import config_stream
 from node.ca import authority as ca
 from tests.e2e.test_federation_status import advised, lictor
 from tests.support.advice import Advice
@@ -71,11 +71,17 @@ async def test_failover_and_redirect_with_replicated_entries(tmp_path: Path) -> 
         web = await Workload(stack, dc2, "web").start("api")
         await web.until_reply("api", "api@dc2")
 
-        await local.stop()
-        started = time.monotonic()
+        await local.app.stop()
+        assert await web.call("api") == "api@dc1", "the first call after the app has died"
+        await local.app.start()
+        await web.until_reply("api", "api@dc2")
+
+        await dc2.put("/v1/agent/service/maintenance/api-1?enable=true")
         await web.until_reply("api", "api@dc1")
-        assert time.monotonic() - started < 1
-        await local.start()
+        await poll(
+            lambda: dc2.get("/v1/mesh/status"), lambda status: "calls depend on api@dc9 and api@dc1" in str(status)
+        )
+        await dc2.put("/v1/agent/service/maintenance/api-1?enable=false")
         await web.until_reply("api", "api@dc2")
 
         await dc1.put("/v1/config", {"Kind": "service-resolver", "Name": "api", "Redirect": {"Datacenter": "dc1"}})
@@ -125,3 +131,15 @@ async def test_rotations_and_restarts_while_the_link_is_down_break_no_call(
         assert await web.call("api") == "api@dc2"
         await poll(roots_after_retiring, lambda count: count == 1)
         await web.until_reply("api", "api@dc2")
+
+
+async def test_an_older_sidecar_fails_closed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(config_stream, "CLUSTERS_HEADER", "X-Unknown")
+    async with federation(tmp_path) as fed, AsyncExitStack() as stack:
+        dc1, dc2 = fed["dc1"], fed["dc2"]
+        await allow(dc2, "web", "api")
+        await Workload(stack, dc2, "api").start()
+        web = await Workload(stack, dc1, "web").start("api@dc2")
+        expected = "cannot call api in datacenter dc2; rejects calls from datacenter dc2"
+        await poll(lambda: lictor(dc1, "sidecars"), lambda text: expected in text)
+        assert (await web.call("api"), web.config.linked_trust) == ("", ())

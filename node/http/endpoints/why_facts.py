@@ -148,7 +148,7 @@ class FactCollector:
             caller, verdict = "", Verdict()
         else:
             caller, verdict = await self._verdict(services[0] if services else destination, callers, local_callees)
-        clusters = {target.cluster for target in targets}
+        clusters = {split.targets[0].cluster for split in splits}
         only_cluster = clusters.pop() if len(clusters) == 1 else ""
         is_gateway, has_route = await self._gateway(destination)
         callers.sort(key=lambda item: item.id != caller)  # this caller sends the probes

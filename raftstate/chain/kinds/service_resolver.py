@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 import msgspec
@@ -11,7 +12,7 @@ from raftstate.chain.http_validation import TOKEN
 from raftstate.chain.kinds.definition import EditorHelp, Kind
 from raftstate.chain.schema import Duration, Entry, NamespacedSchema, Problems, Schema, count_problems
 from raftstate.chain.unsupported import NO_LOCALITY, NO_SAMENESS_GROUPS
-from raftstate.model.clusters import cluster_name_problem
+from raftstate.model.clusters import cluster_name_problem, cluster_of, qualified_name
 from raftstate.model.filter import BadFilter, compile_filter
 from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.model.plan import POLICIES
@@ -188,6 +189,16 @@ class ResolverEntry(Entry, frozen=True):
         for subset in self.failover or {}:
             if subset not in ("*", "") and subset not in subsets:
                 yield f"Failover[{subset!r}]", "there is no such subset"
+
+
+def remote_references(resolver: Mapping[str, Any]) -> Iterator[str]:
+    """Yield the services in other clusters to which a ``service-resolver`` redirects or fails over."""
+    failovers = (resolver.get("Failover") or {}).values()
+    targets = (target for failover in failovers for target in failover.get("Targets") or ())
+    for item in (resolver.get("Redirect") or {}, *failovers, *targets):
+        for datacenter in item.get("Datacenters") or [item.get("Datacenter") or ""]:
+            if cluster := cluster_of(datacenter, item.get("Peer") or ""):
+                yield qualified_name(item.get("Service") or resolver.get("Name", ""), cluster)
 
 
 SERVICE_RESOLVER = Kind(
