@@ -17,6 +17,7 @@ from tests.support.rpc import eventually
 from tests.support.small_mesh import poll
 
 REPAIRS = {Advice("instance_status.remote_allow_remedy", "intentions create")}
+INSPECTIONS = {"sidecars"}
 """What this file covers, for ``tests/gate/test_advice.py``."""
 
 

@@ -28,7 +28,7 @@ REPAIRS |= test_peering.REPAIRS
 def untested(advice: set[Advice]) -> set[Advice]:
     """A command that changes something needs a test for each function that names it; any other needs one test."""
     inspections = {case.command for case in test_advice.INSPECTIONS} | test_advice_cluster.INSPECTIONS
-    inspections |= test_federation_status.INSPECTIONS
+    inspections |= test_federation_status.INSPECTIONS | test_cross_cluster_traffic.INSPECTIONS
     return {item for item in advice - REPAIRS - IN_OTHER_FILES.keys() if item.command not in inspections}
 
 
