@@ -125,7 +125,7 @@ SEARCH_TERMS = {
     "concepts/service-discovery.md": ("service discovery", "health checks", "DNS"),
     "concepts/sidecars.md": ("graceful shutdown",),
     "getting-started/migrate-from-consul.md": ("migrate",),
-    "reference/limitations.md": ("multi-datacenter", "Kubernetes"),
+    "reference/limitations.md": ("namespaces", "Kubernetes"),
     "tasks/automatic-https.md": ("automatic HTTPS", "ACME", "Let's Encrypt"),
     "tasks/backup-and-restore.md": ("backup", "disaster recovery"),
     "tasks/circuit-breaking.md": ("circuit breaking", "retries", "outlier detection"),
