@@ -59,6 +59,14 @@ groups:
           summary: "{{ $labels.instance }} cannot reach datacenter {{ $labels.remote_datacenter }}"
           action: "lictor status shows the error. Check that datacenter's servers, and the network to their RPC port"
 
+      - alert: LictorPeeringDown
+        expr: lictor_peering_link_up == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has no link to the peer {{ $labels.peer }}"
+          action: "lictor status shows the error, or that the peer has deleted the peering"
+
       - alert: LictorWanJoinFailing
         expr: lictor_federation_join_failing == 1
         for: 5m

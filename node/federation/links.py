@@ -43,7 +43,7 @@ from node.tls.contexts import (
 )
 from node.version import LICTOR_VERSION
 from raftstate.errors import RaftError
-from raftstate.model.link import DATACENTER, Link
+from raftstate.model.link import Link
 from raftstate.state.commands import DeleteLink
 
 log = logging.getLogger("lictor.federation")
@@ -78,7 +78,7 @@ class Links:
         methods.add_stream(protocol.REMOTE_STREAM, calls.stream)
         methods.add_immediate(PING, self._ping)
         methods.add(UPDATE, self._update)
-        self._methods_by_grade = {DATACENTER: methods}
+        self._methods = methods
         self._removed_methods = Methods()
         self._removed_methods.add_immediate(PING, _reject_removed)
         self._tasks.spawn(self._send_updates())
@@ -203,7 +203,7 @@ class Links:
 
         connection = ServerConnection(
             Peer(peer_name(server, row.name), SERVER, row.name),
-            self._removed_methods if row.removed else self._methods_by_grade[row.grade],
+            self._removed_methods if row.removed else self._methods,
             self._tasks,
             inflight_max=CALLS_MAX,
             blocked=partial(self._blocked, row.name),

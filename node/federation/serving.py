@@ -38,7 +38,7 @@ WATCH_WAIT_S = 300.0
 
 
 class RemoteCalls:
-    """The handlers of `protocol.REMOTE` and `protocol.REMOTE_STREAM` for links whose ``grade`` is ``datacenter``."""
+    """The handlers of `protocol.REMOTE` and `protocol.REMOTE_STREAM` for federated datacenters."""
 
     def __init__(self, local: LocalCluster) -> None:
         self._local = local

@@ -15,6 +15,7 @@ from node.http.errors import BadRequest
 from raftstate.model.peering import Peering
 
 PATHS = ("/v1/catalog/service", "/v1/catalog/connect/", "/v1/catalog/node", "/v1/health/")
+_CHECK_PATHS = ("/v1/health/node/", "/v1/health/checks/", "/v1/health/state/")
 _EMPTY: dict[str, Any] = {"catalog.services": {}, "catalog.node": None}
 
 
@@ -27,6 +28,8 @@ def check_peer_request(request: web.Request, datacenter: str) -> None:
         raise BadRequest('Invalid query parameter: "peer" cannot be combined with another "dc": ask an agent there')
     if path == "/v1/catalog/services" and query.keys() & {"filter", "node-meta"}:
         raise BadRequest('Invalid query parameter: a "peer"\'s services cannot be filtered: filter their instances')
+    if path.startswith(_CHECK_PATHS) and "node-meta" in query:
+        raise BadRequest('Invalid query parameter: a "peer"\'s checks cannot be filtered by "node-meta"')
 
 
 def empty_result(name: str, *, filtered: bool = False) -> QueryResult:
@@ -68,6 +71,9 @@ class PeerReads:
                 )
             except NoPath as error:
                 if error.reason != NoPath.UNKNOWN:
+                    raise
+            except UnknownQuery:
+                if (await self._peering())[0]:
                     raise
             if min_index != 1 or not remaining_s:
                 break

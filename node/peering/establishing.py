@@ -51,6 +51,7 @@ from raftstate.state.peerings import trust_domain_conflict
 log = logging.getLogger("lictor.peering")
 
 EXCHANGE_TIMEOUT_S, TOTAL_TIMEOUT_S = 10.0, 20.0
+CA_WAIT_S = 5.0
 ROUTE_ATTEMPTS, ROUTE_RETRY_S = 3, 0.3
 """How long to wait for a mesh gateway to get the route to a new peer."""
 _ADVICE = "generate a new one with `lictor peering generate-token`"
@@ -74,6 +75,9 @@ class Establishing:
         needed = RequiredLevel(SetPeering.since_level, "cluster peering")
         backend = self._own.local.backend
         check_leader(needed, await call_operator(backend, RaiseFeatureLevel(needed.level, needed.feature)))
+        roots = await backend.query("connect.roots", mode="stale")
+        if not roots.raw.trust_domain:  # the cluster has just been bootstrapped
+            await backend.wait_for_change("connect.roots", {}, roots.index, CA_WAIT_S)
         old = (await self._own.current_rows()).get(name)
         if old is None or old.state == TERMINATED:
             return new, old

@@ -1,4 +1,4 @@
-"""Links: what a cluster stores about each of the other clusters that its servers connect to."""
+"""Links: what a cluster stores about each of the datacenters that it is federated with."""
 
 from __future__ import annotations
 
@@ -6,8 +6,6 @@ import re
 
 from raftstate.model.wire import Row, Wire
 
-DATACENTER = "datacenter"
-"""The `Link.grade` (trust level) of federated datacenters: a request may do whatever its ACL token allows."""
 LINKS_MAX = 256
 SERVERS_MAX = 32
 NODE_CA_CHARS_MAX = 32 * 1024
@@ -37,8 +35,6 @@ class Link(Row, frozen=True):
     acl_enabled: bool = False
     acl_default_policy: str = "deny"
     default_intention_policy: str = "deny"
-    grade: str = DATACENTER
-    """The trust level, which determines what the other cluster may do over the link."""
     generation: int = 0
     """Incremented by each removal and each later join, so that all datacenters agree on which came last."""
     removed: bool = False
@@ -71,8 +67,6 @@ def link_problem(link: Link) -> str:
         )
     if not _CLUSTER_ID.fullmatch(link.cluster_id):
         return f"datacenter {link.name} has an invalid cluster ID"
-    if link.grade != DATACENTER:
-        return f"datacenter {link.name} has the unknown link grade {link.grade[:40]!r}"
     if len(link.servers) > SERVERS_MAX or len(link.node_ca) > NODE_CA_CHARS_MAX or not 0 <= link.generation < 2**62:
         return f"the description of datacenter {link.name} is too large"
     if not {link.acl_default_policy, link.default_intention_policy} <= {"allow", "deny"}:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import AsyncIterator
+from pathlib import Path
 
 import pytest
 import pytest_asyncio
@@ -11,6 +12,7 @@ from playwright.async_api import Page, expect
 
 from tests.e2e.test_shared_objects import record_calls
 from tests.support.federation import Federation, federation
+from tests.support.peering import clusters, export, generate_token, peer
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 SETTINGS = {"dc2": 'primary_datacenter = "dc1"'}
@@ -134,3 +136,17 @@ async def test_the_preview_names_the_datacenter_whose_calls_are_blocked(fed: Fed
     await dialog.get_by_role("radio", name="Denied").check()
     await expect(dialog).to_contain_text("Blocks live callsweb → shop in dc1")
     await expect(dialog).to_contain_text("Applies in dc1 and dc2.")
+
+
+async def test_the_cluster_page_shows_each_peering(page: Page, tmp_path: Path) -> None:
+    async with clusters(tmp_path, dc1={}, eu={}) as made:
+        await export(made["eu"], us=["<b>api</b>"])
+        await generate_token(made["dc1"], "asia")
+        await peer(made["dc1"], made["eu"], "us", "eu")
+        await page.goto(url(made, "cluster"))
+        peers = page.get_by_role("region", name="Peers")
+        for text in ("Waiting for the token to be used", "Active, RTT", "Imported: <b>api</b>"):
+            await expect(peers).to_contain_text(text)
+        await made["eu"].request("DELETE", "/v1/peering/us")
+        await expect(peers).to_contain_text("lictor peering delete -name eu")
+        await page.goto("about:blank")

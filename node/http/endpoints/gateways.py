@@ -160,7 +160,8 @@ async def _external_services(ctx: Context, gateway: str) -> list[dict[str, Any]]
 async def ingress(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The gateways that route to a service, with their health."""
     service = request.match_info["service"]
-    entries = await entries_of(ctx.unfiltered) if ctx.may_read("service", service) else {}
+    is_visible = ctx.may_read("service", service) and not request.query.get("peer")  # peers export no gateways
+    entries = await entries_of(ctx.unfiltered) if is_visible else {}
     result = await read(ctx, request, "health.connect", {"service": service})
     gateway_names = await gateways_to(ctx.unfiltered, ctx.datacenter, service, entries)
     results = [await ctx.backend.query("health.service", {"service": name}) for name in gateway_names]

@@ -59,7 +59,6 @@ def test_a_datacenter_that_is_down_is_removed_with_its_last_server() -> None:
         replace(DC3, name="dc3\r\nX: y"),
         replace(DC3, servers=(LinkServer("a", "192.0.2.1:0"),)),
         replace(DC3, servers=SERVERS * 100),
-        replace(DC3, grade="other"),
     ],
 )
 def test_an_invalid_description_is_not_stored(link: Link) -> None:
