@@ -2,15 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterable
+from contextlib import suppress
 from functools import cache
 
 import msgspec
 
-from node.errors import Refused
+from node.backend import Reads
+from node.errors import BadRequest, NodeError, Refused
+from node.operator_rpcs import RaiseFeatureLevel, call_operator
 from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.state.commands import Command
 from raftstate.state.levels import required_level
+
+OLDER_RELEASE, UNRESPONSIVE = "runs an older release", "does not respond"
+"""Why a server keeps the cluster at its level."""
+RETRY_S = 0.5
 
 
 @cache
@@ -35,7 +43,7 @@ def check_leader(needed: RequiredLevel, leader_level: int | None) -> None:
     with None, and supports level 1.
     """
     if needed.level > (leader_level or 1):
-        raise level_error(needed.feature, ["the leader runs an older release"])
+        raise level_error(needed.feature, [f"the leader {OLDER_RELEASE}"])
 
 
 def level_error(what: str, older: Iterable[str]) -> Refused:
@@ -46,3 +54,21 @@ def level_error(what: str, older: Iterable[str]) -> Refused:
         reason="level",
         http_status=409,
     )
+
+
+async def wait_for_level(backend: Reads, needed: RequiredLevel, timeout_s: float) -> None:
+    """Return once the cluster has reached a level, an older server prevents that, or the timeout has passed."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            while not await _is_decided(backend, needed):  # noqa: ASYNC110 - servers that start are not announced
+                await asyncio.sleep(RETRY_S)
+
+
+async def _is_decided(backend: Reads, needed: RequiredLevel) -> bool:
+    try:
+        await call_operator(backend, RaiseFeatureLevel(needed.level, needed.feature))
+    except Refused as error:
+        return UNRESPONSIVE not in str(error) or OLDER_RELEASE in str(error)
+    except NodeError as error:
+        return isinstance(error, BadRequest)  # an older leader does not know the RPC
+    return True

@@ -26,8 +26,18 @@ from node.agent.renaming import NodeRenamer
 from node.agent.views import View, Views, ViewSet
 from node.backend import Applied, Backend
 from node.errors import BadRequest, NodeError, Refused
+from node.levels import wait_for_level
 from node.tasks import Tasks
-from raftstate.model.catalog import CRITICAL, PASSING, SERF_HEALTH, Check, Node, same_except_version
+from raftstate.model.catalog import (
+    CRITICAL,
+    HIDDEN_VERSION_LEVEL,
+    PASSING,
+    SERF_HEALTH,
+    Check,
+    Node,
+    same_except_version,
+)
+from raftstate.model.levels import RequiredLevel
 from raftstate.state import commands
 from raftstate.state.refusal import CONFLICT
 
@@ -41,10 +51,9 @@ PAUSE_FACTOR = 20
 """The pause after a comparison, as a multiple of its duration. This limits comparisons to 5% of a CPU."""
 SETTLE_S = 3.0
 """The delay after the last write until the views are assumed to reflect all writes."""
-VERSION_DELAY_S = 5.0
-"""How long to delay the push if only the agent's version has changed. If the servers were upgraded at the same time,
-they raise the feature level meanwhile, and the node keeps its ``ModifyIndex`` (see
-`raftstate.state.catalog.HIDDEN_VERSION_LEVEL`).
+VERSION_WAIT_S = 60.0
+"""How long a new version of the agent waits for servers that are still starting. If they were upgraded too, they
+raise the feature level, and the node keeps its ``ModifyIndex`` (see `HIDDEN_VERSION_LEVEL`).
 """
 
 
@@ -91,7 +100,7 @@ class AntiEntropy:
         self._pushed_at = float("-inf")
         """Loop time of our latest write."""
         self._recompare_timer: asyncio.TimerHandle | None = None
-        self._version_push: asyncio.TimerHandle | None = None
+        self._version_wait: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
         """Start watching the catalog and pushing changes."""
@@ -105,7 +114,7 @@ class AntiEntropy:
     async def stop(self) -> None:
         """Stop pushing."""
         self._stop_listening()
-        for timer in (self._retry, self._recompare_timer, self._version_push):
+        for timer in (self._retry, self._recompare_timer):
             if timer is not None:
                 timer.cancel()
         await self._renaming.stop()
@@ -399,10 +408,15 @@ class AntiEntropy:
             return True
         if same_node(node, local_row):
             return False
-        loop = asyncio.get_running_loop()
-        if self._version_push is None:
-            self._version_push = loop.call_later(VERSION_DELAY_S, self.mark, NODE_ITEM)
-        return self._version_push.when() <= loop.time()
+        if self._version_wait is None:
+            self._version_wait = self._tasks.spawn(self._push_version())
+        return self._version_wait.done()
+
+    async def _push_version(self) -> None:
+        await wait_for_level(
+            self._backend, RequiredLevel(HIDDEN_VERSION_LEVEL, "the agent's version"), VERSION_WAIT_S
+        )
+        self.mark(NODE_ITEM)
 
     def _services_that_differ(self, catalog: View) -> list[Item]:
         items: list[Item] = []

@@ -60,7 +60,7 @@ def unapplied_settings(sidecars: Iterable[Mapping[str, Any]], entries: Entries) 
     settings that an older sidecar ignores.
     """
     for sidecar in sidecars:
-        is_older = _is_older(sidecar) and not sidecar["Trouble"]
+        is_older = _is_older(sidecar) and not sidecar["Trouble"] and sidecar.get("Dependencies") is None
         if is_older and (configured := " and ".join(_configured_kinds(sidecar["Service"], entries))):
             where = f"{sidecar['Instance']} on {sidecar['Node']}, which runs an older release of Lictor"
             yield sidecar["Service"], sidecar["Node"], f"{configured}: not applied by {where}"

@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from node.errors import BadRequest, NodeError, Refused
-from node.levels import check_leader, level_error, needed_by_encoded
+from node.levels import OLDER_RELEASE, UNRESPONSIVE, check_leader, level_error, needed_by_encoded
 from node.operator_rpcs import GetFeatureLevel, RaiseFeatureLevel
 from node.protocol import OPERATOR, OperatorRequest, encode
 from node.server.peers import PeerConnections
@@ -184,7 +184,7 @@ class FeatureLevel:
 def _describe_older_servers(levels: dict[str, int | None], level: int) -> list[str]:
     """Describe the servers that do not support a level."""
     return [
-        f"{server} {'does not respond' if supported is None else 'runs an older release'}"
+        f"{server} {UNRESPONSIVE if supported is None else OLDER_RELEASE}"
         for server, supported in sorted(levels.items())
         if supported is None or supported < level
     ]

@@ -222,6 +222,7 @@ class XdsServer:
             self._agent.streams.on_ack(sidecar_id, ENVOY_PID, ack)
             if self._agent.streams.traffic.mode(sidecar_id) != before:
                 stream.refresh_report()
+            stream.report()  # a request test may have expired
             await asyncio.sleep(REPORT_INTERVAL_S)
 
     async def _serve_access_log(self, requests: AsyncIterator[Any], context: Any) -> Any:
@@ -366,7 +367,7 @@ class _Stream:
         if self._deregistered():
             for response in self._session.close_inbound():
                 await self._send(response)
-            self._report()
+            self.report()
 
     def applied(self) -> int:
         """Return the latest configuration version if Envoy has applied all of it, else 0."""
@@ -376,9 +377,9 @@ class _Stream:
     def refresh_report(self) -> None:
         """Report the unapplied configuration again, after the sidecar's check changed for another reason."""
         self._reported_error = None
-        self._report()
+        self.report()
 
-    def _report(self) -> None:
+    def report(self) -> None:
         """Report the configuration that this Envoy does not apply, whenever that changes."""
         mode = self._feed.mode
         unsupported = f"Meta[{MODE_KEY!r}] = {mode!r}: Envoy cannot record requests" if mode == RECORD else ""
@@ -457,7 +458,7 @@ class _Stream:
                 responses = self._session.responses()
                 deadline = self._session.next_deadline
             await self._send_in_order(responses)
-            self._report()
+            self.report()
 
 
 def _mesh_listener_removal() -> Any:

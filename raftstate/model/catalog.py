@@ -28,6 +28,12 @@ SERF_HEALTH = "serfHealth"
 """Consul's name of the node liveness check; every registered agent node has one."""
 VERSION_META = "lictor-version"
 """The node metadata key that holds the agent's version. The catalog API does not return it."""
+HIDDEN_VERSION_LEVEL = 2
+"""From this feature level on, upgrading an agent does not change its node's ``ModifyIndex``.
+
+The catalog API does not show the agent's version. Older servers would raise the index, so below this level all
+servers raise it.
+"""
 NODE_WARNING = "_node_warning:"
 """ID prefix of checks that carry a node's warnings for operators. They do not affect service health."""
 KIND_TYPICAL, KIND_CONNECT_PROXY = "", "connect-proxy"

@@ -12,6 +12,7 @@ import msgspec
 
 from raftstate.model.catalog import (
     CRITICAL,
+    HIDDEN_VERSION_LEVEL,
     KIND_CONNECT_PROXY,
     KIND_TYPICAL,
     SERF_HEALTH,
@@ -38,13 +39,6 @@ from raftstate.state.refusal import CONFLICT, INVALID, UNKNOWN_NODE, UNKNOWN_SER
 from raftstate.state.step import Step, equal_except_indexes
 from raftstate.state.table import in_order
 from raftstate.state.txn_messages import TOO_MANY_TAGS, InvalidField
-
-HIDDEN_VERSION_LEVEL = 2
-"""From this feature level on, upgrading an agent does not change its node's ``ModifyIndex``.
-
-The catalog API does not show the agent's version. Older servers would raise the index, so below this level all
-servers raise it.
-"""
 
 OUTPUT_MAX = 64 * 1024
 """Maximum characters of a check's output and notes. Agents truncate well below this."""

@@ -67,7 +67,7 @@ async def test_registration_survives_a_restart_and_a_lost_catalog(tmp_path: Path
 async def test_an_outdated_version_in_the_catalog_is_replaced(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.agent.sync.VERSION_DELAY_S", 0.05)
+    monkeypatch.setattr("node.agent.sync.VERSION_WAIT_S", 0.05)
     made = await backend()
     async with serving(tmp_path, backend=made) as node:
 
