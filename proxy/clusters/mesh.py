@@ -131,7 +131,8 @@ class MeshCluster(Cluster):
             via = via_of(instance.endpoint, self._paths)
             return await self.sessions.connect(key, options.connect_timeout_s, http2=http2, via=via)
         channel, namespace = NonMuxChannel(), self.sessions.app_namespace
-        host, source = (key.address, None) if namespace is None else (app_host(key.address), namespace.tcp_socket)
+        host = key.address if namespace is None else app_host(key.address)
+        source = None if namespace is None else namespace.tcp_socket
         try:
             async with asyncio.timeout(self.settings.connect_timeout_s):
                 await dial_with_poller(self.sessions.poller, channel, host, key.port, source)
