@@ -12,6 +12,8 @@ from node.mesh.older import Entries
 from node.mesh.problems import RECENT_S, REFUSED, Problem, join_names
 from raftstate.model.transparent import BLOCK_REASONS, LOCAL_HOST, MESH_ONLY, NO_UPSTREAM, UNKNOWN_ADDRESS
 
+UNVERIFIED_S = 60.0
+"""How long a blocked connection is reported if the entries do not show whether it would still be blocked."""
 _REMEDIES = {
     MESH_ONLY: "to allow them, define an external service for each destination; see docs/tasks/egress-control.md",
     LOCAL_HOST: "to let the app reach a port on its host, list it in the sidecar's -pass flag",
@@ -26,7 +28,7 @@ def blocked_egress(traffic: Mapping[str, Any], entries: Entries, now: float) -> 
     external = ExternalServices(entries) if rows else None
     grouped: dict[tuple[str, str], list[str]] = {}
     for row in rows:
-        if external is not None and _is_still_blocked(row, external):
+        if external is not None and _is_still_blocked(row, external, now):
             grouped.setdefault((row["Source"], row["BlockedBy"]), []).append(destination_of(row))
     for (source, reason), destinations in grouped.items():
         text = f"connections from {source} to {join_names(destinations)} were blocked: {BLOCK_REASONS[reason]}"
@@ -34,7 +36,7 @@ def blocked_egress(traffic: Mapping[str, Any], entries: Entries, now: float) -> 
         yield Problem("egress", REFUSED, text, remedy, source=source)
 
 
-def _is_still_blocked(row: Row, external: ExternalServices) -> bool:
+def _is_still_blocked(row: Row, external: ExternalServices, now: float) -> bool:
     if row["BlockedBy"] != MESH_ONLY:
-        return row["BlockedBy"] in _REMEDIES
+        return row["BlockedBy"] in _REMEDIES and row["LastBlocked"] > time_text(now - UNVERIFIED_S)
     return external.mesh_only and not external.gateways_of(external.service_of(row))
