@@ -479,7 +479,7 @@ class Runner:
             message = f"The gateway has no listener: write an {self.plan.gateway} entry named {self.plan.service}"
             self._print_upstream_line("", f"{message} (docs/tasks/ingress.md)")
         previous_upstreams, self._printed_upstreams = self._printed_upstreams, config.upstreams
-        for spec in config.upstreams if config.upstreams is not previous_upstreams else ():
+        for spec in (spec for _, _, changed in difference(previous_upstreams, config.upstreams) for spec in changed):
             if spec.error:
                 line = f"upstream {spec.name}: {spec.error}"
             elif spec.listener is not None:

@@ -5,10 +5,9 @@ As in Consul, it gets one for each service that intentions allow it to call, and
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
-from node.agent.transparent import Entry, TransparentFeed
-from node.agent.upstream_feed import UpstreamFeed
+from node.agent.transparent import Configure, Entry, TransparentFeed
 from node.agent.views import View
 from proxy.authz import compile_policy
 from raftstate.model.catalog import ServiceProxy
@@ -63,9 +62,9 @@ class IntendedUpstreamsFeed(TransparentFeed):
         return config
 
     def upstreams(
-        self, proxy: ServiceProxy, configure: Callable[[UpstreamFeed], SidecarUpstream | None]
+        self, proxy: ServiceProxy, configure: Configure, inputs: object = None
     ) -> Sequence[SidecarUpstream | None]:
         """Return the upstreams, or None unless all are known: Envoy would close an omitted one's connections."""
-        known = super().upstreams(proxy, configure)
+        known = super().upstreams(proxy, configure, inputs)
         expected = len(self.wanted) if self._addresses is not None else 0
         return known if self._is_known and len(known) == expected else [None]

@@ -170,8 +170,8 @@ class SidecarFeed:
         self._views, self._view_set = views, ViewSet(views, self._wake.set)
         self._providers = JwtProviders(key_sets, self._view_set, self._wake.set)
 
-        def feed_of(upstream: Upstream) -> UpstreamFeed:
-            return UpstreamFeed(upstream, self._identity, self._proxy.local_service_port, options, self._view_set)
+        def feed_of(upstream: Upstream, view_set: ViewSet = self._view_set) -> UpstreamFeed:
+            return UpstreamFeed(upstream, self._identity, self._proxy.local_service_port, options, view_set)
 
         self._registered_upstreams, self._mirrors = UpstreamSet(feed_of), UpstreamSet(feed_of)
         """The registered upstreams, and the targets of mirrored requests."""
@@ -359,6 +359,7 @@ class SidecarFeed:
         for upstream in (*self._upstreams, *self.transparent.feeds):
             if endpoints := departed.get(upstream.name):
                 upstream.add_former_endpoints(endpoints)
+                self.transparent.invalidate()
                 self._wake.set()
 
     def refetch_keys(self, providers: Iterable[str]) -> None:
@@ -500,7 +501,10 @@ class SidecarFeed:
         if self._listeners is not None and not self._listeners.is_loaded:
             upstreams.append(None)
         transparent = self._transparent_section()
-        upstreams += self.transparent.upstreams(self._proxy, lambda item: self._upstream(item, partial))
+        inputs = self._defaults.row, self._proxy_defaults.row, self._entries_loaded, self.gateway_modes, partial
+        upstreams += self.transparent.upstreams(
+            self._proxy, lambda item: self._upstream(item, partial), inputs if self.supports_clusters else None
+        )
         self._intentions.watch_peers(self._has_peers)
         ordered_intentions = self._intentions.current(with_peers=self.supports_clusters, partial=partial)
         if not (self._linked_trust.is_loaded or partial):

@@ -9,7 +9,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from node.agent.options import AgentOptions
-from node.agent.upstream_feed import UpstreamFeed, UpstreamSet
+from node.agent.upstream_feed import UpstreamFeed
 from node.agent.views import View, ViewSet
 from raftstate.acl import ALLOW_ALL, READ, Authorizer
 from raftstate.chain.kinds.mesh import is_mesh_only
@@ -30,6 +30,8 @@ from raftstate.model.transparent import (
 )
 
 Entry = Mapping[str, Any] | None
+NewFeed = Callable[[Upstream, ViewSet], UpstreamFeed]
+Configure = Callable[[UpstreamFeed], SidecarUpstream | None]
 UNREADABLE_MAX = 100
 _WILDCARDS = {"0.0.0.0": LOOPBACK, "::": "::1"}
 
@@ -59,7 +61,7 @@ class TransparentFeed:
         self,
         options: AgentOptions,
         view_set: ViewSet,
-        new_feed: Callable[[Upstream], UpstreamFeed],
+        new_feed: NewFeed,
         wake: Callable[[], None],
     ) -> None:
         self._options, self._view_set, self._wake = options, view_set, wake
@@ -69,7 +71,9 @@ class TransparentFeed:
         """Returns the current permissions of the sidecar's ACL token."""
         self.wanted: tuple[str, ...] = ()
         """The names of the on-demand upstreams."""
-        self._upstreams = UpstreamSet(new_feed)
+        self._new_feed = new_feed
+        self._upstreams: dict[str, _OnDemand] = {}
+        self._last_inputs: object = None
         self._addresses: View | None = None
         self._visible: tuple[object, object, tuple[MeshService, ...]] = (None, None, ())
         """The services that the token may read, and the rows and authorizer that they were selected from."""
@@ -133,7 +137,7 @@ class TransparentFeed:
     @property
     def feeds(self) -> list[UpstreamFeed]:
         """The feeds of the on-demand upstreams."""
-        return self._upstreams.feeds
+        return [item.feed for item in self._upstreams.values()]
 
     def _locate(self, name: str) -> tuple[str, str]:
         """Return the service and peer of a `MeshService.name`."""
@@ -141,23 +145,63 @@ class TransparentFeed:
         row = self._addresses.by_key(MeshService).get(name.lower()) if self._addresses is not None else None
         return (service, peer_of(cluster)) if peer_of(cluster) and (row is None or row.imported) else (name, "")
 
+    def invalidate(self) -> None:
+        """Have the next call of :meth:`upstreams` recompute all of them."""
+        self._last_inputs = None
+
     def upstreams(
-        self, proxy: ServiceProxy, configure: Callable[[UpstreamFeed], SidecarUpstream | None]
+        self, proxy: ServiceProxy, configure: Configure, inputs: object = None
     ) -> Sequence[SidecarUpstream | None]:
-        """Return the on-demand upstreams that are known. The sidecar keeps its copies of the others."""
-        token, allowed, denied = self.authorizer(), [], []
-        # As in Consul, a declared upstream's settings apply to the transparent calls too.
-        settings = {(item.destination_name, item.destination_peer): item.config for item in proxy.upstreams}
+        """Return the on-demand upstreams that are known. The sidecar keeps its copies of the others.
+
+        ``inputs`` is what ``configure`` depends on besides a feed's views. While it stays equal and is not None, only
+        the upstreams whose views have changed are recomputed.
+        """
+        token, before, self._upstreams = self.authorizer(), self._upstreams, {}
+        is_unchanged = inputs is not None and (inputs, proxy, token) == self._last_inputs
+        self._last_inputs = inputs, proxy, token
+        result: list[SidecarUpstream | None] = []
         for name in self.wanted if self._addresses is not None else ():
-            service, peer = self._locate(parse_upstream_name(name)[0])
-            if token.allows("service", service, READ):
-                config = settings.get((service, peer), {})
-                allowed.append(Upstream(service, upstream_name=name, config=config, destination_peer=peer))
-            else:
-                error = f"the sidecar's ACL token lacks service:read on {service!r}; add it to the token's policy"
-                denied.append(SidecarUpstream(name, service, "", 0, error=error, on_demand=True))
-        configured = map(configure, self._upstreams.update(allowed, proxy.local_service_port))
-        return [*map(_on_demand, filter(None, configured)), *denied]
+            item = before.get(name)
+            if item is None or item.is_stale or not is_unchanged:
+                service, peer = self._locate(parse_upstream_name(name)[0])
+                if not token.allows("service", service, READ):
+                    error = f"the sidecar's ACL token lacks service:read on {service!r}; add it to the token's policy"
+                    result.append(SidecarUpstream(name, service, "", 0, error=error, on_demand=True))
+                    continue
+                if item is None or item.destination != (service, peer):
+                    item = _OnDemand(name, (service, peer), self._view_set, self._new_feed)
+                item.update(proxy, configure)
+            self._upstreams[name] = item
+            result.append(item.config)
+        for name, item in before.items():
+            if self._upstreams.get(name) is not item:
+                item.feed.close()
+        return list(filter(None, result))
+
+
+class _OnDemand:
+    """One on-demand upstream, with its last configuration. ``destination`` is its service and peer."""
+
+    def __init__(self, name: str, destination: tuple[str, str], view_set: ViewSet, new_feed: NewFeed) -> None:
+        self.destination = destination
+        self._upstream = Upstream(destination[0], upstream_name=name, destination_peer=destination[1])
+        self.feed = new_feed(self._upstream, ViewSet(view_set, self._mark_stale))
+        self.config: SidecarUpstream | None = None
+        self.is_stale = True
+
+    def _mark_stale(self) -> None:
+        self.is_stale = True
+
+    def update(self, proxy: ServiceProxy, configure: Configure) -> None:
+        # As in Consul, a declared upstream's settings apply to the transparent calls too.
+        declared = (
+            item for item in proxy.upstreams if (item.destination_name, item.destination_peer) == self.destination
+        )
+        settings = next((item.config for item in declared), {})
+        self.feed.update_settings(replace(self._upstream, config=settings), proxy.local_service_port)
+        config = configure(self.feed)
+        self.config, self.is_stale = config and _on_demand(config), config is None
 
 
 def _on_demand(upstream: SidecarUpstream) -> SidecarUpstream:

@@ -311,7 +311,7 @@ class ViewSet:
         self._unsubscribers: dict[View, list[Callable[[], None]]] = {}
         """One unsubscribe function for each time that a view was acquired."""
 
-    def acquire(self, name: str, params: dict[str, Any] | None = None, *, cluster: str = "") -> View:
+    def acquire(self, name: str, params: Mapping[str, Any] | None = None, *, cluster: str = "") -> View:
         """Watch a query, optionally in a linked cluster. A view that is acquired twice must be released twice."""
         view = self._views.acquire(name, {**(params or {}), CLUSTER: cluster} if cluster else params)
         self._unsubscribers.setdefault(view, []).append(view.listen(self._listener))

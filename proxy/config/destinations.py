@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import socket
 from contextlib import suppress
 from ipaddress import ip_address
 
 from raftstate.model.address import is_ip
-from raftstate.model.transparent import MeshService, TransparentConfig, ipv6_of, upstream_name
+from raftstate.model.transparent import VIRTUAL_V6, MeshService, TransparentConfig, upstream_name
+
+_V6_PREFIX = VIRTUAL_V6.network_address.packed[:12]
 
 
 class Destinations:
@@ -26,7 +29,9 @@ class Destinations:
 
     def _add(self, service: MeshService) -> None:
         name = upstream_name(service.name)
-        for address in (service.address, ipv6_of(service.address), *service.manual_addresses):
+        packed = socket.inet_aton(service.address)
+        self.by_address[packed] = self.by_address[_V6_PREFIX + packed] = name
+        for address in service.manual_addresses:
             self.by_address[ip_address(address).packed] = name
         for host in service.hosts:
             if is_ip(host):

@@ -19,6 +19,7 @@ from proxy.telemetry.calls import CallTelemetry
 from proxy.telemetry.metrics import Labels, Metrics
 from raftstate.model.observations import FailureStreak, ProxyObservations
 from raftstate.model.route_traffic import BY_DESTINATION, RouteCounts
+from raftstate.model.sidecar import SidecarSelf
 
 
 class Upstreams:
@@ -35,6 +36,8 @@ class Upstreams:
             telemetry,
         )
         self.by_name: dict[str, Upstream] = {}
+        self._self: SidecarSelf | None = None
+        """The registration with which the upstreams were last updated."""
         self.ingress_mirrors = Mirrors(self.mirror_target)
         """The requests that ingress listeners mirror."""
         self._draining: list[tuple[float, Upstream]] = []
@@ -82,7 +85,14 @@ class Upstreams:
             self.ingress(listener.name)
         for name in specs:
             self.get(name)
-        removed_keys = [key for name, upstream in self.by_name.items() for key in upstream.update(specs.get(name))]
+        # There may be a thousand on-demand upstreams, of which usually one has changed.
+        is_same_self, self._self = self._config.self is self._self, self._config.self
+        removed_keys = [
+            key
+            for name, upstream in self.by_name.items()
+            if not (is_same_self and (spec := specs.get(name)) is upstream.spec and spec and spec.on_demand)
+            for key in upstream.update(specs.get(name))
+        ]
         if removed_keys:
             in_use = {key for upstream in self._all() for key in upstream.cluster.keys}
             for key in removed_keys:

@@ -325,6 +325,10 @@ class UpstreamChange(Wire, frozen=True, omit_defaults=True):
     added_targets: tuple[str, ...] = ()
     """New targets, which start without instances."""
     removed_targets: tuple[str, ...] = ()
+    added: SidecarUpstream | None = None
+    """The whole upstream, if it is a new on-demand upstream."""
+    removed: bool = False
+    """Whether an on-demand upstream was removed."""
 
 
 PROBE_TARGETS_MAX = 16

@@ -156,10 +156,14 @@ def changes_of(
     before: Upstreams, after: Upstreams, accepts: Accepts = Accepts.INSTANCES
 ) -> tuple[UpstreamChange, ...] | None:
     """Return the changes, or None if the reader needs the whole section."""
-    if [item.name for item in before] != [item.name for item in after]:
+    old_declared, new_declared = ([item for item in items if not item.on_demand] for items in (before, after))
+    if [item.name for item in old_declared] != [item.name for item in new_declared]:
         return None
-    changes = []
-    for old, new in zip(before, after, strict=True):
+    old_items, new_items = ({item.name: item for item in items if item.on_demand} for items in (before, after))
+    changes = [UpstreamChange(name, removed=True) for name in old_items if name not in new_items]
+    changes += [UpstreamChange(name, added=item) for name, item in new_items.items() if name not in old_items]
+    kept = ((old_items[name], item) for name, item in new_items.items() if name in old_items)
+    for old, new in (*zip(old_declared, new_declared, strict=True), *kept):
         if old is new:
             continue
         if accepts < Accepts.ALL and (
@@ -203,10 +207,15 @@ def _certificate_splices(
 
 def with_changes(before: Upstreams, changes: tuple[UpstreamChange, ...]) -> Upstreams:
     """Apply changes to the upstreams. Raises ValueError if they do not fit."""
-    by_upstream = {change.name: change for change in changes}
+    by_upstream = {change.name: change for change in changes if change.added is None}
     if not by_upstream.keys() <= {item.name for item in before}:
         raise ValueError("the update changes an unknown upstream")
-    return tuple(_apply_change(item, by_upstream[item.name]) if item.name in by_upstream else item for item in before)
+    kept = (
+        item if change is None else _apply_change(item, change)
+        for item in before
+        if (change := by_upstream.get(item.name)) is None or not change.removed
+    )
+    return (*kept, *(change.added for change in changes if change.added is not None))
 
 
 def _apply_change(old: SidecarUpstream, change: UpstreamChange) -> SidecarUpstream:

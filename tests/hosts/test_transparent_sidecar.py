@@ -156,6 +156,8 @@ def test_services_are_called_by_name_at_any_port(mesh: Mesh) -> None:
     mesh.api("config", {"Kind": "service-resolver", "Name": "alias", "Redirect": {"Service": "api"}})
     assert mesh.api("internal/service-virtual-ip", {"Service": "alias", "ManualVIPs": ["192.0.2.200"]})["Found"]
     wait_until(lambda: mesh.ask("call alias.service.consul 80") == mesh.ask("call 192.0.2.200 80") == "api")
+    mesh.api("config", {"Kind": "service-resolver", "Name": "alias", "Redirect": {"Service": "missing"}})
+    wait_until(lambda: mesh.ask("call alias.service.consul 80") == "closed")
     assert mesh.api("mesh/why?source=web&destination=api")["Cause"] == "nothing"
 
 

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from cli.sidecar.on_demand import EVICTABLE_S, IDLE_S, OnDemandUpstreams
-from raftstate.model.sidecar import SidecarUpstream
+from raftstate.model.sidecar import SidecarUpdate, SidecarUpstream
+from raftstate.model.sidecar_changes import DeltaDecoder, DeltaEncoder
 from raftstate.model.transparent import ON_DEMAND_MAX
 
 DECLARED = SidecarUpstream("db", "db", "", 21000)
@@ -31,3 +34,13 @@ def test_at_the_limit_only_an_idle_upstream_makes_room() -> None:
     assert not upstreams.use(["new"], EVICTABLE_S - 1)
     assert upstreams.use(["new"], EVICTABLE_S)
     assert (len(upstreams.names), {"0", "1", "new"} & set(upstreams.names)) == (ON_DEMAND_MAX, {"0", "new"})
+
+
+def test_adding_or_dropping_one_does_not_resend_the_others() -> None:
+    encoder, decoder, other = DeltaEncoder(), DeltaDecoder(), replace(API, name="other.virtual")
+    decoder.apply_delta(encoder.encode_delta(SidecarUpdate(1, upstreams=(DECLARED, API))))
+    failing = replace(other, error="no route")
+    for upstreams in ((DECLARED, API, other), (DECLARED, other), (DECLARED, failing), (DECLARED,)):
+        line = encoder.encode_delta(SidecarUpdate(2, upstreams=upstreams))
+        assert (line.upstreams, len(line.changes or ())) == (None, 1)
+        assert decoder.apply_delta(line).upstreams == upstreams
