@@ -54,7 +54,9 @@ for line in sys.stdin:
     verb, host, port, *first = line.split()
     try:
         if verb == "wait":
-            print(held.recv(99).decode() or "closed")
+            while held.recv(99):
+                pass
+            print("closed")
             continue
         family = socket.AF_INET6 if verb == "call6" else socket.AF_UNSPEC
         address = socket.getaddrinfo(host, port, family, socket.SOCK_STREAM)[0][4]
@@ -198,6 +200,7 @@ def test_a_reload_loses_no_call_and_a_deny_cuts_the_old_ones(mesh: Mesh) -> None
 
 
 def test_egress_is_counted_learned_and_closed(mesh: Mesh) -> None:
+    assert mesh.ask("call up.example. 25") == "outside"
     mesh.outside.ip("address add 192.0.2.100/24 dev eth0")
     assert mesh.ask("call 192.0.2.100 80 shop.example") == mesh.ask("call 192.0.2.100 25") == "outside"
     wait_until(lambda: {("up.example", 25), ("shop.example", 80), ("192.0.2.100", 25)} <= mesh.egress().keys())
@@ -211,11 +214,11 @@ def test_egress_is_counted_learned_and_closed(mesh: Mesh) -> None:
     assert cut() == set(), learned.stderr
     assert mesh.ask("hold 192.0.2.100 80 other.example") == "outside"
     mesh.api("config", closed)
-    wait_until(lambda: mesh.ask("wait - -") == "closed")
-    assert mesh.ask("call 192.0.2.100 80 other.example") == "closed"
+    assert mesh.ask("wait - -") == "closed"
+    wait_until(lambda: mesh.ask("call 192.0.2.100 80 other.example") == "closed")  # in the other worker too
     for target in ("up.example. 25", "192.0.2.100 80 shop.example", "192.0.2.100 25"):
-        assert mesh.ask(f"call {target}") == "outside"
-    wait_until(lambda: mesh.egress().get(("other.example", 80), {}).get("Blocked") == 2)
+        assert mesh.ask(f"call {target}") == "outside", mesh.log("web")
+    wait_until(lambda: mesh.egress().get(("other.example", 80), {}).get("Blocked", 0) >= 2)
     problems = [row["Text"] for row in mesh.api("mesh/status")["Troubles"] if row["Cause"] == "egress"]
     assert any("web to other.example:80 were blocked: MeshDestinationsOnly" in text for text in problems), problems
     assert "lacks service:read" in mesh.api("mesh/why?source=web&destination=secret")["Text"]
