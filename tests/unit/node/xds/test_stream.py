@@ -31,7 +31,7 @@ class Context:
 class Session:
     """A session with one message to send."""
 
-    next_deadline = None
+    next_deadline = snapshot = None
     callers: tuple[list[str], bool] = ([], False)
     rejection_summary = ""
 
