@@ -24,7 +24,7 @@ export function egressTable(service = "") {
     key: (row) => `${row.Source}\n${destination(row)}`,
     text: (row) => `${row.Source} ${destination(row)}`,
   });
-  const element = h("section", { hidden: true });
+  const element = h("section", { class: "leaving", hidden: true });
   return {
     element,
     update(traffic) {
