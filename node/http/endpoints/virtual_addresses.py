@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TypedDict
+from typing import Any, TypedDict
 
 from aiohttp import web
 
@@ -28,7 +28,7 @@ class Assignment(TypedDict):
     """Whether the service has a virtual address, and the services that have lost one of the manual addresses."""
 
     Found: bool
-    UnassignedFrom: list[dict[str, object]]
+    UnassignedFrom: list[dict[str, Any]]
 
 
 @routes.add("PUT", "/v1/internal/service-virtual-ip", body=ManualAddresses, response=Assignment)
