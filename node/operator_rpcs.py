@@ -349,6 +349,8 @@ class LinkStatus(TypedDict):
     """The round-trip time to its nearest server; 0 while the link is down."""
     DownForMs: int
     Servers: list[LinkServerStatus]
+    KnownLeader: bool
+    """Whether any server that responds knows a leader."""
     LastError: str
     """The last error of any of its connections; it is kept after a recovery."""
     LastErrorTime: str

@@ -234,6 +234,8 @@ def _join_wan(args: Args) -> None:
     """Join each address. As in Consul, it is an error only if none succeeds."""
     path = args.text("join-token-file")
     api, body, failures = Api.of(args), {"JoinToken": read_text(path).strip()} if path else None, []
+    if body is not None and not body["JoinToken"]:
+        raise UsageError(f"lictor join: the -join-token-file {path} is empty")
     for address in args.positional:
         try:
             response = api.put(f"/v1/agent/join/{quote(address)}", body, params={"wan": "1"})

@@ -114,6 +114,7 @@ def _services_back(args: Args, new: Api) -> int:
     old = _source_api(args)
     if not removes:
         _require_distinct(old, new)
+        _require_same_datacenter(old, new)
     if args.boolean("watch"):
         interval_s = args.seconds("every", DEFAULT_INTERVAL_S)
         note(f"Registering services in {old.address} every {interval_s:g} s; stop with Ctrl-C")
@@ -142,6 +143,16 @@ def _require_distinct(old: Api, new: Api) -> None:
         raise UsageError(
             f"lictor import: -from and the agent to write to are the same, {new.address}. Set the address of the "
             "Lictor agent with -http-addr"
+        )
+
+
+def _require_same_datacenter(old: Api, new: Api) -> None:
+    """Reject publishing services in another datacenter, which would also remove the copies that are there."""
+    theirs, ours = (api.datacenter or api.get("/v1/catalog/datacenters").json()[0] for api in (old, new))
+    if theirs.lower() != ours.lower():
+        raise UsageError(
+            f"lictor import: -from is in datacenter {theirs}, but these are the services of {ours}. Use the address "
+            f"of a Consul agent in {ours}"
         )
 
 

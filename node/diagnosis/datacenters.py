@@ -121,10 +121,12 @@ def _link_down(own: str, link: LinkStatus, *, is_primary: bool) -> Problem:
 def _servers_down(own: str, link: LinkStatus) -> Problem:
     name, down = link["Datacenter"], [server for server in link["Servers"] if server["State"] != UP]
     servers = join_names([f"{server['Name']} ({server['Address']})" for server in down])
+    text = f"{own} cannot reach {len(down)} of the {len(link['Servers'])} servers of datacenter {name}: {servers}"
+    has_lost_quorum = not link["KnownLeader"] and 2 * len(down) >= len(link["Servers"])
     return Problem(
         "link-degraded",
-        INFO,
-        f"{own} cannot reach {len(down)} of the {len(link['Servers'])} servers of datacenter {name}: {servers}",
+        STOPPED if has_lost_quorum else INFO,
+        f"{text}. It has no leader, so its writes and all but stale reads fail" if has_lost_quorum else text,
         f"check the network between them, and the servers: lictor status -datacenter {shlex.quote(name)}",
     )
 

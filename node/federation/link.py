@@ -173,6 +173,7 @@ class OutgoingLink:
             "RTTMs": min((server["RTTMs"] for server in servers if server["State"] == UP), default=0.0),
             "DownForMs": int((now - self._up_at) * 1000) if best is None else 0,
             "Servers": servers,
+            "KnownLeader": best is not None and (best.pong.is_leader or best.pong.known_leader),
             "LastError": self._error,
             "LastErrorTime": self._error_time,
         }

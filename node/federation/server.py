@@ -204,7 +204,7 @@ class Federation:
             "Links": links,
             "JoinError": self._joins.retry_error if config.federation.retry_join else "",
             "Dialable": config.federation.dialable,
-            "ExpectsLink": config.primary_datacenter not in ("", config.datacenter),
+            "ExpectsLink": config.primary_datacenter.lower() not in ("", config.datacenter.lower()),
         }
 
     async def join(self, request: JoinWan) -> str:

@@ -32,6 +32,9 @@ async def collect_datacenters(ctx: Context, *, has_leader: bool) -> Datacenters 
     names = [own, *(link["Datacenter"] for link in federation["Links"] if link["State"] == UP)]
     statuses = await asyncio.gather(*(_replication(ctx, "" if name == own else name) for name in names))
     replication = {name: status for name, status in zip(names, statuses, strict=True) if status}
+    spellings = {name.lower(): name for name in (own, *(link["Datacenter"] for link in federation["Links"]))}
+    for status in replication.values():  # replication uses lowercase names
+        status["PrimaryDatacenter"] = spellings.get(status["PrimaryDatacenter"], status["PrimaryDatacenter"])
     return Datacenters(federation, replication, fallback_errors)
 
 

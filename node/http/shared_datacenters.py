@@ -50,7 +50,8 @@ async def read_shared(ctx: Context, read: Callable[[Context], Awaitable[T]]) -> 
         except (NodeError, TimeoutError) as error:
             shared.unchecked[name] = str(error) or f"no response within {TIMEOUT_S:.0f} s"
 
-    await asyncio.gather(*map(read_one, {*names, primary} - {ctx.datacenter}))
+    is_primary_listed = primary in map(str.lower, (ctx.datacenter, *names))
+    await asyncio.gather(*map(read_one, names if is_primary_listed else [*names, primary]))
     return SharedResults(dict(sorted(shared.results.items())), dict(sorted(shared.unchecked.items())))
 
 
@@ -67,7 +68,7 @@ async def shared_services(ctx: Context) -> SharedResults[frozenset[str]]:
 
 async def _context(home: Context, name: str) -> Context:
     """Return a datacenter's context. The servers of a remote one check the token and filter their results."""
-    if name == home.datacenter:
+    if name.lower() == home.datacenter.lower():
         return home
     raw = (await home.unfiltered.query("federation.link", {"name": name.lower()}, mode="stale")).raw
     if raw is None:

@@ -64,12 +64,13 @@ def grants_of(store: Store, row: Token, datacenter: str) -> Grants:
         row.expiration_time,
         tuple(rules),
         _distinct_services(service for service in services if _applies_in(service.datacenters, datacenter)),
-        _distinct_nodes(node for node in nodes if node.datacenter in ("", datacenter)),
+        _distinct_nodes(node for node in nodes if node.datacenter.lower() in ("", datacenter.lower())),
     )
 
 
 def _applies_in(datacenters: tuple[str, ...], datacenter: str) -> bool:
-    return not datacenters or datacenter in datacenters
+    """Datacenter names are case-insensitive. Consul stores them in lowercase, whatever its configuration says."""
+    return not datacenters or datacenter.lower() in map(str.lower, datacenters)
 
 
 def _distinct_services(identities: Iterable[ServiceIdentity]) -> tuple[ServiceIdentity, ...]:

@@ -128,6 +128,8 @@ async def test_the_others_still_find_moved_services(consul: tuple[Agent, Agent],
         assert await dc2.dig("v2.shop.service.dc1.consul") == ["10.1.0.1"]
         assert sorted(await old.call("GET", "/v1/catalog/services")) == ["cart", "consul", "shop"]
         assert "Nothing to do" in await run_import(new, old, "-services-back")
+        with pytest.raises(AssertionError, match="-from is in datacenter dc2"):
+            await run_import(new, consul[1], "-services-back")
         assert "server-1-lictor" not in await run_import(new, old, "-dry-run")
 
         await datacenter.put("/v1/agent/check/fail/service:shop")

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from node.diagnosis.datacenters import Datacenters
-from node.mesh.problems import DEGRADED, INFO
+from node.mesh.problems import DEGRADED, INFO, STOPPED
 
 
 def problems(own: str, other: str, join_error: str = "", **dc2: Any) -> list[tuple[str, int]]:
@@ -26,3 +26,13 @@ def test_lag_is_a_problem_of_the_secondary_and_its_primary(lag_ms: int | None, i
 
 def test_a_failing_join_is_only_a_warning_while_the_links_work() -> None:
     assert problems("dc2", "dc1", "10.1.0.11: connection refused") == [("wan-join", INFO)]
+
+
+@pytest.mark.parametrize(
+    ("down", "known_leader", "level"), [(1, True, INFO), (1, False, INFO), (2, True, INFO), (2, False, STOPPED)]
+)
+def test_unreachable_servers_are_a_problem_once_the_quorum_is_lost(down: int, known_leader: bool, level: int) -> None:
+    servers = [{"Name": f"s{n}", "Address": "192.0.2.1", "State": "down" if n < down else "up"} for n in range(3)]
+    link = {"Datacenter": "dc2", "State": "up", "Servers": servers, "KnownLeader": known_leader}
+    federation: Any = {"Datacenter": "dc1", "Links": [link], "JoinError": ""}
+    assert [problem.level for problem in Datacenters(federation).problems()] == [level]
