@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 from tests.e2e.test_federation_status import problems
@@ -15,6 +16,7 @@ async def test_scopes_and_replication_ignore_case(tmp_path: Path) -> None:
         secondary = fed.add("US", acl=True, join="EU", settings='primary_datacenter = "eu"')
         await secondary.start()
         await fed.wait_for_mesh()
+        admin = await primary.put("/v1/acl/token", {"Policies": [{"Name": "global-management"}]})
         await primary.put("/v1/kv/a", b"secret")
         await primary.put("/v1/acl/policy", {"Name": "all", "Rules": 'key_prefix "" { policy = "read" }'})
         for number, scope in enumerate(("eu", "EU", "us")):
@@ -27,4 +29,5 @@ async def test_scopes_and_replication_ignore_case(tmp_path: Path) -> None:
             await problems(datacenter)
             rows = (await datacenter.get("/v1/mesh/status"))["Datacenters"]
             assert {row["Primary"] for row in rows} == {"EU"}
-            assert (await datacenter.get("/v1/mesh/seen?shared"))["Unchecked"] == {}
+            response = await datacenter.request("GET", "/v1/mesh/seen?shared", token=admin["SecretID"])
+            assert json.loads(response.body)["Unchecked"] == {}
