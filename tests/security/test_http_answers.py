@@ -71,6 +71,10 @@ WRITES: list[tuple[str, str, Any]] = [
     ("PUT", "/v1/config?cas=0", {"Kind": "service-defaults", "Name": "gone", "Protocol": "tcp"}),
     ("DELETE", "/v1/config/service-defaults/gone", None),
     ("DELETE", "/v1/config/service-defaults/gone?cas=1", None),
+    ("POST", "/v1/peering/token", {"PeerName": "eu"}),
+    ("DELETE", "/v1/peering/none", None),
+    ("PUT", "/v1/config", {"Kind": "exported-services", "Name": "default",
+        "Services": [{"Name": "web", "Consumers": [{"Peer": "eu"}]}]}),
     ("PUT", "/v1/session/create", {"Name": "s", "TTL": "60s"}),
     ("POST", "/v1/query", {"Name": "q", "Service": {"Service": "web", "Tags": ["v1"]}, "DNS": {"TTL": "1s"}}),
     ("PUT", "/v1/kv/a/b?flags=3", b"value"),
@@ -124,12 +128,13 @@ READS = [
     "/v1/operator/autopilot/state", "/v1/operator/autopilot/configuration", "/v1/operator/usage",
     "/v1/status/leader", "/v1/status/peers", "/v1/openapi.json", "/v1/mesh/traffic", "/v1/mesh/seen", "/v1/query",
     "/v1/mesh/status", "/v1/mesh/history/web", "/v1/mesh/gateways", "/v1/mesh/gateways/edge",
-    "/v1/internal/ui/service-kinds",
+    "/v1/internal/ui/service-kinds", "/v1/peerings", "/v1/peering/eu", "/v1/exported-services",
     "/v1/mesh/why?source=web&destination=nobody",
     "/v1/query/{query}", "/v1/query/q/execute", "/v1/query/q/explain",
 ]  # fmt: skip
 UNKNOWN = "/v1/session/info/40e4a748-2192-161a-0510-9bf59fe950b5"
 EMPTY = [
+    "/v1/imported-services",
     "/v1/operator/federation/discarded",
     "/v1/catalog/gateway-services/g",
     "/v1/health/ingress/web",
@@ -251,6 +256,7 @@ def test_every_response_matches_the_schema(node: Node) -> None:
 
 
 WRITES_ELSEWHERE = {
+    ("POST", "/v1/peering/establish"),  # needs another cluster: tests/e2e/test_peering.py
     ("PUT", "/v1/agent/connect/answer/{id}"),  # of a sidecar that holds its stream
     ("PUT", "/v1/agent/token/{kind}"),
     ("PUT", "/v1/agent/connect/authorize"),  # as POST

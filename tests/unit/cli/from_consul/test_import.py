@@ -261,10 +261,10 @@ async def test_unsupported_data_is_reported_with_the_reason(
             ("service-defaults", "api"),
             ("terminating-gateway", "front"),
             ("intention", "web => api"),
+            ("intention", "peer:east/web => api"),
         }
         assert {(one["Kind"], one["Name"]) for one in report["LeftOut"]} == {
             ("service-defaults", "old"),
-            ("intention", "web => api"),
             ("peering", "east"),
             ("session", "1 of them"),
             ("CA", "consul"),

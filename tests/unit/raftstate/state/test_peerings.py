@@ -1,0 +1,50 @@
+"""Peerings in the state machine: unique trust domains, tombstones, and what a restore keeps."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from raftstate.model.peering import ACTIVE, PeerDescription, Peering
+from raftstate.state import peerings
+from raftstate.state.commands import DeletePeering, SetPeering
+from raftstate.state.families import family_tables
+from raftstate.state.federation_restore import keep_federation
+from raftstate.state.refusal import Refused
+from raftstate.state.step import Step
+from raftstate.state.store import Store
+
+
+def apply(store: Store, handler: Callable[[Step, Any], bool], command: Any) -> None:
+    store.index += 1
+    step = Step(store, store.index, "")
+    handler(step, command)
+    step.commit()
+
+
+def establish(store: Store, name: str, trust_domain: str) -> Store:
+    row = Peering(name, str(uuid.uuid4()), ACTIVE, remote=PeerDescription("dc1", trust_domain, "PEM"))
+    apply(store, peerings.put, SetPeering(row))
+    return store
+
+
+def test_a_trust_domain_belongs_to_one_peering_until_that_is_deleted() -> None:
+    store = establish(Store(family_tables()), "eu", "a.consul")
+    with pytest.raises(Refused, match="already peered"):
+        establish(store, "asia", "A.consul")
+    apply(store, peerings.delete, DeletePeering("eu"))
+    (tombstone,) = store.of(peerings.DeletedPeerings).rows.values()
+    assert not tombstone.is_established
+    assert list(establish(store, "asia", "A.consul").of(peerings.Peerings).rows) == ["asia"]
+
+
+def test_only_a_cluster_that_never_had_a_peering_restores_them() -> None:
+    current = Store(family_tables())
+    for expected in (["eu"], []):
+        backup = establish(Store(family_tables()), "eu", "a.consul")
+        keep_federation(backup, current, 10)
+        assert list(backup.of(peerings.Peerings).rows) == expected
+        apply(establish(current, "eu", "a.consul"), peerings.delete, DeletePeering("eu"))
