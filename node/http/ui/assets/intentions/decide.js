@@ -9,8 +9,11 @@ export const PAIR = (source, destination) => `${source}\n${destination}`;
 /** Return what an intention does: "allow", "deny", or "requests" when its permissions decide each request. */
 export const effect = (row) => (row.Permissions?.length ? "requests" : row.Action === "allow" ? "allow" : "deny");
 
-/** Whether an intention applies to a pair of local services, rather than to an individual instance or a peer. */
-export const isPlain = (row) => !(row.SourceService || row.DestinationService || row.SourcePeer);
+/** Whether an intention names an individual instance, on either side. */
+export const ofInstance = (row) => Boolean(row.SourceService || row.DestinationService);
+
+/** Return an intention's source as it is named in the traffic. */
+export const callerOf = (row) => (row.SourcePeer ? `${row.SourceName}@${row.SourcePeer}.peer` : row.SourceName);
 
 /** Split a name in the traffic, such as "web", "web@dc2" or "web@eu.peer", into its service and its cluster. */
 export function locate(name) {
@@ -29,7 +32,7 @@ export function decider(intentions) {
   const known = new Map();
   const inPeer = (peer, name) => (peer ? `peer:${peer}/${name}` : name);
   for (const row of intentions) {
-    if (!row.SourceService && !row.DestinationService) known.set(PAIR(inPeer(row.SourcePeer, row.SourceName), row.DestinationName), row);
+    if (!ofInstance(row)) known.set(PAIR(inPeer(row.SourcePeer, row.SourceName), row.DestinationName), row);
   }
   return (caller, destination) => {
     const [source, any] = [sourceOf(caller), inPeer(locate(caller).peer, ANY)];

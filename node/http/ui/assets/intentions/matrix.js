@@ -3,7 +3,7 @@
 import { fill, h, set } from "../dom.js";
 import { count, rate } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
-import { ANY, PAIR, decider, effect, isPlain } from "./decide.js";
+import { ANY, PAIR, callerOf, decider, effect, locate, ofInstance } from "./decide.js";
 
 const AXIS_MAX = 50;
 const ICONS = { allow: "check", deny: "cross", requests: "configuration" };
@@ -27,8 +27,9 @@ export function matrix(open) {
   const describeCell = (cell) => fill(line, cell?.title || rest);
 
   function update({ intentions, traffic, byDefault }, words) {
-    const calls = new Map((traffic?.Pairs ?? []).filter((one) => one.Calls || one.Refusals || one.Active).map((one) => [PAIR(one.Source, one.Destination), one]));
-    const own = new Map(intentions.filter((row) => isPlain(row)).map((row) => [PAIR(row.SourceName, row.DestinationName), row]));
+    const local = (traffic?.Pairs ?? []).filter((one) => locate(one.Destination).service === one.Destination); // another cluster authorizes the rest
+    const calls = new Map(local.filter((one) => one.Calls || one.Refusals || one.Active).map((one) => [PAIR(one.Source, one.Destination), one]));
+    const own = new Map(intentions.filter((row) => !ofInstance(row)).map((row) => [PAIR(callerOf(row), row.DestinationName), row]));
     const decide = decider(intentions);
     const pairs = [...new Set([...own.keys(), ...calls.keys()])].map((one) => one.split("\n"));
     const matching = pairs.filter((pair) => words.every((word) => pair.some((name) => name.toLowerCase().includes(word))));
@@ -76,7 +77,8 @@ export function matrix(open) {
     describeCell(null);
   }
 
-  function draw(cell, source, destination, own, calls, decided, byDefault) {
+  function draw(cell, source, destination, own, calls, decided, defaultPolicy) {
+    const byDefault = locate(source).peer ? "deny" : defaultPolicy;
     const same = source === destination;
     const result = decided ? effect(decided) : byDefault;
     // Rates cover the last ten seconds, so ignore rejections for a pair that has since been allowed.

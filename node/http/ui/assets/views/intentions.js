@@ -2,7 +2,7 @@
 import { get } from "../api.js";
 import { selected as selectedDatacenter, TRAFFIC_DENIED } from "../datacenters/selected.js";
 import { fill, h } from "../dom.js";
-import { ANY, PAIR, decider, effect, isPlain } from "../intentions/decide.js";
+import { ANY, PAIR, decider, effect, callerOf, ofInstance, sourceOf } from "../intentions/decide.js";
 import { edit, pairOf } from "../intentions/editor.js";
 import { matrix } from "../intentions/matrix.js";
 import { summary } from "../intentions/permissions.js";
@@ -41,7 +41,7 @@ export async function show(page) {
 
   const input = h("input", { type: "search", placeholder: "Search services", "aria-label": "Search services", dir: "auto", spellcheck: "false", autocomplete: "off", data: { search: "" }, oninput: () => draw() });
   const matrixView = matrix((source, destination) =>
-    add(state.intentions.find((row) => isPlain(row) && PAIR(row.SourceName, row.DestinationName) === PAIR(source, destination)) ?? { SourceName: source, DestinationName: destination }),
+    add(state.intentions.find((row) => !ofInstance(row) && PAIR(sourceOf(callerOf(row)), row.DestinationName) === PAIR(sourceOf(source), destination)) ?? { SourceName: sourceOf(source), DestinationName: destination }),
   );
   const nothing = h("div", {});
   const legend = h(
