@@ -287,7 +287,7 @@ class SessionPool:
                 return await self._handshake(_Dial(key, address, via), offer_mux=offer_mux, http2=http2)
         except TimeoutError as error:
             self._count_failure(key, "timeout")
-            raise ConnectFailed("timeout", f"{where} did not respond in {timeout_s:g} s") from error
+            raise ConnectFailed("timeout", f"{where} did not respond in {timeout_s:.3g} s") from error
         except (ssl.SSLError, BadCertificate) as error:
             cause, text = explain_handshake_failure(error)
             self._count_failure(key, cause)

@@ -7,6 +7,7 @@ tickets and heartbeats (all zeros), and the dialing side echoes the heartbeats, 
 from __future__ import annotations
 
 import asyncio
+import socket
 import time
 from collections.abc import Callable
 from typing import Any
@@ -15,9 +16,11 @@ from proxy.config.configuration import Configuration
 from proxy.errors import BadCertificate
 from proxy.identity.contexts import HandshakeResult, handshake_result
 from proxy.mesh_gateway.greeting import TICKET_BYTES
+from proxy.net.poller import Poller
 from proxy.net.protocol import Transport, TransportProtocol
 from proxy.net.tls import TlsTransport
 from raftstate.model.clusters import describe_service
+from raftstate.model.mesh_gateway import RoutedName
 
 HEARTBEAT = bytes(TICKET_BYTES)
 HEARTBEAT_S = 1.0
@@ -42,6 +45,14 @@ class ControlConnection(TransportProtocol):
     def cluster(self) -> str:
         """The cluster of the other gateway."""
         return self.handshake.identity.cluster if self.handshake is not None else ""
+
+    async def open(self, sock: socket.socket, name: RoutedName, poller: Poller, config: Configuration) -> None:
+        """Take over a connection to another gateway, and :meth:`authenticate` it."""
+        assert config.material is not None
+        context = config.material.client_for(mux=False, http2=False)
+        transport = TlsTransport(poller, self, context, server=False, server_name=name.server_name())
+        transport.accepted(sock.detach(), ())
+        await self.authenticate(transport, config)
 
     async def authenticate(self, transport: TlsTransport, config: Configuration) -> None:
         """Complete the handshake, and verify the other gateway. Raises OSError or BadCertificate."""

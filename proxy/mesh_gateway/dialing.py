@@ -5,25 +5,28 @@ from __future__ import annotations
 import asyncio
 import random
 import socket
-from collections.abc import Sequence
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any
 
 from proxy.net.happy_eyeballs import ATTEMPT_DELAY_S, dial, race
-from proxy.net.tcp import numeric_address, resolve
+from proxy.net.tcp import Address, numeric_address, resolve
 from raftstate.model.mesh_gateway import HostPort
 
-CONNECT_TIMEOUT_S = 2.0
-"""Less than the time that a sidecar allows one gateway, so that it learns why its connection failed."""
+CONNECT_TIMEOUT_S = 4.0
+"""Less than a sidecar's default connect timeout, so that it learns why its connection failed."""
 ATTEMPTS_MAX = 6
 
+Dial = Callable[[Address], Coroutine[Any, Any, socket.socket]]
 
-async def connect_any(addresses: Sequence[HostPort]) -> socket.socket:
+
+async def connect_any(addresses: Sequence[HostPort], dial: Dial = dial) -> socket.socket:
     """Connect to a random one of the addresses, or to another if it fails or is slow. Raises OSError."""
     candidates = random.sample(addresses, min(len(addresses), ATTEMPTS_MAX))
     async with asyncio.timeout(CONNECT_TIMEOUT_S):
-        return await race((_connect(*address) for address in candidates), ATTEMPT_DELAY_S, socket.socket.close)
+        return await race((_connect(*address, dial) for address in candidates), ATTEMPT_DELAY_S, socket.socket.close)
 
 
-async def _connect(host: str, port: int) -> socket.socket:
+async def _connect(host: str, port: int, dial: Dial) -> socket.socket:
     if (address := numeric_address(host, port)) is not None:
         return await dial(address)
     return await race(map(dial, await resolve(host, port)), ATTEMPT_DELAY_S, socket.socket.close)

@@ -11,23 +11,34 @@ import logging
 import time
 from collections import Counter
 from collections.abc import Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
 from proxy.config.configuration import Configuration
 from proxy.limits.fair_shares import FairShares, client_of
 from proxy.listeners.preread import AcceptedSocket
 from proxy.logs.limited_log import LimitedLog
-from proxy.mesh_gateway.dialing import connect_any
+from proxy.mesh_gateway.dialing import Dial, connect_any
 from proxy.mesh_gateway.greeting import Greeting, read_greeting
+from proxy.mesh_gateway.peer_addresses import PeerAddresses
 from proxy.mesh_gateway.relay import Relay
 from proxy.mesh_gateway.reverse import ControlServer
+from proxy.net.happy_eyeballs import dial
 from proxy.net.hello import ALERT_BUSY, ALERT_UNRECOGNIZED_NAME, BadClientHello
 from proxy.net.poller import Poller
 from proxy.net.tasks import Tasks
 from proxy.telemetry.metrics import Labels, Metrics
 from raftstate.model.address import host_port
-from raftstate.model.clusters import describe_cluster
-from raftstate.model.mesh_gateway import CONTROL_ROUTE, SERVERS_ROUTE, HostPort, RoutedName, servers_route, usable
+from raftstate.model.clusters import describe_cluster, peer_of
+from raftstate.model.mesh_gateway import (
+    CONTROL_ROUTE,
+    IDENTIFY_ROUTE,
+    SERVERS_ROUTE,
+    HostPort,
+    RoutedName,
+    servers_route,
+    usable,
+)
 
 log = logging.getLogger("lictor.proxy.mesh_gateway")
 
@@ -59,7 +70,7 @@ class GatewayListener:
         self, config: Configuration, poller: Poller, tasks: Tasks, metrics: Metrics, controls: ControlServer
     ) -> None:
         self._config, self._poller, self._tasks, self._metrics = config, poller, tasks, metrics
-        self._controls = controls
+        self._controls, self._peer_addresses = controls, PeerAddresses(config, poller, tasks)
         self._greetings, self._connections = FairShares(GREETINGS_MAX), FairShares(CONNECTIONS_MAX)
         self._relays: dict[Relay, _Connection] = {}
         self._hello_ids: set[bytes] = set()
@@ -103,7 +114,7 @@ class GatewayListener:
             if not (self._config.ready and routing.is_known and self._config.registered):
                 raise _Rejected("not-ready", "the gateway is not configured, or was deregistered", ALERT_BUSY)
             is_inbound = name is not None and name.cluster_label == routing.own_label
-            is_control = name is not None and name.route == CONTROL_ROUTE
+            is_control = name is not None and name.route in (CONTROL_ROUTE, IDENTIFY_ROUTE)
             if only_inbound and (is_control or not is_inbound):
                 raise _Rejected("no-route", "a ticket was used for something other than a call to this cluster")
             if greeting.ticket:
@@ -112,7 +123,8 @@ class GatewayListener:
             elif name is None:
                 raise _Rejected("no-route", f"its SNI {accepted.server_name[:80]!r} is not one that sidecars send")
             elif is_control and is_inbound:
-                if not self._controls.accept(accepted, client):
+                serve = self._controls.accept if name.route == CONTROL_ROUTE else self._controls.identify
+                if not serve(accepted, client):
                     raise _Rejected("bad-control", "no control connection is expected, or too many are pending")
             else:
                 await self._relay(accepted, name, client, greeting.hello_id)
@@ -178,8 +190,9 @@ class GatewayListener:
             raise _Rejected("no-route", "it is for a cluster that is neither federated nor peered with this one")
         what = f"mesh gateway of {describe_cluster(cluster.cluster)}"
         if cluster.dialable:
+            dial_one = partial(self._peer_addresses.dial, cluster) if peer_of(cluster.cluster) else dial
             try:
-                fd = await _dial([gateway.wan for gateway in usable(cluster.gateways or ())], what)
+                fd = await _dial([gateway.wan for gateway in usable(cluster.gateways or ())], what, dial_one)
             except _Rejected as rejection:
                 self._dial_errors[cluster.cluster] = time.monotonic(), str(rejection)
                 raise
@@ -188,7 +201,9 @@ class GatewayListener:
             try:
                 fd = await self._controls.connect(cluster.cluster)
             except OSError as error:
-                raise _Rejected("unreachable", f"no {what} dialed back: {error}", ALERT_BUSY) from None
+                raise _Rejected(
+                    "unreachable", f"no {what} dialed back: {str(error) or 'timed out'}", ALERT_BUSY
+                ) from None
         return fd, (("direction", "outbound"), ("destination", cluster.cluster))
 
     def _on_closed(self, relay: Relay) -> None:
@@ -215,11 +230,11 @@ class GatewayListener:
             relay.abort()
 
 
-async def _dial(addresses: Sequence[HostPort], what: str) -> int:
+async def _dial(addresses: Sequence[HostPort], what: str, dial_one: Dial = dial) -> int:
     if not addresses:
         raise _Rejected("unreachable", f"there is no {what}", ALERT_BUSY)
     try:
-        return (await connect_any(addresses)).detach()
+        return (await connect_any(addresses, dial_one)).detach()
     except OSError as error:
         tried = ", ".join(host_port(*address) for address in addresses[:3])
         text = f"cannot connect to any {what} ({tried}): {error.strerror or 'timed out'}"

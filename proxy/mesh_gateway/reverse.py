@@ -12,6 +12,7 @@ import logging
 import os
 import random
 import secrets
+import ssl
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -43,6 +44,7 @@ DIALS_MAX = 1024
 NEXT_TICKET_S = 0.5
 """How long one gateway has to dial back before another is asked too."""
 RETRY_MIN_S, RETRY_MAX_S = 0.1, 1.0
+RECONNECT_WAIT_S = 2.0
 
 
 class ControlServer:
@@ -64,6 +66,22 @@ class ControlServer:
             return False
         self._tasks.spawn(self._serve(accepted, client))
         return True
+
+    def identify(self, accepted: AcceptedSocket, client: str) -> bool:
+        """Like :meth:`accept`, for a peer's gateway that only verifies our certificate."""
+        if not self._handshakes.acquire(client):
+            return False
+        self._tasks.spawn(self._identify(accepted, client))
+        return True
+
+    async def _identify(self, accepted: AcceptedSocket, client: str) -> None:
+        connection = ControlConnection()
+        try:
+            with suppress(OSError, BadCertificate):  # it disconnects as soon as it has our certificate
+                await self._handshake(connection, accepted)
+        finally:
+            self._handshakes.release(client)
+            connection.close()
 
     async def _serve(self, accepted: AcceptedSocket, client: str) -> None:
         connection = ControlConnection()
@@ -103,18 +121,22 @@ class ControlServer:
 
         Without a control connection, this waits briefly for one, because either gateway may have just reloaded.
         """
-        connections: list[ControlConnection] = []
+        async with asyncio.timeout(CONNECT_TIMEOUT_S):
+            while True:
+                connections = await self._until_connected(cluster)
+                random.shuffle(connections)
+                with suppress(ConnectionError):  # all of them were closed
+                    return await race(map(self._ask, connections), NEXT_TICKET_S, os.close)
+
+    async def _until_connected(self, cluster: str) -> list[ControlConnection]:
         try:
-            async with asyncio.timeout(CONNECT_TIMEOUT_S):
-                while True:
-                    while not (connections := self._of(cluster)):
-                        self._connected.clear()
-                        await self._connected.wait()
-                    random.shuffle(connections)
-                    with suppress(ConnectionError):  # all of them were closed
-                        return await race(map(self._ask, connections), NEXT_TICKET_S, os.close)
+            async with asyncio.timeout(RECONNECT_WAIT_S):
+                while not (connections := self._of(cluster)):
+                    self._connected.clear()
+                    await self._connected.wait()
         except TimeoutError:
-            raise OSError("timed out" if connections else "none has a control connection to this gateway") from None
+            raise OSError("none has a control connection to this gateway") from None
+        return connections
 
     async def _ask(self, connection: ControlConnection) -> int:
         ticket = secrets.token_bytes(TICKET_BYTES)
@@ -213,26 +235,21 @@ class ControlClients:
                 self._tasks.spawn(self._dial_back(address, frame))
 
         try:
-            await self._handshake(connection, label, address)
+            await connection.open(
+                await connect_any([address]), RoutedName(CONTROL_ROUTE, label), self._poller, self._config
+            )
             if connection.cluster != cluster:
                 return f"it belongs to {describe_cluster(connection.cluster)}"
             connection.on_frame = on_frame
             await connection.run(sends_heartbeats=False)
             return "" if connection in self.connections else "it rejected this gateway; see its log"
         except (OSError, BadCertificate) as error:
-            return explain_handshake_failure(error)[1] if not isinstance(error, ConnectionRefusedError) else "refused"
+            if isinstance(error, ssl.SSLError | BadCertificate):
+                return explain_handshake_failure(error)[1]
+            return error.strerror or str(error) or "timed out"
         finally:
             self.connections.discard(connection)
             connection.close()
-
-    async def _handshake(self, connection: ControlConnection, label: str, address: HostPort) -> None:
-        sock = await connect_any([address])
-        assert self._config.material is not None
-        context = self._config.material.client_for(mux=False, http2=False)
-        name = RoutedName(CONTROL_ROUTE, label).server_name()
-        transport = TlsTransport(self._poller, connection, context, server=False, server_name=name)
-        transport.accepted(sock.detach(), address)
-        await connection.authenticate(transport, self._config)
 
     async def _dial_back(self, address: HostPort, ticket: bytes) -> None:
         try:

@@ -19,6 +19,8 @@ GATEWAY_MODES = (NONE, LOCAL, REMOTE)
 DEFAULT_PORT = 8443
 CONTROL_ROUTE = "control"
 """The route of a control connection from a gateway behind NAT. It cannot collide with a hash."""
+IDENTIFY_ROUTE = "identify"
+"""The route on which a gateway only presents its certificate."""
 SERVERS_ROUTE = "servers"
 """The route of a peering link between servers."""
 GATEWAYS_MAX = 64

@@ -17,6 +17,7 @@ from raftstate.model.mesh_gateway import CONTROL_ROUTE, RoutedName, instance_rou
 from tests.support.federation import Datacenter, federation
 from tests.support.linked_mesh import Workload, allow
 from tests.support.mesh_gateways import Gateway
+from tests.support.peering import clusters, export, peer
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 from tests.support.rpc import eventually
@@ -195,3 +196,29 @@ async def test_a_cluster_behind_nat_is_reached_by_reverse_dialing(tmp_path: Path
 
         await dc2.put("/v1/connect/revocations", {"Kind": "service", "Value": "mesh-gateway"})
         await eventually(lambda: controls() == 0)
+
+
+async def test_a_peer_reaches_only_exported_services_and_its_own_gateways(tmp_path: Path) -> None:
+    async with clusters(tmp_path, us={}, eu={}) as made, AsyncExitStack() as stack:
+        us, eu = made["us"], made["eu"]
+        await peer(us, eu, "us", "eu")
+        await export(us, eu=["api"])
+        for service in ("api", "private"):
+            await Workload(stack, us, service).start()
+        gateway = await Gateway(stack, us).start()
+        routing = gateway.proxy.config.mesh_gateway
+        assert {route.service for route in routing.routes.values()} == {"api"}
+
+        received: list[bytes] = []
+
+        async def record(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            received.append(await reader.read(4096))
+            writer.close()
+
+        internal = await stack.enter_async_context(await asyncio.start_server(record, "127.0.0.1", 0))
+        await Gateway(stack, eu).start(wan_port=internal.sockets[0].getsockname()[1])
+        await eventually(lambda: any(item.gateways for item in routing.clusters.values()))
+        hello = client_hello(RoutedName("anything", routing.clusters["peer:eu"].label).server_name())
+        assert await response_to(gateway, hello) == ALERT_BUSY
+        assert [b"anything" in data for data in received] == [False]
+        assert "did not prove that it is the peer's gateway" in gateway.state.clusters[0].problem

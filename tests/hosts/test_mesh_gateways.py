@@ -59,6 +59,7 @@ class Site(Datacenter):
     def __init__(self, network: Network, name: str, key: bytes) -> None:
         super().__init__(network, name, LICTOR, acl=False)
         directory, self.gateways = self.host.directory, dict[int, subprocess.Popen[Any]]()
+        self._printed: dict[str, int] = {}
         joins = f'retry_join = ["{network.hosts["dc1"].address}"]' if name == "dc2" else ""
         federation = "dialable = false" if name == "eu" else f'key_file = "key"\n{joins}'
         text = CONFIG % {"name": name, "address": self.host.address, "federation": federation}
@@ -80,6 +81,13 @@ class Site(Datacenter):
 
     def read_log(self, name: str) -> str:
         return (self.host.directory / f"{name}.log").read_text()
+
+    def print_log(self) -> None:
+        for path in sorted(self.host.directory.glob("*.log")):
+            text = path.read_text()
+            if news := text[self._printed.get(path.name, 0) :]:
+                print(f"--- {self.name} {path.name}\n{news[-3000:]}")
+            self._printed[path.name] = len(text)
 
     def knows_all_gateways(self) -> bool:
         logs = (self.read_log(f"gateway-{number}") for number in self.gateways)
@@ -166,7 +174,7 @@ def sites() -> Iterator[Sites]:
     with Network(delay_ms=ROUND_TRIP_MS / 4) as network:
         key = base64.b64encode(os.urandom(32))
         sites = {name: Site(network, name, key) for name in UPSTREAMS}
-        dc1, dc2, eu = sites.values()
+        dc1, _, eu = sites.values()
         try:
             for site in sites.values():
                 site.start()
@@ -184,9 +192,16 @@ def sites() -> Iterator[Sites]:
             watch(sites)
             yield sites
         finally:
-            for site in (dc1, dc2, eu):
-                for log in sorted(site.host.directory.glob("*.log")):
-                    print(f"--- {site.name} {log.name}\n{log.read_text()[-1500:]}")
+            for site in sites.values():
+                site.print_log()
+
+
+@pytest.fixture(autouse=True)
+def logs(sites: Sites) -> Iterator[None]:
+    """Print what each test adds to the logs, which pytest shows if it fails."""
+    yield
+    for site in sites.values():
+        site.print_log()
 
 
 def test_calls_pass_in_both_directions_and_only_through_gateways(sites: Sites) -> None:

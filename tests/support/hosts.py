@@ -177,6 +177,8 @@ class Network:
         self._switch.ip(f"link add br0 {BRIDGE}")
         self._switch.ip("link set br0 up")
         self._switch.run("nft", "-f", "-", input=FAULTS)
+        if delay_ms:  # delayed packets pass through Unix sockets, whose default queue of 10 drops bursts
+            self._switch.run("sh", "-c", "echo 1000 > /proc/sys/net/unix/max_dgram_qlen", check=False)
 
     def __enter__(self) -> Self:
         return self
