@@ -68,6 +68,13 @@ class _Peer:
         self.opened_at = 0.0
         """When the newest session was opened."""
 
+    def retire(self, sessions: list[MuxSession], reason: str) -> None:
+        """Open no more streams on these sessions. Each closes when its last stream ends."""
+        for session in sessions:
+            if session in self.sessions:
+                self.sessions.remove(session)
+                session.close(frames.NORMAL, reason)
+
 
 class _Dial(NamedTuple):
     """One attempt to connect to an endpoint."""
@@ -124,13 +131,14 @@ class SessionPool:
         self._session_cache.clear()
         keys_to_reconnect: list[Key] = []
         if material is not self._material:
-            if material is not None:
-                keys_to_reconnect = [
-                    key
-                    for key, peer in self._peers.items()
-                    if any(item.idle_s < RECENTLY_USED_S for item in peer.sessions)
-                ]
-            self._retire_all("the certificate was renewed")
+            for key, peer in self._peers.items():
+                is_used = material is not None and any(item.idle_s < RECENTLY_USED_S for item in peer.sessions)
+                if is_used and key.cluster:  # a handshake with another cluster is too slow for calls to wait for
+                    self._tasks.spawn(self._reopen(key, peer, is_renewal=True))
+                    continue
+                if is_used:
+                    keys_to_reconnect.append(key)
+                peer.retire(list(peer.sessions), "the certificate was renewed")
         self._material, self._trust_domain, self._revoked = material, trust_domain, revoked
         for session, (_, handshake) in list(self._live.items()):
             if failure := self._peer_error(handshake):
@@ -180,17 +188,19 @@ class SessionPool:
             if peer.sessions and must_reopen(before, via):
                 self._tasks.spawn(self._reopen(key, peer))
 
-    async def _reopen(self, key: Key, peer: _Peer) -> None:
-        """Open a new session, then let the calls on the old ones finish. If that fails, they stay in use."""
+    async def _reopen(self, key: Key, peer: _Peer, *, is_renewal: bool = False) -> None:
+        """Open a new session, then let the calls on the old ones finish.
+
+        If that fails, the old ones stay in use, unless they were made with a certificate that was renewed.
+        """
         old_sessions = list(peer.sessions)
         result = await self._try_dial(key, CONNECT_TIMEOUT_S, http2=False)
         if isinstance(result, NonMuxChannel):
             result.abort()
-        elif isinstance(result, MuxSession):
-            for session in old_sessions:
-                if session in peer.sessions:
-                    peer.sessions.remove(session)
-                    session.close(frames.NORMAL, "moved to another mesh gateway")
+        if isinstance(result, MuxSession) or is_renewal:
+            peer.retire(
+                old_sessions, "the certificate was renewed" if is_renewal else "moved to another mesh gateway"
+            )
 
     def _end(self, sessions: Sequence[MuxSession], channels: Sequence[NonMuxChannel], reason: str) -> None:
         for session in sessions:
@@ -419,12 +429,6 @@ class SessionPool:
 
     # Shutdown
 
-    def _retire_all(self, reason: str) -> None:
-        for peer in self._peers.values():
-            for session in peer.sessions:
-                session.close(frames.NORMAL, reason)
-            peer.sessions.clear()
-
     def sweep(self) -> None:
         """Close sessions that have been idle for too long, and replace old ones through gateways. Runs every 30 s."""
         for key, peer in self._peers.items():
@@ -438,7 +442,8 @@ class SessionPool:
 
     def drain(self, reason: str) -> None:
         """Open no more streams. Each session closes when its last stream ends."""
-        self._retire_all(reason)
+        for peer in self._peers.values():
+            peer.retire(list(peer.sessions), reason)
 
     def close(self) -> None:
         """Close everything immediately."""
