@@ -186,6 +186,22 @@ JOB = """
           }
         }
       }
+      group "mesh" {
+        network {
+          mode = "bridge"
+          port "wan" {}
+        }
+        service {
+          name = "mesh-gateway"
+          port = "wan"
+          connect {
+            gateway {
+              mesh {}
+            }
+            ON_THE_BRIDGE
+          }
+        }
+      }
       group "web" {
         network { mode = "bridge" }
         service {
@@ -198,6 +214,7 @@ JOB = """
                   destination_name = "api"
                   local_bind_port = 8080
                   datacenter = "dc1"
+                  mesh_gateway { mode = "local" }
                   config {
                     limits { max_connections = 100 }
                   }
@@ -332,6 +349,9 @@ def test_nomad_runs_a_job_with_sidecars_exposed_paths_and_gateways() -> None:
                 wait_until(lambda: curl(host, f"http://{host.address}:8088/health") == "health")
                 wait_until(lambda: curl(host, f"http://{host.address}:8089/health") == "health")  # both gateways
                 transparent_proxy_follows_the_mesh(host, *here.glob("a/*/alloc/logs/cart.stdout.0"))
+                (mesh,) = asked(host, "/v1/catalog/service/mesh-gateway")
+                url = "https://{ServiceAddress}:{ServicePort}/".format(**mesh)
+                wait_until(lambda: "unrecognized name" in host.run("curl", "-sS", url, check=False).stderr)  # no SNI
                 (answers,) = here.glob("a/*/alloc/logs/web.stdout.0")
                 stays_healthy(host, answers)
             except AssertionError:
