@@ -262,7 +262,7 @@ async def test_decisions_are_cached_by_source_not_by_certificate(mesh: Mesh) -> 
     for _ in range(3):
         await client.push(leaf=mesh.ca.leaf("web", "web-1"))
         assert await client.ask() == b"hi\n"
-    assert list(server.sidecar._inbound.service.authorizer._decisions) == [("web", "web-1")]
+    assert list(server.sidecar._inbound.service.authorizer._decisions) == [("web", "web-1", "")]
 
 
 @with_mesh
