@@ -17,8 +17,9 @@ from msgspec.structs import replace
 
 from node.diagnosis.evidence import ProxyState
 from node.diagnosis.objects import LISTENER, SERVICE, UPSTREAM, object_id
-from node.diagnosis.references import read_command, services_of
+from node.diagnosis.references import read_command
 from node.diagnosis.routing import rewrites_requests
+from node.diagnosis.settings import forward_auth_of, timeout_of
 from node.mesh.older import Entries
 from node.mesh.pairs import is_noise, refusals_per_s
 from node.mesh.problems import DEGRADED, ERRORS_MIN, FAILING_ERROR_RATE, STOPPED, Problem, protocol_entry
@@ -52,7 +53,12 @@ NO_CERTIFICATE = "no-certificate-here"
 _DELIBERATE = (local_reply.FAULT, local_reply.RATE_LIMITED)
 _REJECTIONS = (APP_CLIENT_ERROR, APP_REGRESSION)
 _JWT_REASONS = (local_reply.JWT_MISSING.code, local_reply.JWT_REJECTED.code)
-_TIMEOUTS = (local_reply.UPSTREAM_TIMEOUT.code, local_reply.IDLE_TIMEOUT.code)
+_TIMEOUTS = (local_reply.UPSTREAM_TIMEOUT.code, local_reply.IDLE_TIMEOUT.code, local_reply.STREAM_TIMEOUT.code)
+_NOTED = {
+    local_reply.HEADER_LIMIT.code: "are rejected by MaxRequestHeadersKB",
+    local_reply.IDLE_STREAM.code: "are streams that were closed after a long idle timeout",
+}
+"""What happens to the calls, for the reason codes that get a note however few calls they affect."""
 _OVERLOADED = "find the clients that hold the connections, or run more instances of the gateway"
 _DROP_REMEDIES = {
     "proxy-protocol": "enable the PROXY protocol at the load balancer, or review the listener's ProxyProtocol and"
@@ -154,12 +160,13 @@ def _attributed_to_envoy(streak: FailureStreak, pair: Mapping[str, Any]) -> Fail
 
 
 def notes(streaks: Sequence[FailureStreak], entries: Entries) -> Iterator[str]:
-    """Yield a note for each listener or upstream whose clients mostly get client errors."""
+    """Yield a note for each listener or upstream whose clients mostly get client errors, or reach a limit."""
     for streak in _distinct(streaks):
         is_client_error = streak.direction == INGRESS or streak.reason == APP_CLIENT_ERROR
-        if is_client_error and not _is_problem(streak, entries) and 2 * streak.count > streak.attempts:
-            limit = " by MaxRequestHeadersKB" if streak.reason == local_reply.HEADER_LIMIT.code else ""
-            yield f"{_where(streak)} are rejected{limit}, which may be harmless: {_evidence(streak)}"
+        is_notable = streak.reason in _NOTED or (is_client_error and 2 * streak.count > streak.attempts)
+        if is_notable and not _is_problem(streak, entries):
+            outcome = _NOTED.get(streak.reason, "are rejected")
+            yield f"{_where(streak)} {outcome}, which may be harmless: {_evidence(streak)}"
 
 
 def _distinct(streaks: Sequence[FailureStreak]) -> Iterator[FailureStreak]:
@@ -181,8 +188,8 @@ def _is_problem(streak: FailureStreak, entries: Entries) -> bool:
     if streak.reason == ABANDONED:
         is_stranger = (streak.origin, streak.direction) == (CONNECTION, INGRESS) and not streak.is_regression
         return is_outage if is_stranger else streak.count >= OUTAGE_SHARE * streak.attempts
-    if streak.reason == local_reply.HEADER_LIMIT.code:
-        return bool(streak.entry) or (is_lasting and streak.count >= FAILING_ERROR_RATE * streak.attempts)
+    if streak.reason in _NOTED:
+        return streak.is_regression
     if _is_before_routing(streak) and streak.reason != NO_CERTIFICATE:
         return is_outage and (streak.succeeded_before or streak.reason in _NEVER_SCANNERS)
     if streak.is_regression:
@@ -210,7 +217,7 @@ def _is_before_routing(streak: FailureStreak) -> bool:
 def _is_counted(streak: FailureStreak, pairs: Mapping[tuple[str, str], Mapping[str, Any]]) -> bool:
     if streak.origin == local_reply.MALFORMED or streak.entry or streak.reason in _REJECTIONS:
         return False
-    if streak.reason == QUEUED or (streak.succeeded_before and streak.status):
+    if streak.reason in (QUEUED, local_reply.STREAM_TIMEOUT.code) or (streak.succeeded_before and streak.status):
         return False
     if streak.destination:
         rows = [pairs[key] for key in [(streak.source, streak.destination)] if key in pairs]
@@ -263,9 +270,15 @@ def _problem(streak: FailureStreak, entries: Entries, uses_envoy: bool) -> Probl
     rate = round(streak.count / max(streak.last - streak.since, 1.0), 3)
     callers = (streak.source,) if streak.destination else ()
     text = f"{_where(streak)} {outcome}: {_evidence(streak)}"
-    return Problem(
-        cause, level, text, remedy, streak.destination or streak.source, callers=callers, failing_per_second=rate
-    )
+    service = streak.destination or streak.source
+    if streak.reason == local_reply.AUTH_UNAVAILABLE.code and (auth := forward_auth_of(streak, entries)):
+        route, service = auth
+        cause = "errors"
+        remedy = (
+            f"check the log of the authentication service {service}, which may be hung or slow; to review "
+            f"ForwardAuth: {read_command('http-route', route)}"
+        )
+    return Problem(cause, level, text, remedy, service, callers=callers, failing_per_second=rate)
 
 
 def _explanation(streak: FailureStreak, entries: Entries, uses_envoy: bool) -> tuple[str, str, str]:
@@ -275,8 +288,11 @@ def _explanation(streak: FailureStreak, entries: Entries, uses_envoy: bool) -> t
         return "limited", f"exceed the listener's MaxRequestHeadersKB in {KIND_API_GATEWAY} {streak.source}", remedy
     if streak.entry:
         return _regression(streak, entries)
-    if streak.reason in _TIMEOUTS and (timeout := next(_timeouts(streak, entries), None)) is not None:
+    if streak.reason in _TIMEOUTS and (timeout := timeout_of(streak, entries)) is not None:
         kind, name, setting = timeout
+        if streak.reason == local_reply.STREAM_TIMEOUT.code:
+            remedy = f"raise the timeout, which also applies to streamed responses: {read_command(kind, name)}"
+            return "timeout", f"are cut during their response by a timeout ({setting} in {kind} {name})", remedy
         remedy = f"find out why {streak.destination} is slow, or raise the timeout: {read_command(kind, name)}"
         return "timeout", f"exceed a timeout ({setting} in {kind} {name})", remedy
     if streak.reason == ABANDONED and streak.destination:
@@ -338,24 +354,3 @@ def concerns(streak: FailureStreak, target: str) -> bool:
     segments = {path[1:].partition("/")[0] for _, path in streak.requests}
     is_complete = 0 < len(streak.requests) < REQUESTS_MAX
     return not is_complete or target[1:].partition("?")[0].partition("/")[0] in segments
-
-
-def _timeouts(streak: FailureStreak, entries: Entries) -> Iterator[tuple[str, str, str]]:
-    """Yield the kind and name of each entry with a request timeout that may apply to the calls, and the setting."""
-    for (kind, name), entry in sorted(entries.items()):
-        if "Parents" in entry:
-            applies = any(parent.get("Name") == streak.source for parent in entry["Parents"])
-            applies = applies and streak.destination in services_of(kind, entry)
-        else:
-            applies = name in (streak.destination, "global") or streak.destination in services_of(kind, entry)
-        if applies and (settings := list(dict.fromkeys(_timeout_settings(entry)))):
-            yield kind, name, ", ".join(settings[:3])
-
-
-def _timeout_settings(value: Any, parent: str = "") -> Iterator[str]:
-    for key, item in value.items() if isinstance(value, Mapping) else ():
-        if isinstance(item, Mapping | list):
-            for part in item if isinstance(item, list) else [item]:
-                yield from _timeout_settings(part, key)
-        elif "timeout" in f"{parent}{key}".lower() and "connect" not in key.lower() and item not in (0, "", "0s"):
-            yield f"{key} {item}"

@@ -77,11 +77,13 @@ class Routing:
         reason: Reason,
         streaks: Sequence[FailureStreak],
         request: Request | None = None,
+        sent_target: str = "",
     ) -> tuple[str, str]:
         """Return a problem's text and remedy, annotated with the entries on the path to ``service``.
 
-        ``streaks``: the failures on that path. ``request``: the one request to explain, if any. The remedy starts
-        with an entry only if one of its rules matches a failing request, and can cause this kind of failure.
+        ``streaks``: the failures on that path. ``request``: the one request to explain, if any. ``sent_target``: its
+        target before a gateway's route rewrote it, if known. The remedy starts with an entry only if one of its
+        rules matches a failing request, and can cause this kind of failure.
         """
         text, remedy = reason.text, reason.remedy
         streaks = [item for item in streaks if item.direction != INGRESS or item.is_regression or item.requests]
@@ -94,8 +96,10 @@ class Routing:
             suspect = next((key for key in path if effects[key]), None)
             if suspect is not None and read_command(*suspect) not in remedy:
                 remedy = f"check that this routing is intended: {read_command(*suspect)}; if so: {remedy}"
-        sent = requests if request is None else ()  # a route may have rewritten ``request``
-        path = [key for key in path if self._may_route(key, sent if key[0] == "http-route" else requests)]
+        sent = requests if request is None else [(request[0], sent_target)] if sent_target else []
+        path = [
+            key for key in path if may_route(key[0], self._entries[key], sent if key[0] == "http-route" else requests)
+        ]
         unnamed = [key for key in path if " ".join(key) not in text or effects[key]]
         if not unnamed:
             return text, remedy
@@ -105,18 +109,6 @@ class Routing:
         if len(unnamed) > LISTED_NAMES_MAX:
             parts.append(f"{len(unnamed) - LISTED_NAMES_MAX} more")
         return f"{text.rstrip('.')}. Routing: {'; '.join(parts)}", remedy
-
-    def _may_route(self, key: Key, requests: Sequence[Request]) -> bool:
-        """Whether an entry may apply to one of the requests, or they are not known."""
-        entry = self._entries[key]
-        if key[0] == SERVICE_ROUTER.name:
-            return bool(_rules(entry, requests))
-        if key[0] != "http-route" or not requests:
-            return True
-        matches = (match for rule in entry.get("Rules") or () for match in rule.get("Matches") or [{}])
-        paths = (match.get("Path") or {} for match in matches)
-        prefixes = tuple(path.get("Value", "") if path.get("Match") in ("prefix", "exact") else "" for path in paths)
-        return any(target.startswith(prefix.rstrip("/")) for _, target in requests for prefix in prefixes)
 
     def _protocol_remedy(self, path: Sequence[Key], service: str, remedy: str) -> str:
         """Add the other explanation of a protocol mismatch, a wrong service. The later change comes first."""
@@ -155,6 +147,18 @@ class Routing:
             wildcard = ["*"] if any(item.get("Name") == "*" for item in listed) else []
             self._destinations[key] = [*services_of(key[0], entry), *wildcard]
         return self._destinations[key]
+
+
+def may_route(kind: str, entry: Mapping[str, Any], requests: Sequence[Request]) -> bool:
+    """Whether an entry may apply to one of the requests, or they are not known."""
+    if kind == SERVICE_ROUTER.name:
+        return bool(_rules(entry, requests))
+    if kind != "http-route" or not requests:
+        return True
+    matches = (match for rule in entry.get("Rules") or () for match in rule.get("Matches") or [{}])
+    paths = (match.get("Path") or {} for match in matches)
+    prefixes = tuple(path.get("Value", "") if path.get("Match") in ("prefix", "exact") else "" for path in paths)
+    return any(target.startswith(prefix.rstrip("/")) for _, target in requests for prefix in prefixes)
 
 
 def _failing_requests(streaks: Sequence[FailureStreak]) -> list[Request]:

@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 
+from node.mesh import older
 from node.mesh.caller_side import pairs_by_key, reports_calls
 from node.mesh.pairs import errors_per_s, refusals_per_s
 from node.mesh.reports import AgentTraffic, PairTraffic
@@ -159,8 +160,8 @@ def _pair(rows: Sequence[PairTraffic]) -> dict[str, Any]:
         "RecentCalls": sum(row.recent_calls for row in rows),
         "RecentErrors": sum(row.recent_errors for row in rows),
         "LastError": time_text(last_failed_row.last_error),
-        "FailedBy": last_failed_row.failed_by,
-        "FailureReason": last_failed_row.failure_reason,
+        "FailedBy": older.failure_text(last_failed_row.failed_by),
+        "FailureReason": last_failed_row.failure_reason or older.failure_reason(last_failed_row.failed_by),
     }
     return merged_pair | {
         "ErrorsPerSecond": errors_per_s(merged_pair),

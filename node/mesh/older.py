@@ -22,12 +22,25 @@ _FAILURE_PHRASES = (
     ("gave no whole answer", ABANDONED),
     ("did not answer", NO_RESPONSE),
 )
+_WORDING = (
+    (" took no connection", " did not accept the connection"),
+    (" gave no usable answer", " sent an invalid response"),
+    (" gave no whole answer", " did not complete its response"),
+    (" did not answer in time", " did not respond in time"),
+    (" answered with ", " responded with "),
+    (" answered ", " responded with "),
+)
 _REVOKED = "our own identity is revoked: "
 
 
 def failure_reason(text: str) -> str:
     """Return the reason code for the description of a failure; empty if it is unknown."""
     return next((code for phrase, code in _FAILURE_PHRASES if phrase in text), "")
+
+
+def failure_text(text: str) -> str:
+    """Return the description of a failure for display. Proxies report it in the words that older agents look for."""
+    return next((text.replace(old, new, 1) for old, new in _WORDING if old in text), text)
 
 
 def refusal(code: str, text: str) -> tuple[str, RefusalCause]:

@@ -21,6 +21,7 @@ from node.mesh.instance_status import (
     token_reason,
 )
 from node.mesh.older import Entries
+from node.mesh.pairs import failure_reason
 from node.mesh.problems import (
     DEGRADED,
     STOPPED,
@@ -41,6 +42,7 @@ from raftstate.model.catalog import (
     SERF_HEALTH,
     InstanceHealth,
 )
+from raftstate.model.traffic import CONNECT_FAILED
 
 
 def find_problems(mesh: Mesh) -> list[Problem]:
@@ -49,9 +51,26 @@ def find_problems(mesh: Mesh) -> list[Problem]:
     attribution = Attribution(mesh, problems)
     for pair in mesh.traffic["Pairs"]:
         attribution.add(pair)
-    return worst_first(
-        [*attribution.problems(), *ejected_instances(mesh, attribution.known), *mesh_warnings(mesh, problems)]
-    )
+    found = [*attribution.problems(), *ejected_instances(mesh, attribution.known), *mesh_warnings(mesh, problems)]
+    return worst_first(_merge_external(mesh, found))
+
+
+def _merge_external(mesh: Mesh, problems: Sequence[Problem]) -> list[Problem]:
+    """List the failed connections to an external service under the cause that its gateway reports."""
+    unreachable = {pair["Destination"] for pair in mesh.traffic["Pairs"] if failure_reason(pair) == CONNECT_FAILED}
+    causes = {item.service: item for item in problems if (item.cause, item.level) == ("outside", DEGRADED)}
+    merged = list(problems)
+    for item in problems:
+        if item.cause == "errors" and item.service in unreachable and (cause := causes.pop(item.service, None)):
+            merged.remove(item)
+            merged[merged.index(cause)] = msgspec.structs.replace(
+                cause,
+                level=min(item.level, cause.level),
+                text=f"{cause.text}. Calls from {join_names(item.callers)} are failing",
+                callers=item.callers,
+                failing_per_second=item.failing_per_second,
+            )
+    return merged
 
 
 def service_problems(mesh: Mesh) -> dict[str, Problem]:

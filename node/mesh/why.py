@@ -94,7 +94,7 @@ class RecentCalls(Wire, frozen=True):
     is_past: bool = False
     """True if there is no current traffic; the counts then cover the last few minutes."""
     last_error: str = ""
-    """A description of the most recent failure, such as ``api-1 answered 500``."""
+    """A description of the most recent failure, such as ``api-1 responded with 500``."""
     limited: str = ""
     """A description of the rate limit that is currently rejecting requests."""
     token: str = ""

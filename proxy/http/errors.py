@@ -9,13 +9,17 @@ from proxy.http import timeouts
 from proxy.message.headers import NO_HEADERS, headers_of
 from proxy.message.local_reply import (
     BAD_REQUEST,
+    IDLE_STREAM,
     IDLE_TIMEOUT,
     OUT_OF_MEMORY,
+    STREAM_TIMEOUT,
     UPSTREAM_TIMEOUT,
     LocalReply,
     Reason,
 )
 
+UNUSED_STREAM_S: Final = 60.0
+"""An idle timeout of at least this length is assumed to close only streams that are no longer in use."""
 _ALLOW: Final = headers_of([(b"allow", b"GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS")])
 
 
@@ -64,3 +68,11 @@ def timeout_reply(service: str, expired: int, limits: timeouts.Timeouts) -> Loca
     if expired == timeouts.IDLE:
         return LocalReply(504, IDLE_TIMEOUT, f"{service!r}: idle timeout after {limits.idle_s:g} s")
     return LocalReply(504, UPSTREAM_TIMEOUT, f"{service!r} did not respond in time")
+
+
+def stream_timeout_reply(service: str, expired: int, limits: timeouts.Timeouts) -> LocalReply:
+    """Like :func:`timeout_reply`, for a response that has started. Only a gRPC client can still receive it."""
+    if expired != timeouts.IDLE:
+        return LocalReply(504, STREAM_TIMEOUT, f"{service!r} did not complete its response in time")
+    reason = IDLE_STREAM if limits.idle_s >= UNUSED_STREAM_S else STREAM_TIMEOUT
+    return LocalReply(504, reason, f"{service!r}: idle timeout after {limits.idle_s:g} s")

@@ -84,7 +84,7 @@ class Exchange(RequestView):
         self.pause_future: asyncio.Future[LocalReply | None] | None = None
         """The result that a paused filter is waiting for."""
         self.status = 0
-        """The response's status; 0 until it has started, and for a request that was aborted."""
+        """The response's status; 0 until it has started, and if it was aborted before that or by a failure."""
         self.grpc_status = b""
         self.origin = APP
         """Where the response came from: ``app``, or the category of a local reply or abort. It is a metric label."""
@@ -107,6 +107,10 @@ class Exchange(RequestView):
     def request(self) -> Request:
         """Return the request for policy checks: :attr:`verified` if set, otherwise the request as edited so far."""
         return self.verified_request or Request(self.method_name, self.target.decode("latin-1"), self.headers)
+
+    def service_name(self, default: str) -> str:
+        """Return the service that the request is routed to, for messages; ``default`` if it has no route."""
+        return (self.route.service if self.route is not None else "") or default
 
     def record_attempt(self, key: Key) -> None:
         """Record that the request is sent to this instance."""

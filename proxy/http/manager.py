@@ -89,9 +89,9 @@ class ConnectionManager:
         if deadline < self._sweep_at:
             self._sweep_no_later_than(max(deadline, self.loop.time() + self._sweep_interval_s()))
 
-    def bad_gateway(self, failure: str) -> LocalReply:
+    def bad_gateway(self, failure: str, service: str = "") -> LocalReply:
         """Log that the server sent no valid response, and return the reply."""
-        text = f"{self.options.service!r} sent no valid response: {failure}"
+        text = f"{service or self.options.service!r} sent no valid response: {failure}"
         self.burst_log.warning(text)
         return LocalReply(502, UPSTREAM_FAILED, text)
 

@@ -14,7 +14,15 @@ from typing import Any, Final
 
 from proxy.http.exchange import Exchange
 from proxy.message.head import ResponseHead
-from proxy.message.local_reply import APP, FILTER_FAILED, UPSTREAM_UNAVAILABLE, LocalReply
+from proxy.message.local_reply import (
+    APP,
+    CORS_PREFLIGHT,
+    FILTER_FAILED,
+    IDLE_STREAM,
+    STREAM_TIMEOUT,
+    UPSTREAM_UNAVAILABLE,
+    LocalReply,
+)
 from proxy.net.mypyc_hints import mypyc_attr
 from raftstate.model.clusters import qualified_name
 from raftstate.model.grpc import FAILED_GRPC
@@ -184,7 +192,8 @@ class Pipeline:
             counters.forwarded(service, exchange.status, exchange.grpc_status, bucket)
         if exchange.received.grpc:
             counters.grpc(exchange.received.target, exchange.grpc_status, exchange.origin)
-        if exchange.local_reply is not None or not 0 < exchange.status < 500:
+        reply = exchange.local_reply
+        if (reply is not None and reply.reason is not CORS_PREFLIGHT) or not 0 < exchange.status < 500:
             _count_failure(exchange)
         elif exchange.status >= 400 or (exchange.received.grpc and exchange.grpc_status not in (b"", b"0")):
             _count_client_error(exchange)
@@ -192,6 +201,11 @@ class Pipeline:
             _sample_success(exchange)
         for item in self._end:
             item.on_end(exchange)
+
+    def on_tunnel_timeout(self, exchange: Exchange, reply: LocalReply) -> None:
+        """Record that a timeout closes an upgraded connection. Its request was counted when it switched protocols."""
+        exchange.local_reply, exchange.origin = reply, reply.reason.origin
+        _count_failure(exchange)
 
     def on_close(self, exchange: Exchange) -> None:
         """Let the filters release what the request holds."""
@@ -237,7 +251,7 @@ def _count_client_error(exchange: Exchange) -> None:
 
 
 def _count_failure(exchange: Exchange) -> None:
-    """Record a failure: a local error, a 5xx, or a request that was aborted before any response bytes."""
+    """Record a failure: a local error or timeout, a 5xx, or a request that was aborted before any response bytes."""
     reply, status = exchange.local_reply, exchange.status
     if reply is not None:
         reason, status, message = reply.reason.code, reply.status, reply.message
@@ -251,8 +265,10 @@ def _count_failure(exchange: Exchange) -> None:
         calls = counters.latency_count
         destination = qualified_name(route.service, exchange.cluster) if route is not None and route.service else ""
         entry: tuple[str, ...] = reply.entry if reply is not None else ()
+        if reply is not None and (reply.reason is STREAM_TIMEOUT or reply.reason is IDLE_STREAM):
+            status = 0  # the client has already received another status
         head, on_rejection, regressed = exchange.received, counters.on_rejection, False
-        if on_rejection is not None and reply is not None and status < 500 and not entry:
+        if on_rejection is not None and reply is not None and 0 < status < 500 and not entry:
             regressed, entry = on_rejection(destination, head, reply)
         counters.failures.add(
             reason, exchange.origin, message, calls, time.time(), status, destination, head, entry, regressed

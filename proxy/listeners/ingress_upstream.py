@@ -125,7 +125,10 @@ class IngressUpstream(Upstream):
         return self.router.routing.gateway_match(request) if self.router.routing is not None else None
 
     def _record_success(self, service: str, request: RequestHead, started: float) -> bool:
-        wants_more = self._history.record_success(service, request, started)
+        if self._changes.wants_sample:
+            self._changes.record_request(request, started)
+        # The gateway may respond to a preflight itself, which does not show that the service has this path.
+        wants_more = request.method == b"OPTIONS" or self._history.record_success(service, request, started)
         return super()._record_success(service, request, started) or wants_more
 
     def _classify_client_error(self, service: str, request: RequestHead, status: int) -> tuple[str, str]:

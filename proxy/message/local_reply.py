@@ -67,6 +67,10 @@ UPSTREAM_FAILED: Final = Reason("upstream-failed", APP_DOWN)
 RESPONSE_INTERRUPTED: Final = Reason("response-interrupted", ABORTED)
 UPSTREAM_TIMEOUT: Final = Reason("upstream-timeout", TIMEOUT)
 IDLE_TIMEOUT: Final = Reason("idle-timeout", TIMEOUT)
+STREAM_TIMEOUT: Final = Reason("stream-timeout", TIMEOUT)
+"""A timeout cut a response that had started, or an upgraded connection."""
+IDLE_STREAM: Final = Reason("idle-stream", TIMEOUT)
+"""The same, but the stream had been idle for so long that it was probably no longer in use."""
 
 ENVOY_OVERLOADED: Final = headers_of([(b"x-envoy-overloaded", b"true")])
 """Marks a reply that is due to a concurrency limit, as Envoy does."""

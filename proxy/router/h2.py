@@ -206,11 +206,12 @@ class RoutedHttp2Connection(Http2Connection):
         if attempts.repeatable and exchange.can_be_resent:
             self._continue(exchange, attempts, attempts.retry_lost(failure, may_repeat_instance=True))
         else:
-            self._reply(exchange, self._manager.bad_gateway(failure))
+            self._reply(exchange, self._manager.bad_gateway(failure, exchange.service_name("")))
 
     def _response_interrupted(self, exchange: StreamExchange, error: Exception | None) -> None:
         failure = str(error) if isinstance(error, StreamError) else "the connection to the instance was lost"
-        self._end_early(exchange, LocalReply(503, RESPONSE_INTERRUPTED, f"{self._options.service!r}: {failure}"))
+        service = exchange.service_name(self._options.service)
+        self._end_early(exchange, LocalReply(503, RESPONSE_INTERRUPTED, f"{service!r}: {failure}"))
 
     def _exchange_ended(self, exchange: StreamExchange) -> None:
         assert isinstance(exchange, RoutedExchange)

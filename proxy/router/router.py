@@ -96,9 +96,12 @@ class Router:
         """
         if not reached:
             self.telemetry.not_forwarded(error, route.service if route is not None else "")
-        return LocalReply(503, UPSTREAM_UNAVAILABLE, f"{self.cluster.options.http.service!r}: {error}")
+        return LocalReply(503, UPSTREAM_UNAVAILABLE, f"{self._service_of(route)!r}: {error}")
+
+    def _service_of(self, route: RouteSettings | None) -> str:
+        return (route.service if route is not None else "") or self.cluster.options.http.service
 
     def overflow(self, error: str, route: RouteSettings | None) -> LocalReply:
         """Return the reply to a request that exceeds one of the cluster's limits."""
         self.telemetry.not_forwarded(error, route.service if route is not None else "", is_overflow=True)
-        return LocalReply(503, CIRCUIT_BREAKER, f"{self.cluster.options.http.service!r}: {error}", ENVOY_OVERLOADED)
+        return LocalReply(503, CIRCUIT_BREAKER, f"{self._service_of(route)!r}: {error}", ENVOY_OVERLOADED)

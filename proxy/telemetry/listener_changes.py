@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping
 
+from proxy.message.head import RequestHead
 from proxy.telemetry.served_traffic import ServedTraffic
 from raftstate.model.keyed_changes import changed_items
 from raftstate.model.observations import REGRESSION_S
@@ -15,6 +16,8 @@ from raftstate.model.plan import GatewayRoute, Plan
 from raftstate.model.sidecar import GatewayListener
 
 CLIENTS_MAX, SAMPLES_MAX = 2048, 50
+FIELD_OVERHEAD = 32
+"""What HTTP/2 adds to the size of each header (RFC 9113, section 6.5.2)."""
 
 
 class ListenerChanges:
@@ -32,6 +35,8 @@ class ListenerChanges:
         self.traffic = ServedTraffic()
         self._head_bytes_max = 0.0
         self._header_limit_lowered_at: float | None = None
+        self._head_sizes: dict[int, float] = {}
+        """By header size in KiB, rounded up: when such a request last succeeded."""
 
     def update(self, listener: GatewayListener, plan: Plan, now: float) -> None:
         """Apply the listener's current configuration."""
@@ -57,9 +62,12 @@ class ListenerChanges:
         return self._changed_at[name], ("http-route", name) if name else ("api-gateway", self.gateway)
 
     def header_limit_entry(self, now: float) -> tuple[str, ...]:
-        """Return the gateway's entry, if the listener's ``MaxRequestHeadersKB`` was lowered recently."""
+        """Return the gateway's entry, if a recently lowered ``MaxRequestHeadersKB`` rejects what used to succeed."""
         lowered_at = self._header_limit_lowered_at
-        return ("api-gateway", self.gateway) if lowered_at is not None and now - lowered_at < REGRESSION_S else ()
+        if lowered_at is None or now - lowered_at >= REGRESSION_S:
+            return ()
+        largest = max((kib for kib, at in self._head_sizes.items() if lowered_at - at < REGRESSION_S), default=0)
+        return ("api-gateway", self.gateway) if largest * 1024 > self._head_bytes_max else ()
 
     @property
     def has_changes(self) -> bool:
@@ -68,7 +76,7 @@ class ListenerChanges:
 
     @property
     def wants_sample(self) -> bool:
-        """Whether to call :meth:`record_client`. Only a few connections are sampled per tick."""
+        """Whether to call :meth:`record_client` or :meth:`record_request`. Only a few calls are sampled per tick."""
         return self._samples < SAMPLES_MAX
 
     def record_client(self, address: str, started: float) -> None:
@@ -77,6 +85,12 @@ class ListenerChanges:
         self._served_at[address] = max(started, self._served_at.pop(address, 0.0))
         if len(self._served_at) > CLIENTS_MAX:
             del self._served_at[next(iter(self._served_at))]
+
+    def record_request(self, request: RequestHead, started: float) -> None:
+        """Record the header size of a successful request."""
+        self._samples += 1
+        size = sum(len(name) + len(value) + FIELD_OVERHEAD for name, value in request.headers.fields())
+        self._head_sizes[math.ceil((size + len(request.target)) / 1024)] = started
 
     def has_served(self, address: str) -> bool:
         """Whether a TCP client has had a response."""

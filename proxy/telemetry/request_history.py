@@ -1,10 +1,11 @@
 """Distinguishes requests that have started to be rejected from ordinary 404s and 401s.
 
-Requests are grouped by host, method, first path segment, and whether they have credentials. A group has *regressed*
-if it used to succeed, and its current run of 4xx responses is too long to be chance, given its earlier outcomes.
+Requests are grouped by host, method, first path segment, and whether they have credentials; CORS preflights also by
+their origin. A group has *regressed* if it used to succeed, and its current run of 4xx responses is too long to be
+chance, given its earlier outcomes.
 
-At a gateway, clients can send anything, so a 4xx counts only if the identical ``GET`` or ``HEAD`` has succeeded
-before. A 429, or a 401 to a request with credentials, never counts there, because it concerns only one client.
+At a gateway, clients can send anything, so a 4xx counts only if the identical ``GET``, ``HEAD`` or ``OPTIONS``
+has succeeded. A 429, or a 401 to a request with credentials, never counts there, because it concerns only one client.
 These restrictions do not apply if the gateway itself rejects the request, and its settings have changed since the
 group last succeeded.
 
@@ -32,8 +33,8 @@ RUN_S_MIN = 2.0
 IDLE_S = 60.0
 """A run of failures starts over after a pause of this length."""
 
-_Key = tuple[bytes, bytes, bytes, bool]
-"""Host, method, first path segment, and whether the request has credentials."""
+_Key = tuple[bytes, bytes, bytes, bool, bytes]
+"""Host, method, first path segment, whether the request has credentials, and the origin of a preflight."""
 
 
 @dataclass(slots=True)
@@ -92,7 +93,7 @@ class RequestHistory:
             del self._groups[oldest]
             self._failing.pop(oldest, None)
         self._samples += 1
-        if self._is_ingress and self._samples <= SAMPLES_MAX and request.method in (b"GET", b"HEAD"):
+        if self._is_ingress and self._samples <= SAMPLES_MAX and request.method in (b"GET", b"HEAD", b"OPTIONS"):
             self._fingerprints[_fingerprint(request)] = None
             if len(self._fingerprints) > REQUESTS_MAX:
                 del self._fingerprints[next(iter(self._fingerprints))]
@@ -147,9 +148,11 @@ def _key(request: RequestHead) -> _Key:
     segment = request.target[1:PART_BYTES].partition(b"?")[0].partition(b"/")[0]
     headers = request.headers
     has_credentials = headers.first(b"authorization") is not None or headers.first(b"cookie") is not None
-    return request.authority[:PART_BYTES], request.method[:PART_BYTES], segment, has_credentials
+    origin = (headers.first(b"origin") or b"")[:PART_BYTES] if request.method == b"OPTIONS" else b""
+    return request.authority[:PART_BYTES], request.method[:PART_BYTES], segment, has_credentials, origin
 
 
 def _fingerprint(request: RequestHead) -> int:
     headers = request.headers
-    return hash((request.authority, request.target, headers.first(b"authorization"), headers.first(b"cookie")))
+    credentials = headers.first(b"authorization"), headers.first(b"cookie")
+    return hash((request.method == b"OPTIONS", request.authority, request.target, credentials))

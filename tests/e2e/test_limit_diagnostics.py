@@ -73,6 +73,7 @@ async def test_a_lowered_header_limit_is_named(mesh: SmallMesh) -> None:
 
 
 async def test_a_lowered_header_limit_is_named_for_http2_clients(mesh: SmallMesh) -> None:
+    assert await mesh.get(Cookie="x" * 3000) == 200
     await mesh.listen({"MaxRequestHeadersKB": 2})
     client = H2Connection()
     client.initiate_connection()

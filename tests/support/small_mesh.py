@@ -28,6 +28,8 @@ from tests.support.sidecars import App
 
 T = TypeVar("T")
 ROOT = Path(__file__).resolve().parents[2]
+_STREAM = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nevent\r\n"
+_UPGRADE = b"HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\nevent"
 
 
 async def poll(read: Callable[[], Awaitable[T]], holds: Callable[[T], object] = bool) -> T:
@@ -66,6 +68,9 @@ class SmallMesh:
             self.app_bytes += len(head)
             self._requests += 1
             if self.slow_every and self._requests % self.slow_every == 0:
+                continue
+            if head.startswith(b"GET /cart/events"):  # one event of a response that never ends
+                writer.write(_UPGRADE if b"websocket" in head else _STREAM)
                 continue
             status = self.app_status if head.startswith(b"GET /cart") else 404
             writer.write(b"HTTP/1.1 %d Status\r\nContent-Length: 0\r\n\r\n" % status)

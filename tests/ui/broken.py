@@ -398,11 +398,11 @@ CLOCK = {"CheckID": "_node_warning:clock", "ServiceID": "", "Status": "warning"}
 ALIVE = {"Node": "host-5", "CheckID": "serfHealth", "Name": "Serf", "ServiceID": "", "Status": "critical"}
 
 WAYS = [
-    Way("app-ends", app_ends, "calls to api are failing; last error: api-1 took no connection", "start the app"),
-    Way("app-answers-500", answers(500), "to api are failing; last error: api-1 answered 500", "lictor tap api"),
-    Way("app-hangs", answers(0), "to api are failing; last error: api-1 gave no whole", "lictor tap api"),
-    Way("database-ends", database_ends, "to db are failing; last error: db-1 took no connection", "start the app"),
-    Way("one-of-two-fails", one_of_two_fails, "api-2 answered 500", "lictor tap api"),
+    Way("app-ends", app_ends, "calls to api are failing; last error: api-1 did not accept", "start the app"),
+    Way("app-answers-500", answers(500), "to api are failing; last error: api-1 responded with 500", "lictor tap api"),
+    Way("app-hangs", answers(0), "to api are failing; last error: api-1 did not complete", "lictor tap api"),
+    Way("database-ends", database_ends, "to db are failing; last error: db-1 did not accept", "start the app"),
+    Way("one-of-two-fails", one_of_two_fails, "api-2 responded with 500", "lictor tap api"),
     Way("wrong-port", wrong_port, "calls to cart are failing; last error: cart-1 took no", "registered port"),
     Way("check-fails", rows(Status="critical", Output="503 from the database"),
         "no instance of service-3 is healthy: service-3-1 on host-3 is failing health", "lictor health service-3"),

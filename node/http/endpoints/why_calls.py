@@ -67,7 +67,7 @@ async def diagnose_calls(
         facts, reason = msgspec.structs.replace(facts, other_failure=elsewhere), failure or reason
         reason = await _blocked_upstream(ctx, facts) or reason
     if reason is not None:
-        return facts, await _with_routing(ctx, facts, reason, request_line)
+        return facts, await _with_routing(ctx, facts, reason, request_line, sent_target)
     facts = msgspec.structs.replace(facts, gates=await _gates(ctx, facts, include_routes=include_jwt))
     if problems is None:
         problems = (await report_of(ctx, probe=False)).problems
@@ -129,14 +129,16 @@ async def _reported_at_gateway(ctx: Context, facts: Facts, problems: Sequence[Pr
     return problem_at(problems, facts.source, objects) or problem_between(problems, facts.source, auth_services)
 
 
-async def _with_routing(ctx: Context, facts: Facts, reason: Reason, request: tuple[str, str] | None) -> Reason:
+async def _with_routing(
+    ctx: Context, facts: Facts, reason: Reason, request: tuple[str, str] | None, sent_target: str
+) -> Reason:
     """Annotate a problem with the configuration entries that route the calls."""
     if not facts.callers or not facts.has_upstream or reason.cause == "limited":
         return reason
     routing, service = Routing(*await entries_with_indexes(ctx.backend)), (*facts.routed_to, facts.destination)[0]
     path = routing.path(facts.source, [facts.destination], service)
     streaks = _streaks(facts, (await ctx.mesh.read())[1])
-    return Reason(reason.cause, *routing.annotate(path, service, reason, streaks, request))
+    return Reason(reason.cause, *routing.annotate(path, service, reason, streaks, request, sent_target))
 
 
 def _streaks(facts: Facts, traffic: Mapping[str, Any]) -> list[FailureStreak]:

@@ -11,7 +11,7 @@ from proxy.channels.socket_channel import SocketChannel
 from proxy.errors import StreamClosed
 from proxy.http.body import BodyTransform, transformed_piece
 from proxy.http.client import Client
-from proxy.http.errors import BadRequest, OutOfMemoryBudget, describe_failure, timeout_reply
+from proxy.http.errors import BadRequest, OutOfMemoryBudget, describe_failure, stream_timeout_reply, timeout_reply
 from proxy.http.exchange import Exchange
 from proxy.http.h1.head import Http1Response, add_host, local_response, requests_connection_auth, trailer_lines
 from proxy.http.h1.parser import Message
@@ -21,9 +21,9 @@ from proxy.http.h1.tunnel import Tunnel
 from proxy.http.h1.upstream import UpstreamConnection, coalesce
 from proxy.http.manager import ConnectionManager
 from proxy.http.pipeline import Pause, Pipeline
-from proxy.http.timeouts import NEVER, NOT_EXPIRED, Timeouts
+from proxy.http.timeouts import IDLE, NEVER, NOT_EXPIRED, Timeouts
 from proxy.message.headers import headers_of
-from proxy.message.local_reply import ABORTED, HEADERS_TIMEOUT, OUT_OF_MEMORY, LocalReply
+from proxy.message.local_reply import ABORTED, HEADERS_TIMEOUT, IDLE_STREAM, OUT_OF_MEMORY, LocalReply
 from proxy.net.channel import Data
 
 _CHUNKED: Final = headers_of([(b"transfer-encoding", b"chunked")])
@@ -80,7 +80,8 @@ class Http1Connection(RequestReader):
 
     def _bad_gateway(self, failure: str) -> None:
         """Reply that the server sent no valid response."""
-        self._reply(self._manager.bad_gateway(failure))
+        service = self._exchange.service_name("") if self._exchange is not None else ""
+        self._reply(self._manager.bad_gateway(failure, service))
 
     # For the connection's manager
 
@@ -129,6 +130,8 @@ class Http1Connection(RequestReader):
     def terminate(self, error: Exception | None = None) -> None:
         """Drop both connections immediately, with everything in flight."""
         if not self._done:
+            if self._client_ended:  # many servers abort their response when the client closes its side
+                self._record_disconnect()
             self._record_end(0, ABORTED)
             self._channel.abort(error)
             self._finish()
@@ -142,10 +145,13 @@ class Http1Connection(RequestReader):
 
     def expire(self) -> None:
         """Handle a deadline that has passed."""
-        timeouts = self._exchange.timeouts if self._exchange is not None else None
-        if not self._tunnelled or timeouts is None:
+        exchange = self._exchange
+        timeouts = exchange.timeouts if exchange is not None else None
+        if not self._tunnelled or exchange is None or timeouts is None:
             super().expire()
         elif timeouts.expired(self._now()) != NOT_EXPIRED:
+            reply = stream_timeout_reply(exchange.service_name(self._options.service), IDLE, timeouts)
+            self._pipeline.on_tunnel_timeout(exchange, reply)
             self.terminate(StreamClosed(f"idle timeout after {timeouts.idle_s:g} s"))
         else:
             self._schedule_deadline(timeouts)
@@ -154,7 +160,7 @@ class Http1Connection(RequestReader):
 
     def abort(self, error: Exception | None = None) -> None:
         """Handle the loss of the client's connection."""
-        self._record_end(0, ABORTED)
+        self._record_disconnect()
         self._finish()
 
     def pause_reading(self) -> None:
@@ -344,7 +350,13 @@ class Http1Connection(RequestReader):
         assert exchange is not None
         timeouts = exchange.timeouts
         expired = timeouts.expired(self._now()) if timeouts is not None else NOT_EXPIRED
+        service = exchange.service_name(self._options.service)
         if exchange.status and (self._stalled or expired != NOT_EXPIRED):
+            if timeouts is None or self._stalled or (expired == IDLE and self._client_full):
+                self._record_disconnect()  # the client has gone, or has stopped reading
+            else:
+                reply = exchange.local_reply = stream_timeout_reply(service, expired, timeouts)
+                self._record_end(exchange.status if reply.reason is IDLE_STREAM else 0, ABORTED)
             self.terminate()
         elif timeouts is None:
             self.deadline = NEVER
@@ -354,7 +366,7 @@ class Http1Connection(RequestReader):
             self._drop_server()
             self._connecting = False
             if not self._retry_timeout(message, expired):
-                self._reply(timeout_reply(self._options.service, expired, timeouts))
+                self._reply(timeout_reply(service, expired, timeouts))
             self._advance()
 
     def _head_timed_out(self) -> None:
@@ -525,6 +537,10 @@ class Http1Connection(RequestReader):
             self._active = None
             exchange.status, exchange.origin = status, origin
             self._pipeline.on_end(exchange, self._now())
+
+    def _record_disconnect(self) -> None:
+        """Record that the client ends the active request. A response that has started keeps its status."""
+        self._record_end(self._exchange.status if self._exchange is not None else 0, ABORTED)
 
     def _close_exchange(self) -> None:
         """Release what the active request holds."""

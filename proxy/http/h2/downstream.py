@@ -35,7 +35,7 @@ from proxy.http.manager import ConnectionManager
 from proxy.http.options import HEAD_BYTES_MAX
 from proxy.http.pipeline import Pause, Pipeline
 from proxy.http.timeouts import NEVER
-from proxy.message.local_reply import ABORTED, HEADER_LIMIT, MALFORMED, LocalReply
+from proxy.message.local_reply import HEADER_LIMIT, MALFORMED, LocalReply
 from proxy.net.channel import Channel
 
 log = logging.getLogger("lictor.proxy.http")
@@ -237,7 +237,10 @@ class Http2Connection(StreamRelay):
         if event.text:
             self._manager.burst_log.warning(f"rejected a request from {self.client.name}: {event.text}")
         if exchange is not None:
-            self._record_abort(exchange, MALFORMED if event.text else ABORTED)
+            if event.text:
+                self._record_abort(exchange, MALFORMED)
+            else:
+                self._record_disconnect(exchange)
             self._release_server(exchange, ErrorCodes.CANCEL if event.text else event.code)
             self._remove(exchange)
         elif event.text:
@@ -338,7 +341,7 @@ class Http2Connection(StreamRelay):
         self._done = True
         self.deadline = NEVER
         for exchange in list(self._exchanges.values()):
-            self._record_abort(exchange)
+            self._record_disconnect(exchange)
             self._release_server(exchange, ErrorCodes.CANCEL)
             self._remove(exchange)
         self._flush_servers()

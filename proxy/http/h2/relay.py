@@ -13,7 +13,7 @@ from h2.errors import ErrorCodes
 
 from proxy.http.body import TURN_BYTES, BodyTransform, transformed_piece
 from proxy.http.client import Client
-from proxy.http.errors import BadRequest, timeout_reply
+from proxy.http.errors import BadRequest, stream_timeout_reply, timeout_reply
 from proxy.http.h2.endpoint import Http2Endpoint
 from proxy.http.h2.events import (
     DataReceived,
@@ -23,9 +23,9 @@ from proxy.http.h2.fields import FieldList
 from proxy.http.h2.response import grpc_error_trailers, grpc_status_of, local_response, response_fields, response_head
 from proxy.http.h2.transformed_response import transform_queued_parts
 from proxy.http.manager import ConnectionManager
-from proxy.http.timeouts import NEVER, NOT_EXPIRED, Timeouts
+from proxy.http.timeouts import IDLE, NEVER, NOT_EXPIRED, Timeouts
 from proxy.message.headers import headers_of
-from proxy.message.local_reply import ABORTED, LocalReply
+from proxy.message.local_reply import ABORTED, IDLE_STREAM, LocalReply
 
 RESPONDED_EARLY_MAX: Final = 16
 """How many streams may keep uploading after their response was sent. Beyond this limit, the oldest is reset."""
@@ -86,11 +86,22 @@ class StreamRelay(ExchangeOwner):
             self._schedule_deadline(exchange, timeouts)
             return
         self._release_server(exchange, ErrorCodes.CANCEL)
-        reply = timeout_reply(self._options.service, expired, timeouts)
-        if exchange.status:
+        service = exchange.service_name(self._options.service)
+        if not exchange.status:
+            if not self._retry_timeout(exchange, expired):
+                self._reply(exchange, timeout_reply(service, expired, timeouts))
+            return
+        reply = stream_timeout_reply(service, expired, timeouts)
+        if exchange.response_received or exchange.received.grpc:
             self._end_early(exchange, reply)
-        elif not self._retry_timeout(exchange, expired):
-            self._reply(exchange, reply)
+            return
+        if expired == IDLE and exchange.to_client:  # the client has stopped reading
+            self._record_disconnect(exchange)
+        else:
+            exchange.local_reply = reply
+            self._record_abort(exchange, ABORTED, exchange.status if reply.reason is IDLE_STREAM else 0)
+        self._endpoint.reset(exchange.client_stream_id, ErrorCodes.INTERNAL_ERROR)
+        self._remove(exchange)
 
     # To and from the server
 
@@ -439,7 +450,11 @@ class StreamRelay(ExchangeOwner):
         exchange.pipeline.on_close(exchange)
         self._exchange_ended(exchange)
 
-    def _record_abort(self, exchange: StreamExchange, origin: str = ABORTED) -> None:
+    def _record_disconnect(self, exchange: StreamExchange) -> None:
+        """Record that the client ends an exchange. A response that has started keeps its status."""
+        self._record_abort(exchange, ABORTED, exchange.status)
+
+    def _record_abort(self, exchange: StreamExchange, origin: str = ABORTED, status: int = 0) -> None:
         """Record that an exchange ends without a complete response."""
-        exchange.status, exchange.grpc_status, exchange.origin = 0, b"", origin
+        exchange.status, exchange.grpc_status, exchange.origin = status, b"", origin
         exchange.pipeline.on_end(exchange, self.now)

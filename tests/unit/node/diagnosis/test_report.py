@@ -166,9 +166,14 @@ def test_a_listener_at_which_no_handshake_succeeds_fails() -> None:
     assert report(failure=msgspec.structs.replace(failure, attempts=40)).is_healthy
 
 
-def test_a_header_limit_that_rejects_many_requests_is_named_without_a_recent_change() -> None:
-    (one,) = report(failure=streak("header-limit", "malformed", 431, attempts=60)).problems
-    assert "MaxRequestHeadersKB" in one.text
+def test_a_header_limit_that_rejects_requests_that_never_succeeded_is_a_note() -> None:
+    result = report(failure=streak("header-limit", "malformed", 431, attempts=60))
+    assert (result.problems, "MaxRequestHeadersKB" in str(result.notes)) == ([], True)
+
+
+def test_streams_that_are_closed_after_a_long_idle_timeout_are_a_note() -> None:
+    result = report(failure=streak("idle-stream", "cut", 0, attempts=1000))
+    assert (result.problems, "idle-stream" in str(result.notes)) == ([], True)
 
 
 @pytest.mark.parametrize(("cause", "is_healthy"), [("timeout", False), ("denied", True), ("", True)])

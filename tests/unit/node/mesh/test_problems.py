@@ -151,6 +151,9 @@ def test_the_remedy_for_errors_shows_calls_that_exist() -> None:
     outside = {"Service": "api", "Trouble": "", "CertificateExpires": ""}
     traffic = meshes.traffic([pair], [meshes.sidecar("egress") | {"Outside": [outside]}])
     assert found(traffic=traffic)[0].remedy == "lictor why web api"
+    outside["Trouble"] = "its certificate is not for api.example"
+    (one,) = found(traffic=traffic)
+    assert (one.cause, one.callers, "api.example" in one.text) == ("outside", ("web",), True)
 
 
 def test_a_revoked_identity_is_reported_as_the_callers_problem() -> None:
