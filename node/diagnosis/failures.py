@@ -271,7 +271,7 @@ def _problem(streak: FailureStreak, entries: Entries, uses_envoy: bool) -> Probl
     callers = (streak.source,) if streak.destination else ()
     text = f"{_where(streak)} {outcome}: {_evidence(streak)}"
     service = streak.destination or streak.source
-    if streak.reason == local_reply.AUTH_UNAVAILABLE.code and (auth := forward_auth_of(streak, entries)):
+    if (auth := forward_auth_of(streak, entries)) is not None:
         route, service = auth
         cause = "errors"
         remedy = (

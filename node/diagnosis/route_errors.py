@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from node.diagnosis.evidence import Evidence
 from node.diagnosis.objects import object_id
+from node.diagnosis.settings import forward_auth_of
 from node.mesh.problems import DEGRADED, ERRORS_MIN, FAILING_ERROR_RATE, STOPPED, Problem
 from proxy.message import local_reply
 from raftstate.chain.kinds.http_route import HTTP_ROUTE
@@ -26,7 +27,10 @@ def route_errors(evidence: Evidence, streaks: Sequence[FailureStreak]) -> Iterat
     """
     by_listener: dict[tuple[str, str], set[str]] = {}
     for streak in server_errors(streaks):
-        by_listener.setdefault((streak.source, streak.listener), {streak.source}).add(streak.destination)
+        services = by_listener.setdefault((streak.source, streak.listener), {streak.source})
+        services.add(streak.destination)
+        if (auth := forward_auth_of(streak, evidence.entries)) is not None:
+            services.add(auth[1])
     for gateway, rows in evidence.route_traffic.items():
         for row in rows:
             share = min(1.0, row.errors_per_s / row.calls_per_s) if row.calls_per_s else 0.0

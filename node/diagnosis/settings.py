@@ -8,6 +8,7 @@ from typing import Any
 from node.diagnosis.references import services_of
 from node.diagnosis.routing import may_route
 from node.mesh.older import Entries
+from proxy.message.local_reply import AUTH_UNAVAILABLE
 from raftstate.model.observations import INBOUND, FailureStreak
 
 _DEFAULTS = ("service-defaults", "proxy-defaults")
@@ -27,7 +28,9 @@ def timeout_of(streak: FailureStreak, entries: Entries) -> tuple[str, str, str] 
 
 
 def forward_auth_of(streak: FailureStreak, entries: Entries) -> tuple[str, str] | None:
-    """Return the route of the failing requests and its authentication service; None if that is ambiguous."""
+    """Return the route and the authentication service that failed; None if none did, or if that is ambiguous."""
+    if streak.reason != AUTH_UNAVAILABLE.code:
+        return None
     routes = {
         auth["Service"]: name
         for _, name, entry in _entries_on_path(streak, entries)

@@ -128,3 +128,4 @@ async def test_a_hung_authentication_service_is_named(mesh: SmallMesh) -> None:
     assert (await mesh.lictor("why", "edge", "auth"))[0] != 0
     code, output = await mesh.lictor("why", f"http://shop:{mesh.port}/cart")
     assert (code != 0, "http-route admin" in output) == (True, False), output
+    assert len((await mesh.status())["Troubles"]) == 1

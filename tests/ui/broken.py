@@ -399,7 +399,7 @@ ALIVE = {"Node": "host-5", "CheckID": "serfHealth", "Name": "Serf", "ServiceID":
 
 WAYS = [
     Way("app-ends", app_ends, "calls to api are failing; last error: api-1 did not accept", "start the app"),
-    Way("app-answers-500", answers(500), "to api are failing; last error: api-1 responded with 500", "lictor tap api"),
+    Way("app-answers-500", answers(500), "are failing; last error: api-1 responded with 500", "lictor tap api"),
     Way("app-hangs", answers(0), "to api are failing; last error: api-1 did not complete", "lictor tap api"),
     Way("database-ends", database_ends, "to db are failing; last error: db-1 did not accept", "start the app"),
     Way("one-of-two-fails", one_of_two_fails, "api-2 responded with 500", "lictor tap api"),

@@ -208,3 +208,20 @@ async def test_a_slow_app_is_a_504_and_an_idle_connection_ends() -> None:
         assert dict(s.client.of(h2.events.ResponseReceived)[0].headers)[":status"] == "504"
         assert s.client.of(h2.events.ConnectionTerminated)
         assert s.client.ended
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+async def test_a_grpc_stream_fails_if_it_times_out_but_not_if_it_is_cancelled(is_cancelled: bool) -> None:
+    grpc = ("content-type", "application/grpc")
+    async with setting(response_timeout_s=60 if is_cancelled else 0.3) as s:
+        head = [(":method", "POST"), (":scheme", "http"), (":authority", "db"), (":path", "/db.Db/Watch"), grpc]
+        s.client.conn.send_headers(1, head, end_stream=True)
+        await s.step()
+        s.apps[0].conn.send_headers(1, [(":status", "200"), grpc])
+        await s.step()
+        if is_cancelled:
+            s.client.conn.reset_stream(1, h2.errors.ErrorCodes.CANCEL)
+            await s.step()
+        await until(lambda: bool(s.counters.requests))
+        assert s.counters.requests == {("POST", 200, "cut" if is_cancelled else "timeout"): 1}
+        assert list(s.counters.failures.by_reason) == ([] if is_cancelled else ["stream-timeout"])
