@@ -36,6 +36,7 @@ from node.mesh.instance_status import Reason
 from node.mesh.plaintext import permissive_notes
 from node.mesh.problems import INFO, STOPPED, Problem, envoy_services, join_names, worst_first
 from node.mesh.root_causes import find_problems
+from proxy.message.local_reply import AUTH_UNAVAILABLE
 from raftstate.model.observations import ABANDONED, FailureStreak
 
 NOTES_MAX = 20
@@ -209,9 +210,9 @@ def _add_failure(problems: list[Problem], failure: Failure, states: dict[str, Ob
     if failure.streak.entry:
         if any(problem.object == failure.subject and problem.level == STOPPED for problem in problems):
             return False
-    elif (
+    elif (generic_problem := next((item for item in related if item.cause == "errors"), None)) is not None and (
         new_problem.cause == "timeout"
-        and (generic_problem := next((item for item in related if item.cause == "errors"), None)) is not None
+        or (failure.streak.reason == AUTH_UNAVAILABLE.code and generic_problem.callers == new_problem.callers)
     ):
         problems.remove(generic_problem)
     elif (
