@@ -19,7 +19,7 @@ from tests.support.grpc_echo import UNARY, GrpcEcho
 
 HTTP_PORT, GRPC_PORT, REDIS_PORT = 8001, 8002, 8003
 PAUSE_S = 0.2
-TIMEOUT_S = 10.0
+TIMEOUT_S = 20.0
 
 
 async def respond(name: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -96,6 +96,9 @@ class Site(Datacenter):
     def write(self, kind: str, name: str, **fields: Any) -> None:
         self.json("PUT", "config", {"Kind": kind, "Name": name, **fields})
 
+    def serial(self) -> str:
+        return str(self.json("GET", f"agent/connect/ca/leaf/{CALLER}")["SerialNumber"])
+
     def export(self, peer: str, *services: str) -> None:
         rows = [{"Name": service, "Consumers": [{"Peer": peer}]} for service in services]
         self.write("exported-services", "default", Services=rows)
@@ -234,15 +237,11 @@ def test_reloading_the_last_gateways_fails_no_call(sites: Sites) -> None:
 
 def test_rotating_every_ca_fails_no_call(sites: Sites) -> None:
     """New certificates need new sessions, so this also shows that the reloaded gateways work."""
-
-    def serials() -> set[str]:
-        return {site.json("GET", f"agent/connect/ca/leaf/{CALLER}")["SerialNumber"] for site in sites.values()}
-
-    before = serials()
     for site in sites.values():
+        serial = site.serial()
         assert site.request("PUT", "connect/ca/rotate")[0] == 200
-    wait_until(lambda: before.isdisjoint(serials()))
-    assert failures(sites) == {}
+        wait_until(lambda: site.serial() != serial)  # noqa: B023
+        assert failures(sites) == {}
 
 
 def test_killing_every_server_fails_no_call(sites: Sites) -> None:
