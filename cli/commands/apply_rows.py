@@ -193,6 +193,8 @@ def _entries(raw_entries: Any, is_stored: IsStored) -> DesiredState:
             raise _InvalidRow(
                 "apiVersion: this is a Kubernetes resource; move the fields of its spec next to Kind and Name"
             )
+        if lower_fields.get("kind") == "mesh" and "name" not in lower_fields:  # as in Consul, it needs no name
+            entry, lower_fields = {**entry, "Name": "mesh"}, {**lower_fields, "name": "mesh"}
         if not lower_fields.get("kind") or not lower_fields.get("name"):
             item = lower_fields.get("kind") or lower_fields.get("name") or ""
             raise _InvalidRow(f"the configuration entry {item!r} needs a Kind and a Name")

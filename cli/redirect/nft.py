@@ -10,7 +10,7 @@ from cli.errors import CliError
 
 TIMEOUT_S = 20
 _SYSTEM_DIRECTORIES = ("/usr/sbin", "/sbin", "/usr/bin", "/bin")  # an ordinary user's PATH often lacks the first two
-_PACKAGES = {"nft": "nftables", "nsenter": "util-linux", "ip": "iproute2"}
+_PACKAGES = {"nft": "nftables", "nsenter": "util-linux", "ip": "iproute2", "ss": "iproute2"}
 
 
 class RedirectError(CliError):
@@ -18,7 +18,7 @@ class RedirectError(CliError):
 
 
 def find(program: str = "nft") -> str:
-    """Return the path of ``nft``, ``nsenter`` or ``ip``. Raises RedirectError if it is not installed."""
+    """Return the path of ``nft``, ``nsenter``, ``ip`` or ``ss``. Raises RedirectError if it is not installed."""
     path = shutil.which(program) or shutil.which(program, path=os.pathsep.join(_SYSTEM_DIRECTORIES))
     if path is None:
         raise RedirectError(
@@ -37,7 +37,7 @@ def load(script: str, netns: str = "") -> None:
 
 
 def run(program: str, *arguments: str, netns: str = "") -> str:
-    """Run ``nft`` or ``ip`` and return its output. Raises RedirectError if it fails."""
+    """Run ``nft``, ``ip`` or ``ss`` and return its output. Raises RedirectError if it fails."""
     command = [find(program), *arguments]
     if netns:
         if not os.path.exists(netns):

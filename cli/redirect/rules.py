@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 
+from raftstate.model.redirection import LOOP_PROBE, RELAY_PRIORITY, RULES_PROBES, rules_probe
 from raftstate.model.transparent import VIRTUAL_V4, VIRTUAL_V6
 
 TABLE_PREFIX = "lictor_"
@@ -110,7 +111,11 @@ def render(rules: Redirection) -> str:
     chains = {
         "outbound": _outbound(rules),
         # A positive match: a negated one would not exempt packets that have no socket.
-        "output": [f"type nat hook output priority {priority}", f"{rules.app_match} jump outbound".strip()],
+        "output": [
+            f"type nat hook output priority {priority}",
+            *_probe(rules, rules_probe(rules.inbound.port) if rules.inbound else str(RULES_PROBES)),
+            f"{rules.app_match} jump outbound".strip(),
+        ],
         "unredirected": _unredirected(rules),
     }
     if rules.inbound:
@@ -130,8 +135,12 @@ def _outbound(rules: Redirection) -> Iterator[str]:
         family, host = _family(dns.address), f"[{dns.address}]" if dns.address.version == 6 else dns.address
         yield f"{family} daddr {dns.address} {queries} dnat {family} to {host}:{dns.port}"
     yield from _returns("meta skuid", rules.exclude_uids)
+    yield from _probe(rules, LOOP_PROBE)
     if dns and not dns.address:
-        yield f"{queries} redirect to :{dns.port}"
+        if not any(first <= 53 <= last for first, last in rules.exclude_outbound_ports):
+            if not rules.isolated:
+                yield f"meta priority 0:{RELAY_PRIORITY} udp dport 53 reject"
+            yield f"{queries} redirect to :{dns.port}"
     elif dns and dns.address and dns.port == 53:
         yield f"{queries} dnat {_family(dns.address)} to {dns.address}"
     yield "ip daddr 127.0.0.0/8 return"
@@ -139,7 +148,15 @@ def _outbound(rules: Redirection) -> Iterator[str]:
     yield from _returns("tcp dport", rules.exclude_outbound_ports)
     for network in rules.exclude_outbound_networks:
         yield f"{_family(network)} daddr {network} return"
+    if not rules.isolated:
+        yield f"meta priority 0:{RELAY_PRIORITY} meta l4proto tcp reject with tcp reset"
     yield f"meta l4proto tcp redirect to :{rules.outbound_port}"
+
+
+def _probe(rules: Redirection, addresses: str) -> Iterator[str]:
+    """Redirect the sidecar's probes; see `raftstate.model.redirection`. An isolated app's sidecar sends none."""
+    if not rules.isolated:
+        yield f"ip daddr {addresses} tcp dport {rules.outbound_port} redirect to :{rules.outbound_port}"
 
 
 def _unredirected(rules: Redirection) -> Iterator[str]:

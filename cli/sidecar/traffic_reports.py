@@ -116,6 +116,7 @@ class TrafficReports:
             tuple(counts for counts in changed if counts.destination),
             ejected=report.ejected if self.accepts_details else (),
             plaintext=report.plaintext,
+            redirection=report.redirection,
             observations=report.observations if self._watch.reason_codes else None,
             routes=self._changed_routes(report.routes) if self._watch.reason_codes else (),
             egress=tuple(item for item in report.egress if self._sent_egress.get((item.host, item.port)) != item),

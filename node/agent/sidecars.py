@@ -262,7 +262,8 @@ class SidecarFeed:
     @property
     def exposes_checks(self) -> bool:
         """Whether the registration or the defaults set ``Expose.Checks``."""
-        return self._exposed.checks or exposes_checks(self._defaults.row, self._proxy_defaults.row)
+        has_entries = "self" in self._sent  # their views do not exist until the feed runs
+        return self._exposed.checks or (has_entries and exposes_checks(self._defaults.row, self._proxy_defaults.row))
 
     def dependencies(self) -> Dependencies:
         """Return the state of the upstreams, listeners and JWT providers in the sidecar's configuration."""

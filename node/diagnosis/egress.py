@@ -16,7 +16,8 @@ UNVERIFIED_S = 60.0
 """How long a blocked connection is reported if the entries do not show whether it would still be blocked."""
 _REMEDIES = {
     MESH_ONLY: "to allow them, define an external service for each destination; see docs/tasks/egress-control.md",
-    LOCAL_HOST: "to let the app reach a port on its host, list it in the sidecar's -pass flag",
+    LOCAL_HOST: "if the app has its own network namespace, list the port in the sidecar's -pass flag; with "
+    "redirect-traffic, call a service's virtual address instead of the sidecar's or the agent's port",
     UNKNOWN_ADDRESS: "start the service's sidecar, or grant the token of {source} service:read on it",
     NO_UPSTREAM: "check that the agent of {source} is running and can reach a server",
 }

@@ -35,6 +35,7 @@ class ProxyState(Wire, frozen=True):
     dependencies: Dependencies | None = None
     reports_calls: bool = True
     connected: bool | None = None
+    redirection: str = ""
 
     @property
     def display_name(self) -> str:

@@ -28,6 +28,7 @@ from node.diagnosis.objects import (
     states_of,
 )
 from node.diagnosis.reachability import unreachable
+from node.diagnosis.redirection import redirection_problems, unverified_redirection
 from node.diagnosis.resources import exhausted_proxies, with_exhausted
 from node.diagnosis.route_errors import route_errors
 from node.diagnosis.routing import Routing
@@ -101,11 +102,13 @@ def diagnose(evidence: Evidence) -> Report:
     problems += _route_problems(route_errors(evidence, streaks), declared, problems)
     problems = [_with_routing(problem, evidence, routing, streaks) for problem in problems]
     problems = with_exhausted(problems, exhausted)
+    problems += redirection_problems(evidence.proxies)
     problems += closed_ports(evidence, declared)
     problems += blocked_egress(traffic, evidence.entries, evidence.mesh.now)
     notes = [*evidence.notes, *_unobserved(evidence), *failures.notes(streaks, evidence.entries)]
     notes += permissive_notes(traffic)
-    return Report(worst_first(problems), states_of(declared.values()), notes[:NOTES_MAX], evidence.unverified)
+    unverified = evidence.unverified or unverified_redirection(evidence.proxies)
+    return Report(worst_first(problems), states_of(declared.values()), notes[:NOTES_MAX], unverified)
 
 
 def _callers(problem: Problem) -> Sequence[str]:

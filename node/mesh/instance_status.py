@@ -134,12 +134,14 @@ def exited_app(instance: InstanceStatus) -> Reason | None:
         or is_running
     ):
         return None
+    restart = f"start it again with its sidecar; in a local cluster: lictor cluster start {shlex.quote(instance.id)}"
+    if instance.id.startswith("_nomad-"):
+        restart = "restart its allocation: nomad alloc restart"
     return Reason(
         "app",
         f"the application {instance.display_name} is down: it is failing health check {instance.failing}. Its "
         "sidecar is not running either (a sidecar that starts the application also exits with it)",
-        f"check the application's log on {instance.node}, then start it again with its sidecar; in a local cluster: "
-        f"lictor cluster start {shlex.quote(instance.id)}",
+        f"check the application's log on {instance.node}, then {restart}",
     )
 
 

@@ -40,6 +40,7 @@ def traffic_of(reports: Sequence[tuple[str, AgentTraffic]], silent: Iterable[str
                 "Trouble": sidecar.error,
                 "Intentions": sidecar.mode,
                 "Transparent": sidecar.transparent,
+                "Redirection": sidecar.redirection,
                 "Connected": sidecar.connected,
                 "Configuration": sidecar.configuration,
                 "Tested": sidecar.active_tests,

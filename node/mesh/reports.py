@@ -143,6 +143,8 @@ class SidecarState(_Row, frozen=True):
     """Whether it runs in transparent mode, so that it needs no declared upstreams."""
     plaintext: PlaintextReport | None = None
     """None unless it is permissive."""
+    redirection: str = ""
+    """The state of its rules, from `raftstate.model.redirection`."""
 
 
 class EgressTraffic(_Row, frozen=True):

@@ -17,6 +17,7 @@ from envoy.config.core.v3.base_pb2 import RequestMethod
 
 from node.xds import jwt, rbac
 from node.xds.plaintext import EnvoyPlaintextCallers
+from node.xds.redirection import EnvoyRedirection
 from node.xds.snapshot import Snapshot
 from proxy.authz import Decision, JwtVerifier, Policy, Request, compile_policy, refusal_of
 from raftstate.model.caller_name import cluster_domain
@@ -40,10 +41,13 @@ If the certificate is invalid, the caller is unknown.
 class EnvoyCalls:
     """The call counts of one Envoy.
 
-    ``snapshot`` returns its current configuration, and ``clock`` returns the Unix time.
+    ``snapshot`` returns its current configuration, and ``clock`` returns the Unix time. Without ``has_log``, Envoy
+    cannot send its access log.
     """
 
-    def __init__(self, snapshot: Callable[[], Snapshot | None], clock: Callable[[], float]) -> None:
+    def __init__(
+        self, snapshot: Callable[[], Snapshot | None], clock: Callable[[], float], *, has_log: bool = True
+    ) -> None:
         self._snapshot, self._clock = snapshot, clock
         self._since = clock()
         self._counts: dict[str, CallerCounts] = {}
@@ -52,6 +56,7 @@ class EnvoyCalls:
         self._verifier = JwtVerifier(unavailable_reason=UNKNOWN_JWT_FAILURE)
         self._saw_unknown_key = False
         self._plaintext = EnvoyPlaintextCallers()
+        self._redirection, self._has_log = EnvoyRedirection(), has_log
 
     def report(self) -> SidecarTraffic:
         """Return all counts so far."""
@@ -62,7 +67,8 @@ class EnvoyCalls:
             tuple(self._counts.values()),
             mode,
             counts_admitted=False,
-            plaintext=self._plaintext.report(snapshot),
+            plaintext=self._plaintext.report(snapshot, has_log=self._has_log),
+            redirection=self._redirection.state(snapshot, self._clock()) if self._has_log else "",
         )
 
     def providers_to_refresh(self) -> tuple[str, ...]:
@@ -90,7 +96,8 @@ class EnvoyCalls:
             )
         for entry in message.tcp_logs.log_entry:
             common = entry.common_properties
-            if self._plaintext.record(common, self._clock(), http=False):
+            now = self._clock()
+            if self._redirection.record(common, now) or self._plaintext.record(common, now, http=False):
                 continue
             failure = common.downstream_transport_failure_reason
             if common.stream_id in self._connections or (failure and SAN_MISMATCH not in failure):

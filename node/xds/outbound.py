@@ -7,25 +7,29 @@ from __future__ import annotations
 
 import json
 import os
+import socket
 from collections.abc import Mapping
 from typing import Any
 
-from node.xds import listeners, types
+from node.xds import listeners, redirection, types
 from node.xds.snapshot import Snapshot
 from node.xds.types import EnvoyConfig, address, extension
 from node.xds.withdrawn_endpoints import cluster_name
 from raftstate.model.plan import CONNECT_TIMEOUT_S
+from raftstate.model.redirection import RELAY_PRIORITY
 from raftstate.model.transparent import VIRTUAL_V6, TransparentConfig, ipv6_of, upstream_name
 
 LISTENER, PASSTHROUGH, REJECTED = "outbound", "passthrough", "rejected"
 CONNECTIONS_MAX = 50_000
 _NEVER_PASSED = rf"(127|0|24[0-9]|25[0-5])\..*|::1?|{VIRTUAL_V6.network_address}.*"
 """Virtual addresses without an upstream, and loopback addresses, at which the listener would connect to itself."""
-_HAS_IPV6 = os.path.exists("/proc/net/if_inet6")
+HAS_IPV6 = os.path.exists("/proc/net/if_inet6")
 
 
-def outbound_listener(snapshot: Snapshot, config: TransparentConfig, generations: Mapping[str, int]) -> EnvoyConfig:
-    """Return the listener. ``generations`` are those of the upstreams' filter chains."""
+def outbound_listener(
+    snapshot: Snapshot, config: TransparentConfig, generations: Mapping[str, int], *, report: bool
+) -> EnvoyConfig:
+    """Return the listener. ``generations`` are those of the upstreams' filter chains. ``report``: log probes."""
     chains: dict[str, EnvoyConfig] = {}
     for upstream in snapshot.upstreams:
         if upstream.on_demand:
@@ -37,14 +41,16 @@ def outbound_listener(snapshot: Snapshot, config: TransparentConfig, generations
         proxy = listeners.tcp_proxy(PASSTHROUGH, PASSTHROUGH)
         proxy["typed_config"]["max_connect_attempts"] = 1
         others.append({"name": PASSTHROUGH, "filters": [proxy]})
+    probes = redirection.probe_addresses(snapshot) if report else ()
+    others += [redirection.probe_chain()] if report else []
     ipv6 = {"additional_addresses": [{"address": address("::1", config.outbound_port)}], "freebind": True}
     return {
         "name": LISTENER,
         "address": address("127.0.0.1", config.outbound_port),
-        **(ipv6 if _HAS_IPV6 else {}),  # freebind, because the network namespace may have IPv6 disabled
+        **(ipv6 if HAS_IPV6 else {}),  # freebind, because the network namespace may have IPv6 disabled
         "traffic_direction": "OUTBOUND",
         "listener_filters": [types.ORIGINAL_DST],
-        "filter_chain_matcher": _matcher(config, {name: chain["name"] for name, chain in chains.items()}),
+        "filter_chain_matcher": _matcher(config, {name: chain["name"] for name, chain in chains.items()}, probes),
         "filter_chains": [*chains.values(), *others],
     }
 
@@ -52,8 +58,10 @@ def outbound_listener(snapshot: Snapshot, config: TransparentConfig, generations
 def passthrough_cluster() -> EnvoyConfig:
     """Return the cluster that connects to a connection's original destination, without TLS."""
     limits = {"max_connections": CONNECTIONS_MAX, "max_pending_requests": CONNECTIONS_MAX}
+    priority = {"level": socket.SOL_SOCKET, "name": socket.SO_PRIORITY, "int_value": RELAY_PRIORITY}
     return {
         "name": PASSTHROUGH,
+        "upstream_bind_config": {"socket_options": [priority]},
         "type": "ORIGINAL_DST",
         "lb_policy": "CLUSTER_PROVIDED",
         "connect_timeout": f"{CONNECT_TIMEOUT_S:g}s",
@@ -61,9 +69,9 @@ def passthrough_cluster() -> EnvoyConfig:
     }
 
 
-def _matcher(config: TransparentConfig, chains: Mapping[str, str]) -> EnvoyConfig:
+def _matcher(config: TransparentConfig, chains: Mapping[str, str], probes: tuple[str, ...]) -> EnvoyConfig:
     """Return the matcher that selects a filter chain. ``chains`` has the chains' names by upstream."""
-    by_address: dict[str, EnvoyConfig] = {}
+    by_address = dict.fromkeys(probes, _use(redirection.PROBE_SINK))
     by_port: dict[str, dict[str, EnvoyConfig]] = {}
     for service in config.services:
         action = _use(chains.get(upstream_name(service.name), REJECTED))

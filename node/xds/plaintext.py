@@ -10,6 +10,7 @@ from collections import OrderedDict
 from typing import Any
 
 from node.xds import claim_headers, denied_calls, forged_headers, http1, listeners, types
+from node.xds.outbound import HAS_IPV6
 from node.xds.settings import configured_timeout
 from node.xds.snapshot import Snapshot
 from node.xds.types import EnvoyConfig, address, extension, is_http
@@ -17,23 +18,38 @@ from raftstate.model.permissive import PlaintextCallers, PlaintextReport
 
 LISTENER = f"{types.EXPOSED}plaintext"
 """It has the prefix of exposed paths, so that it is also removed when Envoy rejects a change or is deregistered."""
+OTHER_FAMILY_LISTENER = f"{LISTENER}-redirected"
 LOG_TAG = "plaintext"
 CONNECTIONS_MAX = 10_000
 """Maximum connections remembered, so that each is counted only once."""
 
 
 def plaintext_listeners(snapshot: Snapshot, *, report: bool) -> dict[str, EnvoyConfig]:
-    """Return the listener on the app's registered port, if there is one. ``report``: log callers to the agent."""
-    sidecar = snapshot.self
-    if sidecar.plaintext_port in (0, sidecar.local_port):
-        return {}
-    listener = {
-        "name": LISTENER,
-        "address": address(sidecar.listen_address or sidecar.public_address, sidecar.plaintext_port),
-        "traffic_direction": "INBOUND",
-        "filter_chains": [_chain(snapshot, report=report)],
-    }
-    return {LISTENER: listener}
+    """Return the listeners that only plaintext callers use. ``report``: log callers to the agent."""
+    sidecar, found = snapshot.self, dict[str, EnvoyConfig]()
+    if not sidecar.plaintext_port:
+        return found
+    chain = _chain(snapshot, report=report)
+    if sidecar.plaintext_port != sidecar.local_port:
+        host = sidecar.listen_address or sidecar.public_address
+        found[LISTENER] = {"address": address(host, sidecar.plaintext_port), "filter_chains": [chain]}
+        if host == "::":
+            found[LISTENER]["address"]["socket_address"]["ipv4_compat"] = True
+    if snapshot.is_transparent and sidecar.other_family_address and HAS_IPV6:
+        # The rules redirect both IP families to the mesh port, but the mesh listener has only one.
+        found[OTHER_FAMILY_LISTENER] = {
+            "address": address(sidecar.other_family_address, sidecar.bind_port),
+            "listener_filters": [types.ORIGINAL_DST],
+            "filter_chains": [
+                {**chain, "filter_chain_match": {"destination_port": port}, "name": f"{LOG_TAG}:{port}"}
+                for port in _app_ports(snapshot)
+            ],
+        }
+    return {name: {"name": name, "traffic_direction": "INBOUND", **fields} for name, fields in found.items()}
+
+
+def _app_ports(snapshot: Snapshot) -> list[int]:
+    return sorted({snapshot.self.local_port, snapshot.self.plaintext_port} - {0})
 
 
 def with_redirected_calls(mesh: EnvoyConfig, snapshot: Snapshot, *, report: bool) -> EnvoyConfig:
@@ -108,7 +124,7 @@ class EnvoyPlaintextCallers:
         self._callers.record(key[0], now, opened=opened, active=0 if http else opened - has_ended)
         return True
 
-    def report(self, snapshot: Snapshot | None) -> PlaintextReport | None:
+    def report(self, snapshot: Snapshot | None, *, has_log: bool = True) -> PlaintextReport | None:
         """Return the callers; None while the service is strict, which also resets the counts."""
         if snapshot is None or not (port := snapshot.self.plaintext_port):
             self._callers = PlaintextCallers()
@@ -120,4 +136,6 @@ class EnvoyPlaintextCallers:
                 f"Envoy does not listen on port {port}, which the app also uses: set LocalServicePort to another "
                 "port, or use transparent mode and lictor connect redirect-traffic"
             )
+        if not has_log:
+            note = "Envoy cannot report callers with this bootstrap; regenerate it (lictor connect envoy -bootstrap)"
         return PlaintextReport(port, self._callers.all(), note)

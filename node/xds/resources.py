@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from node.xds import clusters, listeners, outbound, plaintext, rbac, types
+from node.xds import clusters, listeners, outbound, plaintext, rbac, redirection, types
 from node.xds.callers import DEFAULT_CALLER, CallerChain
 from node.xds.remote_callers import RemoteChains
 from node.xds.snapshot import Snapshot
@@ -26,6 +26,8 @@ def resources(
     check_address: HealthCheckAddress | None = None,
     withdrawn: WithdrawnEndpoints | None = None,
     remote: Sequence[RemoteChains] = (),
+    *,
+    has_agent_cluster: bool = False,
 ) -> Resources:
     """Compile all resources.
 
@@ -41,12 +43,13 @@ def resources(
         snapshot, access, dict.fromkeys(chain.caller.service for chain in chains)
     )
     reports = check_address is not None
+    logs = reports or has_agent_cluster
     mesh = listeners.mesh_listener(snapshot, access, chains, http=http, report_denials=reports)
     mesh["filter_chains"] += _add_linked_clusters(by_type, snapshot, remote, report_denials=reports)
     if snapshot.is_transparent:
-        mesh = plaintext.with_redirected_calls(mesh, snapshot, report=reports)
+        mesh = plaintext.with_redirected_calls(mesh, snapshot, report=logs)
     by_type[types.LISTENER][types.MESH_LISTENER] = mesh
-    by_type[types.LISTENER] |= plaintext.plaintext_listeners(snapshot, report=reports)
+    by_type[types.LISTENER] |= plaintext.plaintext_listeners(snapshot, report=logs)
     by_type[types.CLUSTER] |= clusters.exposed_clusters(snapshot)
     by_type[types.LISTENER] |= listeners.exposed_listeners(snapshot)
     for upstream in snapshot.upstreams:
@@ -62,7 +65,10 @@ def resources(
         if is_http(upstream.protocol):
             by_type[types.ROUTES][name] = listeners.upstream_routes(upstream)
     if (config := snapshot.transparent) is not None and config.outbound_port:
-        by_type[types.LISTENER][outbound.LISTENER] = outbound.outbound_listener(snapshot, config, generations)
+        by_type[types.LISTENER][outbound.LISTENER] = outbound.outbound_listener(
+            snapshot, config, generations, report=logs
+        )
+        by_type[types.CLUSTER] |= redirection.probe_clusters(snapshot, config.outbound_port) if logs else {}
         by_type[types.CLUSTER][outbound.PASSTHROUGH] = outbound.passthrough_cluster()
     return by_type
 

@@ -170,6 +170,7 @@ class XdsServer:
                     feed.mark_starting(takes_over=False)
                 log.info("Envoy of %s has connected", _log_id(first))
                 session = Session(first.node.id, self._checks, _health_check_address(first))
+                session.has_agent_cluster |= "lictor.definition" in messages.node_metadata(first)
                 if version_warning := unsupported_envoy(messages.envoy_version(first)):
                     log.warning("Envoy of %s: %s", _log_id(first), version_warning)
                 on_unapplied = functools.partial(
@@ -179,8 +180,11 @@ class XdsServer:
                 stream = _Stream(
                     first, requests, context, feed, session, is_removed, feed.until_suspended, on_unapplied
                 )
-                calls = self._calls[first.node.id] = EnvoyCalls(lambda: session.snapshot, time.time)
+                calls = self._calls[first.node.id] = EnvoyCalls(
+                    lambda: session.snapshot, time.time, has_log=session.has_agent_cluster
+                )
                 reporter = asyncio.ensure_future(self._report_counts(first.node.id, calls, stream))
+                reporter.add_done_callback(_log_failure)
                 known_callers = KnownCallers(self._agent.views, stream.wake)
                 self._checks.subscribe(first.node.id, stream.wake)
                 try:
@@ -316,7 +320,7 @@ class _Stream:
         self._deregistered = deregistered
         self._token_rejected = token_rejected
         self._session = session
-        self._reported_error: str | None = None
+        self._reported_error: tuple[str, bool] | None = None
         self._on_unapplied = on_unapplied
         self._wake = asyncio.Event()
         self._session_lock = asyncio.Lock()
@@ -397,8 +401,9 @@ class _Stream:
                 f"{DNS_PORT_KEY}: Envoy has no DNS resolver; redirect DNS to the agent with -consul-dns-port"
             )
         unapplied = "; ".join(filter(None, (self._session.rejection_summary, unsupported, ignored, no_resolver)))
-        if unapplied != self._reported_error:
-            self._reported_error = unapplied
+        # The check's output also depends on entries that arrive with the first configuration.
+        if (state := (unapplied, snapshot is None)) != self._reported_error:
+            self._reported_error = state
             self._on_unapplied(unapplied)
 
     async def _send(self, response: Any) -> None:
@@ -459,6 +464,11 @@ class _Stream:
                 deadline = self._session.next_deadline
             await self._send_in_order(responses)
             self.report()
+
+
+def _log_failure(reporter: asyncio.Future[None]) -> None:
+    if not reporter.cancelled():
+        log.error("an Envoy's calls are no longer reported; please report this bug", exc_info=reporter.exception())
 
 
 def _mesh_listener_removal() -> Any:

@@ -60,6 +60,8 @@ class Session:
         """Versions of clusters and endpoints from an earlier stream of the Envoy, not compared yet."""
         self._builder = SnapshotBuilder()
         self._snapshot: Snapshot | None = None
+        self.has_agent_cluster = check_address is not None
+        """Whether Envoy's bootstrap has the cluster through which access logs reach the agent."""
         self._subscriber = Subscriber()
         self._resources: Resources = {}
         self._versions: dict[str, dict[str, str]] = {}
@@ -295,6 +297,7 @@ class Session:
             self._check_address,
             self._withdrawn_endpoints,
             self._remote_callers.all(),
+            has_agent_cluster=self.has_agent_cluster,
         )
         self._filter_updates.widen(self._resources[types.EXTENSION])
         self._rejections.apply_fallbacks(self._resources)

@@ -20,6 +20,7 @@ from proxy.config.configuration import Configuration
 from proxy.logs.limited_log import BurstLog
 from proxy.net.dns_exchange import HEADER_BYTES, exchange_tcp, exchange_udp
 from raftstate.model.address import is_ip
+from raftstate.model.redirection import RELAY_PRIORITY
 from raftstate.model.transparent import MeshService, imported_name, ipv6_of
 
 log = logging.getLogger("lictor.proxy")
@@ -129,6 +130,7 @@ async def _query_udp(host: str, port: int, query: bytes) -> bytes:
     family, _, _, _, address = socket.getaddrinfo(host, port, flags=socket.AI_NUMERICHOST)[0]
     with socket.socket(family, socket.SOCK_DGRAM) as sock:
         sock.setblocking(False)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_PRIORITY, RELAY_PRIORITY)
         sock.connect(address)
         return await exchange_udp(sock, query)
 

@@ -19,6 +19,7 @@ from proxy.net.resolved_names import ResolvedNames, requested_host
 from proxy.net.tasks import Tasks
 from proxy.net.tcp import LINGER_RESET, resolve, with_socket
 from proxy.telemetry.egress import EgressTelemetry
+from raftstate.model.redirection import is_probe
 from raftstate.model.transparent import (
     LOCAL_HOST,
     MESH_ONLY,
@@ -66,6 +67,8 @@ class Egress:
         names = self.names.by_address.get(packed, ())
         if address.is_loopback and port in self.host_ports:
             self._relay(accepted, address, Passthrough(self._relays, None, str(address), port, is_named=True))
+        elif is_probe(packed):
+            accepted.close()
         elif address in VIRTUAL_V4 or address in VIRTUAL_V6:
             self.block(accepted, names[0] if names else str(address), port, UNKNOWN_ADDRESS)
         elif self._is_forbidden(fd, address, port):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from typing import Any
 
 from proxy.net.poller import Poller
@@ -9,6 +10,14 @@ from proxy.net.protocol import TransportProtocol
 from proxy.net.resolved_names import requested_host
 from proxy.net.tcp import Address, TcpTransport
 from proxy.telemetry.egress import Counters, EgressTelemetry
+from raftstate.model.redirection import RELAY_PRIORITY
+
+
+def _relay_socket(family: int) -> socket.SocketType:
+    """Return a socket whose connection the rules never redirect back to the sidecar."""
+    sock = socket.SocketType(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_PRIORITY, RELAY_PRIORITY)
+    return sock
 
 
 class Passthrough:
@@ -30,7 +39,7 @@ class Passthrough:
         client.other, server.other = server, client
         self._sides = [client, server]
         self._live.add(self)
-        server.transport.connect([destination])
+        server.transport.connect([destination], _relay_socket)
         server.transport.keep_alive()
 
     def count(self, first_bytes: bytes = b"") -> None:

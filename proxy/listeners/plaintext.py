@@ -24,6 +24,7 @@ from proxy.http.client import ANONYMOUS
 from proxy.http.manager import ConnectionManager
 from proxy.http.options import HttpOptions
 from proxy.listeners.intercepted import original_destination
+from proxy.listeners.other_family import OtherFamilyPort
 from proxy.listeners.socket_store import SocketStore
 from proxy.net.acceptor import Acceptor
 from proxy.net.channel import NO_PEER, Channel, EarlyBuffer, join
@@ -34,12 +35,18 @@ from proxy.telemetry.metrics import Metrics
 from raftstate.model.address import host_port
 from raftstate.model.permissive import PlaintextCallers, PlaintextReport
 from raftstate.model.plan import HTTP_PROTOCOLS
+from raftstate.model.sidecar import SidecarSelf
 
 log = logging.getLogger("lictor.proxy.inbound")
 
 CONNECTIONS_MAX = 10_000
 PROBE_TIMEOUT_S = 1.0
 _KIND = "plaintext"
+
+
+def _host(me: SidecarSelf) -> str:
+    """Return where to listen in the app's place. A wildcard would conflict with an app on the same loopback port."""
+    return me.listen_address if me.listen_address and me.plaintext_port != me.local_port else me.public_address
 
 
 class _Connection(SocketChannel):
@@ -71,13 +78,14 @@ class PlaintextListener:
         self._callers = PlaintextCallers()
         self._http = AppHttp(ConnectionManager(HttpOptions(), memory=service.memory))
         self._draining = False
+        self._other_family = OtherFamilyPort(service.poller, sockets, self.take_redirected, shared=shared)
 
     # Configuration
 
     def update(self) -> None:
         """Open or close the port to match the configuration."""
         config, me = self._config, self._config.self
-        address = (me.public_address, me.plaintext_port) if me and me.plaintext_port and config.registered else None
+        address = (_host(me), me.plaintext_port) if me and me.plaintext_port and config.registered else None
         if address != self._address:
             self._address, self._note = address, ""
             self._close_port()
@@ -88,6 +96,7 @@ class PlaintextListener:
                 if (inherited := self._sockets.take_inherited(_KIND, host_port(*address), *address)) is not None:
                     self._listen_on(inherited, address)
                 self.retry()
+        self._update_other_family()
         if me is not None and address is not None:
             timeouts = self._service.request_timeout_s, self._service.connect_timeout_s
             self._http.configure(HttpOptions(me.service, response_timeout_s=timeouts[0], dial_timeout_s=timeouts[1]))
@@ -98,9 +107,18 @@ class PlaintextListener:
 
     def retry(self) -> None:
         """Try to open the port, if it should be open. Called every second."""
+        self._update_other_family()
         is_wanted = self._acceptor is None and not self._draining and (self._opening is None or self._opening.done())
         if is_wanted and self._address is not None:
             self._opening = self._service.tasks.spawn(self._open(self._address))
+
+    def _update_other_family(self) -> None:
+        me, address = self._config.self, None
+        is_wanted = self._address is not None and bool(self._config.destinations.config.outbound_port)
+        if is_wanted and me is not None and me.other_family_address and me.listen_address != "::":  # :: has both
+            address = me.other_family_address, me.bind_port
+        if not self._draining:
+            self._other_family.listen(address)
 
     async def _open(self, address: tuple[str, int]) -> None:
         # Wait for the app. If it listens on all addresses, taking its port first would keep it from starting.
@@ -152,7 +170,7 @@ class PlaintextListener:
         if self._address is None or me is None:
             return False
         port = original_destination(fd, address)[1]
-        if port == me.public_port or port not in (me.plaintext_port, me.local_port):
+        if port == me.bind_port or port not in (me.plaintext_port, me.local_port):
             return False
         self._accept(fd, address)
         return True
@@ -204,9 +222,13 @@ class PlaintextListener:
             self.connections.remove(connection)
             self._callers.record(connection.address, time.time(), active=-1)
 
-    def report(self) -> PlaintextReport | None:
+    def report(self, *, is_redirected: bool) -> PlaintextReport | None:
         """Return the callers; None while the service is strict."""
-        return PlaintextReport(self._address[1], self._callers.all(), self._note) if self._address else None
+        if self._address is None:
+            return None
+        # With redirection, callers do not depend on the sidecar having the app's port.
+        note = self._other_family.error or ("" if is_redirected else self._note)
+        return PlaintextReport(self._address[1], self._callers.all(), note)
 
     # Shutdown
 
@@ -214,6 +236,7 @@ class PlaintextListener:
         """Stop accepting connections, and close the idle HTTP ones."""
         self._draining = True
         self._close_port()
+        self._other_family.close()
         self._http.drain()
 
     async def close(self) -> None:

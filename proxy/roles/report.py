@@ -41,6 +41,8 @@ class ProxyReport(msgspec.Struct, frozen=True, kw_only=True):
     """In transparent mode, the connections to destinations outside the mesh."""
     plaintext: PlaintextReport | None = None
     """None unless the sidecar is permissive."""
+    redirection: str = ""
+    """The state of the rules that redirect traffic to it."""
 
 
 def merged(reports: Sequence[ProxyReport]) -> ProxyReport:
@@ -55,6 +57,7 @@ def merged(reports: Sequence[ProxyReport]) -> ProxyReport:
         # Every worker has the same external services.
         external=next((report.external for report in reports if report.external), ()),
         plaintext=merged_plaintext(report.plaintext for report in reports),
+        redirection=next(filter(None, (report.redirection for report in reports)), ""),
         mesh_connections=sum(report.mesh_connections for report in reports),
         observations=merged_observations(report.observations for report in reports),
         routes=merged_route_counts(counts for report in reports for counts in report.routes),

@@ -54,7 +54,7 @@ class SidecarRole(Role):
                 self.listen(spec.name)
         if changed & {sections.SELF, sections.JWT} and not self._draining:
             self._exposed.update()
-        if changed & {sections.SELF, sections.JWT, sections.REGISTERED}:
+        if changed & {sections.SELF, sections.JWT, sections.REGISTERED, sections.TRANSPARENT}:
             self.plaintext.update()
 
     def tick(self, now: float, *, sweep: bool) -> None:
@@ -67,7 +67,9 @@ class SidecarRole(Role):
         return ProxyReport(
             traffic=service.report(),
             error=service.config_error,
-            plaintext=self.plaintext.report(),
+            plaintext=self.plaintext.report(
+                is_redirected=bool(self._context.config.destinations.config.outbound_port)
+            ),
             mirrored=self.mirrored(),
         )
 

@@ -6,15 +6,18 @@ app -> redirect -> transparent listener -> on-demand upstream (filters, router) 
 
 from __future__ import annotations
 
+import asyncio
 import socket
 from collections.abc import Sequence
 
 from proxy.config import configuration as sections
 from proxy.listeners.port import Port
+from proxy.listeners.redirection import RedirectionCheck
 from proxy.listeners.transparent import TransparentListener
 from proxy.roles.context import ProxyContext
 from proxy.roles.report import ProxyReport
 from proxy.roles.role import Role
+from raftstate.model.redirection import PROBE_INTERVAL_S
 from raftstate.model.request_tests import MirrorCounts
 
 
@@ -26,6 +29,9 @@ class TransparentRole(Role):
         self.listener = TransparentListener(context.config, context.upstreams.by_name, context.poller, context.tasks)
         self._ports: list[Port] = []
         self._serving = self._stopped = False
+        self._redirection = RedirectionCheck()
+        self._probe: asyncio.Task[None] | None = None
+        self._probe_at = 0.0
 
     def listen(self, sockets: Sequence[socket.socket], host_ports: frozenset[int]) -> None:
         """Replace the listening sockets, which the role then owns. See `InterceptedSockets` for ``host_ports``."""
@@ -61,9 +67,19 @@ class TransparentRole(Role):
 
     def tick(self, now: float, *, sweep: bool) -> None:
         self.listener.tick(now, sweep=sweep)
+        self._check_rules(now)
+
+    def _check_rules(self, now: float) -> None:
+        context = self._context
+        me, port = context.config.self, context.config.destinations.config.outbound_port
+        if me is None or not port or not self._ports or context.namespace is not None:
+            self._redirection.state = ""
+        elif now >= self._probe_at and (self._probe is None or self._probe.done()):
+            self._probe_at = now + PROBE_INTERVAL_S / 2
+            self._probe = context.tasks.spawn(self._redirection.run(me.bind_port, port))
 
     def report(self) -> ProxyReport:
-        return ProxyReport(egress=self.listener.egress.report())
+        return ProxyReport(egress=self.listener.egress.report(), redirection=self._redirection.state)
 
     def mirrored(self) -> tuple[MirrorCounts, ...]:
         return ()

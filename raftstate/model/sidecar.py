@@ -69,6 +69,21 @@ class SidecarSelf(Wire, frozen=True):
     plaintext_port: int = 0
     """With permissive mTLS: the app's registered port, at which plaintext is accepted. 0 in strict mode."""
 
+    @property
+    def bind_port(self) -> int:
+        """The port on which the mesh listener listens."""
+        port = settings_of(self.config).get("bind_port")
+        return port if isinstance(port, int) and 0 < port <= 65535 else self.public_port
+
+    @property
+    def other_family_address(self) -> str:
+        """The wildcard address of the IP family that ``listen_address`` lacks; empty if that is restricted."""
+        host = self.listen_address
+        is_chosen = bool(settings_of(self.config).get("bind_address")) and host not in ("0.0.0.0", "::")
+        if not host or is_chosen or host == "::1" or host.startswith("127."):
+            return ""
+        return "0.0.0.0" if ":" in host else "::"
+
 
 class Endpoint(Wire, frozen=True):
     """One instance of an upstream's service, as sent on the wire; see :class:`Key`."""

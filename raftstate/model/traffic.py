@@ -164,6 +164,8 @@ class SidecarTraffic(Wire, frozen=True, omit_defaults=True):
     """In transparent mode: the destinations outside the mesh whose counts changed."""
     plaintext: PlaintextReport | None = None
     """None unless the sidecar is permissive."""
+    redirection: str = ""
+    """The state of its rules, from `raftstate.model.redirection`."""
 
 
 class Tap(Wire, frozen=True):

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -16,6 +18,7 @@ from tests.hosts.cluster import LICTOR, environment, wait_until
 from tests.support.hosts import Host, Network
 
 APP_UID = 61001
+CURL_TIMEOUT = 28
 APP = """
 import http.server, socket, sys, threading
 
@@ -27,7 +30,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
 if sys.argv[1] == "http":
     http.server.ThreadingHTTPServer((sys.argv[2], int(sys.argv[3])), Handler).serve_forever()
-server, clients = socket.create_server((sys.argv[2], int(sys.argv[3]))), []
+server = socket.create_server((sys.argv[2], int(sys.argv[3])), family=socket.AF_INET6, dualstack_ipv6=True)
+clients = []
 while True:
     clients.append(server.accept()[0])
     clients[-1].sendall(b"hello\\n")  # the server speaks first
@@ -76,6 +80,10 @@ class Mesh:
                 *LICTOR, "connect", *envoy, "-sidecar-for", name, env=environment(), stdout=log, stderr=log
             )
 
+    def redirection(self, service: str) -> str:
+        rows = json.loads(self.api("mesh/traffic"))["Sidecars"]
+        return next((row["Redirection"] for row in rows if row["Service"] == service), "")
+
     def callers(self, service: str) -> list[tuple[str, int]] | None:
         """Return the address and open connections of each plaintext caller; None unless the service is permissive."""
         rows = [
@@ -103,6 +111,8 @@ def connect(host: Host, address: str, port: int, uid: int = 0) -> subprocess.Pop
 def mesh() -> Iterator[Mesh]:
     with Network() as network:
         mesh = Mesh(network.add("mesh"), network.add("legacy"))
+        for number, host in enumerate((mesh.host, mesh.legacy), 1):
+            host.ip(f"address add 2001:db8::{number}/64 dev eth0 nodad")
         with (mesh.host.directory / "log").open("a") as log:
             mesh.host.start(
                 *LICTOR, "agent", "-dev", "-bind", mesh.host.address, env=environment(), stdout=log, stderr=log
@@ -119,6 +129,13 @@ def test_the_mesh_entry_must_allow_permissive_mode(mesh: Mesh) -> None:
     wait_until(lambda: mesh.mode("old", "permissive").strip() == "true")
     mesh.allow(False)
     assert mesh.mode("old", "permissive", "http").strip() == "true"  # it may stay permissive
+
+
+def test_the_first_example_of_the_manual_applies(mesh: Mesh) -> None:
+    page = (Path(__file__).parents[2] / "docs/tasks/permissive-mtls.md").read_text()
+    (example,) = re.findall(r"<<'END'\n(.*?)END\n", page, re.S)
+    mesh.allow(False)
+    assert "Applied" in mesh.host.run(*LICTOR, "apply", "-f", "-", env=environment(), input=example).stdout
 
 
 @pytest.mark.parametrize(("kind", "port"), [("lictor", 7000), ("envoy", 7100)])
@@ -153,9 +170,23 @@ def test_plaintext_callers_are_listed_until_strict_mode_cuts_them(mesh: Mesh, ki
             "mesh/status"
         )
 
+    ipv6 = connect(legacy, "2001:db8::1", port)
+    wait_until(lambda: ("2001:db8::2", 1) in (mesh.callers(db) or ()) and mesh.redirection(db) == "verified")
+
     mesh.mode(db, "strict")
     mesh.mode(web, "strict", "http")
-    wait_until(lambda: plaintext.poll() is not None and get() == "")
+    wait_until(lambda: None not in (plaintext.poll(), ipv6.poll()) and get() == "")
     assert legacy.run("curl", "-s", "-m1", "--http0.9", f"http://{host.address}:{port}/", check=False).stdout == ""
     wait_until(lambda: mesh.callers(db) is None)
     assert mtls.poll() is None
+
+    # The sidecar runs as root. The command rejects that user while the sidecar runs, so load the rules directly.
+    flags = "connect", "redirect-traffic", "-proxy-id", db, "-app-uid", "0"
+    assert "its own connections" in host.run(*LICTOR, *flags, env=environment(), check=False).stderr
+    host.run("nft", "-f", "-", input=mesh.lictor(*flags, "-dry-run"))
+    assert host.run("curl", "-s", "-m5", f"http://{legacy.address}/", check=False).returncode != CURL_TIMEOUT
+    wait_until(lambda: "send the sidecar's own connections back" in mesh.api("mesh/status"))
+    host.run("nft", "flush ruleset")
+    wait_until(lambda: mesh.redirection(db) == "missing")
+    assert "are missing or use other ports" in mesh.lictor("why", db, web)
+    assert not json.loads(mesh.api("mesh/status"))["Healthy"]

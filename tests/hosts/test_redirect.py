@@ -58,7 +58,7 @@ def redirect(host: Host, flags: str, *, check: bool = True) -> str:
 
 
 def state(host: Host) -> str:
-    return host.run("sh", "-c", "nft -a list ruleset; ip -4 route show table all").stdout
+    return host.run("sh", "-c", "nft -a list ruleset; ip -4 route show table all; ip -6 route show table main").stdout
 
 
 @pytest.fixture
@@ -80,6 +80,7 @@ def test_a_whole_host_is_redirected_and_restored_exactly(hosts: tuple[Host, Host
     redirect(a, f"{flags} -exclude-outbound-port 81 -exclude-uid {OTHER_APP} -exclude-outbound-cidr 2001:db8::9/128")
     targets = f"{b.address}:80", "2001:db8::2:80", "240.0.0.7:80", f"{b.address}:81", "127.0.0.1:80", "127.0.0.1:53"
     assert reach(a, APP, *targets) == ["15001", "15001", "15001", "81", "80", "dns"]
+    assert reach(a, APP, "fd6c:6963:746f::f000:7:80") == ["15001"]  # the host has no IPv6 default route
     assert reach(a, SIDECAR, *targets[:3]) == reach(a, OTHER_APP, *targets[:3]) == ["80", "80", REFUSED]
     assert reach(b, 0, f"{a.address}:80", "2001:db8::1:80", f"{a.address}:22") == ["20000", "20000", "22"]
 

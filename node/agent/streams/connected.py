@@ -53,6 +53,8 @@ class ConnectedSidecar:
     """None until its first report, and for Envoy and sidecars of releases before 0.4.0."""
     plaintext: PlaintextReport | None = None
     """Its plaintext callers; None unless it has reported that it is permissive."""
+    redirection: str = ""
+    """The state of its redirection rules, as it has last reported it."""
     routes: RouteWindow = field(default_factory=RouteWindow)
     """An ingress gateway's recent requests."""
     outbound: RouteWindow = field(default_factory=RouteWindow)

@@ -15,6 +15,7 @@ from raftstate.model.external import STATES_MAX
 from raftstate.model.intention import AUDIT, ENFORCE
 from raftstate.model.observations import merged_observations
 from raftstate.model.permissive import PlaintextReport, merged_plaintext
+from raftstate.model.redirection import LOOP, MISSING, UNVERIFIED, VERIFIED
 from raftstate.model.route_traffic import BY_DESTINATION
 from raftstate.model.sidecar import SidecarAck, Watch
 from raftstate.model.traffic import TappedCall
@@ -63,6 +64,7 @@ class TrafficReports:
             return
         sidecar.ejected = ack.traffic.ejected
         sidecar.plaintext = merged_plaintext([ack.traffic.plaintext])
+        sidecar.redirection = ack.traffic.redirection
         if ack.traffic.observations is not None:
             sidecar.observations = merged_observations([ack.traffic.observations])  # applies the size limits
         counts, times = ack.traffic.routes, (sidecar.acked_at, time.time())
@@ -121,10 +123,17 @@ class TrafficReports:
             observations=sidecar.observations,
             transparent=sidecar.feed.transparent.is_active,
             plaintext=_plaintext(sidecar),
+            redirection=_redirection(sidecar),
             dependencies=sidecar.feed.dependencies(),
             routes=() if sidecar.unresponsive else sidecar.routes.rows(),  # its last rates are stale
             outbound=() if sidecar.unresponsive else sidecar.outbound.rows(),
         )
+
+
+def _redirection(sidecar: ConnectedSidecar) -> str:
+    if not sidecar.feed.transparent.is_active or sidecar.feed.namespaced or sidecar.draining:
+        return ""
+    return sidecar.redirection if sidecar.redirection in (VERIFIED, MISSING, LOOP) else UNVERIFIED
 
 
 def _plaintext(sidecar: ConnectedSidecar) -> PlaintextReport | None:

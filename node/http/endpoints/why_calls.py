@@ -8,10 +8,11 @@ from typing import Any
 
 import msgspec
 
-from node.diagnosis.evidence import proxies_of
+from node.diagnosis.evidence import ProxyState, proxies_of
 from node.diagnosis.failures import concerns, failures, notes, sustained_streaks
 from node.diagnosis.gates import limit_gates, route_gates
 from node.diagnosis.paths import objects_on, problem_at, problem_between
+from node.diagnosis.redirection import blocked_by_rules, unverified_redirection
 from node.diagnosis.resources import exhaustion
 from node.diagnosis.routing import Routing
 from node.diagnosis.services import blocked_upstream
@@ -57,7 +58,8 @@ async def diagnose_calls(
     if problems is None and (reason is None or reason.cause in _PROBE_CAUSES):
         await ctx.mesh.refresh()
     facts = await collector.with_calls(facts, include_jwt=include_jwt)
-    if (reason := await _exhausted_proxy(ctx, facts)) is not None:
+    callers = await _caller_proxies(ctx, facts)
+    if (reason := blocked_by_rules(callers, facts.destination) or await _exhausted_proxy(ctx, facts)) is not None:
         return facts, reason
     reason, path = first_problem(facts), request_line[1] if request_line else ""
     if reason is None or reason.cause == "errors":
@@ -77,6 +79,11 @@ async def diagnose_calls(
     return facts, reason or explain(facts)
 
 
+async def _caller_proxies(ctx: Context, facts: Facts) -> list[ProxyState]:
+    callers = {(item.node, item.id) for item in facts.callers}
+    return [item for item in proxies_of((await ctx.mesh.read())[1]) if (item.node, item.instance) in callers]
+
+
 async def _exhausted_proxy(ctx: Context, facts: Facts) -> Reason | None:
     """Return a problem if a proxy at either end has run out of a resource. Probes and checks then mislead."""
     instances = {item.id for item in (*facts.callers, *facts.callees)}
@@ -87,6 +94,7 @@ async def _gates(ctx: Context, facts: Facts, *, include_routes: bool) -> tuple[s
     """Return the gates between two services. ``include_routes``: also those of a gateway's listeners and routes."""
     entries, verdict = await entries_of(ctx.unfiltered), facts.verdict
     gates: list[str] = []
+    callers = await _caller_proxies(ctx, facts)
     if facts.is_gateway and include_routes:
         paths = await ingress_routes_to(ctx, facts.destination, entries)
         for key in dict.fromkeys(
@@ -97,6 +105,9 @@ async def _gates(ctx: Context, facts: Facts, *, include_routes: bool) -> tuple[s
         gates.append(f"JWT in intention {verdict.intention}")
     elif verdict.by_request and not facts.request and not verdict.audited:
         gates.append(f"permissions of intention {verdict.intention}")
+    if any(proxy.redirection for proxy in callers):
+        is_unchecked = bool(unverified_redirection(callers))
+        gates.append("the redirection rules" if is_unchecked else "that the app runs as a redirected user or cgroup")
     limited = [facts.source] if facts.is_gateway else []
     return (*gates, *limit_gates(entries, *limited, *(facts.routed_to or [facts.destination])))
 

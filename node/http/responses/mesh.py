@@ -84,6 +84,8 @@ class SidecarState(TypedDict):
     Connected: bool | None
     """Whether a process holds its configuration stream; null if the agent does not report this."""
     Transparent: NotRequired[bool]
+    Redirection: NotRequired[str]
+    """Its redirection rules: ``verified``, ``missing``, ``loop`` or ``unverified``; empty if it needs none."""
     Configuration: str
     Tested: str
     """A description of its active fault injection and mirroring."""

@@ -9,9 +9,9 @@ import pytest
 from cli.errors import UsageError
 from cli.main import run
 from cli.redirect import cni, nft
-from cli.redirect.installed import Table, conflict
+from cli.redirect.installed import Table, conflict, loop
 from cli.redirect.registration import SidecarPorts, ports_of
-from cli.redirect.rules import Redirection, render, table_name
+from cli.redirect.rules import Dns, Redirection, render, table_name
 
 
 @pytest.mark.parametrize(
@@ -53,6 +53,18 @@ def test_names_cannot_change_the_script() -> None:
 )
 def test_tables_that_would_swap_identities_conflict(match: str, port: int, message: str) -> None:
     assert message in conflict(Redirection(1, app_uid=5), Table("other", match, port))
+
+
+def test_rules_that_match_the_sidecar_are_a_loop() -> None:
+    assert "another user" in loop(Redirection(1, app_uid=5), 5)
+    assert "-proxy-uid 5" in loop(Redirection(1, exclude_uids=((6, 6),)), 5)
+    others = Redirection(1, app_uid=6), Redirection(1, exclude_uids=((4, 5),)), Redirection(1, app_cgroup="a")
+    assert not any(loop(rules, 5) for rules in others)
+
+
+def test_excluding_port_53_leaves_dns_alone() -> None:
+    assert ":5353" in render(Redirection(1, dns=Dns(5353)))
+    assert ":5353" not in render(Redirection(1, dns=Dns(5353), exclude_outbound_ports=((53, 53),)))
 
 
 def test_the_registration_overrides_the_entries() -> None:
