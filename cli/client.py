@@ -15,7 +15,7 @@ import time
 import urllib.parse
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Any, BinaryIO
 
@@ -70,6 +70,9 @@ QUERY_FLAGS = (
         group=AGENT,
     ),
 )
+LOCAL_PATHS = ("/v1/agent/", "/v1/event/list")
+"""The endpoints that ignore ``?dc=``."""
+VERSION_PATH = "/v1/agent/version"
 READ_FLAGS = (Flag("json", "print the API response as JSON", switch=True), *QUERY_FLAGS)
 
 
@@ -299,10 +302,27 @@ class Api:
             "have been applied. Check the result, then run the command again"
         )
 
+    @cached_property
+    def own_datacenter(self) -> str:
+        """The agent's own datacenter."""
+        local = replace(self, datacenter="", query={})
+        try:
+            return str(local.get("/v1/catalog/datacenters").json()[0])
+        except (NoLeader, Rejected):  # that endpoint needs a server, and this one a token
+            return str(local.get("/v1/agent/self").json()["Config"]["Datacenter"])
+
+    def require_own_datacenter(self) -> None:
+        """Raise :class:`UsageError` if ``-datacenter`` is not the agent's own."""
+        if self.datacenter and self.datacenter.lower() != self.own_datacenter.lower():
+            raise UsageError(
+                f"this command acts on the agent that it connects to, which is in {self.own_datacenter}, so it "
+                f"cannot use -datacenter {self.datacenter}. Run it against an agent in {self.datacenter}"
+            )
+
     def is_reachable(self) -> bool:
         """Return whether the agent responds to a request that does not involve the servers."""
         try:
-            with self._exchange(Request("GET", "/v1/agent/version"), timeout_s=PROBE_TIMEOUT_S):
+            with self._exchange(Request("GET", VERSION_PATH), timeout_s=PROBE_TIMEOUT_S):
                 return True
         except (_ConnectionLost, CliError):
             return False
@@ -315,6 +335,8 @@ class Api:
 
         Raises :class:`NoAgent` if nothing was sent, and :class:`_ConnectionLost` for a later failure.
         """
+        if request.path.startswith(LOCAL_PATHS) and request.path != VERSION_PATH:
+            self.require_own_datacenter()
         connection = self.endpoint.connection(self.tls, timeout_s)
         try:
             connection.connect()

@@ -208,7 +208,7 @@ class TokenResolver:
             self._failed_at = time.monotonic()
             if (last_known := self.last_known(secret_hash)) is not None:
                 return last_known
-            log.warning("cannot look up an ACL token: %s", error or "the servers do not respond")
+            log.warning("cannot look up an ACL token: %s", str(error) or "the servers do not respond")
             text = "Permission denied: the token cannot be checked now because no server responds; try again"
             raise Refused(text, reason=TOKEN_UNVERIFIED, http_status=403) from error
         return self._principal(secret_hash, result)

@@ -46,6 +46,7 @@ def check(args: Args) -> int:
     """
     config, node = _load_config(args)
     api = Api.of(args)
+    api.require_own_datacenter()
     if node is not None and not setting(args, "http-addr") and node.http_port:
         api = replace(api, address=node.http_endpoint)
     findings, agent_reachable = [], True

@@ -184,7 +184,7 @@ def _reject_conflicts(api: Api, changes: list[Change], existing: list[Row]) -> N
     }
     if after:
         before = {(row.kind, row.name): row.fields for row in existing if row.kind in stored_kinds()}
-        datacenter = api.datacenter or api.get("/v1/catalog/datacenters").json()[0]  # the agent's own comes first
+        datacenter = api.datacenter or api.own_datacenter
         problem = permissive_problem(after, before) or size_problem(after, before, datacenter)
         if problem := problem or combined_problem(after, before, datacenter):
             raise CliError(problem)

@@ -168,6 +168,7 @@ def debug(args: Args) -> int:
     if interval_s < 1:
         raise UsageError("lictor debug: -interval must be at least 1s")
     api = Api.of(args)
+    api.require_own_datacenter()
     version = api.get("/v1/agent/version").json()
     stamp = datetime.now(UTC).strftime("%Y-%m-%dT%H-%M-%SZ")
     output = args.text("output") or f"lictor-debug-{stamp}"

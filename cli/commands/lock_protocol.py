@@ -83,8 +83,8 @@ class SessionLock(ABC):
     def _node_in_datacenter(self) -> str:
         """Return the session's node: the agent's own, or one of the servers if it is in another datacenter."""
         api = self._default_timeout_api
-        if api.get("/v1/catalog/datacenters").json()[0].lower() == api.datacenter.lower():
-            return ""  # the agent's own datacenter comes first
+        if api.own_datacenter.lower() == api.datacenter.lower():
+            return ""
         return str(next((row["Node"] for row in api.get("/v1/catalog/service/consul").json()), ""))
 
     def acquire(self, deadline: float) -> None:

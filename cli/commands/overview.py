@@ -86,7 +86,7 @@ def _peering_cells(row: dict[str, Any]) -> tuple[object, ...]:
 def print_datacenter_note(api: Api) -> None:
     """If ``-datacenter`` was given, remind the user that the advised commands need it too."""
     if name := api.datacenter:
-        echo(f"Note: this report is for {name}. Run the suggested commands there, or add -datacenter {name}.")
+        echo(f"Note: this report is for {name}. Run the suggested commands against an agent there.")
 
 
 def problem_lines(rows: Sequence[dict[str, Any]]) -> Iterator[tuple[str, str]]:

@@ -31,8 +31,8 @@ def create_ca(args: Args) -> None:
 def rotate_ca(args: Args) -> None:
     """Rotate the node CA of a running cluster, without restarts."""
     Api.of(args).put("/v1/operator/node-ca/rotate")
-    echo("Rotation started. Every node gets a certificate from the new CA without a restart; nodes that are down")
-    echo("can rejoin with a certificate from the old CA until `liveness.deregister_after` has passed.")
+    echo("Rotation started. Every live node gets a certificate from the new CA without a restart.")
+    echo("A node that is down now needs a copy of a server's ca.pem in its tls_dir before it starts again.")
     echo("To follow its progress: lictor tls ca status")
 
 

@@ -161,6 +161,7 @@ def upgrade(args: Args) -> int:
     if not command:
         raise UsageError("lictor upgrade: the command that upgrades a node is missing. See: lictor upgrade -help")
     api, timeout_s = Api.of(args), args.seconds("within", HEALTH_TIMEOUT_S)
+    api.require_own_datacenter()
     progress = Progress(Path(args.text("progress", PROGRESS_FILE)), command)
     members, _ = list_members(api)
     selected = args.texts("node")

@@ -6,6 +6,7 @@ import datetime
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 from cli.client import API_FLAGS, DEFAULT_WAIT_S, Api
@@ -148,7 +149,7 @@ def _require_distinct(old: Api, new: Api) -> None:
 
 def _require_same_datacenter(old: Api, new: Api) -> None:
     """Reject publishing services in another datacenter, which would also remove the copies that are there."""
-    theirs, ours = (api.datacenter or api.get("/v1/catalog/datacenters").json()[0] for api in (old, new))
+    theirs, ours = (api.datacenter or api.own_datacenter for api in (old, new))
     if theirs.lower() != ours.lower():
         raise UsageError(
             f"lictor import: -from is in datacenter {theirs}, but these are the services of {ours}. Use the address "
@@ -159,7 +160,7 @@ def _require_same_datacenter(old: Api, new: Api) -> None:
 def _agent_config(api: Api) -> dict[str, Any]:
     """Return an agent's configuration; empty if the token may not read it."""
     try:
-        response = api.get("/v1/agent/self", accepted=(404,))
+        response = replace(api, datacenter="").get("/v1/agent/self", accepted=(404,))
     except Rejected:
         return {}
     return response.json().get("Config") or {} if response.status == 200 else {}

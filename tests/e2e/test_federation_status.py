@@ -142,7 +142,7 @@ async def test_why_top_and_status_of_another_datacenter(tmp_path: Path) -> None:
         await dc2.put("/v1/agent/service/register", {"Name": "only-in-dc2", "Port": 80})
         text = await lictor(dc1, "why", "-datacenter", "dc2", "only-in-dc2", "consul", code=CAUSES["sidecar"])
         assert "only-in-dc2 on server-1 has no running sidecar" in text
-        assert "add -datacenter dc2" in text
+        assert "this report is for dc2" in text
         leader = await dc2.leader()
         assert f"Leader: {leader.federation.local.node.name}" in await lictor(
             dc1, "top", "-once", "-datacenter", "dc2"
@@ -174,3 +174,7 @@ async def test_commands_that_are_run_for_another_datacenter_stay_there(tmp_path:
         text = await lictor(dc1, "snapshot", "restore", "-datacenter", "dc2", str(tmp_path / "dc1.snap"), code=1)
         assert "repeat the same command with -foreign" in text
         assert "lictor snapshot" not in text
+        for command in ("maint -enable", "leave", "members", "check", "info", "services list", "debug", "reload"):
+            text = await lictor(dc1, *command.split(), "-datacenter", "dc2", code=2)
+            assert "Run it against an agent in dc2" in text, command
+        assert "server-1" in await lictor(dc1, "members", "-datacenter", "DC1")
