@@ -160,6 +160,7 @@ BODIES: dict[str, list[Any]] = {
             "BindName": "builtin/node", "BindVars": {"Name": "${value.a}"},
         }
     ],
+    "PUT /v1/internal/service-virtual-ip": [{"Service": "web", "ManualVIPs": ["192.0.2.7"]}],
     "PUT /v1/agent/token/{id}": [{"Token": ""}],
     "POST /v1/query": [QUERY | {"Template": {"Type": "name_prefix_match", "Regexp": "^q", "RemoveEmptyTags": True}}],
     "PUT /v1/query/{id}": [QUERY],
@@ -176,7 +177,8 @@ ELSEWHERE = {
     "PUT /v1/acl/bootstrap", "PUT /v1/agent/connect/answer/{id}", "PUT /v1/operator/autopilot/configuration",
     "PUT /v1/operator/join-token", "PUT /v1/agent/join/{address}",
     "POST /v1/acl/login", "POST /v1/acl/oidc/auth-url", "POST /v1/acl/oidc/callback",
-    "POST /v1/acl/templated-policy/preview/{name:.+}",
+    "POST /v1/acl/templated-policy/preview/{name:.+}", "PUT /v1/agent/connect/upstreams/{id}",
+    "POST /v1/peering/token", "POST /v1/peering/establish",
 }  # fmt: skip
 """Endpoints that need a whole cluster, a sidecar or an identity provider, or have one field."""
 FREE = {"Meta", "NodeMeta", "ServiceMeta", "Header", "Config", "TaggedAddresses", "Subsets"}
