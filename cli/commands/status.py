@@ -23,6 +23,7 @@ from cli.flags import Args, Commands, Flag
 from cli.member_versions import mixed_versions, version_of
 from cli.output import Styled, as_text, called_as_consul, echo, note, one_line, print_json, print_table
 from raftstate.model.address import host_port
+from raftstate.model.clusters import describe_cluster
 
 _COLUMNS: tuple[str, ...] = ("Node", "Address", "Status", "Type", "Build", "DC", "Version")
 _CONSUL_COLUMNS = ("Node", "Address", "Status", "Type", "Build", "Protocol", "DC", "Partition", "Segment")
@@ -136,13 +137,21 @@ def _is_healthy(sidecar: dict[str, Any]) -> bool:
 
 _CONFIGURATION_STATES = {"present": Styled("present", "green"), "old": Styled("old", "yellow")}
 """``present`` means that a sidecar's configuration is up to date. Sidecars of older releases do not report this."""
+
+
+def _relay_problem(sidecar: dict[str, Any]) -> str:
+    """Return the clusters that a mesh gateway is cut off from."""
+    clusters = ((sidecar.get("Observations") or {}).get("Relay") or {}).get("Clusters", ())
+    return "; ".join(f"{describe_cluster(row['Cluster'])}: {row['Problem']}" for row in clusters if row["Problem"])
+
+
 _SIDECAR_COLUMNS: Columns = {
     **{name: name for name in ("Service", "Instance", "Node")},
     "State": lambda sidecar: Styled("ready", "green") if sidecar["Ready"] else Styled("down", "red"),
     "Configuration": lambda sidecar: _CONFIGURATION_STATES.get(sidecar["Configuration"], "-"),
     "Intentions": "Intentions",
     "Certificate expires": lambda sidecar: sidecar["CertificateExpires"][:16].replace("T", " ") or "-",
-    "Problem": "Trouble",
+    "Problem": lambda sidecar: sidecar["Trouble"] or _relay_problem(sidecar),
 }
 
 
