@@ -476,6 +476,9 @@ def _probe_reason(facts: Facts, callee: InstanceStatus, probe: ProbeResult) -> R
         service = (facts.routed_to or (facts.destination,))[0]
         remedy = limit_remedy(("service-defaults", service))
         return Reason("limited", f"{callee.display_name} does not accept the call: {probe.text}", remedy)
+    if probe.cause == "not-relayed":
+        text = f"the sidecar of {callee.display_name} cannot be reached through {probe.address}: {probe.text}"
+        return Reason("port", text, "check the mesh gateways of both clusters with lictor status")
     if probe.cause in _PORT_CAUSES:
         return Reason(
             "port",

@@ -70,7 +70,10 @@ async def probe_instance(
     if not gateways:
         return ProbeResult("refused", no_gateway(via), host_port(callee.address, callee.port))
     results = await asyncio.gather(*(_result_of(probe, gateway, is_gateway=True) for gateway in gateways))
-    best = min(results, key=lambda result: (result.cause in ("refused", "timeout", "closed"), bool(result.cause)))
+    best = min(
+        results,
+        key=lambda result: (result.cause in ("refused", "timeout", "closed", "not-relayed"), bool(result.cause)),
+    )
     return replace(best, address=f"the mesh gateway {best.address}")
 
 
@@ -85,7 +88,7 @@ async def _result_of(
         cause, text = "timeout", f"no response in {TIMEOUT_S:g} s"
     except (ssl.SSLError, BadCertificate) as error:
         alert = explain_alert(error) if is_gateway else ""
-        cause, text = ("refused", f"it {alert}") if alert else explain_handshake_failure(error)
+        cause, text = ("not-relayed", f"it {alert}") if alert else explain_handshake_failure(error)
     except BadConfiguration as error:
         cause, text = "certificate", str(error)
     except MuxError as error:
