@@ -22,7 +22,7 @@ from node.agent.agent import LocalAgent
 from node.agent.options import AgentOptions
 from node.agent.renaming import Certificate
 from node.backend import Backend
-from node.config import ClusterConfig, DnsSettings, NodeConfig
+from node.config import ClusterConfig, DnsSettings, NodeConfig, is_loopback
 from node.consul_fallback.client import ConsulFallback
 from node.dns.answers import served_domains
 from node.dns.server import DnsServer
@@ -99,6 +99,7 @@ class HostServices:
                 dns_addresses=(node.dns_address, *node.dns_more_addresses) if node.dns_port else (),
                 dns_domains=served_domains((config.dns_domain, config.dns.alt_domain)),
                 api_ports=tuple(filter(None, (node.http_port, node.https_port, node.grpc_port, node.grpc_tls_port))),
+                api_on_loopback=_is_api_on_loopback(node),
                 grpc_port=node.grpc_port if xds_available() else 0,
                 grpc_tls_port=node.grpc_tls_port if xds_available() else 0,
                 default_allow=config.default_intention_policy == "allow",
@@ -212,6 +213,7 @@ class HostServices:
             self._cleanups.append(dns.stop)
             self._dns.append(dns)
             await dns.start(address, node.dns_port)
+            agent.streams.answer_dns = dns.respond_as
 
     async def _serve_xds(self, agent: LocalAgent, access: AccessControl | None) -> None:
         node = self.node
@@ -282,3 +284,11 @@ def disk_warning(node: str, directory: Path) -> str:
         f"the disk of {node} has {free >> 20} MiB left for {directory}: a server stops when its disk is full; free "
         "some space"
     )
+
+
+def _is_api_on_loopback(node: NodeConfig) -> bool:
+    """Whether the HTTP API and xDS listen only on loopback."""
+    addresses = [node.http_address, *node.http_more_addresses, node.container_address]
+    addresses += [node.https_address] if node.https_port else []
+    addresses += [node.grpc_address] if node.grpc_port or node.grpc_tls_port else []
+    return all(map(is_loopback, filter(None, addresses)))

@@ -10,7 +10,7 @@ from cli.client import Api
 from cli.commands.apply_rows import Row, entry_from_api
 from cli.errors import UsageError
 from cli.output import name_list
-from node.mesh.egress import EGRESS_KINDS, learned_egress
+from node.mesh.egress import EGRESS_KINDS, learned_egress, narrow_callers
 from node.mesh.merge import time_text
 from raftstate.model.catalog import KIND_TERMINATING_GATEWAY
 
@@ -42,8 +42,15 @@ def plan_egress(api: Api, seen: Mapping[str, Any], since: float, gateway: str, *
     known = sorted(running | {row.name for row in stored if row.kind == KIND_TERMINATING_GATEWAY})
     name = gateway or next(iter(known), DEFAULT_GATEWAY)
     entries = {(row.kind, row.name): row.fields for row in stored}
-    learned = learned_egress(recent, entries, api.get("/v1/catalog/services").json(), name)
+    narrow = narrow_callers(sidecars) & {row["Source"] for row in recent}
+    learned = learned_egress(recent, entries, api.get("/v1/catalog/services").json(), name, narrow if applies else ())
     plan = EgressPlan([Row(*key, fields) for key, fields in learned.entries.items()], stored, learned.pairs)
+    if narrow and (learned.unreadable or (learned.entries and not applies)):
+        skipped = f"skipped {name_list(sorted(set(learned.unreadable)))}: " if applies else ""
+        plan.notes.append(
+            f"{skipped}the ACL tokens of {name_list(sorted(narrow))} need service:read on each new external service, "
+            "or their calls to it are blocked; see docs/tasks/egress-control.md."
+        )
     if learned.skipped:
         plan.notes.append(f"no entry can describe {name_list(learned.skipped)}; see docs/tasks/egress-control.md.")
     if (KIND_TERMINATING_GATEWAY, name) not in learned.entries:

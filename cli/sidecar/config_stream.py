@@ -26,6 +26,7 @@ from proxy.net.light_aiohttp import aiohttp
 from raftstate.model.reason_codes import REASON_HEADER, STREAM_IN_USE, TOKEN_UNVERIFIED, reason_code
 from raftstate.model.sidecar import SidecarAck, SidecarUpdate
 from raftstate.model.sidecar_changes import DeltaDecoder
+from raftstate.model.transparent import DnsMessage
 from raftstate.model.wire import to_json
 
 PID_HEADER = "X-Lictor-Pid"
@@ -107,6 +108,7 @@ class UpdateStream:
         self._url = f"{api.endpoint.url}/v1/agent/connect/proxy/{quote(sidecar_id)}/stream"
         self._ack_url = f"{api.endpoint.url}/v1/agent/connect/answer/{quote(sidecar_id)}"
         self._upstreams_url = f"{api.endpoint.url}/v1/agent/connect/upstreams/{quote(sidecar_id)}"
+        self._dns_url = f"{api.endpoint.url}/v1/agent/connect/dns/{quote(sidecar_id)}"
         self.on_demand = UpstreamRequests(self._request_upstreams)
         self._ack_task: asyncio.Task[None] | None = None
         self._body = msgspec.json.encode(definition)
@@ -361,20 +363,29 @@ class UpdateStream:
 
     async def _request_upstreams(self, names: list[str]) -> bool:
         """Ask the agent for these on-demand upstreams, and return whether it has accepted the request."""
+        return await self._put(self._upstreams_url, names) is not None
+
+    async def query_dns(self, query: bytes, udp: bool) -> bytes:
+        """Return the agent's response to a DNS query under the sidecar's ACL token; empty if there is none."""
+        body = await self._put(self._dns_url, DnsMessage(query, udp))
+        return msgspec.json.decode(body, type=DnsMessage).message if body else b""
+
+    async def _put(self, url: str, body: object) -> bytes | None:
+        """Return the body of the agent's response, or None if the request has failed."""
         if self._session is None:
-            return False
+            return None
         try:
             async with self._session.put(
-                self._upstreams_url,
-                data=to_json(names),
+                url,
+                data=to_json(body),
                 headers=self._headers(),
                 timeout=aiohttp.ClientTimeout(total=ACK_TIMEOUT_S),
                 server_hostname=self._api.tls.server_name or None,
             ) as response:
-                await response.read()
-                return response.status == 200
+                content = await response.read()
+                return content if response.status == 200 else None
         except (aiohttp.ClientError, TimeoutError, OSError):
-            return False
+            return None
 
     def _headers(self) -> dict[str, str]:
         replaces = {REPLACES_HEADER: self._replaces} if self._replaces else {}
@@ -389,7 +400,7 @@ class UpdateStream:
             CLUSTERS_HEADER: "1",
             TRANSPARENT_HEADER: "1",
             **({} if self._configured else {STARTING_HEADER: "1"}),
-            **({} if self._namespace is None else {NAMESPACED_HEADER: "1"}),
+            **({} if self._namespace is None else {NAMESPACED_HEADER: quote(self._namespace.settings.flags())}),
             **replaces,
             **self._api.credentials,
         }

@@ -141,6 +141,7 @@ class Runner:
         )
         self.sidecar.on_unknown_key(stream.schedule_ack)
         stream.on_demand.attach(self.sidecar)
+        self.sidecar.resolve_with(stream.query_dns)
         self._backlog.on_pending(stream.schedule_ack)
         self._handle_signals()
         proxy_task: asyncio.Task[None] | None = None

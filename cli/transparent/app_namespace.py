@@ -17,6 +17,7 @@ from cli.transparent.udp_relay import UdpRelay
 from proxy.listeners.intercepted import InterceptedSockets
 from proxy.net.namespace import NamespaceLink
 from raftstate.model.address import LOOPBACK, host_port
+from raftstate.model.transparent import NOT_ATTACHED
 
 log = logging.getLogger("lictor.proxy")
 
@@ -53,8 +54,8 @@ class AppNamespace:
         if self.link.attached:
             return ""
         if self.settings.container:
-            return f"the sidecar is not attached to container {self.settings.container}; is it running?"
-        return f"the sidecar is not attached to the app's network namespace {self.settings.netns}".rstrip()
+            return f"{NOT_ATTACHED}container {self.settings.container}; is it running?"
+        return f"{NOT_ATTACHED}the app's network namespace {self.settings.netns}".rstrip()
 
     def serve(self, intercept: Callable[[InterceptedSockets], None]) -> None:
         """Pass the listeners to ``intercept`` now, and whenever they change."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 import socket
 from dataclasses import dataclass
 
@@ -34,6 +35,13 @@ class NamespaceSettings:
     def is_private(self) -> bool:
         """Whether the sidecar creates the namespace and starts the app in it."""
         return not (self.container or self.netns)
+
+    def flags(self) -> str:
+        """Return the flags that give these settings. The app's command is left out, because it may hold secrets."""
+        passed = ",".join([*map(str, self.pass_tcp), *(f"{port}/udp" for port in self.pass_udp)])
+        words = ["-container", self.container] if self.container else ["-netns", self.netns]
+        words = ["-transparent"] if self.is_private else words
+        return shlex.join([*words, *(("-pass", passed) if passed else ()), *(("--", "CMD") * self.is_private)])
 
     def describe(self) -> str:
         """Return the line that the sidecar prints at startup."""

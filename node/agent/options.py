@@ -36,6 +36,8 @@ class AgentOptions:
     dns_domains: tuple[str, ...] = ("consul", "lictor")
     api_ports: tuple[int, ...] = ()
     """The ports of the HTTP API and xDS, with and without TLS."""
+    api_on_loopback: bool = False
+    """Whether they are open only on loopback."""
     grpc_port: int = 0
     """The plaintext xDS port for this host's Envoys; 0 disables it."""
     grpc_tls_port: int = 0

@@ -276,6 +276,7 @@ class SidecarFeed:
             {item.name: item.problem for item in self._sent.get("jwt_providers", ())},
             self._providers.refresh_errors(),
             unreadable=self.transparent.unreadable(),
+            narrow_token=self.transparent.has_narrow_token,
         )
 
     def listeners(self) -> dict[str, SidecarUpstream]:

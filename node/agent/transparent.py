@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from ipaddress import ip_address
 from typing import Any
 
 from msgspec import UNSET
@@ -14,7 +15,7 @@ from node.agent.views import View, ViewSet
 from raftstate.acl import ALLOW_ALL, READ, Authorizer
 from raftstate.chain.kinds.mesh import is_mesh_only
 from raftstate.chain.transparent import transparent_proxy_of
-from raftstate.model.address import LOOPBACK
+from raftstate.model.address import LOOPBACK, is_ip
 from raftstate.model.catalog import ServiceProxy, Upstream
 from raftstate.model.clusters import peer_of, split_qualified_name
 from raftstate.model.sidecar import SidecarUpstream, settings_of
@@ -27,12 +28,14 @@ from raftstate.model.transparent import (
     TransparentConfig,
     TransparentProxy,
     parse_upstream_name,
+    restriction,
 )
 
 Entry = Mapping[str, Any] | None
 NewFeed = Callable[[Upstream, ViewSet], UpstreamFeed]
 Configure = Callable[[UpstreamFeed], SidecarUpstream | None]
 UNREADABLE_MAX = 100
+_UNNAMED_SERVICE = "\0"
 _WILDCARDS = {"0.0.0.0": LOOPBACK, "::": "::1"}
 
 
@@ -77,6 +80,8 @@ class TransparentFeed:
         self._addresses: View | None = None
         self._visible: tuple[object, object, tuple[MeshService, ...]] = (None, None, ())
         """The services that the token may read, and the rows and authorizer that they were selected from."""
+        self._restricted: tuple[str, ...] = ()
+        self._restricted_ports: tuple[int, ...] = ()
 
     def want(self, names: Iterable[str]) -> None:
         """Replace the on-demand upstreams; see :func:`raftstate.model.transparent.upstream_name`."""
@@ -104,14 +109,18 @@ class TransparentFeed:
             {**settings_of((proxy_defaults or {}).get("Config")), **settings_of(proxy.config)}.get(DNS_PORT_KEY)
         )
         address = next(iter(options.dns_addresses), "")
+        services = self._visible_services(self._addresses.typed(MeshService))
         return TransparentConfig(
             outbound_port=port,
             dns_port=int(dns_port) if dns_port.isdecimal() and int(dns_port) <= 65535 else 0,
             mesh_destinations_only=is_mesh_only(mesh),
-            services=self._visible_services(self._addresses.typed(MeshService)),
+            services=services,
+            restricted=self._restricted,
+            restricted_ports=self._restricted_ports,
             domains=options.dns_domains,
             agent_dns=(_WILDCARDS.get(address, address), options.dns_port) if address else None,
             agent_ports=options.api_ports,
+            agent_on_loopback=options.api_on_loopback,
         )
 
     def _visible_services(self, rows: tuple[MeshService, ...]) -> tuple[MeshService, ...]:
@@ -119,7 +128,15 @@ class TransparentFeed:
         if self._visible[0] is not rows or self._visible[1] is not token:
             visible = (row for row in rows if token.allows("service", row.service, READ))
             self._visible = rows, token, tuple(replace(row, create_index=0, modify_index=0) for row in visible)
+            hidden = [row for row in rows if not token.allows("service", row.service, READ)]
+            self._restricted = tuple(sorted({item for row in hidden for item in _restrictions(row)}))
+            self._restricted_ports = tuple(sorted({row.port for row in hidden if row.hosts}))
         return self._visible[2]
+
+    @property
+    def has_narrow_token(self) -> bool:
+        """Whether the proxy is in transparent mode, and its token may not read a service that no rule names."""
+        return self.is_active and not self.authorizer().allows("service", _UNNAMED_SERVICE, READ)
 
     @property
     def is_active(self) -> bool:
@@ -178,6 +195,16 @@ class TransparentFeed:
             if self._upstreams.get(name) is not item:
                 item.feed.close()
         return list(filter(None, result))
+
+
+def _restrictions(service: MeshService) -> Iterator[str]:
+    """Yield the digests of the names and addresses that would otherwise reach a service outside the mesh."""
+    if not service.outside_mesh:
+        yield restriction(service.key)
+    yield from map(restriction, service.manual_addresses)
+    endpoints = [(host, service.port) for host in service.hosts]
+    for host, port in (*endpoints, *((item.address, item.port) for item in service.instances)):
+        yield restriction(str(ip_address(host)) if is_ip(host) else host, port)
 
 
 class _OnDemand:

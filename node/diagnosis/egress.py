@@ -1,4 +1,4 @@
-"""Diagnoses the connections that sidecars in transparent mode have blocked."""
+"""Diagnoses the connections that sidecars in transparent mode have blocked, and ambiguous destinations."""
 
 from __future__ import annotations
 
@@ -9,15 +9,17 @@ from typing import Any
 from node.mesh.egress import ExternalServices, Row, destination_of
 from node.mesh.merge import time_text
 from node.mesh.older import Entries
-from node.mesh.problems import RECENT_S, REFUSED, Problem, join_names
-from raftstate.model.transparent import BLOCK_REASONS, LOCAL_HOST, MESH_ONLY, NO_UPSTREAM, UNKNOWN_ADDRESS
+from node.mesh.problems import INFO, RECENT_S, REFUSED, Problem, join_names
+from raftstate.model.transparent import BLOCK_REASONS, LOCAL_HOST, MESH_ONLY, NO_UPSTREAM, UNKNOWN_ADDRESS, UNREADABLE
 
 UNVERIFIED_S = 60.0
 """How long a blocked connection is reported if the entries do not show whether it would still be blocked."""
 _REMEDIES = {
     MESH_ONLY: "to allow them, define an external service for each destination; see docs/tasks/egress-control.md",
-    LOCAL_HOST: "if the app has its own network namespace, list the port in the sidecar's -pass flag; with "
+    LOCAL_HOST: "if the app has its own network namespace, list the port in the sidecar's -pass flag (the agent's "
+    "port only if ACLs are enabled, or the app can rewrite its own intentions); with "
     "redirect-traffic, call a service's virtual address instead of the sidecar's or the agent's port",
+    UNREADABLE: "to allow them, add an intention, and add this to the policy of the token of {source}: {rules}",
     UNKNOWN_ADDRESS: "start the service's sidecar, or grant the token of {source} service:read on it",
     NO_UPSTREAM: "check that the agent of {source} is running and can reach a server",
 }
@@ -27,14 +29,33 @@ def blocked_egress(traffic: Mapping[str, Any], entries: Entries, now: float) -> 
     """Yield a problem for each service and reason with recently blocked connections."""
     rows = [row for row in traffic.get("Egress", ()) if row["LastBlocked"] > time_text(max(1.0, now - RECENT_S))]
     external = ExternalServices(entries) if rows else None
-    grouped: dict[tuple[str, str], list[str]] = {}
+    grouped: dict[tuple[str, str], list[Row]] = {}
     for row in rows:
         if external is not None and _is_still_blocked(row, external, now):
-            grouped.setdefault((row["Source"], row["BlockedBy"]), []).append(destination_of(row))
-    for (source, reason), destinations in grouped.items():
+            grouped.setdefault((row["Source"], row["BlockedBy"]), []).append(row)
+    for (source, reason), blocked in grouped.items():
+        destinations = [destination_of(row) for row in blocked]
+        services = sorted({(external and external.service_of(row)) or "NAME" for row in blocked})
+        rules = " ".join(f'service "{name}" {{ policy = "read" }}' for name in services)
         text = f"connections from {source} to {join_names(destinations)} were blocked: {BLOCK_REASONS[reason]}"
-        remedy = _REMEDIES[reason].format(source=shlex.quote(source))
+        remedy = _REMEDIES[reason].format(source=shlex.quote(source), rules=rules)
         yield Problem("egress", REFUSED, text, remedy, source=source)
+
+
+def duplicate_destinations(entries: Entries) -> Iterator[Problem]:
+    """Yield a warning for each host and port that several external services claim."""
+    claims: dict[tuple[str, int], dict[str, None]] = {}
+    for service in ExternalServices(entries).services:
+        for host in service.hosts:
+            claims.setdefault((host, service.port), {})[service.name] = None
+    for (host, port), names in claims.items():
+        if len(names) > 1:
+            text = (
+                f"{join_names(names)} {'both' if len(names) == 2 else 'all'} have the Destination "
+                f"{destination_of({'Host': host, 'Port': port})}. A transparent proxy uses the first of them that is "
+                "linked to a gateway and that its ACL token may read, and the others' intentions do not apply"
+            )
+            yield Problem("egress", INFO, text, "keep the address in one service-defaults entry", next(iter(names)))
 
 
 def _is_still_blocked(row: Row, external: ExternalServices, now: float) -> bool:

@@ -12,7 +12,7 @@ from node.diagnosis.access import Access
 from node.diagnosis.applications import hung_applications, without_symptoms
 from node.diagnosis.certificates import certificates
 from node.diagnosis.closed_ports import closed_ports
-from node.diagnosis.egress import blocked_egress
+from node.diagnosis.egress import blocked_egress, duplicate_destinations
 from node.diagnosis.entries import jwt_providers, missing_entries, other_entries
 from node.diagnosis.evidence import Evidence
 from node.diagnosis.failures import Failure
@@ -104,6 +104,7 @@ def diagnose(evidence: Evidence) -> Report:
     problems = with_exhausted(problems, exhausted)
     problems += redirection_problems(evidence.proxies)
     problems += closed_ports(evidence, declared)
+    problems += duplicate_destinations(evidence.entries)
     problems += blocked_egress(traffic, evidence.entries, evidence.mesh.now)
     notes = [*evidence.notes, *_unobserved(evidence), *failures.notes(streaks, evidence.entries)]
     notes += permissive_notes(traffic)

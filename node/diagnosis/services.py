@@ -31,7 +31,7 @@ def needed_services(entries: Entries, proxies: Sequence[ProxyState]) -> dict[str
             if service != name or "Parents" in entry:  # a service's own entries do not count as using it
                 dependents.setdefault(service, {})[f"{kind} {name}"] = None
     for proxy, upstream in _upstreams(proxies):
-        if upstream.service:
+        if upstream.service and not upstream.on_demand:  # a past call is no reason for a service to exist
             dependents.setdefault(upstream.service, {})[f"an upstream of {proxy.service}"] = None
     return {service: list(users) for service, users in dependents.items()}
 
@@ -47,7 +47,10 @@ def _upstreams(proxies: Sequence[ProxyState]) -> Iterator[tuple[ProxyState, Upst
 def upstreams(evidence: Evidence, access: Access) -> Iterator[DeclaredObject]:
     """Yield one object for each upstream of each service, however many instances have it."""
     grouped: dict[tuple[str, str], list[tuple[ProxyState, UpstreamState]]] = {}
+    needed = needed_services(evidence.entries, evidence.proxies)
     for proxy, upstream in _upstreams(evidence.proxies):
+        if upstream.on_demand and not (upstream.service in needed or evidence.proxies_of(upstream.service)):
+            continue  # its service may have been retired. Calls that still fail are reported from the traffic
         grouped.setdefault((proxy.service, upstream.name), []).append((proxy, upstream))
     for (source, name), rows in grouped.items():
         services = sorted({upstream.service for _, upstream in rows if upstream.service})

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextvars import ContextVar
 from typing import Any, Protocol
 
 import msgspec
@@ -31,6 +32,8 @@ from raftstate.model.transparent import MeshService
 
 VIEW_LOAD_TIMEOUT_S = 2.0
 """How long a query may wait for a view that has not been loaded yet."""
+CLIENT_AUTHORIZER: ContextVar[Authorizer | None] = ContextVar("dns_client_authorizer", default=None)
+"""The permissions of the current query's client, if it has presented an ACL token."""
 
 
 class Directory(Protocol):
@@ -71,9 +74,11 @@ class ViewDirectory:
         self._location = location_of_node(local_node)
 
     async def _authorizer(self) -> Authorizer:
-        """Return the authorizer: allow-all without ACLs, otherwise the authorizer of the agent's DNS token."""
+        """Return the authorizer: allow-all without ACLs, otherwise the client's or the agent's DNS token's."""
         if self._access is None:
             return ALLOW_ALL
+        if (authorizer := CLIENT_AUTHORIZER.get()) is not None:
+            return authorizer
         access, token_hash = self._access, self._access.hash_for("", "dns")
         principal = await access.principal("", "dns")
         depend_on(

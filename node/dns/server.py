@@ -17,13 +17,14 @@ from node.config import DnsSettings
 from node.consul_fallback.client import ConsulFallback
 from node.dns.answers import Zone
 from node.dns.datacenters import OtherDatacenters
-from node.dns.directory import ViewDirectory
+from node.dns.directory import CLIENT_AUTHORIZER, ViewDirectory
 from node.dns.message import Reply
 from node.dns.recursion import Recursors
 from node.dns.response_cache import ResponseCache, begin_entry
 from node.errors import NodeError
 from node.host.inherited_listeners import LISTENERS, is_plain_ip, listen_args
 from node.tasks import Tasks
+from raftstate.acl import Authorizer
 from raftstate.loop_load import LOOP
 from raftstate.metrics import counter, timing
 
@@ -139,9 +140,17 @@ class DnsServer:
         rcode = reply[3] & 15
         counter = _QUERIES.labels(kind, str(RCODE.get(rcode)))
         counter.add()
-        if udp and rcode in (RCODE.NOERROR, RCODE.NXDOMAIN):
+        if udp and rcode in (RCODE.NOERROR, RCODE.NXDOMAIN) and CLIENT_AUTHORIZER.get() is None:
             self._response_cache.store(data, reply, entry, counter)
         return reply
+
+    async def respond_as(self, authorizer: Authorizer, data: bytes, udp: bool) -> bytes | None:
+        """Like `respond`, but with a client's permissions in place of the DNS token's."""
+        previous = CLIENT_AUTHORIZER.set(authorizer)
+        try:
+            return await self.respond(data, udp=udp)
+        finally:
+            CLIENT_AUTHORIZER.reset(previous)
 
     async def _reply(self, request: DNSRecord, *, udp: bool, client: str) -> bytes:
         try:

@@ -6,7 +6,7 @@ A *row* is an item of ``Egress`` in ``/v1/mesh/traffic`` or ``/v1/mesh/seen``.
 from __future__ import annotations
 
 import re
-from collections.abc import Container, Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from ipaddress import ip_address
 from typing import Any
@@ -59,6 +59,8 @@ class ExternalServices:
                 hosts = tuple(host.lower().rstrip(".") for host in destination.addresses)
                 services.append(MeshService(name, str(VIRTUAL_V4[1]), hosts=hosts, port=destination.port))
         self._destinations = Destinations(TransparentConfig(services=tuple(services)))
+        self.services = services
+        self.ports = sorted({service.port for service in services})
 
     def service_of(self, row: Row) -> str:
         """Return the service that stands for a row's destination, linked to a gateway or not; empty if none does."""
@@ -84,10 +86,23 @@ class LearnedEgress:
     """The connections as items of ``Pairs`` in ``/v1/mesh/seen``, from which their intentions are learned."""
     skipped: list[str] = field(default_factory=list)
     """The destinations that no entry can describe."""
+    unreadable: list[str] = field(default_factory=list)
+    """The destinations that were left out, because a caller's ACL token could not read their new services."""
 
 
-def learned_egress(rows: Iterable[Row], entries: Entries, taken: Container[str], gateway: str) -> LearnedEgress:
-    """Return the entries for these rows. ``taken`` has the names in the catalog; ``gateway`` gets the new links."""
+def narrow_callers(sidecars: Iterable[Row]) -> set[str]:
+    """Return the services whose transparent proxies' tokens may read only the services that their rules name."""
+    return {row["Service"] for row in sidecars if (row.get("Dependencies") or {}).get("NarrowToken")}
+
+
+def learned_egress(
+    rows: Sequence[Row], entries: Entries, taken: Container[str], gateway: str, narrow: Container[str] = ()
+) -> LearnedEgress:
+    """Return the entries for these rows. ``taken`` has the names in the catalog; ``gateway`` gets the new links.
+
+    ``narrow``: the callers whose tokens cannot read a new service, which would block their calls.
+    """
+    at_risk = {destination_of(row) for row in rows if row["Source"] in narrow}
     external, learned = ExternalServices(entries), LearnedEgress()
     created: dict[str, str] = {}
     links: dict[str, None] = {}
@@ -95,6 +110,9 @@ def learned_egress(rows: Iterable[Row], entries: Entries, taken: Container[str],
         service = external.service_of(row) or created.get(destination_of(row))
         if not service and (not row["Host"] or row["Host"].endswith((".consul", ".lictor"))):
             learned.skipped.append(destination_of(row))
+            continue
+        if not service and destination_of(row) in at_risk:
+            learned.unreadable.append(destination_of(row))
             continue
         if not service:
             names = _service_names(row)
@@ -126,11 +144,16 @@ def _service_names(row: Row) -> Iterator[str]:
 
 
 def egress_effects(
-    rows: Iterable[Row], before: Entries, after: Entries, policy: Policy, running: Container[str]
+    rows: Iterable[Row],
+    before: Entries,
+    after: Entries,
+    policy: Policy,
+    running: Container[str],
+    narrow: Container[str] = (),
 ) -> Iterator[Effect]:
     """Yield the effects of a change of entries. ``policy`` has the intentions after the change.
 
-    ``running``: the terminating gateways that have a ready instance.
+    ``running``: the terminating gateways that have a ready instance. ``narrow``: from `narrow_callers`.
     """
     old, new = ExternalServices(before), ExternalServices(after)
     for row in rows:
@@ -147,6 +170,8 @@ def egress_effects(
             effect, reason = BLOCKED, f"it becomes a call to {service}, which the intentions deny"
         elif not any(gateway in running for gateway in gateways):
             effect, reason = BLOCKED, f"it is routed through the gateway {gateways[0]}, which is not running"
+        elif row["Source"] in narrow:
+            effect, reason = DEPENDS, f"it is blocked unless the sidecar's ACL token has service:read on {service}"
         elif decision.permissions:
             effect, reason = DEPENDS, f"it becomes a call to {service}, whose permissions apply to each request"
         else:

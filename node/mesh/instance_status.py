@@ -6,10 +6,11 @@ import shlex
 from collections.abc import Iterable, Iterator, Sequence
 
 from node.external.assignment import EXTERNAL_NODE, is_set
-from node.mesh.restart import restart_command, uses_envoy
+from node.mesh.restart import namespace_flags, restart_command, uses_envoy
 from raftstate.model.catalog import CRITICAL, SERF_HEALTH, SIDECAR_CHECK, TOKEN_CHECK_SUFFIX, Check, InstanceHealth
 from raftstate.model.clusters import peer_of, split_qualified_name
 from raftstate.model.sidecar import ProbeResult
+from raftstate.model.transparent import NOT_ATTACHED
 from raftstate.model.wire import Wire
 
 OUTPUT_CHARS = 300
@@ -71,6 +72,10 @@ class InstanceStatus(Wire, frozen=True):
     """Whether its node has no agent, so that other agents run its health checks."""
     uses_envoy: bool = False
     """Whether its sidecar is Envoy."""
+    namespace: tuple[str, ...] = ()
+    """The flags with which its sidecar puts the app in a network namespace."""
+    linked_to: tuple[str, ...] = ()
+    """With ``lacks_gateway``: the terminating gateways whose entries list its service."""
 
     @property
     def display_name(self) -> str:
@@ -87,7 +92,13 @@ def blockers(instance: InstanceStatus, service: str) -> Iterator[Reason]:
             f"start the agent on {instance.node}; if it is running, check its log and that it can reach the servers "
             "on port 8300",
         )
-    if instance.lacks_gateway:
+    if instance.lacks_gateway and instance.linked_to:
+        yield Reason(
+            "outside",
+            f"{service} is an external service, and its terminating gateway {instance.linked_to[0]} is not running",
+            f"on its host: lictor gateway -kind terminating {shlex.quote(instance.linked_to[0])}",
+        )
+    elif instance.lacks_gateway:
         yield Reason(
             "outside",
             f"{service} is an external service, and no running terminating gateway serves it",
@@ -96,7 +107,9 @@ def blockers(instance: InstanceStatus, service: str) -> Iterator[Reason]:
         )
     if instance.acl_token:
         yield token_reason(f"the sidecar of {instance.display_name}", instance.node, instance.acl_token)
-    if instance.sidecar:
+    if instance.sidecar.startswith(NOT_ATTACHED):
+        yield _detached(instance)
+    elif instance.sidecar:
         start_command = (
             f"lictor connect -name {shlex.quote(service)} -service-id {shlex.quote(instance.id)}, with -upstreams "
             "for the services that it calls"
@@ -116,6 +129,18 @@ def blockers(instance: InstanceStatus, service: str) -> Iterator[Reason]:
         )
 
 
+def _detached(instance: InstanceStatus) -> Reason:
+    """Return the diagnosis for a running sidecar whose container or network namespace is gone."""
+    action = "start the container"
+    if instance.namespace[:1] == ("-netns",):
+        action = "create the network namespace and start the application in it"
+    return Reason(
+        "app",
+        f"the application {instance.display_name} is down: {instance.sidecar}",
+        f"on {instance.node}: {action}. Its sidecar is running and attaches automatically; if not, read its log",
+    )
+
+
 def remote_allow_remedy(source: str, destination: str) -> str:
     """Return how to allow calls to a destination such as ``api@dc2``, whose own cluster authorizes them."""
     service, cluster = split_qualified_name(destination)
@@ -125,7 +150,9 @@ def remote_allow_remedy(source: str, destination: str) -> str:
 
 
 def exited_app(instance: InstanceStatus) -> Reason | None:
-    """Return the diagnosis for an instance whose application and sidecar are both down, or else None."""
+    """Return the diagnosis for an instance whose application and sidecar are both down or detached, or else None."""
+    if instance.sidecar.startswith(NOT_ATTACHED) and not instance.agent and instance.maintenance is None:
+        return _detached(instance)
     is_running = instance.acl_token or instance.sidecar.endswith(HUNG)
     if (
         not (instance.sidecar and instance.failing)
@@ -134,7 +161,11 @@ def exited_app(instance: InstanceStatus) -> Reason | None:
         or is_running
     ):
         return None
-    restart = f"start it again with its sidecar; in a local cluster: lictor cluster start {shlex.quote(instance.id)}"
+    command = f": {instance.restart}" if instance.namespace else ""
+    restart = (
+        f"start it again with its sidecar{command}; in a local cluster: "
+        f"lictor cluster start {shlex.quote(instance.id)}"
+    )
     if instance.id.startswith("_nomad-"):
         restart = "restart its allocation: nomad alloc restart"
     return Reason(
@@ -220,6 +251,7 @@ def instance_status(
         lacks_gateway=lacks_gateway,
         external=external,
         uses_envoy=uses_envoy(service, sidecars),
+        namespace=tuple(namespace_flags(sidecars)),
     )
 
 

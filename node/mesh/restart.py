@@ -14,6 +14,7 @@ from raftstate.model.catalog import (
     ServiceInstance,
 )
 from raftstate.model.sidecar import settings_of
+from raftstate.model.transparent import NAMESPACE_NOTE
 
 
 def restart_command(app: ServiceInstance, proxies: Sequence[InstanceHealth]) -> str:
@@ -24,7 +25,16 @@ def restart_command(app: ServiceInstance, proxies: Sequence[InstanceHealth]) -> 
         return ""
     if uses_envoy(app, proxies):
         return shlex.join(("lictor", "connect", "envoy", "-proxy-id", proxies[0].service.id))
-    return shlex.join(("lictor", "connect", "-sidecar-for", app.id))
+    return shlex.join(("lictor", "connect", "-sidecar-for", app.id, *namespace_flags(proxies)))
+
+
+def namespace_flags(proxies: Sequence[InstanceHealth]) -> list[str]:
+    """Return the flags with which an instance's sidecar last put its app in a network namespace, if it did."""
+    notes = (check.notes for row in proxies for check in row.checks if check.notes.startswith(NAMESPACE_NOTE))
+    try:
+        return shlex.split(next(notes, "").removeprefix(NAMESPACE_NOTE))
+    except ValueError:  # anybody who registers a check chooses its notes
+        return []
 
 
 def uses_envoy(app: ServiceInstance, proxies: Sequence[InstanceHealth]) -> bool:

@@ -272,6 +272,8 @@ def _reasons(facts: Facts) -> Iterator[Reason]:
 def _unregistered(service: str, services: Sequence[str]) -> Reason:
     suggestion = most_similar(service, services)
     hint = f"did you mean {suggestion}? Otherwise, " if suggestion else ""
+    if "." in service and not suggestion:
+        hint = "if it is a hostname, no Destination matches it: see docs/tasks/egress-control.md. Otherwise, "
     return Reason(
         "not-registered",
         f"{service} is not registered: the catalog has no instance of it",

@@ -7,9 +7,11 @@ from contextlib import suppress
 from ipaddress import ip_address
 
 from raftstate.model.address import is_ip
-from raftstate.model.transparent import VIRTUAL_V6, MeshService, TransparentConfig, upstream_name
+from raftstate.model.transparent import VIRTUAL_V6, MeshService, TransparentConfig, restriction, upstream_name
 
 _V6_PREFIX = VIRTUAL_V6.network_address.packed[:12]
+RESTRICTED = "(restricted)"
+"""Stands for the upstream of a service that the sidecar's ACL token may not read."""
 
 
 class Destinations:
@@ -24,6 +26,7 @@ class Destinations:
         """The IP addresses of external services, and instances that are dialed directly."""
         self.hosts_by_port: dict[int, dict[str, str]] = {}
         """The hostnames and wildcards of external services."""
+        self._restricted = frozenset(config.restricted)
         for service in config.services:
             self._add(service)
 
@@ -43,11 +46,26 @@ class Destinations:
                 endpoint = ip_address(instance.address).packed, instance.port
                 self.by_endpoint[endpoint] = upstream_name(service.name, instance.id)
 
+    def is_restricted(self, name: str, port: int = 0) -> bool:
+        """Whether a service's key, a hostname or an address belongs to a service that the token may not read."""
+        return bool(self._restricted) and restriction(name, port) in self._restricted
+
+    def has_hosts(self, port: int) -> bool:
+        """Whether the hostname can decide where a connection to a port goes."""
+        return port in self.hosts_by_port or port in self.config.restricted_ports
+
     def for_host(self, host: str, port: int) -> str:
-        """Return the upstream whose ``Destination`` matches a hostname, or ``""``. The longest wildcard wins."""
-        hosts = self.hosts_by_port.get(port)
-        if not hosts or not host:
+        """Return the upstream whose ``Destination`` matches a hostname, `RESTRICTED` or ``""``.
+
+        The longest wildcard wins.
+        """
+        if not host or not self.has_hosts(port):
             return ""
-        labels = host.split(".")
+        hosts, labels = self.hosts_by_port.get(port, {}), host.split(".")
         candidates = (host, *(".".join(("*", *labels[start:])) for start in range(1, len(labels))))
-        return next((hosts[candidate] for candidate in candidates if candidate in hosts), "")
+        for candidate in candidates:
+            if candidate in hosts:
+                return hosts[candidate]
+            if self.is_restricted(candidate, port):
+                return RESTRICTED
+        return ""

@@ -52,7 +52,9 @@ class Resolver:
         config: Configuration,
         on_resolved: Callable[[str, list[bytes]], Awaitable[None]],
         nameservers: Callable[[], Sequence[Server]] = host_nameservers,
+        query_agent: Callable[[bytes, bool], Awaitable[bytes]] | None = None,
     ) -> None:
+        self._query_agent = query_agent
         self._config, self._on_resolved, self._nameservers = config, on_resolved, nameservers
         self.serves_ipv6 = False
         """Whether IPv6 connections are intercepted. If not, a service has no AAAA record."""
@@ -73,9 +75,13 @@ class Resolver:
         name = b".".join(question.qname.label).decode("ascii", "replace").lower()
         domain = next((item for item in settings.domains if f".{name}".endswith(f".{item}")), "")
         if domain:
-            service = self._service(name.removesuffix(domain).rstrip("."), question.qtype)
-            if service is not None and question.qclass == CLASS.IN:
-                return self._virtual_address(request, service)
+            key, lookup = self._lookup(name.removesuffix(domain).rstrip("."))
+            if lookup == "virtual" or (lookup == "service" and question.qtype != QTYPE.SRV):
+                service = self._config.destinations.services.get(key)
+                if service is None and self._config.destinations.is_restricted(key):
+                    return _reply(request, RCODE.NXDOMAIN)  # the agent's DNS token might reveal its real address
+                if service and question.qclass == CLASS.IN and (lookup == "virtual" or not service.outside_mesh):
+                    return self._virtual_address(request, service)
             servers = [settings.agent_dns] if settings.agent_dns else []
         elif any(f".{kind}.{item}." in name for item in settings.domains for kind in ("service", "virtual")):
             # A search domain was appended. The host's servers might be slow, or answer with a wildcard record.
@@ -83,23 +89,23 @@ class Resolver:
         else:
             servers = list(self._nameservers())
         response = await self._forward(query, servers, udp=udp)
+        if domain and self._query_agent is not None and response and response[3] & 0xF == RCODE.NXDOMAIN:
+            # The agent's DNS token may lack permissions that the sidecar's token has.
+            response = await self._query_agent(query, udp) or response
         if not response:
             return _reply(request, RCODE.SERVFAIL)
         if question.qtype in (QTYPE.A, QTYPE.AAAA):
             await self._on_resolved(name, _addresses_in(response))
         return response
 
-    def _service(self, name: str, kind: int) -> MeshService | None:
-        """Return the service whose virtual address answers a query. ``name`` is without the domain."""
+    def _lookup(self, name: str) -> tuple[str, str]:
+        """Return the service's key and the lookup type in a name without the domain."""
         if self._config.self is not None:
             name = name.removesuffix(f".{self._config.self.datacenter.lower()}")
         if imported := imported_name(name.split(".")):
-            return self._config.destinations.services.get(imported)
-        service_name, _, lookup = name.rpartition(".")
-        service = self._config.destinations.services.get(service_name)
-        if service is None or lookup == "virtual":
-            return service
-        return service if lookup == "service" and kind != QTYPE.SRV and not service.outside_mesh else None
+            return imported, "virtual"
+        key, _, lookup = name.rpartition(".")
+        return key, lookup
 
     def _virtual_address(self, request: DNSRecord, service: MeshService) -> bytes:
         name, kind, records = request.q.qname, request.q.qtype, []

@@ -7,23 +7,27 @@ import errno
 import socket
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Any
 
 from proxy.config.configuration import Configuration
+from proxy.config.destinations import RESTRICTED
 from proxy.listeners.intercepted import local_address
 from proxy.listeners.passthrough import Passthrough
 from proxy.listeners.preread import HELLO_PEEK_BYTES, AcceptedSocket, Preread
+from proxy.net.host_lookups import HostLookups
 from proxy.net.poller import Poller
 from proxy.net.resolved_names import ResolvedNames, requested_host
 from proxy.net.tasks import Tasks
-from proxy.net.tcp import LINGER_RESET, resolve, with_socket
+from proxy.net.tcp import LINGER_RESET, with_socket
 from proxy.telemetry.egress import EgressTelemetry
 from raftstate.model.redirection import is_probe
 from raftstate.model.transparent import (
     LOCAL_HOST,
     MESH_ONLY,
     UNKNOWN_ADDRESS,
+    UNREADABLE,
     VIRTUAL_V4,
     VIRTUAL_V6,
     EgressCounts,
@@ -31,9 +35,6 @@ from raftstate.model.transparent import (
 
 FIRST_BYTES_WAIT_S = 0.25
 """How long a client has to name its host. In some protocols the server speaks first."""
-LOOKUP_TIMEOUT_S = 2.0
-LOOKUP_INTERVAL_S = 5.0
-"""How often the hostnames of the external services on one port may be resolved."""
 IpAddress = IPv4Address | IPv6Address
 
 
@@ -49,12 +50,13 @@ class Egress:
     ) -> None:
         self._config, self._poller, self._tasks, self._to_upstream = config, poller, tasks, to_upstream
         self.names = ResolvedNames()
+        """The names that the app has resolved."""
         self.host_ports: frozenset[int] = frozenset()
         """The ports on the host's loopback addresses that the app may reach."""
         self._telemetry = EgressTelemetry()
         self._relays: set[Passthrough] = set()
         self._undecided = 0
-        self._lookups: dict[int, tuple[float, asyncio.Task[None]]] = {}
+        self._lookups = HostLookups(tasks)
 
     @property
     def live_calls(self) -> int:
@@ -66,14 +68,16 @@ class Egress:
         accepted, address, destinations = AcceptedSocket(fd, peer), ip_address(packed), self._config.destinations
         names = self.names.by_address.get(packed, ())
         if address.is_loopback and port in self.host_ports:
-            self._relay(accepted, address, Passthrough(self._relays, None, str(address), port, is_named=True))
+            self._relay(accepted, address, Passthrough(self._relays, None, str(address), port))
         elif is_probe(packed):
             accepted.close()
         elif address in VIRTUAL_V4 or address in VIRTUAL_V6:
             self.block(accepted, names[0] if names else str(address), port, UNKNOWN_ADDRESS)
         elif self._is_forbidden(fd, address, port):
             self.block(accepted, str(address), port, LOCAL_HOST)
-        elif len(names) != 1 and (port in destinations.hosts_by_port or destinations.config.mesh_destinations_only):
+        elif destinations.is_restricted(str(address)) or destinations.is_restricted(str(address), port):
+            self.block(accepted, str(address), port, UNREADABLE)
+        elif len(names) != 1 and (destinations.has_hosts(port) or destinations.config.mesh_destinations_only):
             self._undecided += 1
             self._tasks.spawn(self._route_by_first_bytes(accepted, address, port))
         else:
@@ -86,49 +90,63 @@ class Egress:
         with suppress(OSError):
             if local_address(fd) == (address.packed, port):
                 return True
-        return port in self._config.destinations.config.agent_ports and _is_local(address)
+        settings = self._config.destinations.config
+        return port in settings.agent_ports and not settings.agent_on_loopback and _is_local(address)
 
     async def _route_by_first_bytes(self, accepted: AcceptedSocket, address: IpAddress, port: int) -> None:
         try:
             try:
-                host = await _read_host(self._poller, accepted)
-                if not host and address.packed not in self.names.by_address:
-                    await self._look_up_destinations(port)
+                names = await self._candidates(await _read_host(self._poller, accepted), address, port)
             except BaseException:
                 accepted.close()
                 raise
-            self._route(accepted, address, port, (host,) if host else self.names.by_address.get(address.packed, ()))
+            self._route(accepted, address, port, names)
         except OSError:
             pass  # the client is gone
         finally:
             self._undecided -= 1
 
-    async def _look_up_destinations(self, port: int) -> None:
-        """Resolve the external services on a port, for an app that has not used this sidecar's resolver."""
-        now = asyncio.get_running_loop().time()
-        if port not in self._lookups or now - self._lookups[port][0] > LOOKUP_INTERVAL_S:
-            hosts = [host for host in self._config.destinations.hosts_by_port.get(port, ()) if "*" not in host]
-            if not hosts:
-                return
-            self._lookups[port] = now, self._tasks.spawn(self._look_up(hosts, port))
-        await asyncio.wait([self._lookups[port][1]], timeout=LOOKUP_TIMEOUT_S)
-
-    async def _look_up(self, hosts: list[str], port: int) -> None:
-        async def look_up(host: str) -> None:
-            with suppress(OSError):
-                self.names.add(host, [ip_address(name[0]).packed for _, name in await resolve(host, port)])
-
-        await asyncio.gather(*map(look_up, hosts))
+    async def _candidates(self, requested: str, address: IpAddress, port: int) -> tuple[str, ...]:
+        """Return the possible hostnames of a connection, the most likely first. ``requested``: its SNI or Host."""
+        names = self.names.by_address.get(address.packed, ())
+        if requested:
+            return (requested,) if requested in names else (requested, *names)
+        if names:
+            return names
+        # The app has not used this sidecar's resolver.
+        hosts = [host for host in self._config.destinations.hosts_by_port.get(port, ()) if "*" not in host]
+        return await self._lookups.resolving_to(address.packed, hosts)
 
     def _route(self, accepted: AcceptedSocket, address: IpAddress, port: int, names: tuple[str, ...]) -> None:
-        destinations, host = self._config.destinations, names[0] if names else str(address)
-        if upstream := next(filter(None, (destinations.for_host(name, port) for name in names)), ""):
-            self._to_upstream(upstream, accepted)
-        elif destinations.config.mesh_destinations_only:
-            self.block(accepted, host, port, MESH_ONLY)
+        destinations = self._config.destinations
+        for name in names:
+            if (upstream := destinations.for_host(name, port)) == RESTRICTED:
+                self.block(accepted, name, port, UNREADABLE)
+                return
+            if upstream:
+                self._to_upstream(upstream, accepted)
+                return
+        if destinations.config.mesh_destinations_only:
+            self.block(accepted, names[0] if names else str(address), port, MESH_ONLY)
+            return
+        resolved = self.names.by_address.get(address.packed, ())
+        confirm = None if len(resolved) == 1 else partial(self._confirm, address.packed)
+        host = resolved[0] if resolved else str(address)
+        self._relay(accepted, address, Passthrough(self._relays, self._telemetry, host, port, confirm))
+
+    def _confirm(self, packed: bytes, relay: Passthrough, host: str) -> None:
+        """Count a connection under its SNI or Host only if that name leads to the same address.
+
+        A gateway resolves the name, so an external service that is learned from any other would break the call.
+        """
+
+        async def look_up() -> None:
+            relay.count_as(host if await self._lookups.resolving_to(packed, [host]) else relay.host)
+
+        if host in self.names.by_address.get(packed, ()):
+            relay.count_as(host)
         else:
-            relay = Passthrough(self._relays, self._telemetry, host, port, is_named=len(names) == 1)
-            self._relay(accepted, address, relay)
+            self._tasks.spawn(look_up())
 
     def _relay(self, accepted: AcceptedSocket, address: IpAddress, relay: Passthrough) -> None:
         family = socket.AF_INET if address.version == 4 else socket.AF_INET6

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+from collections.abc import Callable
 from typing import Any
 
 from proxy.net.poller import Poller
@@ -24,12 +25,18 @@ class Passthrough:
     """One relayed connection. It is a member of ``live`` until both of its sides are closed."""
 
     def __init__(
-        self, live: set[Passthrough], telemetry: EgressTelemetry | None, host: str, port: int, *, is_named: bool
+        self,
+        live: set[Passthrough],
+        telemetry: EgressTelemetry | None,
+        host: str,
+        port: int,
+        confirm: Callable[[Passthrough, str], None] | None = None,
     ) -> None:
-        """Unless ``is_named``, the client's SNI or Host replaces ``host``. ``telemetry`` counts it, if given."""
+        """``telemetry`` counts it, if given. ``confirm`` gets the client's SNI or Host, and must call `count_as`."""
         self.host, self.port, self.leaves_mesh = host, port, telemetry is not None
-        self._live, self._telemetry, self._is_named = live, telemetry, is_named
+        self._live, self._telemetry, self._confirm = live, telemetry, confirm
         self._counters: Counters | None = None
+        self._is_counted = self._failed = False
         self._sides: list[_Side] = []
 
     def start(self, poller: Poller, fd: int, peer: tuple[Any, ...], destination: Address) -> None:
@@ -44,10 +51,21 @@ class Passthrough:
 
     def count(self, first_bytes: bytes = b"") -> None:
         """Count the connection, once. This waits for the client's first bytes, because they may name the host."""
-        if self._counters is None and self._telemetry is not None:
-            if first_bytes and not self._is_named:
-                self.host = requested_host(first_bytes) or self.host
-            self._counters = self._telemetry.opened(self.host, self.port)
+        if self._is_counted:
+            return
+        self._is_counted = True
+        if first_bytes and self._confirm is not None and (host := requested_host(first_bytes)):
+            self._confirm(self, host)
+        else:
+            self.count_as(self.host)
+
+    def count_as(self, host: str) -> None:
+        """Count the connection under a name. It may have ended already."""
+        self.host = host
+        if self._telemetry is not None:
+            self._counters = self._telemetry.opened(host, self.port)
+            self._counters.failed += self._failed
+            self._counters.active -= not self._sides
 
     def terminate(self) -> None:
         """Reset both sides."""
@@ -58,6 +76,7 @@ class Passthrough:
         """Record that one side has ended; ``failed`` if it was never connected."""
         self.count()
         self._sides.remove(side)
+        self._failed = self._failed or failed
         if self._counters is not None:
             self._counters.failed += failed
             self._counters.active -= not self._sides

@@ -15,6 +15,12 @@ FIRST_ADMIN_PORT = 19000
 """Where the search for a free port starts, for the mesh listener, local listeners and the admin endpoint."""
 
 
+def _unavailable(host: str, port: int, error: OSError) -> PortUnavailable:
+    is_foreign = error.errno == errno.EADDRNOTAVAIL
+    advice = "register or bind an address of this host" if is_foreign else "choose another port"
+    return PortUnavailable(f"cannot listen on {host}:{port}: {error.strerror}; {advice}")
+
+
 def bind(host: str, port: int, first_free_from: int = 0, *, shared: bool = False) -> socket.socket:
     """Bind and listen; with port 0, on the first free port from ``first_free_from``.
 
@@ -25,7 +31,7 @@ def bind(host: str, port: int, first_free_from: int = 0, *, shared: bool = False
         try:
             return _listen(host, port, shared=shared)
         except OSError as error:
-            raise PortUnavailable(f"cannot listen on {host}:{port}: {error.strerror}; choose another port") from error
+            raise _unavailable(host, port, error) from error
     for candidate in range(first_free_from, min(first_free_from + 1000, 65536)):
         try:
             return _listen(host, candidate)

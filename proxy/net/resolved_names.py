@@ -25,8 +25,8 @@ class ResolvedNames:
         changed = {}
         for address in addresses if is_hostname(name) else ():
             names = self.by_address.get(address, ())
-            if name not in names:
-                names = changed[address] = (name, *names[: NAMES_PER_ADDRESS_MAX - 1])
+            if names[:1] != (name,):
+                names = changed[address] = tuple(dict.fromkeys((name, *names)))[:NAMES_PER_ADDRESS_MAX]
             self.update({address: names})
         return changed
 

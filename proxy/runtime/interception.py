@@ -27,6 +27,8 @@ Listen = Callable[[Sequence[socket.socket], frozenset[int]], None]
 """Receives the outbound listeners and the host ports. It must duplicate the sockets that it keeps."""
 ShareNames = Callable[[dict[bytes, tuple[str, ...]]], Awaitable[None]]
 """Receives the entries of `ResolvedNames` that have changed."""
+QueryAgent = Callable[[bytes, bool], Awaitable[bytes]]
+"""Receives a DNS query and whether it came by UDP. Returns the agent's response, or nothing."""
 
 
 class Interception:
@@ -38,6 +40,7 @@ class Interception:
         self._config, self._store, self._listen, self._share_names = config, store, listen, share_names
         self._binds = binds
         self.names = ResolvedNames()
+        self.query_agent: QueryAgent | None = None
         self.sockets = InterceptedSockets()
         self.error = ""
         """Why a configured port is not served."""
@@ -75,7 +78,7 @@ class Interception:
             from proxy.dns.resolver import Resolver  # imported late: most sidecars do not need dnslib
             from proxy.dns.server import DnsServer
 
-            resolver = Resolver(self._config, self._remember)
+            resolver = Resolver(self._config, self._remember, query_agent=self._query_agent)
             resolver.serves_ipv6 = any(sock.family == socket.AF_INET6 for sock in self.sockets.listeners)
             self._dns = DnsServer([sock.dup() for sock in self.sockets.dns], resolver, self._tasks)
 
@@ -115,6 +118,9 @@ class Interception:
         if not name.startswith("dns-udp"):
             return self._store.bind(KIND, name, host, port)
         return self._store.take_inherited(KIND, name, host, port) or _bind_udp(host, port)
+
+    async def _query_agent(self, query: bytes, udp: bool) -> bytes:
+        return await self.query_agent(query, udp) if self.query_agent is not None else b""
 
     async def _remember(self, name: str, addresses: list[bytes]) -> None:
         if changed := self.names.add(name, addresses):

@@ -24,7 +24,7 @@ from proxy.roles.options import BoundPorts, SidecarOptions, bind_admin
 from proxy.roles.report import ProxyReport
 from proxy.runtime.drain import Drain
 from proxy.runtime.gauges import register_gauges
-from proxy.runtime.interception import Interception
+from proxy.runtime.interception import Interception, QueryAgent
 from proxy.runtime.roles import Roles
 from proxy.telemetry.admin import AdminServer
 from proxy.telemetry.tap import OnCall
@@ -99,6 +99,10 @@ class Proxy:
     async def add_names(self, names: dict[bytes, tuple[str, ...]]) -> None:
         """Record the hostnames that the app has resolved, by packed address."""
         self.roles.transparent.listener.egress.names.update(names)
+
+    def resolve_with(self, query_agent: QueryAgent) -> None:
+        """Register how the app's resolver asks the agent under the sidecar's ACL token."""
+        self._interception.query_agent = query_agent
 
     def on_upstream_use(self, call: OnUse) -> None:
         """Register a callback for the on-demand upstreams that are needed: at once if one is missing."""

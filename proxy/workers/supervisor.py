@@ -23,7 +23,7 @@ from proxy.listeners.transparent import OnUse
 from proxy.net.tasks import Tasks
 from proxy.roles.options import BoundPorts, SidecarOptions, bind_admin
 from proxy.roles.report import ProxyReport
-from proxy.runtime.interception import Interception
+from proxy.runtime.interception import Interception, QueryAgent
 from proxy.telemetry.admin import AdminServer
 from proxy.telemetry.tap import OnCall
 from proxy.workers.ipc import AppEnded, Configure, Drain, Observe, Reopen, Resolved
@@ -130,6 +130,10 @@ class WorkerGroup:
     def intercept(self, sockets: InterceptedSockets) -> None:
         """Serve the app's redirected traffic, like :meth:`Proxy.intercept`. All workers accept on each listener."""
         self._interception.intercept(sockets)
+
+    def resolve_with(self, query_agent: QueryAgent) -> None:
+        """Register how the app's resolver asks the agent under the sidecar's ACL token."""
+        self._interception.query_agent = query_agent
 
     def on_upstream_use(self, call: OnUse) -> None:
         """Register a callback like :meth:`Proxy.on_upstream_use`, before :meth:`run`."""

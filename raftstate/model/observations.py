@@ -171,6 +171,8 @@ class Dependencies(Wire, frozen=True):
     """By JWT provider: why its cached keys cannot be refreshed."""
     unreadable: tuple[str, ...] = ()
     """In transparent mode: services that the app cannot call, because its sidecar's ACL token may not read them."""
+    narrow_token: bool = False
+    """In transparent mode: the token may read only services that its rules name, so probably not a new one."""
 
 
 def merged_observations(parts: Iterable[ProxyObservations]) -> ProxyObservations:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Sequence
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 
@@ -18,6 +19,10 @@ VIRTUAL_V4 = IPv4Network("240.0.0.0/4")
 VIRTUAL_V6 = IPv6Network("fd6c:6963:746f::/96")
 """A service's IPv6 address has its IPv4 address in the low 32 bits."""
 TAGGED_ADDRESS = "consul-virtual"
+NAMESPACE_NOTE = "Started with "
+"""In the notes of a sidecar's stream check, this precedes the flags that put its app in a network namespace."""
+NOT_ATTACHED = "the sidecar is not attached to "
+"""The prefix of that check's output while the container or namespace does not exist."""
 ON_DEMAND_MAX = 1000
 """The maximum number of on-demand upstreams of one sidecar."""
 _SUFFIX = ".virtual"
@@ -93,6 +98,8 @@ class MeshService(Row, frozen=True, omit_defaults=True):
     """With ``dialed_directly``: its instances. They are not stored; the query adds them."""
     imported: bool = False
     """Whether a peer exports the service. ``name`` is then ``SERVICE@PEER.peer``; such rows are not stored either."""
+    had_sidecars: bool = False
+    """The service has had a sidecar since its first instance was registered, so it stays in the mesh without one."""
 
     @property
     def service(self) -> str:
@@ -103,6 +110,11 @@ class MeshService(Row, frozen=True, omit_defaults=True):
     def key(self) -> str:
         """The name in lower case, because the catalog ignores case."""
         return self.name.lower()
+
+
+def restriction(name: str, port: int = 0) -> str:
+    """Return the digest of a service's key, a hostname or an IP address, for `TransparentConfig.restricted`."""
+    return hashlib.blake2b(f"{name} {port}".encode(errors="replace"), digest_size=8).hexdigest()
 
 
 class TransparentConfig(Wire, frozen=True, omit_defaults=True):
@@ -120,6 +132,20 @@ class TransparentConfig(Wire, frozen=True, omit_defaults=True):
     agent_dns: tuple[str, int] | None = None
     agent_ports: tuple[int, ...] = ()
     """The ports of the agent's APIs, which connections that leave the mesh must not reach."""
+    agent_on_loopback: bool = False
+    """Whether those ports are open only on loopback, so that other programs may use them on other addresses."""
+    restricted: tuple[str, ...] = ()
+    """Digests of the names and addresses of the services that the token may not read, which it must not list."""
+    restricted_ports: tuple[int, ...] = ()
+    """The ports of the hostnames among them."""
+
+
+class DnsMessage(Wire, frozen=True):
+    """A query that a sidecar's resolver sends to its agent over HTTP, or the response."""
+
+    message: bytes = b""
+    datagram: bool = False
+    """Whether the response must fit into a UDP datagram."""
 
 
 class EgressCounts(Wire, frozen=True, omit_defaults=True):
@@ -144,7 +170,9 @@ class EgressCounts(Wire, frozen=True, omit_defaults=True):
 EGRESS_MAX = 256
 """The maximum number of destinations that one sidecar reports."""
 MESH_ONLY, LOCAL_HOST, UNKNOWN_ADDRESS, NO_UPSTREAM = "mesh-only", "local-host", "unknown-address", "no-upstream"
+UNREADABLE = "unreadable"
 BLOCK_REASONS = {
+    UNREADABLE: "the destination belongs to a service that the sidecar's ACL token may not read",
     MESH_ONLY: "MeshDestinationsOnly allows no destinations outside the mesh",
     LOCAL_HOST: "the host's loopback addresses and the agent's API cannot be reached through the sidecar",
     UNKNOWN_ADDRESS: "no service that the sidecar's ACL token may read has this virtual address",

@@ -90,9 +90,10 @@ def update_all(step: Step) -> None:
 def _update(step: Step, name: str) -> None:
     table = step.store.of(VirtualAddresses)
     old = table.rows.get(name.lower())
-    row = _describe(step.store, name)
+    had_sidecars = old is not None and old.had_sidecars
+    row = _describe(step.store, name, had_sidecars=had_sidecars)
     if old is not None and old.name != name:  # entries are case-sensitive, so the first spelling wins
-        row = _describe(step.store, old.name) or row
+        row = _describe(step.store, old.name, had_sidecars=had_sidecars) or row
     if row is None and old is not None and old.manual_addresses:
         row = MeshService(old.name, "", outside_mesh=True)  # keep what an operator has assigned
     if row is None:
@@ -104,7 +105,7 @@ def _update(step: Step, name: str) -> None:
         step.put(table, replace(row, address=old.address, manual_addresses=old.manual_addresses), ADDRESSES)
 
 
-def _describe(store: Store, name: str) -> MeshService | None:
+def _describe(store: Store, name: str, *, had_sidecars: bool) -> MeshService | None:
     """Return a service's row without its addresses; None if the service cannot be called through the mesh."""
     services, entries = store.services, store.config_entries.rows
     spellings = [item for item in services.destination_spellings.of(name) if item in services.by_destination]
@@ -113,7 +114,12 @@ def _describe(store: Store, name: str) -> MeshService | None:
     has_endpoints = bool(spellings or gateways_to(store, name)[0])
     defaults = entries.get(("service-defaults", name))
     destination = stored_destination(defaults.entry) if defaults is not None and has_endpoints else None
-    if not has_endpoints and not any((kind, name) in entries for kind in _CHAIN_KINDS):
+    # Otherwise its name would resolve to its real addresses when the last sidecar stops, bypassing its intentions.
+    is_permissive = defaults is not None and defaults.entry.get("MutualTLSMode") == "permissive"
+    has_instances = any(item in services.by_name for item in services.spellings.of(name))
+    had_sidecars = bool(spellings) or (had_sidecars and has_instances and not is_permissive)
+    is_in_mesh = has_endpoints or had_sidecars
+    if not is_in_mesh and not any((kind, name) in entries for kind in _CHAIN_KINDS):
         return None
     # Clients call a gateway's listeners, not its proxy.
     instances = services.by_name.get(name)
@@ -123,7 +129,8 @@ def _describe(store: Store, name: str) -> MeshService | None:
     return MeshService(
         name,
         "",
-        outside_mesh=not has_endpoints and bool(instances),
+        outside_mesh=not is_in_mesh and bool(instances),
+        had_sidecars=had_sidecars,
         hosts=tuple(host.lower().rstrip(".") for host in destination.addresses) if destination else (),
         port=destination.port if destination else 0,
         dialed_directly=bool(spellings)

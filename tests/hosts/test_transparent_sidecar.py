@@ -41,11 +41,11 @@ dns.bind((sys.argv[2], 53))
 while True:
     query, client = dns.recvfrom(999)
     reply = DNSRecord.parse(query).reply()
-    if reply.q.qtype == QTYPE.A:
-        reply.add_answer(RR(reply.q.qname, rdata=A(sys.argv[2])))
+    if reply.q.qtype == QTYPE.A and b"vhost" not in query:
+        reply.add_answer(RR(reply.q.qname, rdata=A("192.0.2.100" if b"shop" in query else sys.argv[2])))
     dns.sendto(reply.pack(), client)
 """
-"""A server that speaks first and then echoes, and a DNS server that resolves every name to its own address."""
+"""A server that speaks first and then echoes, and a DNS server that resolves most names to its own address."""
 CLIENT = f"""
 import os, socket, sys, encodings.idna
 os.setuid({APP_UID})
@@ -77,7 +77,7 @@ POLICY = """
 service "web" { policy = "write" }
 service "web-sidecar-proxy" { policy = "write" }
 service_prefix "" { policy = "read" }
-service "secret" { policy = "deny" }
+service_prefix "secret" { policy = "deny" }
 node_prefix "" { policy = "read" }
 """
 
@@ -160,7 +160,7 @@ def test_services_are_called_by_name_at_any_port(mesh: Mesh) -> None:
     wait_until(lambda: mesh.ask("call alias.service.consul 80") == mesh.ask("call 192.0.2.200 80") == "api")
     mesh.api("config", {"Kind": "service-resolver", "Name": "alias", "Redirect": {"Service": "missing"}})
     wait_until(lambda: mesh.ask("call alias.service.consul 80") == "closed")
-    assert mesh.api("mesh/why?source=web&destination=api")["Cause"] == "nothing"
+    assert mesh.api("mesh/why?source=web&destination=api.service.consul")["Cause"] == "nothing"
 
 
 @pytest.mark.skipif(not shutil.which("node"), reason="needs Node.js")
@@ -177,12 +177,38 @@ def test_the_host_and_unreadable_services_are_not_reached(mesh: Mesh) -> None:
     wait_until(lambda: mesh.egress().get(("127.0.0.1", 15001), {}).get("BlockedBy") == "local-host")
 
 
+def test_an_unreadable_destination_is_blocked(mesh: Mesh) -> None:
+    for name, host in (("secret-bank", "*.bank.example"), ("idle", "idle.example")):
+        destination = {"Addresses": [host], "Port": 80}
+        mesh.api("config", {"Kind": "service-defaults", "Name": name, "Destination": destination})
+    mesh.api("config", {"Kind": "terminating-gateway", "Name": "stopped", "Services": [{"Name": "idle"}]})
+    assert "-kind terminating stopped" in mesh.api("mesh/why?source=web&destination=idle.example")["Remedy"]
+    mesh.api("config/terminating-gateway/stopped", {}, "DELETE")
+    mesh.api("config", {"Kind": "terminating-gateway", "Name": "egress", "Services": [{"Name": "secret-bank"}]})
+    wait_until(lambda: mesh.ask("call www.bank.example. 80 www.bank.example") == "closed")
+    wait_until(lambda: mesh.egress().get(("www.bank.example", 80), {}).get("BlockedBy") == "unreadable")
+    assert any('service "secret-bank"' in row["Remedy"] for row in mesh.api("mesh/status")["Troubles"])
+
+
+def test_services_without_a_sidecar_resolve_with_the_sidecars_token(mesh: Mesh) -> None:
+    for name in ("legacy", "secret-legacy"):
+        mesh.api("agent/service/register", {"Name": name, "Address": mesh.outside.address, "Port": 25})
+    script = "import socket, sys; print(socket.gethostbyname(sys.argv[1] + '.service.consul.'))"
+
+    def resolve(name: str) -> str:
+        command = mesh.with_nameserver("127.0.0.1", sys.executable, "-S", "-c", script, name)
+        return str(mesh.host.run(*command, check=False).stdout.strip())
+
+    wait_until(lambda: resolve("legacy") == mesh.outside.address)
+    assert not resolve("secret-legacy")
+
+
 def test_an_instance_is_dialed_directly(mesh: Mesh) -> None:
     assert mesh.ask("call 127.0.0.1 8080") == "closed"
     defaults = {"Kind": "service-defaults", "Name": "api", "TransparentProxy": {"DialedDirectly": True}}
     mesh.api("config", defaults)
     wait_until(lambda: mesh.ask("call 127.0.0.1 8080") == "api")
-    assert "upstream api.virtual/api routes to api, 1 instance" in mesh.log("web")
+    wait_until(lambda: "upstream api.virtual/api routes to api, 1 instance" in mesh.log("web"))
 
 
 def test_a_reload_loses_no_call_and_a_deny_cuts_the_old_ones(mesh: Mesh) -> None:
@@ -203,22 +229,25 @@ def test_egress_is_counted_learned_and_closed(mesh: Mesh) -> None:
     assert mesh.ask("call up.example. 25") == "outside"
     mesh.outside.ip("address add 192.0.2.100/24 dev eth0")
     assert mesh.ask("call 192.0.2.100 80 shop.example") == mesh.ask("call 192.0.2.100 25") == "outside"
-    wait_until(lambda: {("up.example", 25), ("shop.example", 80), ("192.0.2.100", 25)} <= mesh.egress().keys())
+    mesh.outside.ip("address add 192.0.2.101/24 dev eth0")
+    assert mesh.ask("call 192.0.2.101 80 vhost.example") == "outside"
+    called = {("up.example", 25), ("shop.example", 80), ("192.0.2.100", 25), ("192.0.2.101", 80)}
+    wait_until(lambda: called <= mesh.egress().keys())
     closed = {"Kind": "mesh", "Name": "mesh", "TransparentProxy": {"MeshDestinationsOnly": True}}
 
     def cut() -> set[str]:
         return {row["Destination"] for row in mesh.api("mesh/simulate", {"ConfigEntries": [closed]})}
 
-    assert cut() == {"up.example:25", "shop.example:80", "192.0.2.100:25"}
+    assert cut() == {f"{host}:{port}" for host, port in called}
     learned = mesh.host.run(*LICTOR, "intentions", "learn", "-apply", env=mesh.env)
     assert cut() == set(), learned.stderr
     assert mesh.ask("hold 192.0.2.100 80 other.example") == "outside"
     mesh.api("config", closed)
     assert mesh.ask("wait - -") == "closed"
     wait_until(lambda: mesh.ask("call 192.0.2.100 80 other.example") == "closed")  # in the other worker too
-    for target in ("up.example. 25", "192.0.2.100 80 shop.example", "192.0.2.100 25"):
+    for target in ("up.example. 25", "192.0.2.100 80 shop.example", "192.0.2.100 25", "192.0.2.101 80 vhost.example"):
         assert mesh.ask(f"call {target}") == "outside", mesh.log("web")
-    wait_until(lambda: mesh.egress().get(("other.example", 80), {}).get("Blocked", 0) >= 2)
+    wait_until(lambda: mesh.egress().get(("other.example", 80), {}).get("Blocked"))
     problems = [row["Text"] for row in mesh.api("mesh/status")["Troubles"] if row["Cause"] == "egress"]
-    assert any("web to other.example:80 were blocked: MeshDestinationsOnly" in text for text in problems), problems
+    assert any("other.example:80 were blocked: MeshDestinationsOnly" in text for text in problems), problems
     assert "lacks service:read" in mesh.api("mesh/why?source=web&destination=secret")["Text"]

@@ -35,6 +35,8 @@ class ConnectedSidecar:
     """Whether the sidecar is shutting down and accepts no new calls."""
     config_error: str = ""
     """The sidecar's report of the configuration that it could not apply; empty if it applied everything."""
+    note: str = ""
+    """The notes of its stream check, which record how to restart it."""
     app_error: str = ""
     """Why the sidecar has no access to its app's network namespace."""
     mode: str = ENFORCE

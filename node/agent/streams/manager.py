@@ -23,8 +23,11 @@ from node.agent.streams.registration import SidecarDefinitions, UnknownTarget
 from node.agent.streams.traffic import TrafficReports
 from node.errors import NodeError
 from node.tasks import Tasks
+from raftstate.acl import Authorizer
+from raftstate.model.catalog import ENVOY_NOTE
 from raftstate.model.reason_codes import STREAM_IN_USE
 from raftstate.model.sidecar import SidecarAck
+from raftstate.model.transparent import NAMESPACE_NOTE
 
 
 class StreamInUse(NodeError):
@@ -53,6 +56,8 @@ class SidecarStreams:
         self._end_drain = end_drain
         self._shutting_down = False
         self._connected: dict[str, ConnectedSidecar] = {}
+        self.answer_dns: Callable[[Authorizer, bytes, bool], Awaitable[bytes | None]] | None = None
+        """Answers the DNS queries of sidecars with their own permissions; None if the agent serves no DNS."""
         self._draining_feeds: list[tuple[str, SidecarFeed]] = []
         """Feeds of replaced processes that are still draining, with their sidecar IDs."""
         self._tasks = Tasks("sidecar streams")
@@ -76,15 +81,15 @@ class SidecarStreams:
         acks: bool = False,
         replaces: str = "",
         resumes: bool = False,
-        namespaced: bool = False,
+        namespace: str = "",
     ) -> AsyncIterator[SidecarFeed]:
         """Register a sidecar and open its configuration stream.
 
         The sidecar's check is passing inside the context, and critical as soon as the context exits. With ``acks``,
         the sidecar must acknowledge each update (:meth:`on_ack`), or its check becomes critical. ``replaces`` is the
         PID of the process being replaced, whose stream is closed. The stream of a draining process is closed too.
-        ``resumes`` means that an Envoy is reconnecting, so it may still be draining. ``namespaced`` means that the
-        app has its own network namespace.
+        ``resumes`` means that an Envoy is reconnecting, so it may still be draining. ``namespace`` has the flags
+        that give the app its own network namespace.
 
         Raises StreamInUse, BadDefinition, UnknownTarget, Refused.
         """
@@ -94,9 +99,10 @@ class SidecarStreams:
             previous = None
             self._require_free(sidecar_id, definition)
         requested, origin = self.definitions.latest(definition)
-        origin = replace(origin, namespaced=namespaced)
+        origin = replace(origin, namespaced=bool(namespace))
         owner = StreamOwner(pid, time.time())
-        definition = self.definitions.complete(requested, is_envoy=owner.is_envoy)
+        note = ENVOY_NOTE if owner.is_envoy else namespace and NAMESPACE_NOTE + namespace
+        definition = self.definitions.complete(requested, note=note)
         assert definition.proxy is not None, "a complete registration has a Proxy"
         sidecar = self._connected[sidecar_id] = ConnectedSidecar(
             sidecar_id,
@@ -107,7 +113,7 @@ class SidecarStreams:
             requested,
             asyncio.get_running_loop().time(),
         )
-        sidecar.feed.namespaced = namespaced
+        sidecar.note, sidecar.feed.namespaced = note, bool(namespace)
         if previous is not None:
             previous.feed.close()
         monitor: asyncio.Task[None] | None = None

@@ -12,7 +12,7 @@ from node.agent.local import LocalState, SidecarOrigin
 from node.agent.streams.connected import ConnectedSidecars, for_instance
 from node.agent.streams.health import stream_check_id
 from node.errors import NodeError
-from raftstate.model.catalog import ENVOY_NOTE, KIND_CONNECT_PROXY, PASSING, SIDECAR_SUFFIX
+from raftstate.model.catalog import KIND_CONNECT_PROXY, PASSING, SIDECAR_SUFFIX
 from raftstate.model.expose import Expose
 
 
@@ -46,7 +46,7 @@ class SidecarDefinitions:
         port = registered.definition.proxy.local_service_port
         return _with_app_port(definition, port), registered.origin
 
-    def complete(self, definition: ServiceDefinition, *, is_envoy: bool = False) -> ServiceDefinition:
+    def complete(self, definition: ServiceDefinition, *, note: str = "") -> ServiceDefinition:
         """Return the registration with its kind and two checks: the stream check, and an alias check for the app."""
         sidecar_id, proxy = definition.service_id(), definition.proxy
         if proxy is None or not proxy.destination_service_id:
@@ -78,7 +78,7 @@ class SidecarDefinitions:
             kind=KIND_CONNECT_PROXY,
             proxy=proxy,
             check=None,
-            checks=_checks(sidecar_id, target, is_envoy),
+            checks=_checks(sidecar_id, target, note),
             connect=None,
             # As in Consul, the sidecar inherits these fields from the app, because subsets select by them.
             tags=definition.tags or app.tags,
@@ -90,7 +90,7 @@ class SidecarDefinitions:
     def checks_of(self, sidecar_id: str) -> tuple[CheckDefinition, ...]:
         """Return a sidecar's checks, or an empty tuple if the sidecar is not connected."""
         sidecar = self._connected.get(sidecar_id)
-        return () if sidecar is None else _checks(sidecar_id, sidecar.instance, sidecar.owner.is_envoy)
+        return () if sidecar is None else _checks(sidecar_id, sidecar.instance, sidecar.note)
 
     def updated_sidecar(self, instance: str, port_before: int) -> tuple[ServiceDefinition, SidecarOrigin] | None:
         """Return the updated registration of an instance's sidecar, without checks.
@@ -124,9 +124,9 @@ def _with_app_port(definition: ServiceDefinition, port: int) -> ServiceDefinitio
     return msgspec.structs.replace(definition, proxy=msgspec.structs.replace(proxy, local_service_port=port))
 
 
-def _checks(sidecar_id: str, instance: str, is_envoy: bool) -> tuple[CheckDefinition, ...]:
+def _checks(sidecar_id: str, instance: str, notes: str) -> tuple[CheckDefinition, ...]:
     """Return the checks of a connected sidecar: the stream check, and an alias check for its app."""
-    check_id, notes = stream_check_id(sidecar_id), ENVOY_NOTE if is_envoy else ""
+    check_id = stream_check_id(sidecar_id)
     return (
         CheckDefinition(check_id=check_id, name="Sidecar Stream", notes=notes, status=PASSING, sidecar=True),
         CheckDefinition(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from urllib.parse import unquote
 
 import msgspec
 from aiohttp import web
@@ -22,11 +23,13 @@ from node.http.respond import empty, json_response, query_headers
 from node.http.responses.connect import Authorization, Roots
 from node.http.writing import body_as
 from proxy.authz import compile_policy
+from raftstate.acl import ALLOW_ALL
 from raftstate.model.certificates import Leaf, Revocation
 from raftstate.model.identity import Identity, InvalidSpiffeId, SpiffeId
 from raftstate.model.intention import Intention
 from raftstate.model.sidecar import SidecarAck
 from raftstate.model.sidecar_changes import Accepts
+from raftstate.model.transparent import DnsMessage
 from raftstate.model.wire import Wire, to_json
 
 routes = Routes("agent connect", write=BODY)
@@ -52,6 +55,7 @@ GATEWAYS_HEADER = "X-Lictor-Gateways"
 TRANSPARENT_HEADER = "X-Lictor-Transparent"
 """``1``: the sidecar supports transparent mode."""
 
+DNS_QUERY_BYTES_MAX, NAMESPACE_FLAGS_CHARS_MAX = 4096, 1000
 NAMESPACED_HEADER = "X-Lictor-Namespaced"
 """``1``: the sidecar's app has its own network namespace."""
 STARTING_HEADER = "X-Lictor-Starting"
@@ -144,8 +148,8 @@ async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
     if is_replaced:
         feed_context = streams.open_draining(sidecar_id)
     else:
-        namespaced = request.headers.get(NAMESPACED_HEADER, "") == "1"
-        feed_context = streams.open(definition, _pid(request), acks=acks, replaces=replaces, namespaced=namespaced)
+        flags = unquote(request.headers.get(NAMESPACED_HEADER, ""))[:NAMESPACE_FLAGS_CHARS_MAX]
+        feed_context = streams.open(definition, _pid(request), acks=acks, replaces=replaces, namespace=flags)
     async with feed_context as feed:
         feed.accepts = _accepts(request)
         feed.supports_gateways = request.headers.get(GATEWAYS_HEADER, "") == "1"
@@ -188,6 +192,18 @@ async def want_upstreams(ctx: Context, request: web.Request) -> web.StreamRespon
     if not ctx.agent.streams.want_upstreams(sidecar_id, _pid(request), names):
         raise NotFound(f"this process does not hold the configuration stream of sidecar {sidecar_id!r}")
     return empty()
+
+
+@routes.add("PUT", "/v1/agent/connect/dns/{id:.*}", access=SERVICE_WRITE, body=DnsMessage, response=DnsMessage)
+async def answer_dns(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """Answer a DNS query of a sidecar's app with the permissions of the request's token (Lictor extension)."""
+    query = await body_as(ctx, request, DnsMessage)
+    if (respond := ctx.agent.streams.answer_dns) is None:
+        raise NotFound("this agent does not serve DNS; set its dns_port")
+    if len(query.message) > DNS_QUERY_BYTES_MAX:
+        raise BadRequest(f"Message is longer than {DNS_QUERY_BYTES_MAX} bytes")
+    authorizer = ALLOW_ALL if ctx.access is None else request[PRINCIPAL].authorizer
+    return json_response(DnsMessage(await respond(authorizer, query.message, query.datagram) or b""))
 
 
 def _accepts(request: web.Request) -> Accepts:

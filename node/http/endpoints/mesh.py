@@ -20,7 +20,7 @@ from node.http.responses.mesh import MeshSeen, MeshTraffic
 from node.http.shared_datacenters import SharedResults, read_shared
 from node.http.writing import body_as
 from node.input.config_entries import stored_entry
-from node.mesh.egress import egress_effects
+from node.mesh.egress import egress_effects, narrow_callers
 from node.mesh.reports import SEEN, TAP, TapReply, TapRequest
 from node.mesh.shared_traffic import combined_seen
 from node.mesh.simulate import Effect, changed, simulated, unchecked_effect
@@ -128,7 +128,8 @@ async def _egress_effects(
     traffic = (await ctx.mesh.read())[1]
     rows = [row for row in traffic.get("Egress", ()) if origin.may_read("service", row["Source"])]
     running = {row["Service"] for row in traffic["Sidecars"] if row["Ready"]}
-    return list(egress_effects(rows, before, after, compile_policy(*intentions), running))
+    narrow = narrow_callers(traffic["Sidecars"])
+    return list(egress_effects(rows, before, after, compile_policy(*intentions), running, narrow))
 
 
 async def _pairs(ctx: Context, origin: Context) -> tuple[list[dict[str, Any]], bool]:

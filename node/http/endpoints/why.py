@@ -11,6 +11,7 @@ from node.http.context import BODY, Context, Routes
 from node.http.endpoints.intentions import resolve_reference
 from node.http.endpoints.mesh_status import RESTRICTED, report_of
 from node.http.endpoints.why_calls import diagnose_calls
+from node.http.endpoints.why_names import called_service
 from node.http.endpoints.why_remote import locate
 from node.http.endpoints.why_url import explain_url
 from node.http.errors import BadRequest
@@ -48,7 +49,7 @@ async def why(ctx: Context, request: web.Request) -> web.StreamResponse:
         raise BadRequest("path must begin with /")
     source, destination = (
         await resolve_reference(ctx, query["source"]),
-        await resolve_reference(ctx, query["destination"]),
+        await resolve_reference(ctx, await called_service(ctx, query["destination"])),
     )
     (caller, _), (callee, _) = await locate(ctx, source[0]), await locate(ctx, destination[0])
     permissions = (Permission("service", READ, caller), Permission("service", READ, callee))

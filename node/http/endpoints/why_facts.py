@@ -17,6 +17,7 @@ from node.errors import BadRequest as BadRequestFromServer
 from node.http.context import Context
 from node.http.endpoints.gateways import ingress_routes_to
 from node.http.endpoints.intentions import peer_intentions
+from node.http.endpoints.why_names import external_services
 from node.http.endpoints.why_remote import locate, remote_callees
 from node.http.errors import BadRequest
 from node.http.evidence import probe_apps
@@ -268,6 +269,9 @@ class FactCollector:
             statuses = [msgspec.structs.replace(item, service_revoked=True) for item in statuses]
         if not rows and not instance and await self._has_destination(service):
             statuses = [InstanceStatus(service, "", lacks_gateway=True, external=True)]
+        if any(item.lacks_gateway for item in statuses):
+            linked_to = tuple((await external_services(self._ctx)).gateways_of(service))
+            statuses = [msgspec.structs.replace(item, linked_to=linked_to) for item in statuses]
         return statuses, proxies, apps
 
     async def _is_transparent(self, sidecars: Sequence[InstanceHealth]) -> bool:

@@ -116,7 +116,7 @@ class EgressRow(TypedDict):
     Blocked: int
     LastBlocked: str
     BlockedBy: str
-    """``mesh-only``, ``local-host``, ``unknown-address`` or ``no-upstream``."""
+    """``mesh-only``, ``local-host``, ``unknown-address``, ``unreadable`` or ``no-upstream``."""
     BlockedText: str
 
 

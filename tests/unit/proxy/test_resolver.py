@@ -95,6 +95,7 @@ async def test_forwarded_names_are_remembered(resolving: Any) -> None:
     await resolver.respond(DNSRecord.question("<script>.example").pack(), udp=True)
     ((address, hosts),) = names.by_address.items()
     assert (address, hosts[0], len(hosts)) == (bytes((192, 0, 2, 1)), "host8.example", NAMES_PER_ADDRESS_MAX)
+    assert names.add("host6.example", [address])[address][:3] == ("host6.example", "host8.example", "host7.example")
 
 
 async def test_tcp_queries_and_malformed_ones(resolving: Any) -> None:

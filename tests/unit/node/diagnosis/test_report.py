@@ -198,3 +198,15 @@ def test_a_route_fails_under_a_listener_without_a_certificate() -> None:
     found = report({("api-gateway", "edge"): {"Listeners": [GATEWAY["Listeners"][0] | {"TLS": tls}]}})
     state = next(one for one in found.objects if one.id == "http-route/r")
     assert (state.state, state.because) == ("failing", "inline-certificate/missing")
+
+
+def test_a_service_that_was_called_on_demand_may_be_retired() -> None:
+    needs = msgspec.to_builtins(Dependencies((UpstreamState("old.virtual", "old", on_demand=True),)))
+    traffic = {"Pairs": [], "Sidecars": [meshes.sidecar("web", "n1") | {"Dependencies": needs}], "Silent": []}
+    assert diagnose(Evidence(Mesh(traffic), frozenset(("web",)))).is_healthy
+
+
+def test_two_destinations_for_one_host_are_reported() -> None:
+    entries = {("service-defaults", name): {"Destination": {"Addresses": ["a.example"], "Port": 80}} for name in "xy"}
+    (problem,) = report(entries).problems
+    assert "x and y both have the Destination a.example:80" in problem.text

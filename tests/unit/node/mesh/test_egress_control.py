@@ -73,3 +73,12 @@ def test_a_blocked_connection_is_a_problem_until_it_is_allowed_or_old() -> None:
     linked = learned_egress(traffic["Egress"], {}, (), "egress").entries
     for entries, now in (({}, NOW), (CLOSED | linked, NOW), (CLOSED, NOW + 3600)):
         assert not list(blocked_egress(traffic, entries, now))
+
+
+def test_a_token_that_cannot_read_the_external_service_is_predicted() -> None:
+    observed = rows(("a.example", 25))
+    linked, policy = learned_egress(observed, {}, (), "egress").entries, compile_policy((), True)
+    (effect,) = egress_effects(observed, {}, linked, policy, {"egress"}, {"web"})
+    assert "service:read on a-example-25" in effect.reason
+    learned = learned_egress(observed, {}, (), "egress", {"web"})
+    assert (learned.entries, learned.unreadable) == ({}, ["a.example:25"])

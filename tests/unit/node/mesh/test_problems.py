@@ -63,6 +63,22 @@ def test_a_healthy_mesh_has_no_problems() -> None:
     assert found([meshes.pair("web", "api", 5.0, 3.0)], [app("api"), sidecar("api")]) == []
 
 
+def test_a_stopped_container_is_the_cause_and_a_restart_keeps_the_namespace() -> None:
+    def remedy(flags: str, output: str, app_output: str = "") -> str:
+        row = sidecar("box", output=output)
+        check = msgspec.structs.replace(row.checks[0], notes=f"Started with {flags}")
+        service = msgspec.structs.replace(row.service, id="box-1-sidecar-proxy")
+        checks = (msgspec.structs.replace(check, service_id=service.id),)
+        (one,) = found(instances=[app("box", output=app_output), InstanceHealth(row.node, service, checks)])
+        assert "not attached" not in output or "not running either" not in one.text
+        return one.remedy
+
+    for app_output in ("", "refused"):
+        assert "start the container" in remedy("-container box", "the sidecar is not attached to it", app_output)
+        assert "create the network" in remedy("-netns /run/netns/a", "the sidecar is not attached to it", app_output)
+        assert "-sidecar-for box-1 -transparent -- CMD" in remedy("-transparent -- CMD", "disconnected", app_output)
+
+
 def test_one_dead_database_is_one_problem() -> None:
     pairs = [
         meshes.pair("web", "api", 10.0, 5.0, errors=9.0),

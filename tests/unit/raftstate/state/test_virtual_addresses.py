@@ -104,3 +104,17 @@ def test_a_manual_address_belongs_to_one_service() -> None:
     assert list(services(log)) == ["api"]
     for address in ("240.0.0.1", "127.0.0.1", "api.example"):
         assert address in log.refused(c.SetManualAddresses("api", (address,)))[1]
+
+
+def test_a_service_stays_in_the_mesh_without_sidecars_until_it_is_gone_or_permissive() -> None:
+    for leave in (
+        c.DeregisterService("n1", "plain"),
+        c.SetConfigEntry("service-defaults", "plain", {"MutualTLSMode": "permissive"}),
+    ):
+        log = with_api()
+        log.sidecar("n1", "plain-proxy", "plain")
+        address = services(log)["plain"].address
+        log.do(c.DeregisterService("n1", "plain-proxy"))
+        assert (services(log)["plain"].address, services(log)["plain"].outside_mesh) == (address, False)
+        log.do(leave)
+        assert "plain" not in services(log)

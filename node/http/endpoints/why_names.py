@@ -1,0 +1,27 @@
+"""Lets ``lictor why`` accept a destination as a transparent proxy's app calls it."""
+
+from __future__ import annotations
+
+from node.http.context import Context
+from node.mesh.egress import ExternalServices
+from node.queries.gateways import entries_of
+
+
+async def external_services(ctx: Context) -> ExternalServices:
+    """Return the external services that the request's token may read."""
+    return ExternalServices(await entries_of(ctx.backend))
+
+
+async def called_service(ctx: Context, name: str) -> str:
+    """Return the service behind ``api.service.consul`` or ``HOST[:PORT]``; otherwise the name itself."""
+    if "." not in name or "@" in name or name in (await ctx.backend.query("catalog.services")).value:
+        return name
+    host, _, port = name.lower().partition(":")
+    host = host.rstrip(".")
+    for domain in ctx.agent.options.dns_domains:
+        service, _, lookup = host.removesuffix(f".{domain}").removesuffix(f".{ctx.datacenter}").rpartition(".")
+        if host.endswith(f".{domain}") and service and lookup in ("service", "virtual"):
+            return service.rpartition(".")[2] if lookup == "service" else service
+    external = await external_services(ctx)
+    ports = [int(port)] if port.isdecimal() and len(port) <= 5 else [] if port else external.ports
+    return next(filter(None, (external.service_of({"Host": host, "Port": item}) for item in ports)), name)
