@@ -26,6 +26,7 @@ from node.mesh.problems import DEGRADED, ERRORS_MIN, FAILING_ERROR_RATE, STOPPED
 from node.mesh.why import overflow_reason
 from proxy.message import local_reply
 from raftstate.model.catalog import KIND_API_GATEWAY, KIND_INGRESS_GATEWAY
+from raftstate.model.endpoints import endpoint_of, first_segment
 from raftstate.model.observations import (
     ABANDONED,
     APP_CLIENT_ERROR,
@@ -255,7 +256,7 @@ def _where(streak: FailureStreak) -> str:
 
 def _evidence(streak: FailureStreak) -> str:
     """Describe a streak's count, duration and reason, with a sample failure."""
-    status = f"{streak.status} " if streak.status else ""
+    status = f"{streak.status} " if streak.status >= 400 else ""  # a gRPC status is in the sample
     return f"{streak.count} in {streak.last - streak.since:.0f} s ({status}{streak.reason}), such as: {streak.sample}"
 
 
@@ -349,8 +350,19 @@ def _regression(streak: FailureStreak, entries: Entries) -> tuple[str, str, str]
     return cause, f"fail since {kind} {name} {changed}", f"{IF_INTENDED}. To review it: {read_command(kind, name)}"
 
 
-def concerns(streak: FailureStreak, target: str) -> bool:
-    """Whether a streak may include requests for this target, judging by their first path segments."""
-    segments = {path[1:].partition("/")[0] for _, path in streak.requests}
-    is_complete = 0 < len(streak.requests) < REQUESTS_MAX
-    return not is_complete or target[1:].partition("?")[0].partition("/")[0] in segments
+def concerns(streak: FailureStreak, method: str, target: str) -> bool:
+    """Whether a streak may include this request.
+
+    The application's rejections are compared by method and endpoint, and other failures by first path segment.
+    """
+    segments = {first_segment(path) for _, path in streak.requests}
+    if not 0 < len(segments) < REQUESTS_MAX:
+        return True
+    if len(streak.requests) < REQUESTS_MAX:
+        if streak.reason in _REJECTIONS and not streak.entry:
+            is_grpc = streak.status < 400
+            paths = (path for failing, path in streak.requests if is_grpc or failing == method)
+            return endpoint_of(target) in map(endpoint_of, paths)
+        if method != "OPTIONS" and all(failing == "OPTIONS" for failing, _ in streak.requests):
+            return False
+    return first_segment(target) in segments

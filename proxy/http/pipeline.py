@@ -25,7 +25,7 @@ from proxy.message.local_reply import (
 )
 from proxy.net.mypyc_hints import mypyc_attr
 from raftstate.model.clusters import qualified_name
-from raftstate.model.grpc import FAILED_GRPC
+from raftstate.model.grpc import FAILED_GRPC, REJECTION_STATUSES, status_name
 from raftstate.model.observations import ABANDONED
 from raftstate.model.traffic import SERVER_ERROR
 
@@ -241,8 +241,9 @@ def _count_client_error(exchange: Exchange) -> None:
     if on_client_error is None or exchange.origin != APP or grpc_status in FAILED_GRPC:
         return
     status, calls, service = exchange.status, counters.latency_count, route.service if route is not None else ""
-    reason, changed_route = on_client_error(service, exchange.received, status)
-    outcome = str(status) if status >= 400 else f"gRPC status {grpc_status}"
+    http_status = status if status >= 400 else REJECTION_STATUSES.get(grpc_status, 400)
+    reason, changed_route = on_client_error(service, exchange.received, http_status)
+    outcome = str(status) if status >= 400 else f"gRPC status {status_name(grpc_status)}"
     message = f"{exchange.instance or 'the application'} responded with {outcome}"
     entry: tuple[str, ...] = ()
     if changed_route:

@@ -11,7 +11,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from proxy.message.head import NO_REQUEST, RequestHead
-from raftstate.model.observations import APP_REGRESSION, INGRESS, REQUESTS_MAX, FailureStreak
+from raftstate.model.endpoints import endpoint_of
+from raftstate.model.observations import APP_REGRESSION, INGRESS, REQUESTS_MAX, FailureStreak, representative_requests
 
 KINDS_MAX = 256
 """How many combinations of reason, status and destination one log tracks at a time."""
@@ -39,6 +40,8 @@ class _Streak:
     """Method, host and target. The rest of the head is not kept, because it may hold credentials."""
     paths: dict[bytes, tuple[bytes, bytes]] = field(default_factory=dict)
     """The last method and path under each first path segment, most recent last."""
+    endpoints: dict[tuple[str, str], str] = field(default_factory=dict)
+    """A path for each of the first `REQUESTS_MAX` combinations of method and endpoint."""
 
     def add_path(self, method: bytes, target: bytes) -> None:
         path = target[:PART_CHARS].partition(b"?")[0]
@@ -47,9 +50,13 @@ class _Streak:
         self.paths[segment] = (method[:PART_CHARS], path)
         if len(self.paths) > REQUESTS_MAX:
             del self.paths[next(iter(self.paths))]
+        if len(self.endpoints) < REQUESTS_MAX and (method, target) != (self.request[0], self.request[2]):
+            text = path.decode("latin-1")
+            self.endpoints[method[:PART_CHARS].decode("latin-1"), endpoint_of(text)] = text
 
     def requests(self) -> tuple[tuple[str, str], ...]:
-        return tuple((method.decode("latin-1"), path.decode("latin-1")) for method, path in self.paths.values())
+        latest = ((method.decode("latin-1"), path.decode("latin-1")) for method, path in self.paths.values())
+        return representative_requests((*((key[0], path) for key, path in self.endpoints.items()), *latest))
 
     def has_ended(self, calls: int, now: float) -> bool:
         quiet_s = now - self.last
@@ -102,9 +109,9 @@ class FailureLog:
             streak = self._streaks[key] = _Streak(origin, now, calls - 1)
         streak.count += 1
         streak.last, streak.calls_at_last = now, calls
-        streak.message, streak.request = message, (head.method, head.authority, head.target)
         if head.target.startswith(b"/"):
             streak.add_path(head.method, head.target)
+        streak.message, streak.request = message, (head.method, head.authority, head.target)
 
     def streaks(
         self, calls: int, now: float, direction: str, source: str, destination: str, listener: str = ""

@@ -9,6 +9,7 @@ from collections.abc import Iterable
 
 import msgspec
 
+from raftstate.model.endpoints import endpoint_of, first_segment
 from raftstate.model.wire import Wire
 
 INGRESS, OUTBOUND, INBOUND = "ingress", "outbound", "inbound"
@@ -64,7 +65,7 @@ class FailureStreak(Wire, frozen=True):
     succeeded_before: bool = False
     """Whether a proxy rejects, or gets no response to, calls that used to succeed."""
     requests: tuple[tuple[str, str], ...] = ()
-    """The method and path of the last failure under each first path segment. Empty if they are not known."""
+    """The method and path of the last failure at each endpoint. Empty if they are not known."""
 
     @property
     def key(self) -> tuple[object, ...]:
@@ -84,8 +85,17 @@ class FailureStreak(Wire, frozen=True):
             count=self.count + other.count,
             attempts=self.attempts + other.attempts,
             since=min(self.since, other.since),
-            requests=tuple(dict.fromkeys(self.requests + other.requests))[:REQUESTS_MAX],
+            requests=representative_requests(self.requests + other.requests),
         )
+
+
+def representative_requests(requests: tuple[tuple[str, str], ...]) -> tuple[tuple[str, str], ...]:
+    """Return one request for each endpoint. If they are too many, cover as many first path segments as possible."""
+    distinct = tuple({(method, endpoint_of(path)): (method, path) for method, path in requests}.values())
+    if len(distinct) <= REQUESTS_MAX:
+        return distinct
+    by_segment = {first_segment(item[1]): item for item in distinct}
+    return tuple(dict.fromkeys((*by_segment.values(), *distinct)))[:REQUESTS_MAX]
 
 
 class CertificateFile(Wire, frozen=True):

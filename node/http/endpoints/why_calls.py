@@ -61,10 +61,10 @@ async def diagnose_calls(
     callers = await _caller_proxies(ctx, facts)
     if (reason := blocked_by_rules(callers, facts.destination) or await _exhausted_proxy(ctx, facts)) is not None:
         return facts, reason
-    reason, path = first_problem(facts), request_line[1] if request_line else ""
+    reason, (method, path) = first_problem(facts), request_line or ("", "")
     if reason is None or reason.cause == "errors":
         failure, elsewhere = await _proxy_failure(
-            ctx, facts, is_failing=reason is not None, target=sent_target or path
+            ctx, facts, is_failing=reason is not None, method=method, target=sent_target or path
         )
         facts, reason = msgspec.structs.replace(facts, other_failure=elsewhere), failure or reason
         reason = await _blocked_upstream(ctx, facts) or reason
@@ -73,7 +73,7 @@ async def diagnose_calls(
     facts = msgspec.structs.replace(facts, gates=await _gates(ctx, facts, include_routes=include_jwt))
     if problems is None:
         problems = (await report_of(ctx, probe=False)).problems
-    reason = await _reported_between(ctx, facts, problems, sent_target or path, path)
+    reason = await _reported_between(ctx, facts, problems, method, sent_target or path, path)
     if reason is None and facts.is_gateway and include_jwt:
         reason = await _reported_at_gateway(ctx, facts, problems)
     return facts, reason or explain(facts)
@@ -113,7 +113,7 @@ async def _gates(ctx: Context, facts: Facts, *, include_routes: bool) -> tuple[s
 
 
 async def _reported_between(
-    ctx: Context, facts: Facts, problems: Sequence[Problem], sent_target: str, target: str
+    ctx: Context, facts: Facts, problems: Sequence[Problem], method: str, sent_target: str, target: str
 ) -> Reason | None:
     """Return a problem that ``lictor status`` reports for these calls.
 
@@ -126,7 +126,8 @@ async def _reported_between(
             problems, facts.source, services | Routing(entries, {}).reachable("", [facts.destination])
         )
     failing = failures(_streaks(facts, traffic), traffic["Pairs"], entries, time.time(), envoy_services(traffic))
-    if any(concerns(item.streak, target if item.streak.direction == INBOUND else sent_target) for item in failing):
+    streaks = (item.streak for item in failing)
+    if any(concerns(item, method, target if item.direction == INBOUND else sent_target) for item in streaks):
         return problem_between(problems, facts.source, services)
     return None
 
@@ -166,7 +167,9 @@ async def _blocked_upstream(ctx: Context, facts: Facts) -> Reason | None:
     return next((blocked_upstream(key, probes[key]) for key in sorted(probes) if probes[key].cause), None)
 
 
-async def _proxy_failure(ctx: Context, facts: Facts, *, is_failing: bool, target: str) -> tuple[Reason | None, str]:
+async def _proxy_failure(
+    ctx: Context, facts: Facts, *, is_failing: bool, method: str, target: str
+) -> tuple[Reason | None, str]:
     """Return a sustained call failure that neither the probes nor the destination's counters explain.
 
     If there is none for ``target``, also return a description of other calls that fail between the two services.
@@ -177,7 +180,7 @@ async def _proxy_failure(ctx: Context, facts: Facts, *, is_failing: bool, target
     elsewhere = ""
     for failure in failures(streaks, traffic["Pairs"], entries, time.time(), envoy_services(traffic)):
         streak, problem = failure.streak, failure.problem
-        is_other = target and streak.direction != INBOUND and not concerns(streak, target)
+        is_other = target and streak.direction != INBOUND and not concerns(streak, method, target)
         if is_other or not (
             problem.cause in ("timeout", "limited") or streak.entry or not (failure.is_counted or is_failing)
         ):
