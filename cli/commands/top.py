@@ -141,11 +141,25 @@ def _error_rate_cell(rate: float) -> str:
     return Styled(f"{rate:.1f}", "red") if rate else "0.0"
 
 
+def _is_undelivered(pair: dict[str, Any]) -> bool:
+    return bool(pair["LastRefusal"] >= pair["LastAudited"] and pair["RefusedBy"].get("Reason") == "unavailable")
+
+
+def denial_sections(pairs: Iterable[dict[str, Any]]) -> dict[str, list[str]]:
+    """Return the lines for rejected pairs by heading: those that policy denied, and those without a route."""
+    sections: dict[str, list[str]] = {}
+    for pair in sorted(pairs, key=_is_undelivered):
+        sections.setdefault("Reached no instance" if _is_undelivered(pair) else "Denied", []).append(
+            denial_line(pair)
+        )
+    return sections
+
+
 def denial_line(pair: dict[str, Any]) -> str:
     """Return the line for a denied pair."""
     audited = pair["LastAudited"] > pair["LastRefusal"]
     count, cause = (pair["Audited"], pair["AuditedBy"]) if audited else (pair["Refusals"], pair["RefusedBy"])
-    outcome = "Allowed only by audit mode" if audited else "Denied"
+    outcome = "Allowed only by audit mode" if audited else "Failed" if _is_undelivered(pair) else "Denied"
     times = f"{count} time{'' if count == 1 else 's'}"
     return one_line(f"{last_denial(pair)[11:19]}  {cause['Text']} {outcome} {times}.")
 
@@ -225,10 +239,10 @@ def _print(view: View) -> None:
         print_table(COLUMNS, map(cells, view.services))
     else:
         echo("No service has a sidecar yet. See: lictor connect -help")
-    if view.denied:
-        echo("\nDenied:")
-        for pair in view.denied:
-            echo(f"  {denial_line(pair)}")
+    for heading, lines in denial_sections(view.denied).items():
+        echo(f"\n{heading}:")
+        for line in lines:
+            echo(f"  {line}")
     if view.egress:
         echo("\nLeaving the mesh:")
         for row in view.egress:
@@ -268,10 +282,10 @@ def render(view: View, height: int) -> RenderableType:
     def text(value: object) -> Text:  # never markup, because names are untrusted
         return Text(one_line(value), style=value.style if isinstance(value, Styled) else "")
 
-    denied = view.denied[: max(1, height // 4)]
+    denied = denial_sections(view.denied[: max(1, height // 4)])
     egress = view.egress[: max(1, height // 5)]
     plaintext = list(plaintext_lines(view.permissive))[: max(1, height // 5)]
-    visible_rows = max(1, height - 6 - sum(len(rows) + 2 for rows in (denied, egress, plaintext) if rows))
+    visible_rows = max(1, height - 6 - sum(len(rows) + 2 for rows in (*denied.values(), egress, plaintext) if rows))
     table = Table(box=None, pad_edge=False, header_style="bold")
     for position, heading in enumerate(COLUMNS):
         table.add_column(heading, justify="right" if position else "left", no_wrap=True)
@@ -289,8 +303,8 @@ def render(view: View, height: int) -> RenderableType:
         lines.append(
             Text(f"… and {len(hidden)} more" + (f", {unhealthy} of them with problems" if unhealthy else ""))
         )
-    if denied:
-        lines += [Text(), Text("Denied", style="bold"), *_no_wrap(text(denial_line(pair)) for pair in denied)]
+    for heading, rows in denied.items():
+        lines += [Text(), Text(heading, style="bold"), *_no_wrap(map(text, rows))]
     if egress:
         lines += [Text(), Text("Leaving the mesh", style="bold"), *_no_wrap(text(egress_line(row)) for row in egress)]
     if plaintext:

@@ -19,7 +19,7 @@ from raftstate.model.address import host_port
 from raftstate.model.catalog import InstanceHealth
 from raftstate.model.clusters import LinkedTrust, split_service_key
 from raftstate.model.plan import Target
-from raftstate.model.sidecar import PROBE_TARGETS_MAX, Endpoint, ProbeResult
+from raftstate.model.sidecar import PROBE_TARGETS_MAX, Endpoint, ProbeResult, SidecarUpstream
 
 CONNECT_TIMEOUT_S = 4.0
 GONE = ProbeResult("gone", "the caller's agent cannot find its sidecar in the catalog")
@@ -43,7 +43,7 @@ async def run_probes(
     else:
         results = await probes.run(request.instance, targets)
     if results is None:
-        results = await _probe_from_agent(backend, leaves, request, targets)
+        results = await _probe_from_agent(backend, leaves, request, targets, probes.upstreams_of(request.instance))
     outcomes = dict(zip((callee for callee in callees if callee in endpoints), results, strict=False))
     return tuple(outcomes.get(callee, GONE) for callee in callees)
 
@@ -59,8 +59,13 @@ async def _endpoints(backend: Backend, key: str) -> Sequence[Endpoint]:
 
 
 async def _probe_from_agent(
-    backend: Backend, leaves: LeafManager, request: AgentProbeRequest, callees: Sequence[Endpoint]
+    backend: Backend,
+    leaves: LeafManager,
+    request: AgentProbeRequest,
+    callees: Sequence[Endpoint],
+    upstreams: Sequence[SidecarUpstream],
 ) -> tuple[ProbeResult, ...]:
+    from proxy.clusters.gateway_dialer import paths_to
     from proxy.clusters.probe import probe_instances  # imported lazily: it loads the cryptography package
     from proxy.identity.peer import Revoked
 
@@ -71,7 +76,7 @@ async def _probe_from_agent(
     if any(callee.cluster for callee in callees):
         linked = (await backend.query("connect.linked_trust", mode="stale")).decode(list[LinkedTrust])
     roots = [root.root_cert for root in bundle.roots]
-    return await probe_instances(leaf, roots, callees, Revoked((), linked), linked)
+    return await probe_instances(leaf, roots, callees, Revoked((), linked), linked, paths_to(callees, upstreams))
 
 
 async def _connect(callee: Endpoint) -> ProbeResult:

@@ -284,6 +284,10 @@ class SidecarFeed:
         upstreams = self._sent.get("upstreams", ())
         return {upstream.name: upstream for upstream in upstreams if upstream.listener is not None}
 
+    def upstreams(self) -> tuple[SidecarUpstream, ...]:
+        """Return the upstreams as they were last sent."""
+        return tuple(self._sent.get("upstreams", ()))
+
     def upstream(self, name: str) -> SidecarUpstream | None:
         """Return an upstream as it was last sent."""
         return next((item for item in self._sent.get("upstreams", ()) if item.name == name), None)

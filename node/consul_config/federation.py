@@ -12,7 +12,7 @@ from node.consul_config.parsed_config import ParsedConfig
 WAN_PORT = 8302
 ADVERTISE_KEYS = ("advertise_addr_wan", "advertise_addr_wan_ipv4", "advertise_addr_wan_ipv6")
 _JOIN_KEYS = ("retry_join_wan", "start_join_wan")
-_SERVER_KEYS = (*_JOIN_KEYS, "retry_interval_wan", "retry_max_wan", "ports.serf_wan")
+_SERVER_KEYS = (*_JOIN_KEYS, "retry_interval_wan", "retry_max_wan", "ports.serf_wan", "federation.dialable")
 _INTERVAL_S_MIN, _INTERVAL_S_MAX = 0.1, 86400.0
 
 
@@ -25,6 +25,8 @@ def read_federation(parsed: ParsedConfig, host: Interfaces, *, is_local_dev: boo
         if unused := [key for key in _SERVER_KEYS if key in parsed.values]:
             parsed.notes.setdefault("only servers connect to other datacenters", []).extend(unused)
         return
+    if (key := "federation.dialable") in parsed.values:
+        yield key, key, parsed.boolean(key)
     addresses = list(read_join_entries(parsed, _JOIN_KEYS, host))
     port = parsed.integer("ports.serf_wan", WAN_PORT)
     if port < 0:

@@ -56,7 +56,7 @@ READ = """
     tls.https.verify_incoming:bool ports.grpc_tls:int tls.grpc.cert_file:str tls.grpc.key_file:str
     connect.ca_config.cluster_id:str
     retry_join_wan:list start_join_wan:list retry_interval_wan:duration retry_max_wan:int ports.serf_wan:int
-    advertise_addr_wan:str advertise_addr_wan_ipv4:str advertise_addr_wan_ipv6:str
+    advertise_addr_wan:str advertise_addr_wan_ipv4:str advertise_addr_wan_ipv6:str federation.dialable:bool
 """
 
 NOT_NEEDED = {

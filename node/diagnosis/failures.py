@@ -20,6 +20,7 @@ from node.diagnosis.objects import LISTENER, SERVICE, UPSTREAM, object_id
 from node.diagnosis.references import read_command
 from node.diagnosis.routing import rewrites_requests
 from node.diagnosis.settings import forward_auth_of, timeout_of
+from node.mesh.instance_status import remote_app_remedy
 from node.mesh.older import Entries
 from node.mesh.pairs import is_noise, refusals_per_s
 from node.mesh.problems import DEGRADED, ERRORS_MIN, FAILING_ERROR_RATE, STOPPED, Problem, protocol_entry
@@ -296,6 +297,9 @@ def _explanation(streak: FailureStreak, entries: Entries, uses_envoy: bool) -> t
             return "timeout", f"are cut during their response by a timeout ({setting} in {kind} {name})", remedy
         remedy = f"find out why {streak.destination} is slow, or raise the timeout: {read_command(kind, name)}"
         return "timeout", f"exceed a timeout ({setting} in {kind} {name})", remedy
+    if streak.reason == ABANDONED and (remote := remote_app_remedy(streak.destination)):
+        command = f"lictor why {shlex.quote(streak.source)} {shlex.quote(streak.destination)}"
+        return "errors", "get no response", f"{remote}; to test the path between the clusters: {command}"
     if streak.reason == ABANDONED and streak.destination:
         return "errors", "get no response", f"{streak.destination} may be hung: check its log or restart it"
     if streak.succeeded_before and streak.origin not in (HANDSHAKE, local_reply.MALFORMED):

@@ -13,6 +13,7 @@ from typing import Any
 
 import msgspec
 
+from node.mesh.instance_status import remote_app_remedy
 from node.mesh.pairs import (
     errors_per_s,
     failing_per_s,
@@ -168,6 +169,8 @@ class Attribution:
         reason = failure_reason(last)
         if reason in (CONNECT_FAILED, NO_RESPONSE, ABANDONED) and service in self._external:
             remedy = f"lictor why {shlex.quote(last['Source'])} {shlex.quote(service)}"
+        elif remote := remote_app_remedy(service):
+            remedy = remote
         elif service in self._unreported:
             remedy = ENVOY_ERRORS_REMEDY
         elif reason == INJECTED_FAULT:

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from node.external.assignment import EXTERNAL_NODE, is_set
 from node.mesh.restart import namespace_flags, restart_command, uses_envoy
 from raftstate.model.catalog import CRITICAL, SERF_HEALTH, SIDECAR_CHECK, TOKEN_CHECK_SUFFIX, Check, InstanceHealth
-from raftstate.model.clusters import peer_of, split_qualified_name
+from raftstate.model.clusters import describe_cluster, peer_of, split_qualified_name
 from raftstate.model.sidecar import ProbeResult
 from raftstate.model.transparent import NOT_ATTACHED
 from raftstate.model.wire import Wire
@@ -60,9 +60,9 @@ class InstanceStatus(Wire, frozen=True):
     jwt_error: str = ""
     """Callees only: why its sidecar cannot verify the JWTs that the intentions require."""
     probe: ProbeResult | None = None
+    """Callees only: the result of the probe; None if it was not probed."""
     cluster: str = ""
     """The linked cluster that it is in, where only its health is known."""
-    """Callees only: the result of the probe; None if it was not probed."""
     hung: str = ""
     """Callees only: the agent's evidence that the application is stopped or hung."""
     lacks_gateway: bool = False
@@ -149,6 +149,12 @@ def remote_allow_remedy(source: str, destination: str) -> str:
     return f"to allow these calls: lictor intentions create -datacenter {shlex.join((cluster, source, service))}"
 
 
+def remote_app_remedy(destination: str) -> str:
+    """Return the remedy for a failing service such as ``api@dc2``; empty for a local service."""
+    service, cluster = split_qualified_name(destination)
+    return f"check {service} and its log in {describe_cluster(cluster)}" if cluster else ""
+
+
 def exited_app(instance: InstanceStatus) -> Reason | None:
     """Return the diagnosis for an instance whose application and sidecar are both down or detached, or else None."""
     if instance.sidecar.startswith(NOT_ATTACHED) and not instance.agent and instance.maintenance is None:
@@ -207,6 +213,8 @@ def health_problem(instance: InstanceStatus, service: str) -> Reason | None:
         )
     if instance.failing:
         text = f"{instance.display_name} is failing health check {instance.failing}"
+        if instance.cluster:
+            return Reason("unhealthy", text, f"fix {instance.id} in {describe_cluster(instance.cluster)}")
         if instance.failing.startswith(repr(SIDECAR_CHECK)):
             return Reason(
                 "unhealthy", text, f"its proxy has not refreshed this check: read its log on {instance.node}"

@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 
 from node.mesh import credentials, older
+from node.mesh.instance_status import remote_app_remedy
 from node.mesh.older import unapplied_settings
 from node.mesh.problems import (
     DEGRADED,
@@ -58,7 +59,7 @@ def ejected_instances(mesh: Mesh, found: Mapping[Key, Problem]) -> Iterator[Prob
         )
         if service in envoy_services(mesh.traffic):
             remedy = ENVOY_ERRORS_REMEDY
-        yield Problem("left-out", DEGRADED, text, remedy, service)
+        yield Problem("left-out", DEGRADED, text, remote_app_remedy(service) or remedy, service)
 
 
 def mesh_warnings(mesh: Mesh, found: Mapping[Key, Problem]) -> Iterator[Problem]:

@@ -19,6 +19,7 @@ from node.mesh.instance_status import (
     health_problem,
     hung_app,
     remote_allow_remedy,
+    remote_app_remedy,
 )
 from raftstate.model.clusters import describe_cluster, qualified_name, split_qualified_name
 from raftstate.model.identity import Identity
@@ -153,6 +154,28 @@ class Facts(Wire, frozen=True):
     """Why a target in another cluster has no instances."""
     is_unexported: bool = False
     """Whether the source is in a peer to which the destination is not exported."""
+    remote_caller_problem: Reason | None = None
+    """Why a source in another cluster is not trusted."""
+
+    @property
+    def chain(self) -> str:
+        """The destination's name in configuration entries, quoted for a shell."""
+        return shlex.quote(split_qualified_name(self.destination)[0] if self.is_remote else self.destination)
+
+    @property
+    def is_remote(self) -> bool:
+        """Whether any target is in another cluster."""
+        return self.remote_problem is not None or any(callee.cluster for callee in self.callees)
+
+    @property
+    def called_services(self) -> set[str]:
+        """The names under which proxies report these calls, including those that fail over to another cluster."""
+        names = {self.destination, *self.routed_to}
+        return names | {
+            qualified_name(self.destination, callee.cluster)
+            for callee in self.callees
+            if not (self.routed_to or split_qualified_name(self.destination)[1])
+        }
 
 
 def explain(facts: Facts) -> Reason:
@@ -164,7 +187,7 @@ def explain(facts: Facts) -> Reason:
             "route",
             f"calls to {facts.destination} succeed, but go to {' and '.join(facts.routed_to)}: {facts.routed_by} "
             "routes them there",
-            f"lictor config chain {shlex.quote(facts.destination)}",
+            f"lictor config chain {facts.chain}",
         )
     return Reason(NOTHING, _success_text(facts))
 
@@ -174,10 +197,12 @@ def first_problem(facts: Facts) -> Reason | None:
     return next(_reasons(facts), None)
 
 
-def conclusion(subject: str, gates: Iterable[str], other_failure: str, detail: str = "") -> str:
+def conclusion(
+    subject: str, gates: Iterable[str], other_failure: str, detail: str = "", *, is_verified: bool = True
+) -> str:
     """Describe a path on which no problem was found, without claiming more than was verified."""
     unverified = ", ".join(dict.fromkeys(gates))
-    verdict = "no problem was found for" if unverified or other_failure else "nothing is blocking"
+    verdict = "no problem was found for" if unverified or other_failure or not is_verified else "nothing is blocking"
     text = f"{verdict} {subject}{detail and ': '}{detail}"
     if unverified:
         text += f". These depend on the client and are not verified: {unverified}"
@@ -192,8 +217,10 @@ def _success_text(facts: Facts) -> str:
         else "no instance could be probed from here"
     )
     subject = f"calls from {facts.source} to {facts.destination}"
-    text = conclusion(subject, facts.gates, facts.other_failure, probe_summary)
     usable = [callee for callee in facts.callees if not (callee.agent or callee.sidecar or callee.failing)]
+    if remote := _unverified_remote_side(facts, usable):
+        probe_summary += f". Not verified: {remote}"
+    text = conclusion(subject, facts.gates, facts.other_failure, probe_summary, is_verified=probed > 0 and not remote)
     if usable and usable[0].cluster and not split_qualified_name(facts.destination)[1]:
         text += f". The calls go to {describe_cluster(usable[0].cluster)}"
     if facts.active_tests:
@@ -203,7 +230,18 @@ def _success_text(facts: Facts) -> str:
     return f"{text}. Audit mode is on" + ("" if facts.verdict.allowed else f"; without it: {_denied(facts).text}")
 
 
+def _unverified_remote_side(facts: Facts, usable: Sequence[InstanceStatus]) -> str:
+    """Describe what only the other cluster can verify; empty if there is nothing."""
+    if facts.callers and (cluster := facts.callers[0].cluster):
+        return f"the caller's side in {describe_cluster(cluster)}, and the path from there"
+    if usable and (callee := usable[0]).cluster and (facts.request or callee.probe is None or callee.probe.text):
+        return f"the intentions of {describe_cluster(callee.cluster)}"  # a probe is no request, and Envoy ignores it
+    return ""
+
+
 def _reasons(facts: Facts) -> Iterator[Reason]:
+    if facts.remote_caller_problem is not None:
+        yield facts.remote_caller_problem
     if not facts.callers and facts.is_gateway:
         text = f"the gateway {facts.source} is not running"
         yield Reason("not-registered", text, f"on its host: lictor gateway {shlex.quote(facts.source)}")
@@ -214,7 +252,7 @@ def _reasons(facts: Facts) -> Iterator[Reason]:
         yield Reason(
             "route",
             f"the configuration entries produce no route to {facts.destination}: {facts.route_error}",
-            f"lictor config chain {shlex.quote(facts.destination)}",
+            f"lictor config chain {facts.chain}",
         )
     if not facts.callees and facts.remote_problem is not None:
         yield facts.remote_problem
@@ -253,7 +291,7 @@ def _reasons(facts: Facts) -> Iterator[Reason]:
         yield Reason(
             "route",
             f"calls to {facts.destination} are routed to {where}, which has no instances",
-            f"lictor config chain {shlex.quote(facts.destination)}",
+            f"lictor config chain {facts.chain}",
         )
     yield from _callee_problems(facts, facts.callees)
     if not facts.verdict.allowed and not facts.verdict.audited:
@@ -293,9 +331,7 @@ def _failing_splits(facts: Facts) -> Iterator[Reason]:
         callees = [callee for callee in facts.callees if (callee.node, callee.id) in share.callees]
         routed = f"{share.percent:g} % of the calls to {facts.destination} are routed to {share.where}"
         if not callees:
-            yield Reason(
-                "route", f"{routed}, which has no instances", f"lictor config chain {shlex.quote(facts.destination)}"
-            )
+            yield Reason("route", f"{routed}, which has no instances", f"lictor config chain {facts.chain}")
         for reason in (*_callee_problems(facts, callees), *_failed_probes(facts, callees)):
             yield Reason(reason.cause, f"{routed}: {reason.text}", reason.remedy)
 
@@ -318,6 +354,7 @@ def _errors(facts: Facts) -> Iterator[Reason]:
             remedy = f"check the application's log, and watch the failing requests: {command}"
             if recent.uses_envoy:
                 remedy = ENVOY_ERRORS_REMEDY
+            remedy = remote_app_remedy(recent.service) or remedy
             when = "failed in the last few minutes" if recent.is_past else "are failing"
             yield Reason(
                 "errors",
@@ -467,6 +504,9 @@ def _probe_reason(facts: Facts, callee: InstanceStatus, probe: ProbeResult) -> R
             "check that both agents can reach a server to renew certificates, and that their clocks agree: "
             "lictor check",
         )
+    if probe.cause == "revoked" and callee.cluster:
+        remedy = f"check the revoked identities of {describe_cluster(callee.cluster)}, and of this cluster"
+        return Reason("revoked", f"{callee.display_name} does not accept the call: {probe.text}", remedy)
     if probe.cause == "revoked":
         return Reason(
             "revoked", f"{callee.display_name} does not accept the call: {probe.text}", "lictor identity list"
@@ -476,11 +516,18 @@ def _probe_reason(facts: Facts, callee: InstanceStatus, probe: ProbeResult) -> R
         return Reason("sidecar", text, "check its log, its open file limit, and its host's free ports and memory")
     if probe.cause == "too-many-streams":
         service = (facts.routed_to or (facts.destination,))[0]
-        remedy = limit_remedy(("service-defaults", service))
+        remedy = limit_remedy(() if callee.cluster else ("service-defaults", service))
         return Reason("limited", f"{callee.display_name} does not accept the call: {probe.text}", remedy)
     if probe.cause == "not-relayed":
         text = f"the sidecar of {callee.display_name} cannot be reached through {probe.address}: {probe.text}"
-        return Reason("port", text, "check the mesh gateways of both clusters with lictor status")
+        return Reason(
+            "port",
+            text,
+            "check the mesh gateways of both clusters with lictor status, and the firewall between them",
+        )
+    if probe.cause == "no-gateway":
+        text = f"{callee.display_name} is reached through mesh gateways, but {probe.text}"
+        return Reason("port", text, "start a mesh gateway in each cluster; see docs/tasks/mesh-gateways.md")
     if probe.cause in _PORT_CAUSES:
         return Reason(
             "port",

@@ -21,6 +21,7 @@ from proxy.mux.session import MuxSession
 from proxy.net.mypyc_hints import mypyc_attr
 from proxy.net.poller import Poller
 from proxy.net.tasks import Tasks
+from raftstate.model.clusters import qualified_name
 from raftstate.model.traffic import EjectedInstance
 
 log = logging.getLogger("lictor.proxy.outbound")
@@ -113,7 +114,8 @@ class Cluster:
             ejected = [instance for instance in balancer.instances.values() if instance.ejected_until > now]
             for item in ejected if len(ejected) < len(balancer.instances) else ():
                 until = epoch_s + item.ejected_until - now
-                yield EjectedInstance(item.key.service, item.key.instance, reasons.get(item.key, ""), round(until, 1))
+                service = qualified_name(item.key.service, item.key.cluster)
+                yield EjectedInstance(service, item.key.instance, reasons.get(item.key, ""), round(until, 1))
 
     def count(self, name: str, reason: str = "") -> None:
         """Increment one of the cluster's counters."""

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import socket
 import ssl
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -22,6 +23,8 @@ from proxy.identity.peer import Revoked, check_expected
 from proxy.mux import ALPN, frames
 from proxy.mux.probes import probe_name
 from proxy.net.descriptors import RESOURCE_ERRORS
+from proxy.net.happy_eyeballs import ATTEMPT_DELAY_S, dial, race
+from proxy.net.tcp import numeric_address, resolve
 from raftstate.model.address import host_port
 from raftstate.model.certificates import Leaf
 from raftstate.model.clusters import LinkedTrust
@@ -68,7 +71,7 @@ async def probe_instance(
         return await _result_of(probe, (callee.address, callee.port))
     gateways = via.path.addresses[:ATTEMPTS_MAX]
     if not gateways:
-        return ProbeResult("refused", no_gateway(via), host_port(callee.address, callee.port))
+        return ProbeResult("no-gateway", no_gateway(via), host_port(callee.address, callee.port))
     results = await asyncio.gather(*(_result_of(probe, gateway, is_gateway=True) for gateway in gateways))
     best = min(
         results,
@@ -78,14 +81,24 @@ async def probe_instance(
 
 
 async def _result_of(
-    probe: Callable[[HostPort], Awaitable[tuple[str, str]]], at: HostPort, *, is_gateway: bool = False
+    probe: Callable[[HostPort, Callable[[], None]], Awaitable[tuple[str, str]]],
+    at: HostPort,
+    *,
+    is_gateway: bool = False,
 ) -> ProbeResult:
-    address = host_port(*at)
+    address, is_connected = host_port(*at), False
+
+    def connected() -> None:
+        nonlocal is_connected
+        is_connected = True
+
     try:
         async with asyncio.timeout(TIMEOUT_S):
-            cause, text = await probe(at)
+            cause, text = await probe(at, connected)
     except TimeoutError:
         cause, text = "timeout", f"no response in {TIMEOUT_S:g} s"
+        if is_gateway and is_connected:
+            cause, text = "not-relayed", f"it accepted the connection, but relayed {text}"
     except (ssl.SSLError, BadCertificate) as error:
         alert = explain_alert(error) if is_gateway else ""
         cause, text = ("not-relayed", f"it {alert}") if alert else explain_handshake_failure(error)
@@ -110,6 +123,7 @@ async def _probe(
     linked: Sequence[LinkedTrust],
     via: Via | None,
     at: HostPort,
+    on_connected: Callable[[], None],
 ) -> tuple[str, str]:
     """Make the probe call; return the cause of its failure and a message. An empty cause means no failure."""
     material = await asyncio.to_thread(build_material, leaf, roots, linked)
@@ -118,11 +132,11 @@ async def _probe(
     if now_s > material.not_after_s:
         return "certificate", "the caller's own certificate has expired, according to its host's clock"
     name = server_name_of(material.identity, callee.cluster, via)
-    reader, writer = await asyncio.open_connection(
-        *at,
-        ssl=material.client_for(mux=True, http2=True),
-        server_hostname=name or callee.service,
-    )
+    context = material.client_for(mux=True, http2=True)
+    addresses = [numeric] if (numeric := numeric_address(*at)) is not None else await resolve(*at)
+    sock = await race(map(dial, addresses), ATTEMPT_DELAY_S, socket.socket.close)
+    on_connected()
+    reader, writer = await asyncio.open_connection(sock=sock, ssl=context, server_hostname=name or callee.service)
     try:
         handshake = material.identify(handshake_result(writer.get_extra_info("ssl_object")))
         material.check_trusted(handshake, now_s)

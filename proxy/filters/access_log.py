@@ -7,6 +7,7 @@ from proxy.http.exchange import Exchange
 from proxy.http.pipeline import Filter
 from proxy.telemetry.access_log import INBOUND, OUTBOUND, Entry, IngressInfo, Observer, path_of
 from proxy.telemetry.tracing import trace_id_of
+from raftstate.model.clusters import qualified_name
 
 
 class AccessLogFilter(Filter):
@@ -33,6 +34,8 @@ class AccessLogFilter(Filter):
             ingress = IngressInfo(address, head.authority.decode("latin-1"), message)
         else:
             source, destination = self._me, (self._service, exchange.instance)
+        if exchange.cluster:
+            destination = qualified_name(destination[0], exchange.cluster), destination[1]
         self._observer(
             Entry(
                 INBOUND if self._inbound else OUTBOUND,

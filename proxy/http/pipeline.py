@@ -248,6 +248,8 @@ def _count_client_error(exchange: Exchange) -> None:
     entry: tuple[str, ...] = ()
     if changed_route:
         entry = ("http-route", changed_route)
+    if service:
+        service = qualified_name(service, exchange.cluster)
     counters.failures.add(reason, APP, message, calls, time.time(), status, service, exchange.received, entry)
 
 

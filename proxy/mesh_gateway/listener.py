@@ -47,6 +47,8 @@ GREETINGS_MAX = 2048
 CONNECTIONS_MAX = 20_000
 DIAL_ERROR_S = 60.0
 """How long a failure to reach another cluster is reported."""
+RECENT_DIAL_ERROR_S = 10.0
+"""The same while a control connection is open. That connection may be dead without having timed out yet."""
 
 
 class _Rejected(Exception):
@@ -86,10 +88,10 @@ class GatewayListener:
         """Return the number of relayed connections, by their metric labels."""
         return Counter(connection.labels for connection in self._relays.values())
 
-    def dial_error(self, cluster: str) -> str:
+    def dial_error(self, cluster: str, *, has_control: bool) -> str:
         """Return why the last connection to a cluster's gateways failed; empty if it did not, or long ago."""
         failed_at, text = self._dial_errors.get(cluster, (0.0, ""))
-        return text if time.monotonic() - failed_at < DIAL_ERROR_S else ""
+        return text if time.monotonic() - failed_at < (RECENT_DIAL_ERROR_S if has_control else DIAL_ERROR_S) else ""
 
     def accept(self, fd: int, address: tuple[Any, ...]) -> None:
         """Serve a connection to one of the gateway's ports."""

@@ -90,7 +90,8 @@ class MeshGatewayRole(Role):
         elif gateways and not healthy:
             problem = "none of its mesh gateways is healthy"
         else:
-            problem = "" if controls else self._clients.error(name) or self._listener.dial_error(name)
+            problem = "" if controls else self._clients.error(name)
+            problem = problem or self._listener.dial_error(name, has_control=controls > 0)
         connections = self._listener.active()[(("direction", "outbound"), ("destination", name))]
         return ClusterRelay(name, len(gateways), healthy, not cluster.dialable, controls, connections, problem)
 

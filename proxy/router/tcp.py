@@ -29,6 +29,7 @@ from proxy.router.request_hash import hash_connection
 from proxy.router.route import InstancePicker
 from proxy.router.router import Router
 from proxy.telemetry.access_log import IngressInfo
+from raftstate.model.clusters import qualified_name
 
 REPLAY_BYTES = 64 * 1024
 """Size of the replay buffer. Once it is full, the app is paused until an instance has accepted."""
@@ -123,7 +124,9 @@ class AppConnection(SocketChannel):
                 key, seconds = instance.key, time.monotonic() - self._started
                 telemetry = self._calls.router.telemetry
                 client = source_address(self) if telemetry.changes is not None else ""
-                telemetry.connection_abandoned(key.service, key.instance, seconds, client)
+                telemetry.connection_abandoned(
+                    qualified_name(key.service, key.cluster), key.instance, seconds, client
+                )
         return super().eof_received()
 
     def on_closed(self) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import AsyncExitStack
 from pathlib import Path
 
@@ -9,6 +10,7 @@ import pytest
 
 from cli.sidecar import config_stream
 from node.ca import authority as ca
+from proxy.telemetry import upstream
 from tests.e2e.test_federation_status import advised, lictor
 from tests.support.advice import Advice
 from tests.support.federation import federation
@@ -19,6 +21,7 @@ from tests.support.small_mesh import poll
 REPAIRS = {Advice("instance_status.remote_allow_remedy", "intentions create")}
 INSPECTIONS = {"sidecars"}
 """What this file covers, for ``tests/gate/test_advice.py``."""
+REDIRECT = {"Service": "api", "Datacenter": "dc2"}
 
 
 async def test_calls_follow_intentions_revocations_and_the_link(tmp_path: Path) -> None:
@@ -144,3 +147,40 @@ async def test_an_older_sidecar_fails_closed(tmp_path: Path, monkeypatch: pytest
         expected = "cannot call api in datacenter dc2; rejects calls from datacenter dc2"
         await poll(lambda: lictor(dc1, "sidecars"), lambda text: expected in text)
         assert (await web.call("api"), web.config.linked_trust) == ("", ())
+
+
+async def test_a_remote_service_is_not_mistaken_for_a_local_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def hang_on_request(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        if await reader.readline() == b"\n":
+            writer.write(b"ok\n")
+        await finished.wait()
+        writer.close()
+
+    finished = asyncio.Event()
+    monkeypatch.setattr(upstream, "ABANDONED_MIN_S", 0.0)
+    async with federation(tmp_path) as fed, AsyncExitStack() as stack:
+        dc1, dc2 = fed["dc1"], fed["dc2"]
+        await allow(dc2, "web", "api")
+        await dc1.put("/v1/config", {"Kind": "service-resolver", "Name": "old", "Redirect": REDIRECT})
+        await Workload(stack, dc1, "api").start()
+        await Workload(stack, dc2, "api").start(handler=hang_on_request)
+        web = await Workload(stack, dc1, "web").start("api@dc2,old")
+        stack.callback(finished.set)
+        await web.until_reply("api", "ok")
+        assert "but go to api@dc2" in (await dc1.get("/v1/mesh/why?source=web&destination=old"))["Text"]
+        finished.set()
+        finished = asyncio.Event()
+        stack.callback(finished.set)
+
+        async def abandoned() -> list[dict[str, str]]:
+            connection = await web.connect("api")
+            connection.writer.write(b"hang\n")
+            await asyncio.sleep(0.2)  # the client's timeout
+            connection.writer.close()
+            problems = (await dc1.get("/v1/mesh/status?fresh"))["Troubles"]
+            return [row for row in problems if "get no response" in row["Text"]]
+
+        (problem,) = await poll(abandoned, bool)
+        assert (problem["Service"], "lictor why web api@dc2" in problem["Remedy"]) == ("api@dc2", True)

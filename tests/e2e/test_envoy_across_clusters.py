@@ -104,6 +104,11 @@ async def test_envoy_calls_and_is_called_across_clusters(tmp_path: Path) -> None
         await envoy.until_reply("failover", "db@eu")
         assert near.relayed("outbound")
 
+        # The agent probes in place of Envoy, on the same path.
+        before = far.relayed("inbound")
+        why = await dc1.get("/v1/mesh/why?source=api&destination=db@eu.peer")
+        assert (why["Cause"], far.relayed("inbound")) == ("nothing", before + 1)
+
         # As the destination: a wildcard matches a federated caller, and never a peer's.
         anyone = {"Name": "*", "Action": "allow"}
         await set_sources(dc1, anyone, {"Name": "other", "Peer": "eu", "Action": "allow"})
@@ -127,6 +132,11 @@ async def test_envoy_calls_and_is_called_across_clusters(tmp_path: Path) -> None
         # A revocation applies only to the identities of the cluster that issued it.
         await dc2.put("/v1/connect/revocations", {"Kind": "service", "Value": "web"})
         await from_dc2.closed()
+        why = await dc1.get("/v1/mesh/why?source=web@dc2&destination=api")
+        assert (why["Cause"], "revoked in datacenter dc2" in why["Text"]) == ("revoked", True)
+        why = await dc1.get("/v1/mesh/why?source=web@eu.peer&destination=api")
+        assert why["Text"].startswith("no problem was found"), "the caller's side cannot be verified from here"
+        assert (await dc1.get("/v1/mesh/why?source=web@dc9&destination=api"))["Cause"] == "certificate"
         await dc2.put("/v1/connect/revocations", {"Kind": "instance", "Value": "db-1"})
         await to_dc2.closed()
         assert (await from_eu.ask(), await to_eu.ask()) == ("api@dc1", "db@eu")

@@ -161,6 +161,10 @@ async def test_a_cluster_behind_nat_is_reached_by_reverse_dialing(tmp_path: Path
         await allow(dc2, "web", "api")
         await Workload(stack, dc2, "api").start()
         web = await Workload(stack, dc1, "web").start("api@dc2")
+        why = await poll(
+            lambda: dc1.get("/v1/mesh/why?source=web&destination=api@dc2"), lambda why: why["Cause"] == "port"
+        )
+        assert why["Remedy"].startswith("start a mesh gateway")
         public = await Gateway(stack, dc1).start()
         health = await poll(lambda: gateway_health(dc1), lambda health: health["State"] == "failing")
         assert "it is behind NAT, and none of its mesh gateways has a control connection" in health["Text"]
@@ -222,3 +226,26 @@ async def test_a_peer_reaches_only_exported_services_and_its_own_gateways(tmp_pa
         assert await response_to(gateway, hello) == ALERT_BUSY
         assert [b"anything" in data for data in received] == [False]
         assert "did not prove that it is the peer's gateway" in gateway.state.clusters[0].problem
+
+        # A sidecar that dials an address of the peer's choice sends a ClientHello there, and none of the app's data.
+        proxy = {"DestinationServiceName": "db", "DestinationServiceID": "db-1"}
+        port = internal.sockets[0].getsockname()[1]
+        body = {"Name": "db-sidecar-proxy", "Kind": "connect-proxy", "Port": port, "Proxy": proxy}
+        await eu.put("/v1/agent/service/register", body)
+        await export(eu, us=["db"])
+        web = await Workload(stack, us, "web").start("db@eu.peer")
+        for mode in ("none", "remote", "local"):
+            await us.put("/v1/config", {"Kind": "proxy-defaults", "Name": "global", "MeshGateway": {"Mode": mode}})
+            await eventually(
+                lambda: (
+                    any(web.config.upstreams[0].targets.values())
+                    and [path.mode for path in web.config.upstreams[0].gateway_paths.values()]
+                    == ([] if mode == "none" else [mode])  # noqa: B023 - awaited within the iteration
+                )
+            )
+            received.clear()
+            connection = await web.connect("db")
+            connection.writer.write(b"secret")
+            await connection.closed()
+            assert {(data[:2], b"secret" in data) for data in received} == {(b"\x16\x03", False)}, mode
+        assert {route.service for route in routing.routes.values()} == {"api"}, "a peer's instance gets no route"

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from node.agent.listener_probes import probe_listener
 from node.agent.streams.connected import ConnectedSidecar, ConnectedSidecars, for_instance
 from node.agent.upstream_probes import probe_upstreams
-from raftstate.model.sidecar import Endpoint, ProbeRequest, ProbeResult, SidecarAck
+from raftstate.model.sidecar import Endpoint, ProbeRequest, ProbeResult, SidecarAck, SidecarUpstream
 
 PROBE_WAIT_S = 5.0
 """How long a sidecar may take to report; its probes time out sooner."""
@@ -35,6 +35,11 @@ class SidecarProbes:
                 return await self.request(sidecar, callees)
         except TimeoutError:
             return None
+
+    def upstreams_of(self, instance: str) -> tuple[SidecarUpstream, ...]:
+        """Return the upstreams of an instance's sidecar; none if it is not connected."""
+        sidecar = for_instance(self._connected, instance)
+        return sidecar.feed.upstreams() if sidecar is not None else ()
 
     async def request(
         self, sidecar: ConnectedSidecar, callees: Sequence[Endpoint] = (), check: str = ""

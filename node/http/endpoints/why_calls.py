@@ -11,6 +11,7 @@ import msgspec
 from node.diagnosis.evidence import ProxyState, proxies_of
 from node.diagnosis.failures import concerns, failures, notes, sustained_streaks
 from node.diagnosis.gates import limit_gates, route_gates
+from node.diagnosis.mesh_gateways import cut_off_from
 from node.diagnosis.paths import objects_on, problem_at, problem_between
 from node.diagnosis.redirection import blocked_by_rules, unverified_redirection
 from node.diagnosis.resources import exhaustion
@@ -71,6 +72,9 @@ async def diagnose_calls(
     if reason is not None:
         return facts, await _with_routing(ctx, facts, reason, request_line, sent_target)
     facts = msgspec.structs.replace(facts, gates=await _gates(ctx, facts, include_routes=include_jwt))
+    if cluster := facts.callers[0].cluster:  # only the caller's cluster knows whether the calls use gateways
+        cut_off = cut_off_from(cluster, proxies_of((await ctx.mesh.read())[1]))
+        facts = msgspec.structs.replace(facts, other_failure=facts.other_failure or cut_off)
     if problems is None:
         problems = (await report_of(ctx, probe=False)).problems
     reason = await _reported_between(ctx, facts, problems, method, sent_target or path, path)
@@ -154,7 +158,7 @@ async def _with_routing(
 
 
 def _streaks(facts: Facts, traffic: Mapping[str, Any]) -> list[FailureStreak]:
-    services = (facts.destination, *facts.routed_to)
+    services = facts.called_services
     streaks = sustained_streaks(proxies_of(traffic))
     return [item for item in streaks if item.source == facts.source and item.destination in services]
 

@@ -18,7 +18,7 @@ from node.http.context import Context
 from node.http.endpoints.gateways import ingress_routes_to
 from node.http.endpoints.intentions import peer_intentions
 from node.http.endpoints.why_names import external_services
-from node.http.endpoints.why_remote import locate, remote_callees
+from node.http.endpoints.why_remote import locate, remote_callees, remote_caller_problem
 from node.http.errors import BadRequest
 from node.http.evidence import probe_apps
 from node.mesh.instance_status import InstanceStatus, gateways_among, instance_status, proxied_id
@@ -51,7 +51,7 @@ from raftstate.model.catalog import (
     InstanceHealth,
 )
 from raftstate.model.certificates import Revocation
-from raftstate.model.clusters import peer_of, qualified_name, service_key
+from raftstate.model.clusters import peer_of, qualified_name, service_key, split_qualified_name
 from raftstate.model.filter import BadFilter
 from raftstate.model.identity import Identity
 from raftstate.model.intention import ALLOW_JWT, AUDIT, Intention, without_jwt
@@ -99,9 +99,12 @@ class FactCollector:
         self._clocks = {
             check.node: check.output for check in warning_checks if check.check_id == f"{NODE_WARNING}clock"
         }
+        caller_problem = None
         if self._source_cluster:  # nothing is known about its side, and its own cluster has routed the call
             callers, sidecars = [InstanceStatus(source, "", cluster=self._source_cluster)], list[InstanceHealth]()
             plan = Plan(destination)
+            identity = Identity(*self._source, cluster=self._source_cluster, peer=peer_of(self._source_cluster))
+            caller_problem = await remote_caller_problem(self._ctx, identity)
         else:
             callers, sidecars, _ = await self._statuses(*self._source)
             cluster = cluster or _upstream_cluster(sidecars, destination, datacenter)
@@ -142,20 +145,22 @@ class FactCollector:
             ]
             callees += target_callees
             callees_by_target[target] = frozenset((item.node, item.id) for item in target_callees)
-        services = tuple(dict.fromkeys(target.service for target in targets))
-        routed_to = () if destination in services else services  # splits or failover may add other services
+        services = tuple(dict.fromkeys(qualified_name(target.service, target.cluster) for target in targets))
+        # Splits or failover may add other services.
+        routed_to = () if any(target.service == destination for target in targets) else services
         local_callees = [callee for callee in callees if not callee.cluster]
         if callees and not local_callees:  # the other cluster's intentions decide, and the probes reveal the result
             caller, verdict = "", Verdict()
         else:
-            caller, verdict = await self._verdict(services[0] if services else destination, callers, local_callees)
+            service = next((target.service for target in targets if not target.cluster), destination)
+            caller, verdict = await self._verdict(service, callers, local_callees)
         clusters = {split.targets[0].cluster for split in splits}
         only_cluster = clusters.pop() if len(clusters) == 1 else ""
         is_gateway, has_route = await self._gateway(destination)
         callers.sort(key=lambda item: item.id != caller)  # this caller sends the probes
         facts = Facts(
             qualified_name(source, self._source_cluster),
-            qualified_name(destination, only_cluster),
+            qualified_name(destination, cluster if routed_to else only_cluster),
             services=tuple(names),
             callers=tuple(callers),
             is_gateway=is_gateway,
@@ -181,6 +186,7 @@ class FactCollector:
             ),
             verdict=verdict,
             remote_problem=remote_problem,
+            remote_caller_problem=caller_problem,
             is_unexported=await self._is_unexported(destination),
             request=" ".join(self._request_line or ()),
             uses_envoy=bool(sidecars)
@@ -195,18 +201,20 @@ class FactCollector:
         rows = [row for row in traffic["Pairs"] if row["Source"] == facts.source and row["Destination"] in services]
         callers = {caller.id for caller in facts.callers}
         ejected = {
-            item["Instance"]: f"ejected by a sidecar of {facts.source} until {item['Until'][11:19]}: {item['Reason']}"
+            (split_qualified_name(item["Service"])[1] if facts.is_remote else "", item["Instance"]): (
+                f"ejected by a sidecar of {facts.source} until {item['Until'][11:19]}: {item['Reason']}"
+            )
             for sidecar in traffic["Sidecars"]
             if sidecar["Instance"] in callers
             for item in sidecar["LeftOut"]
-            if item["Service"] in services
+            if item["Service"] in facts.called_services
         }
         outdated_sidecars = set(older_sidecars(traffic["Sidecars"])) if facts.verdict.needs_token else set()
         unavailable = "its sidecar runs an older release, which cannot verify JWTs"
         callees = [
             msgspec.structs.replace(
                 callee,
-                ejected=ejected.get(callee.id, ""),
+                ejected=ejected.get((callee.cluster, callee.id), ""),
                 jwt_error=unavailable if (callee.node, callee.id) in outdated_sidecars else "",
             )
             for callee in facts.callees

@@ -14,6 +14,7 @@ from node.http.context import Context
 from node.mesh.instance_status import InstanceStatus, Reason
 from raftstate.model.catalog import CRITICAL, InstanceHealth
 from raftstate.model.clusters import LinkedTrust, describe_cluster, peer_of, qualified_name, split_qualified_name
+from raftstate.model.identity import Identity
 from raftstate.model.plan import Target
 from raftstate.model.sidecar import Endpoint
 
@@ -37,11 +38,27 @@ async def locate(ctx: Context, name: str) -> tuple[str, str]:
     return service, "" if cluster == ctx.datacenter.lower() else cluster
 
 
+async def remote_caller_problem(ctx: Context, caller: Identity) -> Reason | None:
+    """Return why this cluster's sidecars reject the certificate of a caller in another cluster, if they do."""
+    from proxy.identity.peer import Revoked  # imports cryptography, which most agents have already loaded
+
+    trusted = await _linked_trust(ctx)
+    if all(row.cluster != caller.cluster for row in trusted):
+        return not_trusted(caller.cluster)
+    if reason := Revoked((), trusted).reason(caller):
+        remedy = f"the operator of {describe_cluster(caller.cluster)} must restore the identity"
+        return Reason("revoked", f"calls from {caller.name} are rejected: {reason}", remedy)
+    return None
+
+
+async def _linked_trust(ctx: Context) -> list[LinkedTrust]:
+    return (await ctx.unfiltered.query("connect.linked_trust", mode="stale")).decode(list[LinkedTrust])
+
+
 async def remote_callees(ctx: Context, target: Target) -> RemoteCallees:
     """Read a target's instances, as the callers' agents do. Raises BadFilter."""
     cluster = target.cluster
-    trusted = (await ctx.unfiltered.query("connect.linked_trust", mode="stale")).decode(list[LinkedTrust])
-    if all(row.cluster != cluster for row in trusted):
+    if all(row.cluster != cluster for row in await _linked_trust(ctx)):
         return RemoteCallees(problem=not_trusted(cluster))
     try:
         backend = backend_of(ctx.unfiltered, cluster)

@@ -209,3 +209,32 @@ def test_problems_of_individual_instances_are_reported_once() -> None:
     statuses = (*_tried("denied", "no intention"), *_api(failing="'http': 503"), WEB)
     assert instance_problems(statuses, "unhealthy") == ["api-1 on n2: no intention", "api-1 on n2: 'http': 503"]
     assert instance_problems(statuses, "denied") == ["api-1 on n2: 'http': 503"]
+
+
+@pytest.mark.parametrize(
+    ("changes", "unverified"),
+    [
+        ({"callees": _api(probe=None)}, "no instance could be probed"),
+        ({"callers": (InstanceStatus("web", "", cluster="peer:us"),)}, "the caller's side in peer us"),
+        ({"callees": _tried("", "not a Lictor sidecar", cluster="dc2")}, "the intentions of datacenter dc2"),
+        ({"callees": _api(cluster="dc2"), "request": "GET /"}, "the intentions of datacenter dc2"),
+    ],
+)
+def test_an_unverified_call_is_not_declared_unblocked(changes: dict[str, Any], unverified: str) -> None:
+    reason = explain(Facts("web", "api", **{"callers": (WEB,), "callees": (API,)} | changes))
+    assert (reason.cause, "nothing is blocking" in reason.text) == ("nothing", False)
+    assert unverified in reason.text
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"callees": _api(cluster="peer:eu", failing="'http'")},
+        {"callees": _tried("revoked", cluster="peer:eu")},
+        {"recent": (RecentCalls("api@eu.peer", 10, 10),)},
+    ],
+)
+def test_the_remedy_for_a_remote_service_is_in_its_cluster(changes: dict[str, Any]) -> None:
+    facts = Facts("web", "api@eu.peer", **{"callers": (WEB,), "callees": _api(cluster="peer:eu")} | changes)
+    remedy = explain(facts).remedy
+    assert ("peer eu" in remedy, "lictor" in remedy) == (True, False)

@@ -62,3 +62,12 @@ def test_the_display_fits_the_terminal_and_escapes_markup_in_names() -> None:
     assert "… and 2 more, 1 of them with problems" in text
     console.print(render(view, 40))
     assert "[red]web" in console.export_text()
+
+
+def test_calls_that_reach_no_instance_are_not_listed_as_denied() -> None:
+    cause = {"Reason": "unavailable", "Text": "No gateway."}
+    failed = pair("web", "db", 0.0, Refusals=2, LastRefusal="2026-01-01T10:20:30.000Z", RefusedBy=cause)
+    console = Console(width=100, height=20, record=True, file=io.StringIO())
+    console.print(render(build_view(TRAFFIC | {"Pairs": [failed]}, "server-1"), 20))
+    text = console.export_text()
+    assert ("No gateway. Failed 2 times." in text, "Denied" in text) == (True, False)

@@ -325,6 +325,8 @@ def test_federation_settings() -> None:
     alone = loaded(agent_of(server | {"encrypt": key}))
     assert (alone.node("n1").wan_port, alone.federation.open_on_loopback) == (0, False)
     assert not loaded(agent_of(server | {"ports": {"serf_wan": -1}})).federation.enabled
+    assert alone.federation.dialable
+    assert not loaded(agent_of(server | {"encrypt": key, "federation": {"dialable": False}})).federation.dialable
     assert loaded(agent_of(server | wan | {"bind_addr": "127.0.0.1"}, dev=True)).federation.open_on_loopback
     for dev in (False, True):
         with pytest.raises(ConfigErrors, match="retry_join_wan: needs `encrypt`"):

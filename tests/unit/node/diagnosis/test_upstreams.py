@@ -8,11 +8,19 @@ from typing import Any
 import msgspec
 import pytest
 
-from node.diagnosis.evidence import Evidence
+from node.diagnosis.evidence import Evidence, proxies_of
+from node.diagnosis.mesh_gateways import relay_findings
 from node.diagnosis.report import Report, diagnose
 from node.mesh.merge import time_text
 from node.mesh.problems import Mesh
-from raftstate.model.observations import Dependencies, FailureStreak, ProxyObservations, UpstreamState
+from raftstate.model.observations import (
+    ClusterRelay,
+    Dependencies,
+    FailureStreak,
+    ProxyObservations,
+    RelayState,
+    UpstreamState,
+)
 from raftstate.model.sidecar import ProbeResult
 from tests.ui import meshes
 
@@ -62,3 +70,11 @@ def test_a_hung_app_is_reported_once_even_while_the_rates_include_earlier_calls(
 
 def test_abandoned_requests_do_not_hide_server_errors() -> None:
     assert not report(calls(5), streak("server-error", 500, 1000)).is_healthy
+
+
+def test_all_mesh_gateways_that_are_cut_off_are_named() -> None:
+    relay = RelayState(0, (ClusterRelay("dc2", 1, 1, False, 0, 0, "timed out"),))
+    observed = {"Observations": msgspec.to_builtins(ProxyObservations(relay=relay))}
+    rows = [meshes.sidecar("mesh-gateway", node) | observed for node in ("n1", "n2")]
+    (finding,) = relay_findings("mesh-gateway", list(proxies_of({"Sidecars": rows})))
+    assert ("on n1" in finding.text, "on n2" in finding.text) == (True, True)
