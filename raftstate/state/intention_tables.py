@@ -35,7 +35,7 @@ def intention_watch_keys(key: IntentionKey) -> list[WatchKey]:
     keys: list[WatchKey] = []
     for family, service, name in (("intention-source", *key[:2]), ("intention-destination", *key[2:])):
         keys.extend([(family, service, name), (family, service, "*")] if service else [(family, name)])
-    return keys
+    return list(dict.fromkeys(keys))  # both keys of a peer's wildcard source are the same
 
 
 class Intentions(Table[IntentionKey, Intention]):

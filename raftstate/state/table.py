@@ -171,8 +171,10 @@ def in_order(rows: Mapping[Any, R]) -> list[R]:
 
 
 def group_remove(index: dict[G, dict[K, R]], group: G, key: K) -> None:
-    """Remove a row from a group, and the group itself if it becomes empty."""
-    rows = index[group]
-    del rows[key]
+    """Remove a row from a group, and the group itself if it becomes empty. A row may list a group twice."""
+    rows = index.get(group)
+    if rows is None:
+        return
+    rows.pop(key, None)
     if not rows:
         del index[group]

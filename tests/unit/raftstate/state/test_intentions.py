@@ -253,3 +253,14 @@ def test_an_entry_shows_its_sources_in_the_order_in_which_they_were_written(leve
     assert write("*", "web", "api", "cron") == shown, "the more precise ones come first, as in Consul"
     log.do(allow("api", "db"))
     assert write("*", "web", "api", "cron") == shown
+
+
+@pytest.mark.parametrize("source", ["web", "*"])
+@pytest.mark.parametrize("destination", ["api", "*", "echo-server-1"])
+def test_an_intention_for_a_peer_can_be_replaced_and_deleted(log: Log, source: str, destination: str) -> None:
+    log.do(allow(source, destination, id="peered", source_peer="us"))
+    assert (
+        log.do(allow(source, destination, id="peered", source_peer="us", description="new"))["Description"] == "new"
+    )
+    log.do(c.DeleteIntention("peered"))
+    assert not log.machine.store.intentions.by_watch
