@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from raftstate.model.redirection import RULES_PROBES
 from raftstate.state.virtual_addresses import candidate_addresses
 from tests.hosts.cluster import LICTOR, environment, wait_until
 from tests.support.hosts import Host, Network
@@ -70,6 +71,7 @@ for line in sys.stdin:
 RULES = f"""
 table inet test {{ chain out {{
     type nat hook output priority -100
+    ip daddr {RULES_PROBES} tcp dport 15001 redirect to :15001
     meta skuid {APP_UID} tcp dport != 53 redirect to :15001
 }}; }}
 """
@@ -160,7 +162,8 @@ def test_services_are_called_by_name_at_any_port(mesh: Mesh) -> None:
     wait_until(lambda: mesh.ask("call alias.service.consul 80") == mesh.ask("call 192.0.2.200 80") == "api")
     mesh.api("config", {"Kind": "service-resolver", "Name": "alias", "Redirect": {"Service": "missing"}})
     wait_until(lambda: mesh.ask("call alias.service.consul 80") == "closed")
-    assert mesh.api("mesh/why?source=web&destination=api.service.consul")["Cause"] == "nothing"
+    reason = mesh.api("mesh/why?source=web&destination=api.service.consul")
+    assert reason["Cause"] == "nothing", reason["Text"]
 
 
 @pytest.mark.skipif(not shutil.which("node"), reason="needs Node.js")
@@ -182,12 +185,13 @@ def test_an_unreadable_destination_is_blocked(mesh: Mesh) -> None:
         destination = {"Addresses": [host], "Port": 80}
         mesh.api("config", {"Kind": "service-defaults", "Name": name, "Destination": destination})
     mesh.api("config", {"Kind": "terminating-gateway", "Name": "stopped", "Services": [{"Name": "idle"}]})
-    assert "-kind terminating stopped" in mesh.api("mesh/why?source=web&destination=idle.example")["Remedy"]
+    reason = mesh.api("mesh/why?source=web&destination=idle.example")
     mesh.api("config/terminating-gateway/stopped", {}, "DELETE")
+    assert "-kind terminating stopped" in reason["Remedy"], reason["Text"]
     mesh.api("config", {"Kind": "terminating-gateway", "Name": "egress", "Services": [{"Name": "secret-bank"}]})
     wait_until(lambda: mesh.ask("call www.bank.example. 80 www.bank.example") == "closed")
     wait_until(lambda: mesh.egress().get(("www.bank.example", 80), {}).get("BlockedBy") == "unreadable")
-    assert any('service "secret-bank"' in row["Remedy"] for row in mesh.api("mesh/status")["Troubles"])
+    wait_until(lambda: any('service "secret-bank"' in row["Remedy"] for row in mesh.api("mesh/status")["Troubles"]))
 
 
 def test_services_without_a_sidecar_resolve_with_the_sidecars_token(mesh: Mesh) -> None:
