@@ -8,6 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+import grpc
 import pytest
 
 from node.diagnosis import failures
@@ -47,6 +48,70 @@ async def test_a_denial_by_the_sidecar_is_blamed_on_neither_the_app_nor_a_router
     assert problem["Cause"] == "denied"
     assert "service-router" not in problem["Remedy"]
     assert (await why(mesh, "/cart", "denied"))[0] == CAUSES["denied"]
+
+
+async def test_one_endpoint_that_starts_to_fail_is_reported_by_status_and_why(mesh: SmallMesh) -> None:
+    url = f"http://127.0.0.1:{mesh.port}/cart"
+
+    async def send() -> str:
+        for path in ("/up", "/form"):
+            async with mesh.node.http.post(url + path):
+                pass
+        for path in ("/cart/list", "/cart/total"):
+            await mesh.get(path, via="web")
+        return str((await mesh.status())["Troubles"])
+
+    mesh.statuses = {b"POST /cart/up": 200, b"POST /cart/form": 200}
+    for _ in range(8):
+        assert await send() == "[]"
+    mesh.statuses |= {b"POST /cart/up": 413, b"GET /cart/list": 404}
+    await poll(send, lambda text: "413 app-regression" in text and "404 app-regression" in text)
+    for words, fails in (
+        ((f"{url}/up", "-method", "POST"), True),
+        ((f"{url}/up",), False),
+        (("web", "shop", "-path", "/cart/list"), True),
+        (("web", "shop", "-path", "/cart/total"), False),
+    ):
+        await send()
+        code, output = await mesh.lictor("why", *words)
+        assert (code != 0) == fails, output
+
+
+async def test_a_grpc_method_that_is_no_longer_implemented_is_reported(mesh: SmallMesh) -> None:
+    statuses: dict[str, grpc.StatusCode] = {}
+
+    async def respond(method: bytes, context: Any) -> bytes:
+        if method.decode() in statuses:
+            await context.abort(statuses[method.decode()])
+        return b""
+
+    async def send() -> str:
+        for method in ("Get", "Find", "List"):
+            with suppress(grpc.RpcError):
+                await channel.unary_unary(f"/kv.KV/{method}")(method.encode(), timeout=5)
+        return str((await mesh.status())["Troubles"])
+
+    server = grpc.aio.server()
+    handlers = dict.fromkeys(("Get", "Find", "List"), grpc.unary_unary_rpc_method_handler(respond))
+    server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("kv.KV", handlers)])
+    port = server.add_insecure_port("127.0.0.1:0")
+    await server.start()
+    try:
+        await mesh.write({"Kind": "service-defaults", "Name": "kv", "Protocol": "grpc"})
+        await mesh.run("intentions", "create", "cart", "kv")
+        await mesh.start("kv", port)
+        (upstream,) = (await mesh.start("cart", upstreams="kv")).ports.upstreams.values()
+        async with grpc.aio.insecure_channel(f"127.0.0.1:{upstream}", [("grpc.enable_http_proxy", 0)]) as channel:
+            for _ in range(8):
+                await send()
+            statuses |= {"Get": grpc.StatusCode.UNIMPLEMENTED, "Find": grpc.StatusCode.NOT_FOUND}
+            await poll(send, lambda text: "succeeded before" in text and "gRPC status UNIMPLEMENTED" in text)
+            for method in ("Get", "Find", "List"):
+                await send()
+                code, output = await mesh.lictor("why", "cart", "kv", "-path", f"/kv.KV/{method}")
+                assert (code != 0) == (method == "Get"), output
+    finally:
+        await server.stop(None)
 
 
 async def test_a_listener_that_starts_to_reject_its_clients_is_named(mesh: SmallMesh) -> None:

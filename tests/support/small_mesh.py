@@ -57,6 +57,8 @@ class SmallMesh:
         self.app = App(self._serve)
         self.app_status = 200
         """For paths under ``/cart``; the app responds to all others with 404."""
+        self.statuses: dict[bytes, int] = {}
+        """Overrides the app's status for a method and target, such as ``POST /cart/up``."""
         self.app_bytes = 0
         self.slow_every = 0
         """If set, the app never responds to one in this many requests."""
@@ -73,6 +75,7 @@ class SmallMesh:
                 writer.write(_UPGRADE if b"websocket" in head else _STREAM)
                 continue
             status = self.app_status if head.startswith(b"GET /cart") else 404
+            status = self.statuses.get(head.partition(b" HTTP/")[0], status)
             writer.write(b"HTTP/1.1 %d Status\r\nContent-Length: 0\r\n\r\n" % status)
 
     async def write(self, *entries: dict[str, Any]) -> None:
