@@ -81,14 +81,15 @@ class Mesh:
             )
 
     def redirection(self, service: str) -> str:
-        rows = json.loads(self.api("mesh/traffic"))["Sidecars"]
-        return next((row["Redirection"] for row in rows if row["Service"] == service), "")
+        return next((row["Redirection"] for row in self.sidecars(service)), "")
+
+    def sidecars(self, service: str) -> list[dict[str, Any]]:
+        self.api("mesh/status?fresh")  # otherwise a sidecar reports only every 15 s
+        return [row for row in json.loads(self.api("mesh/traffic"))["Sidecars"] if row["Service"] == service]
 
     def callers(self, service: str) -> list[tuple[str, int]] | None:
         """Return the address and open connections of each plaintext caller; None unless the service is permissive."""
-        rows = [
-            row["Plaintext"] for row in json.loads(self.api("mesh/traffic"))["Sidecars"] if row["Service"] == service
-        ]
+        rows = [row["Plaintext"] for row in self.sidecars(service)]
         return [(item["Address"], item["Active"]) for item in rows[0]["Callers"]] if rows and rows[0] else None
 
 
@@ -185,7 +186,7 @@ def test_plaintext_callers_are_listed_until_strict_mode_cuts_them(mesh: Mesh, ki
     assert "its own connections" in host.run(*LICTOR, *flags, env=environment(), check=False).stderr
     host.run("nft", "-f", "-", input=mesh.lictor(*flags, "-dry-run"))
     assert host.run("curl", "-s", "-m5", f"http://{legacy.address}/", check=False).returncode != CURL_TIMEOUT
-    wait_until(lambda: "send the sidecar's own connections back" in mesh.api("mesh/status"))
+    wait_until(lambda: "send the sidecar's own connections back" in mesh.api("mesh/status?fresh"))
     host.run("nft", "flush ruleset")
     wait_until(lambda: mesh.redirection(db) == "missing")
     assert "are missing or use other ports" in mesh.lictor("why", db, web)

@@ -71,6 +71,11 @@ async def test_an_empty_file_is_skipped_and_prevents_pruning(node: Node, lictor:
     assert await sources(node) == ["web"]
 
 
+async def test_the_mesh_entry_needs_no_name(lictor: Lictor) -> None:
+    code, out, _ = await lictor("apply", write("entry.hcl", 'ConfigEntries { Kind = "mesh" }'))
+    assert (code, "+ mesh mesh" in out) == (0, True)
+
+
 async def test_nothing_but_empty_files_is_an_error(lictor: Lictor) -> None:
     code, _, err = await lictor("apply", write("a.hcl", ""), write("b.json", ""))
     assert (code, "is empty" in err) == (2, True)
