@@ -20,7 +20,7 @@ def _reason(proxy: ProxyState) -> Reason | None:
             f"the redirection rules of {proxy.display_name} send the sidecar's own connections back to it, because "
             "they do not exempt its user",
             "run the sidecar as another user than the app, and outside -app-cgroup; name that user in -proxy-uid, or "
-            "with Nomad in the uid of the transparent_proxy block",
+            "with Nomad in the uid of the transparent_proxy block, and replace the allocation",
         )
     if proxy.redirection == MISSING:
         return Reason(
