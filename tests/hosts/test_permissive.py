@@ -191,3 +191,5 @@ def test_plaintext_callers_are_listed_until_strict_mode_cuts_them(mesh: Mesh, ki
     wait_until(lambda: mesh.redirection(db) == "missing")
     assert "are missing or use other ports" in mesh.lictor("why", db, web)
     assert not json.loads(mesh.api("mesh/status"))["Healthy"]
+    mesh.lictor("connect", "redirect-traffic", "-proxy-id", db, "-app-uid", str(uid))  # as advised
+    wait_until(lambda: mesh.redirection(db) == "verified")
