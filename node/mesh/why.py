@@ -159,8 +159,8 @@ class Facts(Wire, frozen=True):
 
     @property
     def chain(self) -> str:
-        """The destination's name in configuration entries, quoted for a shell."""
-        return shlex.quote(split_qualified_name(self.destination)[0] if self.is_remote else self.destination)
+        """The destination's name in configuration entries."""
+        return split_qualified_name(self.destination)[0] if self.is_remote else self.destination
 
     @property
     def is_remote(self) -> bool:
@@ -187,7 +187,7 @@ def explain(facts: Facts) -> Reason:
             "route",
             f"calls to {facts.destination} succeed, but go to {' and '.join(facts.routed_to)}: {facts.routed_by} "
             "routes them there",
-            f"lictor config chain {facts.chain}",
+            f"lictor config chain {shlex.quote(facts.chain)}",
         )
     return Reason(NOTHING, _success_text(facts))
 
@@ -252,7 +252,7 @@ def _reasons(facts: Facts) -> Iterator[Reason]:
         yield Reason(
             "route",
             f"the configuration entries produce no route to {facts.destination}: {facts.route_error}",
-            f"lictor config chain {facts.chain}",
+            f"lictor config chain {shlex.quote(facts.chain)}",
         )
     if not facts.callees and facts.remote_problem is not None:
         yield facts.remote_problem
@@ -291,7 +291,7 @@ def _reasons(facts: Facts) -> Iterator[Reason]:
         yield Reason(
             "route",
             f"calls to {facts.destination} are routed to {where}, which has no instances",
-            f"lictor config chain {facts.chain}",
+            f"lictor config chain {shlex.quote(facts.chain)}",
         )
     yield from _callee_problems(facts, facts.callees)
     if not facts.verdict.allowed and not facts.verdict.audited:
@@ -331,7 +331,9 @@ def _failing_splits(facts: Facts) -> Iterator[Reason]:
         callees = [callee for callee in facts.callees if (callee.node, callee.id) in share.callees]
         routed = f"{share.percent:g} % of the calls to {facts.destination} are routed to {share.where}"
         if not callees:
-            yield Reason("route", f"{routed}, which has no instances", f"lictor config chain {facts.chain}")
+            yield Reason(
+                "route", f"{routed}, which has no instances", f"lictor config chain {shlex.quote(facts.chain)}"
+            )
         for reason in (*_callee_problems(facts, callees), *_failed_probes(facts, callees)):
             yield Reason(reason.cause, f"{routed}: {reason.text}", reason.remedy)
 

@@ -5,6 +5,7 @@ Two kinds of change wait for all nodes: requiring tokens on RPC calls, and each 
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Collection, Iterable
 
 from node.errors import BadRequest
@@ -38,6 +39,10 @@ class LaggingNodes:
     def names(self, now: float) -> list[str]:
         """Return the nodes that were reported within the quiet period."""
         return sorted(node for node, at in self._seen_at.items() if now - at < self._quiet_period_s)
+
+    def silent(self, servers: Iterable[str], now: float) -> list[str]:
+        """Return the servers that have not reported within the quiet period."""
+        return sorted(name for name in servers if now - self._reported_at.get(name, -math.inf) > self._quiet_period_s)
 
     def no_lagging_nodes(self, servers: Iterable[str], now: float) -> bool:
         """Whether all of these servers have reported no lagging node for the whole quiet period."""

@@ -265,7 +265,7 @@ class NodeCertificates:
         timestamp, until = utc_now(), self._old_trusted_until(ca)
         outdated = list(clusters) if ca.next_key else []
         waits_for = outdated if outdated and timestamp < ca.next_created_at + DATACENTER_WAIT_MAX else []
-        self._lagging = [*lagging.names(now), *waits_for]
+        self._lagging = [*dict.fromkeys((*lagging.names(now), *lagging.silent(servers, now))), *waits_for]
         if waits_for or not lagging.no_lagging_nodes(servers, now):
             return
         if until is not None and timestamp < until:

@@ -226,7 +226,8 @@ class XdsServer:
             self._agent.streams.on_ack(sidecar_id, ENVOY_PID, ack)
             if self._agent.streams.traffic.mode(sidecar_id) != before:
                 stream.refresh_report()
-            stream.report()  # a request test may have expired
+            elif stream.has_unapplied:
+                stream.report()  # a request test may have expired
             await asyncio.sleep(REPORT_INTERVAL_S)
 
     async def _serve_access_log(self, requests: AsyncIterator[Any], context: Any) -> Any:
@@ -377,6 +378,11 @@ class _Stream:
         """Return the latest configuration version if Envoy has applied all of it, else 0."""
         is_behind = self._session_lock.locked() or self._wake.is_set()
         return self._feed.version if not is_behind and self._session.is_current else 0
+
+    @property
+    def has_unapplied(self) -> bool:
+        """Whether the last report named configuration that this Envoy does not apply."""
+        return bool(self._reported_error)
 
     def refresh_report(self) -> None:
         """Report the unapplied configuration again, after the sidecar's check changed for another reason."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import resource
+import shlex
 import shutil
 import time
 from contextlib import suppress
@@ -27,6 +28,7 @@ from node.operator_rpcs import (
     A,
     GetFederation,
     GetKnownServers,
+    GetRaftConfiguration,
     GetRaftStatus,
     JoinWan,
     LeaderAddress,
@@ -337,6 +339,8 @@ async def force_leave(ctx: Context, request: web.Request) -> web.StreamResponse:
         warn(f"node {name!r} is alive and stays a member: run `lictor leave` on it, or stop its agent first")
         return empty({STILL_MEMBER_HEADER: "its agent is running"})
     await write(ctx, request, commands.DeregisterNode(node=name))
+    if any(row["Node"] == name for row in (await call_operator(ctx.unfiltered, GetRaftConfiguration()))["Servers"]):
+        warn(f"{name} still counts towards the Raft quorum: lictor operator raft remove-peer -id {shlex.quote(name)}")
     return empty()
 
 

@@ -184,7 +184,9 @@ async def _mesh(ctx: Context, lost_quorum: str) -> tuple[Mesh, dict[str, int], b
     checks = critical.decode(list[Check])
     instances = await _instances(ctx, checks)
     server_nodes = frozenset(row.node for row in servers.decode(list[CatalogService]))
-    unreachable = frozenset() if lost_quorum else await _unreachable_servers(ctx)
+    silent = () if lost_quorum else await _unreachable_servers(ctx)
+    unreachable = frozenset(name for name in silent if ctx.may_read("node", name))
+    server_nodes |= unreachable  # force-leave removes a server from the catalog, but not from Raft
     external = [] if lost_quorum else await _external(ctx)
     entries, modified = ({}, {}) if lost_quorum else await entries_with_indexes(ctx.unfiltered)
     entries = dict(without_local_datacenter(entries, ctx.datacenter))
@@ -194,7 +196,7 @@ async def _mesh(ctx: Context, lost_quorum: str) -> tuple[Mesh, dict[str, int], b
         _is_local(ctx),
         lost_quorum,
         server_nodes,
-        frozenset(name for name in unreachable & server_nodes if ctx.may_read("node", name)),
+        unreachable,
         [*checks, *(item for item in warnings.decode(list[Check]) if item.check_id.startswith(NODE_WARNING))],
         instances,
         {node.node: NO_AGENT for node in external if any(check.why == NO_AGENT for check in node.checks)},

@@ -94,7 +94,7 @@ async def list_peerings(ctx: Context, request: web.Request) -> web.StreamRespons
     return query_response(result, await _rows(ctx, result.decode(list[Peering])))
 
 
-@routes.add("GET", "/v1/peering/{name}", response=PeeringRow, statuses=(200, 404))
+@routes.add("GET", "/v1/peering/{name}", response=PeeringRow)
 async def read_peering(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A peering, with the state of its link."""
     name = request.match_info["name"]

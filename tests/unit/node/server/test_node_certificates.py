@@ -83,7 +83,10 @@ async def test_the_status_of_a_rotation_names_the_nodes_that_it_waits_for(tmp_pa
     behind.report("s", ["web"], now=100.0)
     await servers.advance_rotation(behind, ["s"], now=101.0)
     assert await servers.status(GetRotationStatus()) == {"Step": "trust", "WaitsFor": ["web"], "OldTrustedUntil": ""}
+    await servers.advance_rotation(behind, ["s", "dead"], now=101.0)
+    assert (await servers.status(GetRotationStatus()))["WaitsFor"] == ["web", "dead"]
     behind.report("s", [], now=102.0)
+    behind.report("s", [], now=106.0)
     await servers.advance_rotation(behind, ["s"], now=108.0)
     status = await servers.status(GetRotationStatus())
     assert (status["Step"], status["WaitsFor"]) == ("retire", [])
@@ -104,6 +107,7 @@ async def test_a_rotation_waits_a_week_for_another_datacenter(
     for days, step, waits_for in ((0, "trust", 1), (6.9, "trust", 1), (7.1, "retire", 0)):
         timestamp = started_at + datetime.timedelta(days=days)
         monkeypatch.setattr("node.server.node_certificates.utc_now", lambda timestamp=timestamp: timestamp)
+        nodes.report("s", [], 104.0)
         await servers.advance_rotation(nodes, ["s"], 106.0, ["datacenter dc2"])
         status = await servers.status(GetRotationStatus())
         assert (status["Step"], status["WaitsFor"]) == (step, ["datacenter dc2"] * waits_for)

@@ -94,7 +94,7 @@ def test_a_planted_bug_is_caught(plant: Plant, caught_by: Callable[[], None]) ->
         if (usual := getattr(caught_by, _SETTINGS, None)) is not None:
             # The first counterexample will do: to shrink it takes most of the time.
             patch.setattr(
-                caught_by, _SETTINGS, settings(usual, phases=(Phase.generate,), max_examples=500, database=None)
+                caught_by, _SETTINGS, settings(usual, phases=(Phase.generate,), max_examples=3000, database=None)
             )
         with pytest.raises((AssertionError, KeyError, ExceptionGroup)):
             caught_by()
