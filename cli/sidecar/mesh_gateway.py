@@ -91,7 +91,10 @@ def listen_addresses(row: Mapping[str, Any], node_address: str) -> tuple[HostPor
     config = {name.replace("envoy_mesh_gateway_", "envoy_gateway_"): value for name, value in config.items()}
     addresses = [(host, number or port) for host, number in configured_binds(row["ID"], config)]
     if not config.get(NO_DEFAULT_BIND):
-        addresses.append((listen_address(config, str(row.get("Address") or ""), node_address), port))
+        default = listen_address(config, str(row.get("Address") or ""), node_address)
+        wan = str(((row.get("TaggedAddresses") or {}).get("wan") or {}).get("Address") or "")
+        needs_ipv6 = default == "0.0.0.0" and ":" in wan and not config.get("bind_address")
+        addresses.append(("::" if needs_ipv6 else default, port))  # "::" includes IPv4
     if config.get(BIND_TAGGED):
         addresses += [(item["Address"], item["Port"] or port) for item in (row.get("TaggedAddresses") or {}).values()]
     if not (port and addresses):

@@ -43,7 +43,7 @@ from proxy.runtime.proxy import Proxy
 from proxy.workers.supervisor import WorkerGroup
 from raftstate.model.address import LOOPBACK, host_port
 from raftstate.model.catalog import GATEWAYS, KIND_MESH_GATEWAY
-from raftstate.model.clusters import describe_service
+from raftstate.model.clusters import describe_service, split_qualified_name
 from raftstate.model.external import ExternalService
 from raftstate.model.sidecar import Endpoint, SidecarUpdate, SidecarUpstream, by_key
 from raftstate.model.sidecar_changes import difference
@@ -490,7 +490,8 @@ class Runner:
             else:
                 count = len(by_key(_instances(spec)))
                 instances = f"{count} instance{'' if count == 1 else 's'}"
-                line = f"upstream {spec.name} routes to {describe_service(spec.service, spec.cluster)}, {instances}"
+                service = split_qualified_name(spec.destination)[0] if spec.cluster else spec.service
+                line = f"upstream {spec.name} routes to {describe_service(service, spec.cluster)}, {instances}"
             self._print_upstream_line(spec.name, line)
 
     def _print_upstream_line(self, upstream: str, line: str) -> None:

@@ -276,6 +276,7 @@ class SidecarFeed:
             {item.name: item.problem for item in self._sent.get("jwt_providers", ())},
             self._providers.refresh_errors(),
             unreadable=self.transparent.unreadable(),
+            local_only=not self.supports_clusters and bool(self._sent),
             narrow_token=self.transparent.has_narrow_token,
         )
 

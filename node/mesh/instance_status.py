@@ -72,6 +72,8 @@ class InstanceStatus(Wire, frozen=True):
     """Whether its node has no agent, so that other agents run its health checks."""
     uses_envoy: bool = False
     """Whether its sidecar is Envoy."""
+    local_only: bool = False
+    """Whether its sidecar runs an older release, which makes and accepts no calls between clusters."""
     namespace: tuple[str, ...] = ()
     """The flags with which its sidecar puts the app in a network namespace."""
     linked_to: tuple[str, ...] = ()

@@ -12,6 +12,7 @@ from node.mesh import older
 from node.mesh.caller_side import pairs_by_key, reports_calls
 from node.mesh.pairs import errors_per_s, refusals_per_s
 from node.mesh.reports import AgentTraffic, PairTraffic
+from raftstate.model.clusters import split_qualified_name
 from raftstate.model.external import ExternalState
 from raftstate.model.traffic import LATENCY_BOUNDS_S, merge_requests
 from raftstate.model.transparent import BLOCK_REASONS, EgressCounts, merged_egress
@@ -100,7 +101,11 @@ def _external_service_row(state: ExternalState) -> dict[str, Any]:
 
 
 def seen_of(reports: Sequence[tuple[str, AgentTraffic]], silent: Iterable[str]) -> dict[str, Any]:
-    """Return the body of ``/v1/mesh/seen``: the calls between services, as far back as each agent's records go."""
+    """Return the body of ``/v1/mesh/seen``: the calls between services, as far back as each agent's records go.
+
+    Calls to other clusters are omitted, because the intentions of those clusters apply to them.
+    """
+    local = {sidecar.service for _, report in reports for sidecar in report.sidecars}
     pairs: dict[tuple[str, str], list[PairTraffic]] = {}
     since = {}
     uncounted: set[str] = set()
@@ -108,7 +113,8 @@ def seen_of(reports: Sequence[tuple[str, AgentTraffic]], silent: Iterable[str]) 
         since[node] = time_text(report.since)
         uncounted.update(sidecar.service for sidecar in report.sidecars if not sidecar.counts_admitted)
         for pair in report.pairs:
-            pairs.setdefault((pair.source, pair.destination), []).append(pair)
+            if pair.destination in local or not split_qualified_name(pair.destination)[1]:
+                pairs.setdefault((pair.source, pair.destination), []).append(pair)
     return {
         "Pairs": [_seen(rows) for _, rows in sorted(pairs.items())],
         "Since": since,

@@ -294,6 +294,7 @@ def _reasons(facts: Facts) -> Iterator[Reason]:
             f"lictor config chain {shlex.quote(facts.chain)}",
         )
     yield from _callee_problems(facts, facts.callees)
+    yield from _older_sidecars(facts)
     if not facts.verdict.allowed and not facts.verdict.audited:
         yield _denied(facts)
     if not facts.verdict.audited:
@@ -323,6 +324,16 @@ def _caller_problems(facts: Facts) -> Iterator[Reason]:
     """Yield the first caller's problem, if every caller has one."""
     reasons = [exited_app(caller) or next(blockers(caller, facts.source), None) for caller in facts.callers]
     yield from _first_with_count([reason for reason in reasons if reason is not None] if None not in reasons else [])
+
+
+def _older_sidecars(facts: Facts) -> Iterator[Reason]:
+    """Yield a problem if the calls cross clusters, and no sidecar at the local end supports that."""
+    for local, remote in ((facts.callers, facts.callees), (facts.callees, facts.callers)):
+        running = [item for item in local if not (item.agent or item.sidecar)]
+        if running and all(item.local_only for item in running) and all(item.cluster for item in remote):
+            first = running[0]
+            text = f"the sidecar of {first.display_name} runs an older release, which rejects calls between clusters"
+            yield Reason("sidecar", text, f"upgrade Lictor on {first.node}, and restart the sidecar")
 
 
 def _failing_splits(facts: Facts) -> Iterator[Reason]:

@@ -183,6 +183,8 @@ class Dependencies(Wire, frozen=True):
     """In transparent mode: services that the app cannot call, because its sidecar's ACL token may not read them."""
     narrow_token: bool = False
     """In transparent mode: the token may read only services that its rules name, so probably not a new one."""
+    local_only: bool = False
+    """Whether the sidecar runs an older release, which makes and accepts no calls between clusters."""
 
 
 def merged_observations(parts: Iterable[ProxyObservations]) -> ProxyObservations:

@@ -296,7 +296,10 @@ class SidecarUpstream(Wire, frozen=True):
     @property
     def destination(self) -> str:
         """The destination's name in metrics and reports: ``api``, or ``api@dc2``."""
-        return qualified_name(self.service, self.cluster)
+        if self.plan is None or not (cluster := self.cluster):
+            return self.service
+        services = {target.service for target in self.plan.targets.values() if target.cluster == cluster}
+        return qualified_name(min(services) if len(services) == 1 else self.service, cluster)  # follow a redirect
 
 
 class Splice(Wire, frozen=True, omit_defaults=True):

@@ -147,6 +147,20 @@ async def test_an_older_sidecar_fails_closed(tmp_path: Path, monkeypatch: pytest
         expected = "cannot call api in datacenter dc2; rejects calls from datacenter dc2"
         await poll(lambda: lictor(dc1, "sidecars"), lambda text: expected in text)
         assert (await web.call("api"), web.config.linked_trust) == ("", ())
+        for datacenter, source, destination in ((dc1, "web", "api@dc2"), (dc2, "web@dc1", "api")):
+            why = await datacenter.get(f"/v1/mesh/why?source={source}&destination={destination}")
+            assert (why["Cause"], "older release" in why["Text"]) == ("sidecar", True), source
+
+        # It registers the upstreams that it has read again, without their clusters.
+        await allow(dc1, "cron", "api")
+        await Workload(stack, dc1, "api").start()
+        proxy = {"Upstreams": [{"DestinationName": "api", "Datacenter": "dc2", "LocalBindPort": 0}]}
+        sidecar = {"Name": "cron-sidecar-proxy", "ID": "cron-1-sidecar-proxy", "Kind": "connect-proxy", "Port": 1}
+        proxy_of = {"DestinationServiceName": "cron", "DestinationServiceID": "cron-1"}
+        await dc1.put("/v1/agent/service/register", {**sidecar, "Proxy": {**proxy, **proxy_of}})
+        cron = await Workload(stack, dc1, "cron").start("api")
+        assert "cannot call api in datacenter dc2" in cron.config.upstreams[0].error
+        assert await cron.call("api") == ""
 
 
 async def test_a_remote_service_is_not_mistaken_for_a_local_one(
@@ -170,6 +184,7 @@ async def test_a_remote_service_is_not_mistaken_for_a_local_one(
         stack.callback(finished.set)
         await web.until_reply("api", "ok")
         assert "but go to api@dc2" in (await dc1.get("/v1/mesh/why?source=web&destination=old"))["Text"]
+        assert [item.destination for item in web.config.upstreams] == ["api@dc2", "api@dc2"]
         finished.set()
         finished = asyncio.Event()
         stack.callback(finished.set)

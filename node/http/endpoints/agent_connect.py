@@ -11,6 +11,7 @@ from aiohttp import web
 
 from node.access.permissions import service_write
 from node.agent.definitions import ServiceDefinition
+from node.agent.remote_upstreams import with_registered_clusters
 from node.agent.sidecars import SidecarFeed
 from node.http.acl.middleware import request_token
 from node.http.acl.registration_permissions import SERVICE_WRITE, registration_permissions
@@ -141,6 +142,9 @@ async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
         raise BadRequest(f"the ID in the body ({definition.id!r}) does not match the ID in the path ({sidecar_id!r})")
     definition = msgspec.structs.replace(definition, id=sidecar_id)
     require_permissions(request, *registration_permissions(ctx.agent, definition))
+    supports_clusters = request.headers.get(CLUSTERS_HEADER, "") == "1"
+    if not supports_clusters and (registered := ctx.local.services.get(sidecar_id)) is not None:
+        definition = with_registered_clusters(definition, registered.row.proxy)
     acks = request.headers.get(ACKS_HEADER, "") == "1"
     replaces = request.headers.get(REPLACES_HEADER, "")[:20]
     streams = ctx.agent.streams
@@ -153,7 +157,7 @@ async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
     async with feed_context as feed:
         feed.accepts = _accepts(request)
         feed.supports_gateways = request.headers.get(GATEWAYS_HEADER, "") == "1"
-        feed.supports_clusters = request.headers.get(CLUSTERS_HEADER, "") == "1"
+        feed.supports_clusters = supports_clusters
         feed.is_older_release = not feed.supports_gateways
         feed.transparent.enabled = request.headers.get(TRANSPARENT_HEADER, "") == "1"
         if ctx.access is not None:

@@ -211,9 +211,15 @@ class FactCollector:
         }
         outdated_sidecars = set(older_sidecars(traffic["Sidecars"])) if facts.verdict.needs_token else set()
         unavailable = "its sidecar runs an older release, which cannot verify JWTs"
+        local_only = {
+            (proxy.node, proxy.instance)
+            for proxy in proxies_of(traffic)
+            if proxy.dependencies is not None and proxy.dependencies.local_only
+        }
         callees = [
             msgspec.structs.replace(
                 callee,
+                local_only=(callee.node, callee.id) in local_only,
                 ejected=ejected.get((callee.cluster, callee.id), ""),
                 jwt_error=unavailable if (callee.node, callee.id) in outdated_sidecars else "",
             )
@@ -231,10 +237,20 @@ class FactCollector:
             for proxy in proxies_of(traffic)
             if proxy.instance in callers and (needs := proxy.dependencies) is not None
         )
+        is_redirected = facts.is_remote and any(  # an upstream with another name may lead there
+            item.service == facts.destination
+            for proxy in proxies_of(traffic)
+            if proxy.instance in callers and proxy.dependencies is not None
+            for item in proxy.dependencies.upstreams
+        )
         return msgspec.structs.replace(
             facts,
+            has_upstream=facts.has_upstream or is_redirected,
             is_unreadable=is_unreadable,
             recent=tuple(recent_calls),
+            callers=tuple(
+                msgspec.structs.replace(item, local_only=(item.node, item.id) in local_only) for item in facts.callers
+            ),
             callees=tuple(callees),
             active_tests=active_tests,
         )

@@ -10,6 +10,7 @@ from cli.errors import CliError
 from cli.flags import Args
 from cli.main import main
 from cli.sidecar.forward_proxy import forward_proxy_from_args
+from cli.sidecar.mesh_gateway import listen_addresses
 from proxy.clusters.external.forward_proxy import ForwardProxy
 
 GATEWAY = ["connect", "envoy", "-gateway"]
@@ -59,3 +60,9 @@ def test_unusable_forward_proxy_flags_are_rejected(flags: dict[str, str], error:
     with pytest.raises(CliError, match=error) as raised:
         forward_proxy(**flags)
     assert "s3cret" not in str(raised.value)
+
+
+@pytest.mark.parametrize(("wan", "host"), [("203.0.113.5", "0.0.0.0"), ("2001:db8::5", "::")])
+def test_a_mesh_gateway_listens_in_the_family_of_its_wan_address(wan: str, host: str) -> None:
+    row = {"ID": "gw", "Port": 8443, "TaggedAddresses": {"wan": {"Address": wan, "Port": 8443}}}
+    assert listen_addresses(row, "10.0.0.1") == ((host, 8443),)

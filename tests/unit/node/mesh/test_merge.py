@@ -52,6 +52,12 @@ def test_services_with_a_sidecar_that_counts_no_calls_are_named() -> None:
     assert found["Uncounted"] == ["api"]
 
 
+def test_calls_to_other_clusters_are_not_input_for_local_intentions() -> None:
+    pairs = tuple(PairTraffic("web", name, "tcp", 1) for name in ("api", "api@dc2", "api@eu.peer", "me@home"))
+    found = seen_of([("a", AgentTraffic(pairs, (SidecarState("me@home", "1", True),)))], ())
+    assert [pair["Destination"] for pair in found["Pairs"]] == ["api", "me@home"]
+
+
 def test_a_quantile_lies_within_its_bucket() -> None:
     assert quantile_ms([], 0.5) == 0.0
     assert quantile_ms([0] * 15, 0.5) == 0.0
