@@ -490,8 +490,8 @@ class Runner:
             else:
                 count = len(by_key(_instances(spec)))
                 instances = f"{count} instance{'' if count == 1 else 's'}"
-                service = split_qualified_name(spec.destination)[0] if spec.cluster else spec.service
-                line = f"upstream {spec.name} routes to {describe_service(service, spec.cluster)}, {instances}"
+                name = split_qualified_name(spec.destination)[0] if spec.cluster else spec.service
+                line = f"upstream {spec.name} routes to {describe_service(name, spec.cluster)}, {instances}"
             self._print_upstream_line(spec.name, line)
 
     def _print_upstream_line(self, upstream: str, line: str) -> None:
