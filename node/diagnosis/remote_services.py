@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Mapping
+from collections.abc import Container, Iterable, Mapping
 from typing import Any
 
+from msgspec.structs import replace
+
+from node.diagnosis.evidence import ProxyState
 from node.diagnosis.objects import SERVICE, DeclaredObject, failing
-from node.mesh.instance_status import Reason
+from node.mesh.instance_status import InstanceStatus, Reason
 from node.mesh.older import Entries
+from node.mesh.why import Facts
 from raftstate.chain.kinds.service_resolver import SERVICE_RESOLVER
 from raftstate.model.clusters import describe_cluster, split_qualified_name
 
@@ -45,3 +49,21 @@ def remote_service(name: str, trusted: Container[str], needed_by: str, level: in
     reason = not_trusted(cluster)
     text = f"{name} cannot be called: {reason.text}; {needed_by}"
     return DeclaredObject(SERVICE, name, failing("not-registered", text, reason.remedy, level, service=name))
+
+
+def with_older_proxies(facts: Facts, proxies: Iterable[ProxyState]) -> Facts:
+    """Mark the instances that cannot make or accept these calls between clusters, and list such callers last."""
+    if not any(item.cluster for item in (*facts.callers, *facts.callees)):
+        return facts
+    older = {
+        (proxy.node, proxy.instance)
+        for proxy in proxies  # only an older agent omits ``connected``
+        if proxy.connected is None or (proxy.dependencies is not None and proxy.dependencies.local_only)
+    }
+
+    def marked(instances: Iterable[InstanceStatus]) -> list[InstanceStatus]:
+        return [replace(item, local_only=(item.node, item.id) in older) for item in instances]
+
+    if facts.is_remote:
+        return replace(facts, callers=tuple(sorted(marked(facts.callers), key=lambda item: item.local_only)))
+    return replace(facts, callees=tuple(marked(facts.callees)))

@@ -73,7 +73,7 @@ class InstanceStatus(Wire, frozen=True):
     uses_envoy: bool = False
     """Whether its sidecar is Envoy."""
     local_only: bool = False
-    """Whether its sidecar runs an older release, which makes and accepts no calls between clusters."""
+    """Whether its sidecar or agent runs an older release, which makes and accepts no calls between clusters."""
     namespace: tuple[str, ...] = ()
     """The flags with which its sidecar puts the app in a network namespace."""
     linked_to: tuple[str, ...] = ()

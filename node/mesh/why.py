@@ -57,6 +57,7 @@ ENVOY_ERRORS_REMEDY = (
     "check that the application is running and listens on its registered port, and check its log and Envoy's log"
 )
 """The remedy for failing calls to a service behind Envoy, which cannot be tapped."""
+_LOCAL_ONLY = "its sidecar or agent runs an older release, which rejects calls between clusters"
 ERRORS_MIN = 0.01
 """The lowest error rate that is reported."""
 
@@ -332,8 +333,8 @@ def _older_sidecars(facts: Facts) -> Iterator[Reason]:
         running = [item for item in local if not (item.agent or item.sidecar)]
         if running and all(item.local_only for item in running) and all(item.cluster for item in remote):
             first = running[0]
-            text = f"the sidecar of {first.display_name} runs an older release, which rejects calls between clusters"
-            yield Reason("sidecar", text, f"upgrade Lictor on {first.node}, and restart the sidecar")
+            text = f"{first.display_name}: {_LOCAL_ONLY}"
+            yield Reason("sidecar", text, f"upgrade Lictor on {first.node}, and restart the agent and the sidecar")
 
 
 def _failing_splits(facts: Facts) -> Iterator[Reason]:
@@ -601,6 +602,7 @@ def instance_problems(statuses: Iterable[InstanceStatus], cause: str) -> list[st
             instance.agent,
             instance.sidecar,
             instance.revoked,
+            _LOCAL_ONLY if instance.local_only else "",
             instance.hung,
             instance.failing,
             instance.jwt_error,

@@ -166,7 +166,7 @@ async def test_a_cluster_behind_nat_is_reached_by_reverse_dialing(tmp_path: Path
         )
         assert why["Remedy"].startswith("start a mesh gateway")
         public = await Gateway(stack, dc1).start()
-        await poll(lambda: dc1.get("/v1/catalog/service/mesh-gateway"), bool)
+        await poll(lambda: dc1.get("/v1/internal/ui/service-kinds"), bool)
         health = await poll(lambda: gateway_health(dc1), lambda health: health["State"] == "failing")
         assert "it is behind NAT, and none of its mesh gateways has a control connection" in health["Text"]
 

@@ -13,6 +13,7 @@ import msgspec
 from node.agent.traffic import endpoints_of, mode_of
 from node.agent.transparent import outbound_port
 from node.diagnosis.evidence import proxies_of
+from node.diagnosis.remote_services import with_older_proxies
 from node.errors import BadRequest as BadRequestFromServer
 from node.http.context import Context
 from node.http.endpoints.gateways import ingress_routes_to
@@ -192,11 +193,14 @@ class FactCollector:
             uses_envoy=bool(sidecars)
             and all(any(check.notes == ENVOY_NOTE for check in row.checks) for row in sidecars),
         )
+        if facts.is_remote:  # the probes must come from a caller that supports other clusters
+            facts = with_older_proxies(facts, proxies_of((await self._ctx.mesh.read())[1]))
         return await self._with_probes(facts, endpoints)
 
     async def with_calls(self, facts: Facts, *, include_jwt: bool) -> Facts:
         """Return the facts with the results of recent calls added. ``include_jwt``: include JWT rejections."""
         traffic = (await self._ctx.mesh.read())[1]
+        facts = with_older_proxies(facts, proxies_of(traffic))
         services = facts.routed_to or (facts.destination,)
         rows = [row for row in traffic["Pairs"] if row["Source"] == facts.source and row["Destination"] in services]
         callers = {caller.id for caller in facts.callers}
@@ -211,15 +215,9 @@ class FactCollector:
         }
         outdated_sidecars = set(older_sidecars(traffic["Sidecars"])) if facts.verdict.needs_token else set()
         unavailable = "its sidecar runs an older release, which cannot verify JWTs"
-        local_only = {
-            (proxy.node, proxy.instance)
-            for proxy in proxies_of(traffic)
-            if proxy.dependencies is not None and proxy.dependencies.local_only
-        }
         callees = [
             msgspec.structs.replace(
                 callee,
-                local_only=(callee.node, callee.id) in local_only,
                 ejected=ejected.get((callee.cluster, callee.id), ""),
                 jwt_error=unavailable if (callee.node, callee.id) in outdated_sidecars else "",
             )
@@ -248,9 +246,6 @@ class FactCollector:
             has_upstream=facts.has_upstream or is_redirected,
             is_unreadable=is_unreadable,
             recent=tuple(recent_calls),
-            callers=tuple(
-                msgspec.structs.replace(item, local_only=(item.node, item.id) in local_only) for item in facts.callers
-            ),
             callees=tuple(callees),
             active_tests=active_tests,
         )

@@ -5,9 +5,13 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
+from node.diagnosis.evidence import ProxyState
+from node.diagnosis.remote_services import with_older_proxies
 from node.mesh.instance_status import InstanceStatus
 from node.mesh.why import CAUSES, Facts, RecentCalls, Share, Verdict, explain, instance_problems
+from raftstate.model.observations import Dependencies
 from raftstate.model.sidecar import ProbeResult
 
 WEB, API = InstanceStatus("web-1", "n1"), InstanceStatus("api-1", "n2", probe=ProbeResult(address="10.0.0.2:20000"))
@@ -238,3 +242,19 @@ def test_the_remedy_for_a_remote_service_is_in_its_cluster(changes: dict[str, An
     facts = Facts("web", "api@eu.peer", **{"callers": (WEB,), "callees": _api(cluster="peer:eu")} | changes)
     remedy = explain(facts).remedy
     assert ("peer eu" in remedy, "lictor" in remedy) == (True, False)
+
+
+def test_callers_that_support_other_clusters_send_the_probes() -> None:
+    proxies = [
+        ProxyState("web", "old-agent", "n1", True),
+        ProxyState("web", "old-sidecar", "n1", True, dependencies=Dependencies(local_only=True), connected=True),
+        ProxyState("web", "new", "n1", True, dependencies=Dependencies(), connected=True),
+    ]
+    callers = tuple(InstanceStatus(proxy.instance, "n1") for proxy in proxies)
+    facts = Facts("web", "api", callers=callers, callees=(InstanceStatus("api-1", "n2", cluster="dc2"),))
+    marked = with_older_proxies(facts, proxies)
+    assert (marked.callers[0].id, explain(marked).cause) == ("new", "nothing")
+    assert len(instance_problems(marked.callers, "nothing")) == 2
+    assert "older release" in explain(with_older_proxies(replace(facts, callers=callers[:1]), proxies)).text
+    local = replace(facts, callees=(InstanceStatus("api-1", "n2"),))
+    assert with_older_proxies(local, proxies) == local
