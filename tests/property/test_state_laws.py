@@ -32,6 +32,9 @@ LOGS = st.one_of(
     st.lists(state_commands.commands, min_size=1, max_size=60),
     st.lists(state_commands.commands, min_size=1, max_size=60).map(lambda log: [*state_commands.SETUP, *log]),
 )
+PEERING_LOGS = st.lists(state_commands.peering_commands, min_size=20, max_size=60).map(
+    lambda log: [*state_commands.PEERING_SETUP, *log]
+)
 FEW = settings(max_examples=60, deadline=None)
 
 
@@ -70,11 +73,13 @@ def woken(answer: ReadResult, applied: Applied) -> bool:
     return False
 
 
+@pytest.mark.parametrize("logs", [LOGS, PEERING_LOGS], ids=["any", "peerings"])
 @FEW
-@given(LOGS, st.data(), st.booleans())
+@given(st.data(), st.booleans())
 def test_equal_logs_give_equal_bytes_with_snapshots_in_between(
-    log: list[c.Command], data: st.DataObject, small: bool
+    logs: st.SearchStrategy[list[c.Command]], data: st.DataObject, small: bool
 ) -> None:
+    log = data.draw(logs)
     with small_bounds(small):
         plain, restored = StateMachine(), StateMachine()
         pauses = data.draw(st.sets(st.integers(0, len(log))))

@@ -18,11 +18,15 @@ from raftstate.model.catalog import (
     ServiceProxy,
 )
 from raftstate.model.certificates import CARoot
+from raftstate.model.clusters import LinkedTrust
 from raftstate.model.intention import Intention
 from raftstate.model.kv import ServiceCheck, Session
+from raftstate.model.levels import LEVEL
+from raftstate.model.peering import ACTIVE, PeerDescription, Peering
 from raftstate.model.prepared_query import PreparedQuery, QueryTemplate, ServiceQuery
 from raftstate.state import commands as c
 from raftstate.state.families import handlers
+from raftstate.state.levels import KEY
 
 NODES = ("n1", "n2", "n3")
 
@@ -337,6 +341,66 @@ SETUP: list[c.Command] = [
     c.AddCARoot(CARoot("r1", "root", "pem"), b"sealed-1"),
 ]
 """Commands that fill a few tables, so that random ones meet something."""
+
+
+_PEER_IDS = {"us": "00000000-0000-4000-8000-000000000001", "eu": "00000000-0000-4000-8000-000000000002"}
+_peer, _service_or_all = st.sampled_from(tuple(_PEER_IDS)), st.sampled_from(("web", "*"))
+_source = st.fixed_dictionaries(
+    {"Name": _service_or_all, "Peer": _peer | st.just(""), "Action": st.sampled_from(("allow", "deny"))}
+)
+_export = st.fixed_dictionaries(
+    {"Name": _service_or_all, "Consumers": st.lists(st.fixed_dictionaries({"Peer": _peer}), min_size=1, max_size=2)}
+)
+
+
+def _peering(name: str) -> c.SetPeering:
+    return c.SetPeering(
+        Peering(name, _PEER_IDS[name], ACTIVE, remote=PeerDescription("dc1", f"{name}.consul", "PEM"))
+    )
+
+
+def _trust(name: str, exports: list[str]) -> c.SetLinkedTrust:
+    trust = LinkedTrust(f"peer:{name}", f"{name}.consul", "dc1", ("PEM",), (), _PEER_IDS[name], "", tuple(exports))
+    return c.SetLinkedTrust(trust)
+
+
+peering_commands: st.SearchStrategy[c.Command] = st.one_of(
+    st.builds(_peering, _peer),
+    st.builds(c.DeletePeering, _peer, st.integers(0, 1)),
+    st.builds(_trust, _peer, st.lists(st.sampled_from(SERVICES), max_size=2)),
+    st.builds(
+        c.UpsertIntention,
+        st.builds(
+            Intention,
+            _service_or_all,
+            st.sampled_from(("web", "*", "web:web-1")),
+            id=st.sampled_from(("i1", "i2", "i3")),
+            action=st.sampled_from(("allow", "deny")),
+            source_peer=_peer,
+        ),
+        st.booleans(),
+        st.booleans(),
+    ),
+    st.builds(c.DeleteIntention, st.sampled_from(("i1", "i2", "i3"))),
+    st.builds(
+        c.SetConfigEntry,
+        st.just("service-intentions"),
+        _service_or_all,
+        st.fixed_dictionaries({"Sources": st.lists(_source, max_size=3)}),
+    ),
+    st.builds(
+        c.SetConfigEntry,
+        st.just("exported-services"),
+        st.just("default"),
+        st.fixed_dictionaries({"Services": st.lists(_export, max_size=2)}),
+    ),
+    st.sampled_from(
+        (c.DeleteConfigEntry("exported-services", "default"), c.DeleteConfigEntry("service-intentions", "web"))
+    ),
+)
+"""Peerings, exports and intentions for peers. They need `PEERING_SETUP`, which raises the feature level."""
+
+PEERING_SETUP: list[c.Command] = [c.KVSet(KEY, str(LEVEL).encode()), *SETUP, _peering("us")]
 
 
 QUERIES: list[tuple[str, dict[str, Any]]] = [
