@@ -35,11 +35,17 @@ def blocked_egress(traffic: Mapping[str, Any], entries: Entries, now: float) -> 
             grouped.setdefault((row["Source"], row["BlockedBy"]), []).append(row)
     for (source, reason), blocked in grouped.items():
         destinations = [destination_of(row) for row in blocked]
-        services = sorted({(external and external.service_of(row)) or "NAME" for row in blocked})
-        rules = " ".join(f'service "{name}" {{ policy = "read" }}' for name in services)
+        rules = " ".join(sorted({_read_rule(row, external.service_of(row) if external else None) for row in blocked}))
         text = f"connections from {source} to {join_names(destinations)} were blocked: {BLOCK_REASONS[reason]}"
         remedy = _REMEDIES[reason].format(source=shlex.quote(source), rules=rules)
         yield Problem("egress", REFUSED, text, remedy, source=source)
+
+
+def _read_rule(row: Row, service: str | None) -> str:
+    """Return the missing ACL rule. The service of an instance's address is not known here."""
+    if service:
+        return f'service "{service}" {{ policy = "read" }}'
+    return f"(read access to the service that has an instance at {destination_of(row)})"
 
 
 def duplicate_destinations(entries: Entries) -> Iterator[Problem]:

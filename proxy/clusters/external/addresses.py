@@ -72,9 +72,14 @@ class HostAddresses:
             raise OSError(error.errno or errno.EIO, error.strerror or str(error))
         return self.cached
 
-    async def refresh(self) -> None:
-        """Resolve the name again. Raises OSError."""
-        await self.resolve(refresh=True)
+    async def refresh(self, wait_s: float) -> None:
+        """See Host.refresh."""
+        try:
+            async with asyncio.timeout(wait_s):
+                await self.resolve(refresh=True)
+        except TimeoutError:
+            if not self.cached:
+                raise OSError(errno.EIO, "its DNS lookup gets no response: check this host's DNS server") from None
 
     async def probe(self) -> None:
         """Check that a known address accepts connections. Raises OSError; has no timeout."""

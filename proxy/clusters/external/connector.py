@@ -34,6 +34,8 @@ NEXT_ENDPOINT_DELAY_S = 0.5
 HANDSHAKE_TIMEOUT_S = 1.5
 """How long a TLS handshake may take while other endpoints remain to be tried."""
 PROBE_TIMEOUT_S = 15.0
+PROBE_DNS_WAIT_S = 1.5
+"""For a caller's probe: short enough that a silent DNS server is not mistaken for a connection timeout."""
 
 
 class ExternalConnector:
@@ -233,14 +235,14 @@ class ExternalConnector:
 
     # Diagnostics
 
-    async def probe(self) -> None:
+    async def probe(self, dns_wait_s: float = PROBE_DNS_WAIT_S) -> None:
         """Check that an endpoint accepts connections and, with TLS, completes a handshake. Raises OSError."""
         tls = self.tls
         if tls is not None:
             await tls.context()
         if not self.spec.endpoints:
             raise OSError(NO_ENDPOINTS)
-        probes = (probe_host(host, tls, self.poller) for host in list(self.endpoints.hosts.values()))
+        probes = (probe_host(host, tls, self.poller, dns_wait_s) for host in list(self.endpoints.hosts.values()))
         if self.endpoints.hosts:
             certificate = await race(probes, HANDSHAKE_TIMEOUT_S, lambda _: None)
             if certificate is not None and tls is self.tls:
@@ -250,7 +252,7 @@ class ExternalConnector:
         """Probe the service to fetch its certificate before the first call, and to detect when it recovers."""
         try:
             async with asyncio.timeout(PROBE_TIMEOUT_S):
-                await self.probe()
+                await self.probe(dns_wait_s=PROBE_TIMEOUT_S / 2)
         except OSError as error:  # includes the timeout
             self.status.failed(str(error) or "timed out", self.poller.now())
         else:

@@ -39,8 +39,8 @@ class Host(Protocol):
     async def probe(self) -> None:
         """Check that the host accepts connections. Raises OSError; has no timeout."""
 
-    async def refresh(self) -> None:
-        """Resolve the host again. Raises OSError."""
+    async def refresh(self, wait_s: float) -> None:
+        """Resolve the host again. After ``wait_s``, the known addresses stay in use. Raises OSError."""
 
     def staleness_check(self, connected: ConnectedSocket) -> Callable[[], bool]:
         """Return a function that tells whether the host may have moved since this new connection was made."""

@@ -22,11 +22,13 @@ UNKNOWN_HOST_STATUSES = frozenset((400, 404, 421))
 """Statuses that servers return for a ``Host`` that they do not serve."""
 
 
-async def probe_host(host: Host, tls: TlsOrigination | None, poller: Poller) -> tuple[tuple[str, ...], float] | None:
+async def probe_host(
+    host: Host, tls: TlsOrigination | None, poller: Poller, dns_wait_s: float
+) -> tuple[tuple[str, ...], float] | None:
     """Return the names and expiry of the host's certificate; None without TLS. Raises OSError with the reason."""
     name = tls.server_name(host.host) if tls is not None else ""
     try:
-        await host.refresh()
+        await host.refresh(dns_wait_s)
         if tls is not None:
             return await _probe_tls(host, tls, poller)
         await host.probe()

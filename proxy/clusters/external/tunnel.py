@@ -91,7 +91,7 @@ class TunneledHost:
     def tick(self, now: float) -> None:
         """Do nothing: nothing is cached."""
 
-    async def refresh(self) -> None:
+    async def refresh(self, wait_s: float) -> None:
         """Do nothing: nothing is cached."""
 
     async def connect(self) -> ConnectedSocket:

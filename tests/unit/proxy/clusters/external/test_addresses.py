@@ -141,3 +141,14 @@ def test_the_host_header_has_the_port_unless_it_is_the_default(
     assert (
         authority(ExternalService("api", endpoints=(ExternalEndpoint(host, port),), tls=tls), host, port) == expected
     )
+
+
+async def test_a_probe_tells_a_silent_dns_server_from_an_unreachable_host(
+    dns: Dns, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await dns.refreshed(["192.0.2.7"])
+    monkeypatch.setattr(addresses, "resolve_with_ttl", lambda *_: asyncio.Event().wait())
+    await dns.host.refresh(0.01)
+    dns.host.cached = []
+    with pytest.raises(OSError, match="DNS lookup gets no response"):
+        await dns.host.refresh(0.01)
