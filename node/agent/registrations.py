@@ -70,6 +70,8 @@ class Registrations:
         self._options, self._store, self._local, self._sync = options, store, local, sync
         self._checks, self._streams, self._ttl_states = checks, streams, ttl_states
         self._changes: set[asyncio.Future[None]] = set()
+        self._reserved_ports: list[int] = []
+        """The sidecar ports of the registrations in progress."""
         self._locks = WeakValueDictionary[str, asyncio.Lock]()
         """By `_lock_name`. A lock is dropped when nothing holds it or waits for it."""
 
@@ -111,6 +113,17 @@ class Registrations:
         sidecar = sidecar_of(definition, self._sidecar_port(service_id), self._options.address)
         if sidecar is not None:
             self._require_valid(sidecar)
+        reserved_port = sidecar.port if sidecar is not None else 0
+        self._reserved_ports.append(reserved_port)
+        try:
+            await self._register_with_sidecar(definition, sidecar, replace_checks)
+        finally:
+            self._reserved_ports.remove(reserved_port)
+
+    async def _register_with_sidecar(
+        self, definition: ServiceDefinition, sidecar: ServiceDefinition | None, replace_checks: bool
+    ) -> None:
+        service_id = definition.service_id()
         before = self._as_saved(service_id)
         await self._register_one(definition, replace_checks)
         origin: SidecarOrigin | None = None
@@ -277,7 +290,7 @@ class Registrations:
         if existing is not None and existing.row.port:
             return existing.row.port
         for port in range(self._options.sidecar_port_min, self._options.sidecar_port_max + 1):
-            if not self._local.ports[port] and is_free("0.0.0.0", port):
+            if not self._local.ports[port] and port not in self._reserved_ports and is_free("0.0.0.0", port):
                 return port
         raise BadDefinition("no free port is left for a sidecar; set one in Connect.SidecarService.Port")
 

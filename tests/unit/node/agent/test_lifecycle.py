@@ -468,3 +468,11 @@ async def test_a_leaving_node_is_out_of_the_catalog_before_the_response(tmp_path
     async with serving(tmp_path, backend=made):
         await until(lambda: services_of(made))
     await made.close()
+
+
+async def test_concurrent_registrations_get_different_sidecar_ports(tmp_path: Path) -> None:
+    async with serving(tmp_path) as node:
+        bodies = [{"Name": f"web-{n}", "Port": 80 + n, "Connect": {"SidecarService": {}}} for n in range(4)]
+        await asyncio.gather(*(node.put("/v1/agent/service/register", body) for body in bodies))
+        services = node.agent.local.services
+        assert len({services[f"web-{n}-sidecar-proxy"].row.port for n in range(4)}) == 4
