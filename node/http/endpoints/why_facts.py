@@ -194,6 +194,7 @@ class FactCollector:
             and all(any(check.notes == ENVOY_NOTE for check in row.checks) for row in sidecars),
         )
         if facts.is_remote:  # the probes must come from a caller that supports other clusters
+            await self._ctx.mesh.refresh()
             facts = with_older_proxies(facts, proxies_of((await self._ctx.mesh.read())[1]))
         return await self._with_probes(facts, endpoints)
 
