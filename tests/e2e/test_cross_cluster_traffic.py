@@ -72,8 +72,10 @@ async def test_failover_and_redirect_with_replicated_entries(tmp_path: Path) -> 
         await dc1.put("/v1/config", {"Kind": "service-resolver", "Name": "api", "Failover": failover})
         await Workload(stack, dc1, "api").start()
         local = await Workload(stack, dc2, "api").start()
-        web = await Workload(stack, dc2, "web").start("api")
+        web = await Workload(stack, dc2, "web").start("api,far=api@dc1")
         await web.until_reply("api", "api@dc2")
+        await web.until_reply("far", "api@dc1")  # both sides have the other's roots
+        await eventually(lambda: sum(map(bool, web.config.upstreams[0].targets.values())) == 2)  # it has replicated
 
         await local.app.stop()
         assert await web.call("api") == "api@dc1", "the first call after the app has died"
