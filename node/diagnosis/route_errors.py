@@ -15,9 +15,10 @@ from raftstate.model.observations import INGRESS, FailureStreak
 
 
 def server_errors(streaks: Iterable[FailureStreak]) -> list[FailureStreak]:
-    """Return the streaks of 5xx responses at gateways, except for injected faults."""
+    """Return the streaks of 5xx responses at gateways, except for injected faults and malformed requests."""
     at_gateways = (item for item in streaks if item.direction == INGRESS)
-    return [item for item in at_gateways if item.status >= 500 and item.origin != local_reply.FAULT]
+    excluded = local_reply.FAULT, local_reply.MALFORMED
+    return [item for item in at_gateways if item.status >= 500 and item.origin not in excluded]
 
 
 def route_errors(evidence: Evidence, streaks: Sequence[FailureStreak]) -> Iterator[tuple[Problem, set[str]]]:

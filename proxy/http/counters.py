@@ -30,6 +30,8 @@ GRPC_METHODS_MAX = 256
 The rest count as ``other``, because a caller can send any number of different names.
 """
 GRPC_METHOD_BYTES_MAX = 256
+VERSION_NOT_SUPPORTED: Final = 505
+"""The only 5xx that a client causes, for example by sending HTTP/1.1 to a gRPC service."""
 DESTINATIONS_MAX: Final = 5000
 """How many destinations are counted for one listener or upstream."""
 
@@ -45,7 +47,7 @@ class RouteCounters:
     def request(self, code: int, grpc_status: bytes, bucket: int) -> None:
         """Count a request that has ended. ``code`` and ``bucket`` are as in :meth:`HttpCounters.request`."""
         self._latency_buckets[bucket] += 1
-        if code >= 500 or code == 0:
+        if code == 0 or (code >= 500 and code != VERSION_NOT_SUPPORTED):
             self._errors += 1
         elif code >= 400:
             self._client_errors += 1

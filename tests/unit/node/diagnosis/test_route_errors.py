@@ -1,0 +1,17 @@
+"""A 5xx that the client causes is not an error of the route."""
+
+from __future__ import annotations
+
+from node.diagnosis.route_errors import server_errors
+from proxy.http.counters import RouteCounters
+from raftstate.model.observations import INGRESS, FailureStreak
+
+
+def test_an_unsupported_http_version_is_a_client_error() -> None:
+    counters = RouteCounters()
+    for status in (200, 505, 503):
+        counters.request(status, b"", 0)
+    counts = counters.counts("web", "rpc")
+    assert (counts.errors, counts.client_errors) == (1, 1)
+    malformed, down = FailureStreak("bad-request", "malformed", 505, INGRESS), FailureStreak("", "app", 503, INGRESS)
+    assert server_errors([malformed, down]) == [down]
