@@ -85,6 +85,18 @@ def rule_for(url: Url, method: str, plan: Plan) -> tuple[str, int, GatewayRule, 
     return match.route, plan.http_routes[match.route].rules.index(match.rule) + 1, match.rule, match.match
 
 
+def without_header_matches(plan: Plan) -> Plan:
+    """Return the plan that applies to requests which have whichever headers a rule requires."""
+
+    def relaxed(rule: GatewayRule) -> GatewayRule:
+        return replace(rule, matches=tuple(replace(match, header=()) for match in rule.matches))
+
+    routes = {
+        name: replace(route, rules=tuple(map(relaxed, route.rules))) for name, route in plan.http_routes.items()
+    }
+    return replace(plan, http_routes=routes)
+
+
 def broken_provider(rule: GatewayRule, plan: Plan, states: Mapping[str, ObjectState]) -> ObjectState | None:
     """Return a JWT provider that a rule requires, if none of the rule's providers can verify a token."""
     requirement = plan.jwt if rule.listener_jwt else rule.action.jwt

@@ -173,3 +173,19 @@ async def test_a_tcp_listener_whose_change_breaks_its_clients_is_named(
             code, output = await mesh.lictor("why", "db")
             assert (code != 0, named in output) == (True, True)
         await mesh.stop("db")
+
+
+async def test_an_http_service_that_is_declared_as_grpc_is_reported(mesh: SmallMesh) -> None:
+    await mesh.write({"Kind": "service-defaults", "Name": "shop", "Protocol": "grpc"})
+    mesh.keep_sending()
+    await mesh.problem("fail with 505: they use HTTP/1.1, but shop has the protocol grpc")
+    assert (await why(mesh, "/cart", "505"))[0] != 0
+
+
+async def test_why_follows_a_rule_that_requires_a_header(mesh: SmallMesh) -> None:
+    entry = route("/rpc", "rpc")
+    entry["Rules"][0]["Matches"][0]["Headers"] = [
+        {"Name": "content-type", "Match": "prefix", "Value": "application/"}
+    ]
+    await mesh.write(entry)
+    assert (await why(mesh, "/rpc", "a match on the header content-type"))[0] == 0

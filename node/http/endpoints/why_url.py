@@ -20,6 +20,7 @@ from node.diagnosis.request import (
     forwarded_target,
     listeners_for,
     rule_for,
+    without_header_matches,
 )
 from node.diagnosis.resources import exhaustion
 from node.http.context import Context
@@ -97,11 +98,16 @@ async def _trace_request(
     name = "" if listener.name == f"port {url.port}" else listener.name
     params = {"service": listener_service(gateway.name, name), "datacenter": ctx.datacenter}
     plan = (await ctx.unfiltered.query("gateway.plan", params)).decode(Plan)
-    if (matched_rule := rule_for(url, method, plan)) is None:
+    matched_rule = rule_for(url, method, plan)
+    needs_headers = matched_rule is None
+    if (matched_rule := matched_rule or rule_for(url, method, without_header_matches(plan))) is None:
         text = f"no rule matches {method} {url.host}{url.target}, so the gateway {gateway.name} responds with 404"
         return Reason("route", text, "check the routes' Parents, Hostnames and Matches: lictor status -all")
     route, number, rule, match = matched_rule
     gates, other_failure = [*listener_gates, *rule_gates(rule, plan)], ""
+    if needs_headers:
+        names = {item.name for one in plan.http_routes[route].rules[number - 1].matches for item in one.header}
+        gates.append(f"a match on the header {' or '.join(sorted(names))} (other requests get a 404)")
     steps += (
         Step("rule", f"number {number} of the route {route}"),
         Step("filters", ", ".join(dict.fromkeys((*gates, *filters_of(rule, plan)))) or "none"),
