@@ -12,6 +12,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from proxy.net.hello import BadClientHello, server_name
+from proxy.net.mypyc_hints import mypyc_attr
 from proxy.net.poller import READ, Handler, Poller
 from proxy.net.proxy_protocol import HEADER_BYTES_MAX, BadProxyHeader, Endpoint, parse_header
 from proxy.net.tcp import with_socket
@@ -54,6 +55,7 @@ class AcceptedSocket:
         os.close(self.fd)
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)
 class Preread(Handler):
     """Waits for the first bytes of one connection."""
 
