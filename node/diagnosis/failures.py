@@ -190,7 +190,7 @@ def _is_problem(streak: FailureStreak, entries: Entries) -> bool:
     if streak.reason == ABANDONED:
         is_stranger = (streak.origin, streak.direction) == (CONNECTION, INGRESS) and not streak.is_regression
         return is_outage if is_stranger else streak.count >= OUTAGE_SHARE * streak.attempts
-    if streak.reason in _NOTED:
+    if streak.reason in _NOTED or _needs_http2(streak):
         return streak.is_regression
     if _is_before_routing(streak) and streak.reason != NO_CERTIFICATE:
         return is_outage and (streak.succeeded_before or streak.reason in _NEVER_SCANNERS)
@@ -208,6 +208,12 @@ def _is_problem(streak: FailureStreak, entries: Entries) -> bool:
     if streak.origin == local_reply.MALFORMED:
         return is_outage
     return not 0 < streak.status < 500
+
+
+def _needs_http2(streak: FailureStreak) -> bool:
+    """Whether a gateway rejects HTTP/1.1 requests because their route's service uses gRPC."""
+    is_routed = streak.direction == INGRESS and bool(streak.destination)
+    return is_routed and (streak.status, streak.origin) == (505, local_reply.MALFORMED)
 
 
 def _is_before_routing(streak: FailureStreak) -> bool:
@@ -288,6 +294,14 @@ def _explanation(streak: FailureStreak, entries: Entries, uses_envoy: bool) -> t
     if streak.reason == local_reply.HEADER_LIMIT.code:
         remedy = f"raise the limit, or send smaller headers: {read_command(KIND_API_GATEWAY, streak.source)}"
         return "limited", f"exceed the listener's MaxRequestHeadersKB in {KIND_API_GATEWAY} {streak.source}", remedy
+    if _needs_http2(streak):
+        setting = " ".join(protocol_entry(streak.destination, entries))
+        remedy = f"correct the route's service, or the protocol in {setting}; gRPC-Web needs the GRPCWeb filter"
+        return (
+            "protocol",
+            f"use HTTP/1.1, but {streak.destination} has the protocol grpc, which requires HTTP/2",
+            remedy,
+        )
     if streak.entry:
         return _regression(streak, entries)
     if streak.reason in _TIMEOUTS and (timeout := timeout_of(streak, entries)) is not None:

@@ -30,7 +30,7 @@ from node.diagnosis.objects import (
 from node.diagnosis.reachability import unreachable
 from node.diagnosis.redirection import redirection_problems, unverified_redirection
 from node.diagnosis.resources import exhausted_proxies, with_exhausted
-from node.diagnosis.route_errors import grpc_mismatches, route_errors
+from node.diagnosis.route_errors import route_errors
 from node.diagnosis.routing import Routing
 from node.diagnosis.services import services, upstreams
 from node.mesh.instance_status import Reason
@@ -99,8 +99,7 @@ def diagnose(evidence: Evidence) -> Report:
             ):
                 # Some of the destination's proxies do not report calls, so rely on the caller's report.
                 _mark(declared, object_id(SERVICE, destination), failure.problem)
-    by_route = (*grpc_mismatches(evidence, streaks), *route_errors(evidence, streaks))
-    problems += _route_problems(by_route, declared, problems)
+    problems += _route_problems(route_errors(evidence, streaks), declared, problems)
     problems = [_with_routing(problem, evidence, routing, streaks) for problem in problems]
     problems = with_exhausted(problems, exhausted)
     problems += redirection_problems(evidence.proxies)

@@ -6,19 +6,12 @@ import shlex
 from collections.abc import Iterable, Iterator, Sequence
 
 from node.diagnosis.evidence import Evidence
-from node.diagnosis.failures import OUTAGE_SHARE
 from node.diagnosis.objects import object_id
-from node.diagnosis.references import services_of
 from node.diagnosis.settings import forward_auth_of
-from node.mesh.merge import time_text
-from node.mesh.problems import DEGRADED, ERRORS_MIN, FAILING_ERROR_RATE, STOPPED, Problem, protocol_entry
+from node.mesh.problems import DEGRADED, ERRORS_MIN, FAILING_ERROR_RATE, STOPPED, Problem
 from proxy.message import local_reply
 from raftstate.chain.kinds.http_route import HTTP_ROUTE
 from raftstate.model.observations import INGRESS, FailureStreak
-
-VERSION_NOT_SUPPORTED = 505
-UNREACHED_S = 6.0
-"""A service counts as unreached if a gateway has forwarded no request to it for this long."""
 
 
 def server_errors(streaks: Iterable[FailureStreak]) -> list[FailureStreak]:
@@ -26,39 +19,6 @@ def server_errors(streaks: Iterable[FailureStreak]) -> list[FailureStreak]:
     at_gateways = (item for item in streaks if item.direction == INGRESS)
     excluded = local_reply.FAULT, local_reply.MALFORMED
     return [item for item in at_gateways if item.status >= 500 and item.origin not in excluded]
-
-
-def version_errors(streaks: Iterable[FailureStreak]) -> list[FailureStreak]:
-    """Return the streaks of HTTP/1.1 requests that gateways reject because the route's service uses gRPC."""
-    routed = (item for item in streaks if item.direction == INGRESS and item.destination)
-    return [item for item in routed if (item.status, item.origin) == (VERSION_NOT_SUPPORTED, local_reply.MALFORMED)]
-
-
-def grpc_mismatches(evidence: Evidence, streaks: Sequence[FailureStreak]) -> Iterator[tuple[Problem, set[str]]]:
-    """Like `route_errors`, for routes whose clients use HTTP/1.1 although the service uses gRPC.
-
-    Such requests are a stranger's as long as others reach the service through the same route.
-    """
-    pairs = {(pair["Source"], pair["Destination"]): pair for pair in evidence.mesh.traffic["Pairs"]}
-    for streak in version_errors(streaks):
-        gateway, service = streak.source, streak.destination
-        last_call = pairs.get((gateway, service), {}).get("LastCall") or ""
-        is_unreached = last_call < time_text(streak.last - UNREACHED_S)
-        for row in evidence.route_traffic.get(gateway, ()):
-            entry = evidence.entries.get((HTTP_ROUTE.name, row.route), {})
-            if row.listener != streak.listener or service not in services_of(HTTP_ROUTE.name, entry):
-                continue
-            if row.client_errors_per_s and (
-                is_unreached or row.client_errors_per_s >= OUTAGE_SHARE * row.calls_per_s
-            ):
-                setting = " ".join(protocol_entry(service, evidence.entries))
-                text = (
-                    f"requests to {HTTP_ROUTE.name} {row.route} at listener {row.listener} of the gateway {gateway} "
-                    f"fail with 505: they use HTTP/1.1, but {service} has the protocol grpc, which requires HTTP/2"
-                )
-                remedy = f"correct the route's service or the protocol in {setting}; browsers need GRPCWeb"
-                route = object_id(HTTP_ROUTE.name, row.route)
-                yield Problem("errors", STOPPED, text, remedy, gateway, object=route), set()
 
 
 def route_errors(evidence: Evidence, streaks: Sequence[FailureStreak]) -> Iterator[tuple[Problem, set[str]]]:

@@ -13,7 +13,7 @@ from node.diagnosis.evidence import Evidence, ListenerKey, PathProbe, ProxyState
 from node.diagnosis.failures import sustained_streaks
 from node.diagnosis.gateways import gateway_names
 from node.diagnosis.reachability import stalled_paths
-from node.diagnosis.route_errors import server_errors, version_errors
+from node.diagnosis.route_errors import server_errors
 from node.diagnosis.services import needed_services
 from node.diagnosis.shared_entries import local_entries
 from node.errors import BadRequest, NodeError, Refused
@@ -60,7 +60,6 @@ async def collect_evidence(ctx: Context, mesh: Mesh, *, probe: bool) -> Evidence
         probe_upstreams(ctx, reporting),
         probe_apps(ctx, [(proxy.node, proxy.instance) for proxy in reporting if proxy.ready and not proxy.kind]),
     )
-    streaks = sustained_streaks(proxies)
     evidence = Evidence(
         mesh,
         services,
@@ -74,7 +73,7 @@ async def collect_evidence(ctx: Context, mesh: Mesh, *, probe: bool) -> Evidence
         notes=notes,
         unverified=unverified,
         trusted_clusters=await _trusted_clusters(ctx) if any("@" in name for name in unreported) else frozenset(),
-        route_traffic=await route_traffic(ctx) if server_errors(streaks) or version_errors(streaks) else {},
+        route_traffic=await route_traffic(ctx) if server_errors(sustained_streaks(proxies)) else {},
     )
     paths = await asyncio.gather(*(_probe_path(ctx, *path) for path in (stalled_paths(evidence) if probe else ())))
     return replace(evidence, path_probes=[result for results in paths for result in results])

@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import Any, Final
 
+from proxy.http.counters import VERSION_NOT_SUPPORTED
 from proxy.http.exchange import Exchange
 from proxy.message.head import ResponseHead
 from proxy.message.local_reply import (
@@ -270,8 +271,9 @@ def _count_failure(exchange: Exchange) -> None:
         entry: tuple[str, ...] = reply.entry if reply is not None else ()
         if reply is not None and (reply.reason is STREAM_TIMEOUT or reply.reason is IDLE_STREAM):
             status = 0  # the client has already received another status
+        is_client_error = 0 < status < 500 or status == VERSION_NOT_SUPPORTED
         head, on_rejection, regressed = exchange.received, counters.on_rejection, False
-        if on_rejection is not None and reply is not None and 0 < status < 500 and not entry:
+        if on_rejection is not None and reply is not None and is_client_error and not entry:
             regressed, entry = on_rejection(destination, head, reply)
         counters.failures.add(
             reason, exchange.origin, message, calls, time.time(), status, destination, head, entry, regressed

@@ -12,6 +12,7 @@ from proxy.clusters.session_pool import SessionPool
 from proxy.config.configuration import Configuration
 from proxy.filters.context import FilterContext, IngressSettings
 from proxy.http.client import Client
+from proxy.http.counters import VERSION_NOT_SUPPORTED
 from proxy.http.exchange import Exchange
 from proxy.http.manager import DownstreamConnection
 from proxy.http.options import HEAD_BYTES_MAX, HttpOptions
@@ -145,6 +146,8 @@ class IngressUpstream(Upstream):
             return self._changes.traffic.record_failure(time.monotonic()), ()
         if not service or reply.reason is NO_ROUTE or reply.status == 429:  # these have rules of their own
             return False, ()
+        if reply.status == VERSION_NOT_SUPPORTED:  # only a change can cause this for a client that has succeeded
+            return self._requests.has_succeeded(request), ()
         match = self._current_match(DecodedRequest(request)) if self._changes.has_changes else None
         changed_at, entry = self._changes.last_change(match.route if match is not None else "")
         follows_change = bool(entry) and self._requests.succeeded_until(request, changed_at)

@@ -152,6 +152,10 @@ class RequestHistory:
                     del self._fingerprints[next(iter(self._fingerprints))]
         return self._samples < SAMPLES_MAX or self.is_failing
 
+    def has_succeeded(self, request: RequestHead) -> bool:
+        """At a gateway: whether the same client has succeeded with this request."""
+        return _fingerprint(request, _endpoint_key(_key(request), request)) in self._fingerprints
+
     def succeeded_until(self, request: RequestHead, changed_at: float) -> bool:
         """Whether a request's group succeeded shortly before a change, but not since."""
         group = self._groups.served.get(_key(request))

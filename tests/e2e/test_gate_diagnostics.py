@@ -176,10 +176,11 @@ async def test_a_tcp_listener_whose_change_breaks_its_clients_is_named(
 
 
 async def test_an_http_service_that_is_declared_as_grpc_is_reported(mesh: SmallMesh) -> None:
+    await mesh.get("/cart")
     await mesh.write({"Kind": "service-defaults", "Name": "shop", "Protocol": "grpc"})
     mesh.keep_sending()
-    await mesh.problem("fail with 505: they use HTTP/1.1, but shop has the protocol grpc")
-    assert (await why(mesh, "/cart", "505"))[0] != 0
+    await mesh.problem("use HTTP/1.1, but shop has the protocol grpc")
+    assert (await why(mesh, "/cart", "requires HTTP/2"))[0] != 0
 
 
 async def test_why_follows_a_rule_that_requires_a_header(mesh: SmallMesh) -> None:
