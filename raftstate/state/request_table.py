@@ -9,6 +9,12 @@ import msgspec
 from raftstate.state.refusal import Refusal
 from raftstate.state.table import Table, UndoLog
 
+_NEW_FIELDS = {"SourceName": ("SourcePeer",), "LocalBindPort": ("Datacenter", "DestinationPeer")}
+"""The fields of intentions and upstreams that 0.3.0 lacks, by a key that identifies the type.
+
+A result that was loaded from a snapshot has no other type information.
+"""
+
 
 class Request(msgspec.Struct, frozen=True, array_like=True):
     """A remembered outcome, for a retry of the same request."""
@@ -39,8 +45,10 @@ class Requests(Table[str, Request]):
             self.weight += _weight(new)
 
     def digest_input(self, key: str, row: Request) -> Any:
-        """Omit the message of a rejection, because releases may word it differently."""
-        return row if row.refusal is None else msgspec.structs.replace(row, refusal=Refusal(row.refusal.code, ""))
+        """Omit what differs between releases: the message of a rejection, and unused new fields in a result."""
+        if row.refusal is not None:
+            return msgspec.structs.replace(row, refusal=Refusal(row.refusal.code, ""))
+        return msgspec.structs.replace(row, value=_without_new_fields(row.value))
 
     def rows_over_size(self, weight_max: int) -> int:
         """Return how many of the oldest rows must be dropped to bring the total size down to ``weight_max`` bytes."""
@@ -53,6 +61,21 @@ class Requests(Table[str, Request]):
         return count
 
 
+def _without_new_fields(value: Any) -> Any:
+    if isinstance(value, msgspec.Struct):
+        value = msgspec.to_builtins(value, builtin_types=(bytes,))
+    if isinstance(value, list | tuple):
+        return [_without_new_fields(item) for item in value]
+    if not isinstance(value, dict):
+        return value
+    new = next((fields for marker, fields in _NEW_FIELDS.items() if marker in value), ())
+    return {key: _without_new_fields(item) for key, item in value.items() if item or key not in new}
+
+
 def _weight(row: Request) -> int:
+    """Return a result's size as 0.3.0 counts it, because all servers must drop the same rows."""
     value = row.value
-    return 0 if value is None or isinstance(value, (bool, int, str)) else len(msgspec.msgpack.encode(value))
+    if value is None or isinstance(value, (bool, int, str)):
+        return 0
+    encoded = msgspec.msgpack.encode(value)
+    return len(msgspec.msgpack.encode(_without_new_fields(value)) if b"Peer" in encoded else encoded)

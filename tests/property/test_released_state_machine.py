@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from raftstate.chain import KINDS
 from raftstate.chain.schema import type_info_of
 from raftstate.model.autopilot import AutopilotConfig
-from raftstate.model.catalog import Node, ServiceInstance
+from raftstate.model.catalog import Node, ServiceInstance, ServiceProxy, Upstream
 from raftstate.model.prepared_query import PreparedQuery, ServiceQuery
 from raftstate.state import commands as c
 from raftstate.state.envelope import Envelope, encode_envelope
@@ -89,6 +89,9 @@ def test_rows_with_unused_new_fields_give_the_same_state(tmp_path: Path) -> None
     query = PreparedQuery(id="q1", name="web", service=ServiceQuery("web"))
     with last_release(tmp_path) as release:
         assert_same_states(release, [c.UpsertPreparedQuery(query, new=True), c.SetAutopilot(AutopilotConfig())])
+        proxy = ServiceProxy(destination_service_name="web", upstreams=(Upstream(destination_name="db"),))
+        sidecar = ServiceInstance("n1", "sidecar", "sidecar", kind="connect-proxy", port=80, proxy=proxy)
+        assert_same_states(release, [c.RegisterNode(Node("n1", "10.0.0.1")), c.Txn((c.TxnService("set", sidecar),))])
 
 
 def test_reworded_errors_give_the_same_state(tmp_path: Path) -> None:
