@@ -153,8 +153,11 @@ class RequestHistory:
         return self._samples < SAMPLES_MAX or self.is_failing
 
     def has_succeeded(self, request: RequestHead) -> bool:
-        """At a gateway: whether the same client has succeeded with this request."""
-        return _fingerprint(request, _endpoint_key(_key(request), request)) in self._fingerprints
+        """At a gateway: whether such a request has succeeded. A POST may be a gRPC call, so its client must match."""
+        key = _key(request)
+        if request.method != b"POST":
+            return key in self._groups.served
+        return _fingerprint(request, _endpoint_key(key, request)) in self._fingerprints
 
     def succeeded_until(self, request: RequestHead, changed_at: float) -> bool:
         """Whether a request's group succeeded shortly before a change, but not since."""

@@ -176,7 +176,7 @@ async def test_a_tcp_listener_whose_change_breaks_its_clients_is_named(
 
 
 async def test_an_http_service_that_is_declared_as_grpc_is_reported(mesh: SmallMesh) -> None:
-    await mesh.get("/cart")
+    await mesh.get("/cart?item=1")
     await mesh.write({"Kind": "service-defaults", "Name": "shop", "Protocol": "grpc"})
     mesh.keep_sending()
     await mesh.problem("use HTTP/1.1, but shop has the protocol grpc")
