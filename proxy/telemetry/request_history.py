@@ -154,10 +154,10 @@ class RequestHistory:
 
     def has_succeeded(self, request: RequestHead) -> bool:
         """At a gateway: whether such a request has succeeded. A POST may be a gRPC call, so its client must match."""
-        key = _key(request)
+        endpoint = _endpoint_key(_key(request), request)
         if request.method != b"POST":
-            return key in self._groups.served
-        return _fingerprint(request, _endpoint_key(key, request)) in self._fingerprints
+            return endpoint in self._endpoints.served
+        return _fingerprint(request, endpoint) in self._fingerprints
 
     def succeeded_until(self, request: RequestHead, changed_at: float) -> bool:
         """Whether a request's group succeeded shortly before a change, but not since."""
