@@ -158,6 +158,8 @@ class Shop:
         self.delete(kind, "shop")
 
     def signal_app(self, start: signal.Signals, end: signal.Signals, words: str) -> None:
+        for _ in range(12):  # a regression is recognized only after successes, which a restarted gateway lacks
+            get(f"{self.url}/cart")
         self.app.send_signal(start)
         try:
             self.await_problem(words)

@@ -403,7 +403,7 @@ WAYS = [
     Way("app-hangs", answers(0), "to api are failing; last error: api-1 did not complete", "lictor tap api"),
     Way("database-ends", database_ends, "to db are failing; last error: db-1 did not accept", "start the app"),
     Way("one-of-two-fails", one_of_two_fails, "api-2 responded with 500", "lictor tap api"),
-    Way("wrong-port", wrong_port, "calls to cart are failing; last error: cart-1 took no", "registered port"),
+    Way("wrong-port", wrong_port, "calls to cart are failing; last error: cart-1 did not accept", "registered port"),
     Way("check-fails", rows(Status="critical", Output="503 from the database"),
         "no instance of service-3 is healthy: service-3-1 on host-3 is failing health", "lictor health service-3"),
     Way("sidecar-ends", sidecar_ends, "nobody can call cart: the sidecar of cart-1 on client-2 is down", "connect"),
