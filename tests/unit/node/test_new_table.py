@@ -103,7 +103,7 @@ def test_random_commands_write_the_table_and_equal_logs_give_equal_bytes() -> No
     @given(st.lists(state_commands.every_command(), min_size=20, max_size=60), st.data(), st.booleans())
     def holds(log: list[c.Command], data: st.DataObject, small: bool) -> None:
         written.update(map(type, log))
-        law(log, data, small)
+        law(st.just(log), data, small)
 
     holds()
     assert {SetPeer, DeletePeer} <= written
