@@ -60,7 +60,7 @@ def callers_mode(
 def gateway_path(
     mode: str, cluster: GatewayCluster, local: tuple[MeshGateway, ...], remote: tuple[MeshGateway, ...]
 ) -> GatewayPath | None:
-    """Return the gateways that lead to a cluster; None if its instances are dialed directly.
+    """Return the gateways that route to a cluster; None if its instances are dialed directly.
 
     Only our own gateways can reach a cluster behind NAT. As in Consul, a peer is reached through its gateways by
     default, unless it has none.

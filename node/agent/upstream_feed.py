@@ -148,7 +148,7 @@ class UpstreamFeed:
         *,
         partial: bool,
     ) -> SidecarUpstream | None:
-        """Add the mesh gateways that lead to the upstream's remote targets; None while they are not known."""
+        """Add the mesh gateways for the upstream's remote targets; None while they are not known."""
         targets = self._instances.remote_services
         mode = callers_mode(modes, self.name, config.service, peer_of(self._cluster), defaults, proxy_defaults)
         paths = self._paths.update(targets, mode, allow_unknown=partial)

@@ -12,7 +12,7 @@ import { formatErrorRate, isAudited, isBlocked, isRejected, NOT_REPORTED, tone, 
 
 const NEIGHBOURS_MAX = 40;
 
-/** A link to a service's page, which is loaded anew in another datacenter. A peer's service has no page. */
+/** A link to a service's page, which reloads the UI for another datacenter. A peer's service has no page. */
 function openLink(name, label, kind) {
   const { service, datacenter, peer } = locate(name);
   const href = datacenter ? path`/ui/services/${service}?dc=${datacenter}` : serviceLink(name, kind);
