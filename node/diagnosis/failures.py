@@ -190,7 +190,7 @@ def _is_problem(streak: FailureStreak, entries: Entries) -> bool:
     if streak.reason == ABANDONED:
         is_stranger = (streak.origin, streak.direction) == (CONNECTION, INGRESS) and not streak.is_regression
         return is_outage if is_stranger else streak.count >= OUTAGE_SHARE * streak.attempts
-    if streak.reason in _NOTED or _needs_http2(streak):
+    if streak.reason in _NOTED:
         return streak.is_regression
     if _is_before_routing(streak) and streak.reason != NO_CERTIFICATE:
         return is_outage and (streak.succeeded_before or streak.reason in _NEVER_SCANNERS)
@@ -205,15 +205,7 @@ def _is_problem(streak: FailureStreak, entries: Entries) -> bool:
         return is_outage and is_suspect and streak.direction == OUTBOUND
     if streak.direction != INGRESS or streak.reason == NO_CERTIFICATE:
         return True
-    if streak.origin == local_reply.MALFORMED:
-        return is_outage
-    return not 0 < streak.status < 500
-
-
-def _needs_http2(streak: FailureStreak) -> bool:
-    """Whether a gateway rejects HTTP/1.1 requests because their route's service uses gRPC."""
-    is_routed = streak.direction == INGRESS and bool(streak.destination)
-    return is_routed and (streak.status, streak.origin) == (505, local_reply.MALFORMED)
+    return streak.origin != local_reply.MALFORMED and not 0 < streak.status < 500
 
 
 def _is_before_routing(streak: FailureStreak) -> bool:
@@ -238,7 +230,7 @@ def _is_counted(streak: FailureStreak, pairs: Mapping[tuple[str, str], Mapping[s
 
 
 def _subject(streak: FailureStreak) -> str:
-    if streak.entry and streak.entry[0] != KIND_API_GATEWAY:
+    if streak.entry and streak.entry[0] not in (KIND_API_GATEWAY, "service-defaults"):
         return object_id(*streak.entry)
     if streak.direction == INBOUND:
         return object_id(SERVICE, streak.destination)
@@ -294,14 +286,6 @@ def _explanation(streak: FailureStreak, entries: Entries, uses_envoy: bool) -> t
     if streak.reason == local_reply.HEADER_LIMIT.code:
         remedy = f"raise the limit, or send smaller headers: {read_command(KIND_API_GATEWAY, streak.source)}"
         return "limited", f"exceed the listener's MaxRequestHeadersKB in {KIND_API_GATEWAY} {streak.source}", remedy
-    if _needs_http2(streak):
-        setting = " ".join(protocol_entry(streak.destination, entries))
-        remedy = f"correct the route's service, or the protocol in {setting}; gRPC-Web needs the GRPCWeb filter"
-        return (
-            "protocol",
-            f"use HTTP/1.1, but {streak.destination} has the protocol grpc, which requires HTTP/2",
-            remedy,
-        )
     if streak.entry:
         return _regression(streak, entries)
     if streak.reason in _TIMEOUTS and (timeout := timeout_of(streak, entries)) is not None:
@@ -330,6 +314,9 @@ def _explanation(streak: FailureStreak, entries: Entries, uses_envoy: bool) -> t
             f'if {streak.destination} does not speak HTTP, set Protocol = "tcp" in a service-defaults entry for it'
         )
         return "protocol", f"are not valid HTTP{suffix}", remedy
+    if streak.origin == local_reply.MALFORMED and streak.destination:
+        remedy = f"review the route's service and filters, and the protocol of {streak.destination}"
+        return "protocol", "are rejected, although such requests succeeded before", remedy
     if streak.origin in (HANDSHAKE, local_reply.MALFORMED):
         remedy = "check that the listener's Protocol, ProxyProtocol, TLS and certificates are what its clients expect"
         return "protocol", "fail", _DROP_REMEDIES.get(streak.reason, remedy)
@@ -339,6 +326,8 @@ def _explanation(streak: FailureStreak, entries: Entries, uses_envoy: bool) -> t
 
 
 def _rejection_cause(streak: FailureStreak) -> str:
+    if streak.origin == local_reply.MALFORMED:
+        return "protocol"
     return "token" if streak.reason in _JWT_REASONS else "errors" if streak.reason == ABANDONED else "denied"
 
 
@@ -357,6 +346,10 @@ def _rejection(streak: FailureStreak) -> tuple[str, str, str]:
 def _regression(streak: FailureStreak, entries: Entries) -> tuple[str, str, str]:
     """Explain requests that succeeded until an entry changed."""
     kind, name = streak.entry[0], streak.entry[-1]
+    if kind == "service-defaults":
+        source = protocol_entry(name, entries)
+        review = f". To review it: {read_command(*source)}" if source[0] else ""
+        return "protocol", f"fail since the protocol of {name} changed", IF_INTENDED + review
     is_provider = kind == "jwt-provider"
     is_routing = kind == "http-route" and streak.origin in (local_reply.APP, local_reply.NO_ROUTE.origin)
     cause = "route" if is_routing else "token" if is_provider else _rejection_cause(streak)

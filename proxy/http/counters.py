@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Final
 
 from proxy.message.head import RequestHead
-from proxy.message.local_reply import LocalReply
+from proxy.message.local_reply import MALFORMED, LocalReply
 from proxy.telemetry.failures import FailureLog
 from raftstate.model.grpc import FAILED_GRPC
 from raftstate.model.route_traffic import RouteCounts
@@ -30,8 +30,6 @@ GRPC_METHODS_MAX = 256
 The rest count as ``other``, because a caller can send any number of different names.
 """
 GRPC_METHOD_BYTES_MAX = 256
-VERSION_NOT_SUPPORTED: Final = 505
-"""The only 5xx that a client causes, for example by sending HTTP/1.1 to a gRPC service."""
 DESTINATIONS_MAX: Final = 5000
 """How many destinations are counted for one listener or upstream."""
 
@@ -44,10 +42,10 @@ class RouteCounters:
         self._errors = 0
         self._client_errors = 0
 
-    def request(self, code: int, grpc_status: bytes, bucket: int) -> None:
-        """Count a request that has ended. ``code`` and ``bucket`` are as in :meth:`HttpCounters.request`."""
+    def request(self, code: int, origin: str, grpc_status: bytes, bucket: int) -> None:
+        """Count a request that has ended. The arguments are as in :meth:`HttpCounters.request`."""
         self._latency_buckets[bucket] += 1
-        if code == 0 or (code >= 500 and code != VERSION_NOT_SUPPORTED):
+        if code == 0 or (code >= 500 and origin != MALFORMED):
             self._errors += 1
         elif code >= 400:
             self._client_errors += 1
@@ -88,13 +86,13 @@ class HttpCounters:
         self.on_success: Callable[[str, RequestHead, float], bool] | None = None
         """Receives the service, head and start time of each request with a status below 400, until it returns
         False."""
-        self.on_client_error: Callable[[str, RequestHead, int], tuple[str, str]] | None = None
+        self.on_client_error: Callable[[str, RequestHead, int], tuple[str, tuple[str, ...]]] | None = None
         """Receives the service, head and status of each request that the app rejects.
 
-        Returns a reason code and, if a recent route change explains the 4xx, the name of that route.
+        Returns a reason code and, if a recent change explains the 4xx, the entry.
         """
         self.on_rejection: Callable[[str, RequestHead, LocalReply], tuple[bool, tuple[str, ...]]] | None = None
-        """Receives the service, head and local reply of each request that the proxy rejects with a 4xx.
+        """Receives the service, head and local reply of each request that the proxy rejects as a client error.
 
         Returns whether such requests used to succeed and, if a recent change explains the reply, the entry.
         """
@@ -128,14 +126,14 @@ class HttpCounters:
         self.latency_count += 1
         return bucket
 
-    def forwarded(self, service: str, code: int, grpc_status: bytes, bucket: int) -> None:
+    def forwarded(self, service: str, code: int, origin: str, grpc_status: bytes, bucket: int) -> None:
         """Also count the request for the service that it was sent to."""
         counters = self.by_destination.get(service)
         if counters is None:
             if len(self.by_destination) >= DESTINATIONS_MAX:
                 return
             counters = self.by_destination[service] = RouteCounters()
-        counters.request(code, grpc_status, bucket)
+        counters.request(code, origin, grpc_status, bucket)
 
     def _flush_run(self) -> None:
         if self._run:

@@ -12,7 +12,6 @@ from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import Any, Final
 
-from proxy.http.counters import VERSION_NOT_SUPPORTED
 from proxy.http.exchange import Exchange
 from proxy.message.head import ResponseHead
 from proxy.message.local_reply import (
@@ -20,6 +19,7 @@ from proxy.message.local_reply import (
     CORS_PREFLIGHT,
     FILTER_FAILED,
     IDLE_STREAM,
+    MALFORMED,
     STREAM_TIMEOUT,
     UPSTREAM_UNAVAILABLE,
     LocalReply,
@@ -185,12 +185,12 @@ class Pipeline:
         bucket = counters.request(exchange.method_name, exchange.status, exchange.seconds, exchange.origin)
         route = exchange.route
         if route is not None and route.counters is not None:
-            route.counters.request(exchange.status, exchange.grpc_status, bucket)
+            route.counters.request(exchange.status, exchange.origin, exchange.grpc_status, bucket)
         if exchange.instance and _counts_as_call(exchange):
             service = route.service if route is not None else ""
             if exchange.cluster and service:
                 service = qualified_name(service, exchange.cluster)
-            counters.forwarded(service, exchange.status, exchange.grpc_status, bucket)
+            counters.forwarded(service, exchange.status, exchange.origin, exchange.grpc_status, bucket)
         if exchange.received.grpc:
             counters.grpc(exchange.received.target, exchange.grpc_status, exchange.origin)
         reply = exchange.local_reply
@@ -243,12 +243,9 @@ def _count_client_error(exchange: Exchange) -> None:
         return
     status, calls, service = exchange.status, counters.latency_count, route.service if route is not None else ""
     http_status = status if status >= 400 else REJECTION_STATUSES.get(grpc_status, 400)
-    reason, changed_route = on_client_error(service, exchange.received, http_status)
+    reason, entry = on_client_error(service, exchange.received, http_status)
     outcome = str(status) if status >= 400 else f"gRPC status {status_name(grpc_status)}"
     message = f"{exchange.instance or 'the application'} responded with {outcome}"
-    entry: tuple[str, ...] = ()
-    if changed_route:
-        entry = ("http-route", changed_route)
     if service:
         service = qualified_name(service, exchange.cluster)
     counters.failures.add(reason, APP, message, calls, time.time(), status, service, exchange.received, entry)
@@ -271,7 +268,7 @@ def _count_failure(exchange: Exchange) -> None:
         entry: tuple[str, ...] = reply.entry if reply is not None else ()
         if reply is not None and (reply.reason is STREAM_TIMEOUT or reply.reason is IDLE_STREAM):
             status = 0  # the client has already received another status
-        is_client_error = 0 < status < 500 or status == VERSION_NOT_SUPPORTED
+        is_client_error = 0 < status < 500 or exchange.origin == MALFORMED
         head, on_rejection, regressed = exchange.received, counters.on_rejection, False
         if on_rejection is not None and reply is not None and is_client_error and not entry:
             regressed, entry = on_rejection(destination, head, reply)

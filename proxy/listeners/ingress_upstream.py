@@ -12,7 +12,6 @@ from proxy.clusters.session_pool import SessionPool
 from proxy.config.configuration import Configuration
 from proxy.filters.context import FilterContext, IngressSettings
 from proxy.http.client import Client
-from proxy.http.counters import VERSION_NOT_SUPPORTED
 from proxy.http.exchange import Exchange
 from proxy.http.manager import DownstreamConnection
 from proxy.http.options import HEAD_BYTES_MAX, HttpOptions
@@ -111,7 +110,7 @@ class IngressUpstream(Upstream):
         if spec is not None and spec.plan is not None and spec.plan.client_addresses != self._client_addresses:
             self._restrict_clients(spec.plan.client_addresses)
         if spec is not None and spec.plan is not None:
-            self._history.update(spec.plan.http_routes, time.monotonic())
+            self._history.update(spec.plan, time.monotonic())
             self._changes.gateway = self._config.self.service if self._config.self is not None else ""
             self._changes.update(self._listener, spec.plan, time.monotonic())
         return super().update(spec)
@@ -132,9 +131,9 @@ class IngressUpstream(Upstream):
         wants_more = request.method == b"OPTIONS" or self._history.record_success(service, request, started)
         return super()._record_success(service, request, started) or wants_more
 
-    def _classify_client_error(self, service: str, request: RequestHead, status: int) -> tuple[str, str]:
-        if route := self._history.changed_route_for(request, time.monotonic()):
-            return APP_CLIENT_ERROR, route
+    def _classify_client_error(self, service: str, request: RequestHead, status: int) -> tuple[str, tuple[str, ...]]:
+        if entry := self._history.changed_entry_for(service, request, time.monotonic()):
+            return APP_CLIENT_ERROR, entry
         return super()._classify_client_error(service, request, status)
 
     def _classify_rejection(
@@ -142,12 +141,13 @@ class IngressUpstream(Upstream):
     ) -> tuple[bool, tuple[str, ...]]:
         if reply.reason is HEADER_LIMIT:
             return False, self._changes.header_limit_entry(time.monotonic())
-        if not service and reply.reason.origin == MALFORMED:
+        is_malformed = reply.reason.origin == MALFORMED
+        if is_malformed and not service:
             return self._changes.traffic.record_failure(time.monotonic()), ()
         if not service or reply.reason is NO_ROUTE or reply.status == 429:  # these have rules of their own
             return False, ()
-        if reply.status == VERSION_NOT_SUPPORTED:  # only a change can cause this for a client that has succeeded
-            return self._requests.has_succeeded(request), ()
+        if is_malformed and (entry := self._history.changed_entry_for(service, request, time.monotonic())):
+            return True, entry
         match = self._current_match(DecodedRequest(request)) if self._changes.has_changes else None
         changed_at, entry = self._changes.last_change(match.route if match is not None else "")
         follows_change = bool(entry) and self._requests.succeeded_until(request, changed_at)

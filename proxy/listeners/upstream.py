@@ -160,11 +160,11 @@ class Upstream:
     def _record_success(self, service: str, request: RequestHead, started: float) -> bool:
         return self._requests.record_success(service, request, started)
 
-    def _classify_client_error(self, service: str, request: RequestHead, status: int) -> tuple[str, str]:
+    def _classify_client_error(self, service: str, request: RequestHead, status: int) -> tuple[str, tuple[str, ...]]:
         has_regressed = self._requests.record_failure(service, request, status, time.monotonic())
         if self._requests.is_failing:
             self.http_counters.on_success = self._record_success
-        return APP_REGRESSION if has_regressed else APP_CLIENT_ERROR, ""
+        return APP_REGRESSION if has_regressed else APP_CLIENT_ERROR, ()
 
     # Connections
 

@@ -152,13 +152,6 @@ class RequestHistory:
                     del self._fingerprints[next(iter(self._fingerprints))]
         return self._samples < SAMPLES_MAX or self.is_failing
 
-    def has_succeeded(self, request: RequestHead) -> bool:
-        """At a gateway: whether such a request has succeeded. A POST may be a gRPC call, so its client must match."""
-        endpoint = _endpoint_key(_key(request), request)
-        if request.method != b"POST":
-            return endpoint in self._endpoints.served
-        return _fingerprint(request, endpoint) in self._fingerprints
-
     def succeeded_until(self, request: RequestHead, changed_at: float) -> bool:
         """Whether a request's group succeeded shortly before a change, but not since."""
         group = self._groups.served.get(_key(request))

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import random
+import string
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from pathlib import Path
@@ -176,10 +178,13 @@ async def test_a_tcp_listener_whose_change_breaks_its_clients_is_named(
 
 
 async def test_an_http_service_that_is_declared_as_grpc_is_reported(mesh: SmallMesh) -> None:
-    await mesh.get("/cart?item=1")
+    async def problems() -> str:
+        await mesh.get("/cart/" + "".join(random.choices(string.ascii_lowercase, k=12)))  # URLs never repeat
+        return str((await mesh.status())["Troubles"])
+
     await mesh.write({"Kind": "service-defaults", "Name": "shop", "Protocol": "grpc"})
-    mesh.keep_sending()
-    await mesh.problem("use HTTP/1.1, but shop has the protocol grpc")
+    text = await poll(problems, lambda text: "fail since the protocol of shop changed" in text)
+    assert "lictor config read -kind service-defaults -name shop" in text
     assert (await why(mesh, "/cart", "requires HTTP/2"))[0] != 0
 
 
