@@ -42,6 +42,7 @@ from node.server.backend import ServerBackend
 from node.server.leader_duties import LeaderDuties
 from node.server.liveness import heartbeat_interval_s
 from node.server.operator_handlers import OperatorHandlers
+from node.server.raft_errors import translate
 from node.tasks import Tasks
 from node.tls.clock import HostClock
 from node.tls.join_tokens import DATACENTER
@@ -192,11 +193,17 @@ class ServerRpc:
 
     def feed(self, call: Call, feed: Feed) -> bool:
         """Subscribe to a query without a task; changes are pushed to the stream."""
+        if not self._backend.replica.reads.caught_up:
+            return False
         request = self._subscription(call)
         return self._backend.reads.hub.feed(request.name, request.params, request.from_index, feed)
 
     async def subscribe(self, call: Call) -> AsyncGenerator[bytes, None]:
-        """Subscribe to a query on this server."""
+        """Subscribe to a query on this server. Like a stale read, this needs the state to have been loaded."""
+        try:
+            await self._backend.replica.reads.barrier("stale")
+        except RaftError as error:
+            raise translate(error) from None
         request = self._subscription(call)
         events = self._backend.reads.subscribe(request.name, request.params, from_index=request.from_index)
         async with aclosing(cast(Any, events)):

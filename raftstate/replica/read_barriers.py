@@ -49,6 +49,11 @@ class ReadBarriers:
         """Record that the server has started participating in Raft."""
         self._start_until = self._clock() + START_WAIT_S
 
+    @property
+    def caught_up(self) -> bool:
+        """Whether a stale read has passed the barrier, so that later ones do not wait."""
+        return self._caught_up
+
     async def barrier(self, mode: ReadMode = "default", timeout_s: float = 5.0) -> ReadStamp:
         """Return once the state may be read in this mode. The caller must then read it without awaiting first.
 

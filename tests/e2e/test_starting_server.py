@@ -1,0 +1,47 @@
+"""A server accepts connections before it has loaded its state. Subscribers must not be given that empty state."""
+
+import asyncio
+from contextlib import aclosing
+from pathlib import Path
+
+import pytest
+
+from node import protocol
+from node.errors import Stopped
+from raftstate.replica.replica import Replica
+from raftstate.state.commands import KVSet
+from tests.support.cluster import cluster
+
+
+async def first(events):
+    async with aclosing(events):
+        return await anext(events)
+
+
+async def test_a_subscription_starts_with_what_was_stored_before_the_restart(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with cluster(tmp_path, servers=1, clients=1) as made:
+        client = made.clients["client-1"]
+        (await client.backend.apply(KVSet("stored", b"1"))).unwrap()
+        await made.stop_server("server-1")
+        start, loading, may_load = Replica.start, asyncio.Event(), asyncio.Event()
+
+        async def slow_start(replica: Replica) -> None:
+            loading.set()
+            await may_load.wait()
+            await start(replica)
+
+        monkeypatch.setattr(Replica, "start", slow_start)
+        starting = asyncio.create_task(made.start_server("server-1"))
+        try:
+            await loading.wait()
+            connection = await client.link.connection(30)
+            request = protocol.encode(protocol.SubscribeRequest("kv.list", {"prefix": ""}))
+            with pytest.raises(Stopped):
+                await first(connection.stream(protocol.SUBSCRIBE, request))
+            event = asyncio.create_task(first(client.backend.subscribe("kv.list", {"prefix": ""})))
+        finally:
+            may_load.set()
+            await starting
+        assert len((await event).upserts) == 1
