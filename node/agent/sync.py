@@ -38,6 +38,7 @@ from raftstate.model.catalog import (
     same_except_version,
 )
 from raftstate.model.levels import RequiredLevel
+from raftstate.model.reason_codes import TOKEN_UNVERIFIED
 from raftstate.state import commands
 from raftstate.state.refusal import CONFLICT
 
@@ -211,7 +212,7 @@ class AntiEntropy:
             self._pushed_at = asyncio.get_running_loop().time()
             applied.unwrap()
         except (Refused, BadRequest) as error:
-            if isinstance(error, Refused) and error.reason == CONFLICT and self._has_other_name(name):
+            if isinstance(error, Refused) and self._is_temporary(error, name):
                 self._dirty[item] = None
                 self._retry_later()
                 return
@@ -230,6 +231,10 @@ class AntiEntropy:
                 if not waiter.done():
                     waiter.set_result(rejection)
         self._start_pushes()
+
+    def _is_temporary(self, rejection: Refused, name: str) -> bool:
+        """Whether a push under this node name can succeed later without a change."""
+        return rejection.reason == TOKEN_UNVERIFIED or (rejection.reason == CONFLICT and self._has_other_name(name))
 
     def _record_rejection(self, item: Item, error: Refused) -> None:
         """Record a rejection. The item is not pushed again until it changes."""

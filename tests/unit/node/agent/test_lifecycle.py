@@ -11,11 +11,12 @@ import pytest
 from msgspec.structs import replace
 
 from node.acl_tokens import AgentTokens
-from node.errors import NoLeader, PkiError
+from node.errors import NoLeader, PkiError, Refused
 from node.host.files import Unreadable
 from node.http.context import HttpOptions
 from node.version import LICTOR_VERSION
 from raftstate.model.catalog import VERSION_META, Check, Node, ServiceInstance
+from raftstate.model.reason_codes import TOKEN_UNVERIFIED
 from raftstate.state import commands
 from tests.support.http_api import SigningBackend, TestCa, eventually, serving
 from tests.support.promises import PATIENCE_S, promptly
@@ -132,11 +133,12 @@ async def test_an_agent_in_sync_writes_nothing(tmp_path: Path) -> None:
     await made.close()
 
 
-async def test_a_service_registered_without_servers_reaches_the_catalog_later(tmp_path: Path) -> None:
+@pytest.mark.parametrize("error", [NoLeader(), Refused("try again", reason=TOKEN_UNVERIFIED, http_status=403)])
+async def test_a_service_registered_without_servers_reaches_the_catalog_later(tmp_path: Path, error) -> None:
     made = await backend()
     async with serving(tmp_path, backend=made, register_wait_s=0.05) as node:
         await eventually(lambda: node.agent.sync.pending == 0)
-        made.away = NoLeader()
+        made.away = error
         await register(node)
         assert set(await node.get("/v1/agent/services")) == {"echo-server-1", "echo-client-1"}
         assert await services_of(made) == {}
