@@ -370,7 +370,9 @@ class Listener:
             self._reject(pending, _cause(error))
             return
         except asyncio.CancelledError:
-            sock.close()
+            # The transport may still be reading the socket, so it must be the one that frees the descriptor.
+            with contextlib.suppress(OSError):
+                sock.shutdown(socket.SHUT_RDWR)
             raise
         finally:
             self._handshakes -= 1

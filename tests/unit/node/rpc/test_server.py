@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import AsyncIterator
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from pathlib import Path
 
 import pytest
@@ -374,3 +374,25 @@ async def test_a_segmented_client_hello_is_admitted_like_a_whole_one(
         writer.write(hello[:40])
         writer.close()
         await eventually(lambda: "disconnected during the TLS handshake" in caplog.text)
+
+
+async def test_closing_as_a_handshake_completes_leaves_no_transport_on_a_closed_descriptor(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    loop, descriptors = asyncio.get_running_loop(), []
+    connect_accepted_socket = loop.connect_accepted_socket
+
+    async def cancelled_at_the_end(protocol, sock, **options):
+        transport, _ = await connect_accepted_socket(protocol, sock, **options)
+        loop.call_soon(lambda: descriptors.append((sock, sock.fileno())))
+        transport.close()  # as asyncio does when the task is cancelled now; it waits for the peer's close_notify
+        raise asyncio.CancelledError
+
+    monkeypatch.setattr(loop, "connect_accepted_socket", cancelled_at_the_end)
+    async with rpc_ends(tmp_path, Served().methods) as ends:
+        with suppress(Unreachable):
+            (await ends.dial()).close()
+        await eventually(lambda: descriptors)
+        [(sock, descriptor)] = descriptors
+        assert descriptor >= 0
+        await eventually(lambda: sock.fileno() < 0)
