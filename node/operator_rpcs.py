@@ -7,6 +7,7 @@ traffic are in `node.mesh.reports`.
 
 from __future__ import annotations
 
+import uuid
 from collections.abc import Mapping
 from typing import Annotated, Any, ClassVar, Generic, TypedDict, TypeVar
 
@@ -301,9 +302,16 @@ class RotationResponse(TypedDict):
 
 
 class RotateNodeCa(OperatorRpc[RotationResponse], frozen=True):
-    """Start a rotation of the node CA."""
+    """Start a rotation of the node CA. Idempotent for the same request ID."""
 
     rpc_name = "node_ca.rotate"
+    request_id: str = ""
+
+
+def with_request_id(rpc_name: str, params: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a copy of an RPC's parameters that is safe to retry: with a request ID, if the RPC needs one."""
+    needs_id = rpc_name in (RotateRoot.rpc_name, RotateNodeCa.rpc_name)
+    return {"request_id": uuid.uuid4().hex, **params} if needs_id else dict(params)
 
 
 class RotationStatus(TypedDict):

@@ -37,11 +37,11 @@ from node.operator_rpcs import (
     Block,
     GetKnownServers,
     RaiseFeatureLevel,
-    RotateRoot,
     WriteAcl,
     WriteBatch,
     call_operator,
     decode_rpc,
+    with_request_id,
 )
 from node.protocol import (
     TOKEN_QUERIES,
@@ -341,7 +341,7 @@ class RpcBackend:
 
     async def operator(self, rpc_name: str, params: Mapping[str, Any] | None = None) -> Any:
         """See Backend.operator. RPCs about this node are handled locally."""
-        params = dict(params or {})
+        params = with_request_id(rpc_name, params or {})
         if rpc_name == Block.rpc_name:
             request = decode_rpc(Block, params)
             return {"Blocked": self._faults.block(request.peers, one_way=request.one_way)}
@@ -350,13 +350,13 @@ class RpcBackend:
             return {"Servers": servers, "Connected": self.link.server}
         if rpc_name in (WriteAcl.rpc_name, WriteBatch.rpc_name):
             await self._require_level(needed_by_encoded(params["command"]))
-        if rpc_name == RotateRoot.rpc_name:
-            params.setdefault("request_id", uuid.uuid4().hex)  # so that a retry does not rotate twice
         body = encode(OperatorRequest(rpc_name, params, token=self._token()))
         response = await self._retry(
             lambda connection, remaining_s: connection.call(protocol.OPERATOR, body, remaining_s),
             OPERATOR_TIMEOUT_S if rpc_name.startswith(("raft.", "ca.", REPORT, PROBE)) else QUERY_TIMEOUT_S,
-            write=rpc_name.startswith(("raft.add", "raft.remove", "raft.transfer", "ca.", "acl.", "batch.")),
+            write=rpc_name.startswith(
+                ("raft.add", "raft.remove", "raft.transfer", "ca.", "node_ca.rotate", "acl.", "batch.")
+            ),
             once=rpc_name == "raft.transfer_leader" and not params.get("id"),
         )
         value = msgspec.msgpack.decode(response)

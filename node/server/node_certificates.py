@@ -224,8 +224,10 @@ class NodeCertificates:
         ca = self.ca()
         if ca is None or self._row is None:
             raise Refused(NO_KEY, http_status=409)
+        if request.request_id and request.request_id == ca.rotation_id:
+            return {"Trusted": len(ca.trusted)}
         try:
-            rotating = ca.start_rotation(utc_now())
+            rotating = ca.start_rotation(utc_now(), request.request_id)
         except PkiError as error:
             raise Refused(str(error), http_status=409) from None
         if not await self._write(rotating, self._row):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
@@ -99,9 +98,7 @@ class OperatorHandlers:
             known = ", ".join(sorted((*self._local_handlers, *self._leader_handlers)))
             raise BadRequest(f"unknown operator RPC {request.rpc_name!r}; known: {known}")
 
-        params = dict(request.params)
-        if request.rpc_name == rpcs.RotateRoot.rpc_name:
-            params.setdefault("request_id", uuid.uuid4().hex)
+        params = rpcs.with_request_id(request.rpc_name, request.params)
 
         async def run_locally(remaining_s: float) -> bytes:
             return to_msgpack(await handler(params))

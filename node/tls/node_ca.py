@@ -37,6 +37,8 @@ class NodeCa(msgspec.Struct, frozen=True):
     """In the first step of a rotation: private key of the second certificate."""
     signs_since: str = ""
     """When the first certificate started signing (RFC 3339); empty before any rotation."""
+    rotation_id: str = ""
+    """The ID of the request that started the rotation in progress, so that a retry is recognized."""
 
     @property
     def bundle(self) -> str:
@@ -98,19 +100,19 @@ class NodeCa(msgspec.Struct, frozen=True):
         """In the first step of a rotation: when the rotation started."""
         return _certificate(self.trusted[1]).not_valid_before_utc + SKEW
 
-    def start_rotation(self, now: datetime.datetime) -> NodeCa:
+    def start_rotation(self, now: datetime.datetime, rotation_id: str = "") -> NodeCa:
         """Return the first step of a rotation. Raises PkiError if one is in progress."""
         if self.rotating:
             raise PkiError("a rotation of the node CA is in progress: wait until it has finished")
         certificate, key = generate_ca(now)
         trusted = (*self.trusted, certificate_pem(certificate).decode())
-        return NodeCa(trusted, self.key, key_pem(key).decode(), self.signs_since)
+        return NodeCa(trusted, self.key, key_pem(key).decode(), self.signs_since, rotation_id)
 
     def advance_rotation(self, now: datetime.datetime) -> NodeCa:
         """Return the next step: the new CA signs, or the old one is dropped."""
         if self.next_key:
             old, new = self.trusted
-            return NodeCa((new, old), self.next_key, signs_since=now.isoformat())
+            return NodeCa((new, old), self.next_key, signs_since=now.isoformat(), rotation_id=self.rotation_id)
         return NodeCa(self.trusted[:1], self.key, signs_since=self.signs_since)
 
 

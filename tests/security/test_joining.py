@@ -146,7 +146,8 @@ async def test_a_rotated_node_ca_reaches_all_nodes_without_a_restart(tmp_path: P
         for server in made.servers.values():  # the file's least is a minute
             liveness = msgspec.structs.replace(made.config.liveness, deregister_after_s=0.0)
             server.certificates._config = msgspec.structs.replace(made.config, liveness=liveness)
-        await client.backend.operator("node_ca.rotate")
+        for _ in range(2):  # the second is a retry, as after a lost response
+            assert await client.backend.operator("node_ca.rotate", {"request_id": "1"}) == {"Trusted": 2}
         with pytest.raises(Refused, match="in progress"):
             await client.backend.operator("node_ca.rotate")
 
