@@ -187,7 +187,7 @@ def _is_problem(streak: FailureStreak, entries: Entries) -> bool:
     is_outage = is_lasting and streak.count >= OUTAGE_SHARE * streak.attempts
     if streak.origin in _DELIBERATE:
         return False
-    if streak.reason == ABANDONED:
+    if streak.reason == ABANDONED and (streak.origin == CONNECTION or not streak.is_regression):
         is_stranger = (streak.origin, streak.direction) == (CONNECTION, INGRESS) and not streak.is_regression
         return is_outage if is_stranger else streak.count >= OUTAGE_SHARE * streak.attempts
     if streak.reason in _NOTED:

@@ -27,7 +27,7 @@ from proxy.message.local_reply import (
 from proxy.net.mypyc_hints import mypyc_attr
 from raftstate.model.clusters import qualified_name
 from raftstate.model.grpc import FAILED_GRPC, REJECTION_STATUSES, status_name
-from raftstate.model.observations import ABANDONED
+from raftstate.model.observations import ABANDONED, APP_REGRESSION
 from raftstate.model.traffic import SERVER_ERROR
 
 log = logging.getLogger("lictor.proxy.http")
@@ -36,6 +36,8 @@ _FAILED: Final = LocalReply(500, FILTER_FAILED, "the proxy could not process the
 
 Resume = Callable[[Exchange, LocalReply | None], None]
 """Continues a paused request: sends the local reply, or forwards the request if there is none."""
+HUNG_UPGRADE_S: Final = 0.5
+"""How long a client must have waited for an abandoned upgrade to count as hung."""
 
 
 class Pause:
@@ -251,6 +253,12 @@ def _count_client_error(exchange: Exchange) -> None:
     counters.failures.add(reason, APP, message, calls, time.time(), status, service, exchange.received, entry)
 
 
+def _is_hung_upgrade(exchange: Exchange) -> bool:
+    """Whether a client gave up waiting for an upgrade. Unlike long polling, a handshake has no reason to wait."""
+    is_abandoned = exchange.status == 0 and exchange.local_reply is None
+    return is_abandoned and bool(exchange.received.upgrade) and exchange.seconds >= HUNG_UPGRADE_S
+
+
 def _count_failure(exchange: Exchange) -> None:
     """Record a failure: a local error or timeout, a 5xx, or a request that was aborted before any response bytes."""
     reply, status = exchange.local_reply, exchange.status
@@ -272,6 +280,10 @@ def _count_failure(exchange: Exchange) -> None:
         head, on_rejection, regressed = exchange.received, counters.on_rejection, False
         if on_rejection is not None and reply is not None and is_client_error and not entry:
             regressed, entry = on_rejection(destination, head, reply)
+        on_client_error = counters.on_client_error
+        if on_client_error is not None and _is_hung_upgrade(exchange):
+            verdict, entry = on_client_error(route.service if route is not None else "", head, 408)
+            regressed = verdict == APP_REGRESSION
         counters.failures.add(
             reason, exchange.origin, message, calls, time.time(), status, destination, head, entry, regressed
         )

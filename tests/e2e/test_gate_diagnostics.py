@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import random
+import socket
 import string
+import struct
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from pathlib import Path
@@ -15,6 +17,7 @@ import pytest
 
 from node.diagnosis import failures
 from node.mesh.why import CAUSES
+from tests.support.promises import PATIENCE_S
 from tests.support.small_mesh import SmallMesh, poll, route, small_mesh
 
 ELSEWHERE = {"ClientAddresses": {"Allow": ["10.0.0.0/8"]}}
@@ -186,6 +189,32 @@ async def test_an_http_service_that_is_declared_as_grpc_is_reported(mesh: SmallM
     text = await poll(problems, lambda text: "fail since the protocol of shop changed" in text)
     assert "lictor config read -kind service-defaults -name shop" in text
     assert (await why(mesh, "/cart", "requires HTTP/2"))[0] != 0
+
+
+async def test_hung_websocket_handshakes_are_reported_while_other_requests_succeed(mesh: SmallMesh) -> None:
+    async def handshake(timeout_s: float) -> None:
+        reader, writer = await asyncio.open_connection("127.0.0.1", mesh.port)
+        writer.write(b"GET /ws HTTP/1.1\r\nHost: shop\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n")
+        with suppress(TimeoutError):
+            await asyncio.wait_for(reader.read(100), timeout_s)
+        # Reset the connection. A FIN would be forwarded as a half-close, which ends the app's wait.
+        writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        writer.close()
+
+    async def problems() -> str:
+        await asyncio.gather(handshake(0.6), handshake(0.85))
+        for _ in range(20):
+            assert await mesh.get() == 200
+        return str((await mesh.status())["Troubles"])
+
+    mesh.patch.setattr("proxy.telemetry.request_history.CHANCE_MAX", 0.1)
+    await mesh.write(route("/"))
+    mesh.statuses[b"GET /ws"] = 204
+    await poll(lambda: mesh.get("/ws"), lambda status: status == 204)
+    for _ in range(5):
+        await handshake(PATIENCE_S)
+    mesh.hung.add(b"GET /ws")
+    assert "/ws" in await poll(problems, lambda text: "get no response" in text)
 
 
 async def test_why_follows_a_rule_that_requires_a_header(mesh: SmallMesh) -> None:

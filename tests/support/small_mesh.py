@@ -59,6 +59,8 @@ class SmallMesh:
         """For paths under ``/cart``; the app responds to all others with 404."""
         self.statuses: dict[bytes, int] = {}
         """Overrides the app's status for a method and target, such as ``POST /cart/up``."""
+        self.hung: set[bytes] = set()
+        """The methods and targets to which the app never responds."""
         self.app_bytes = 0
         self.slow_every = 0
         """If set, the app never responds to one in this many requests."""
@@ -70,6 +72,8 @@ class SmallMesh:
             self.app_bytes += len(head)
             self._requests += 1
             if self.slow_every and self._requests % self.slow_every == 0:
+                continue
+            if head.partition(b" HTTP/")[0] in self.hung:
                 continue
             if head.startswith(b"GET /cart/events"):  # one event of a response that never ends
                 writer.write(_UPGRADE if b"websocket" in head else _STREAM)
