@@ -70,6 +70,7 @@ class Share(Wire, frozen=True):
     """A description of the target."""
     callees: frozenset[tuple[str, str]] = frozenset()
     """Node and id of the instances that these calls may go to."""
+    subset: str = ""
 
 
 class Verdict(Wire, frozen=True):
@@ -288,12 +289,8 @@ def _reasons(facts: Facts) -> Iterator[Reason]:
             f"lictor connect proxy -sidecar-for {shlex.quote(facts.callers[0].id)}",
         )
     if not facts.callees:
-        where = f"subset {facts.subset} of {facts.destination}" if facts.subset else " and ".join(facts.routed_to)
-        yield Reason(
-            "route",
-            f"calls to {facts.destination} are routed to {where}, which has no instances",
-            f"lictor config chain {shlex.quote(facts.chain)}",
-        )
+        text = f"calls to {facts.destination} are routed to {_target(facts)}, which has no instances"
+        yield Reason("route", text, _empty_target_remedy(facts, facts.subset))
     yield from _callee_problems(facts, facts.callees)
     yield from _older_sidecars(facts)
     if not facts.verdict.allowed and not facts.verdict.audited:
@@ -307,6 +304,17 @@ def _reasons(facts: Facts) -> Iterator[Reason]:
     for recent in facts.recent:
         if recent.limited:
             yield Reason("limited", f"429: {recent.limited.rstrip('.')}", limit_remedy(recent.limit_entry))
+
+
+def _target(facts: Facts) -> str:
+    """Describe the services, or the subset, that the calls go to."""
+    services = " and ".join(facts.routed_to) or facts.destination
+    return f"subset {facts.subset} of {services}" if facts.subset else services
+
+
+def _empty_target_remedy(facts: Facts, subset: str) -> str:
+    advice = f"check that the Filter of subset {subset} matches an instance's Meta or Tags: " if subset else ""
+    return f"{advice}lictor config chain {shlex.quote(facts.chain)}"
 
 
 def _unregistered(service: str, services: Sequence[str]) -> Reason:
@@ -343,9 +351,7 @@ def _failing_splits(facts: Facts) -> Iterator[Reason]:
         callees = [callee for callee in facts.callees if (callee.node, callee.id) in share.callees]
         routed = f"{share.percent:g} % of the calls to {facts.destination} are routed to {share.where}"
         if not callees:
-            yield Reason(
-                "route", f"{routed}, which has no instances", f"lictor config chain {shlex.quote(facts.chain)}"
-            )
+            yield Reason("route", f"{routed}, which has no instances", _empty_target_remedy(facts, share.subset))
         for reason in (*_callee_problems(facts, callees), *_failed_probes(facts, callees)):
             yield Reason(reason.cause, f"{routed}: {reason.text}", reason.remedy)
 
@@ -407,7 +413,7 @@ def _callee_problems(facts: Facts, callees: Sequence[InstanceStatus]) -> Iterato
         if reason is None and callee.hung:
             reason = hung_app(callee.display_name, callee.hung)
         if reason is None and (reason := health_problem(callee, facts.destination)) is not None:
-            text = f"{facts.destination} has no healthy instance, so calls go to the unhealthy ones: {reason.text}"
+            text = f"{_target(facts)} has no healthy instance, so calls go to the unhealthy ones: {reason.text}"
             reason = msgspec.structs.replace(reason, text=text)
         if reason is None:
             return

@@ -182,6 +182,7 @@ class FactCollector:
                     split.percent,
                     split.targets[0].description,
                     frozenset().union(*(callees_by_target.get(item, ()) for item in split.targets)),
+                    split.targets[0].subset,
                 )
                 for split in (splits if not self._destination[1] else ())
             ),

@@ -50,7 +50,7 @@ BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
     ("not-registered", {"is_gateway": True, "callers": ()}, "gateway web is not running", "lictor gateway web"),
     ("route", {"is_gateway": True, "has_upstream": False}, "gateway web has no route to api", "http-route"),
     ("route", {"route_error": "service-router 'api': x"}, "no route to api: service-router", "config chain api"),
-    ("route", {"subset": "v2", "callees": ()}, "routed to subset v2 of api, which has no", "config chain api"),
+    ("route", {"subset": "v2", "callees": ()}, "routed to subset v2 of api, which has no", "Filter of subset v2"),
     (
         "route",
         {"routed_to": ("old",), "routed_by": "service-resolver api"},
