@@ -340,10 +340,24 @@ def pause(args: Args) -> None:
     _for_each_process(args, Supervisor.pause, "Paused")
 
 
-@commands.add("cluster resume", *_DIR_AND_TOKEN_FLAGS, arguments="NAME…", example="leader")
+@commands.add("cluster resume", *_DIR_AND_TOKEN_FLAGS, arguments="[NAME…]", example="leader")
 def resume(args: Args) -> None:
-    """Resume paused nodes, services or gateways (SIGCONT)."""
-    _for_each_process(args, Supervisor.resume, "Resumed")
+    """Resume paused nodes, services or gateways (SIGCONT); without a name, all of them."""
+    if args.positional:
+        _for_each_process(args, Supervisor.resume, "Resumed")
+        return
+    federation = _federation(args)
+    paused = [
+        (supervisor, name)
+        for supervisor in (federation.supervisors.values() if federation else [_supervisor(args)])
+        for name in (*supervisor.names, *(workload.name for workload in supervisor.layout.workloads))
+        if supervisor.state(name) == PAUSED
+    ]
+    for supervisor, name in paused:
+        supervisor.resume(name)
+        echo(f"Resumed {full_name((supervisor, name)) if federation else name}")
+    if not paused:
+        echo("Nothing is paused.")
 
 
 @commands.add("cluster partition", *_DIR_AND_TOKEN_FLAGS, arguments="NODE…", example="leader")

@@ -80,7 +80,9 @@ def service_problems(mesh: Mesh) -> dict[str, Problem]:
 
 def _start_command(mesh: Mesh, node: str) -> str:
     """Return how to start a node."""
-    return "lictor cluster up" if mesh.is_local else f"on {node}: systemctl start lictor-agent"
+    if mesh.is_local:
+        return "lictor cluster up; if paused: lictor cluster resume"
+    return f"on {node}: systemctl start lictor-agent"
 
 
 def _node_problems(mesh: Mesh) -> dict[Key, Problem]:

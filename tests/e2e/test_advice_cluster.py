@@ -17,6 +17,7 @@ from tests.support.promises import PATIENCE_S
 
 REPAIRS = {
     Advice("root_causes._start_command", "cluster up"),
+    Advice("root_causes._start_command", "cluster resume"),
     Advice("warnings.mesh_warnings", "reload"),
     Advice("restart.restart_command", "connect envoy"),
     Advice("why._reasons", "connect proxy"),
@@ -53,11 +54,14 @@ def declared(mesh: Mesh) -> Any:
     return mesh.lictor("export", quiet=True).stdout, sorted(mesh.api().get("/v1/catalog/services").json())
 
 
-def test_cluster_up_restores_the_quorum(lictor: Mesh) -> None:
+def test_cluster_up_and_resume_restore_the_quorum(lictor: Mesh) -> None:
     before, clients = declared(lictor), [lictor.supervisor.process(name) for name in ("client-1", "client-2")]
     lictor.cluster("kill", "server-1")
     assert "recover" in lictor.lictor(*advised(of_status(lictor), "operator raft recover")).stdout
-    lictor.lictor(*advised(of_status(lictor), "cluster up"), "-dir", str(lictor.layout.directory))
+    resume, directory = advised(of_status(lictor), "cluster resume"), ("-dir", str(lictor.layout.directory))
+    lictor.lictor(*advised(of_status(lictor), "cluster up"), *directory)
+    lictor.supervisor.pause("server-1")
+    assert lictor.lictor(*resume, *directory).stdout == "Resumed server-1\n"
     await_gone(of_status(lictor), "cluster up")
     assert declared(lictor) == before
     assert [lictor.supervisor.process(name) for name in ("client-1", "client-2")] == clients
