@@ -26,14 +26,17 @@ class Completions:
 
     words: list[Choice] = field(default_factory=list)
     flags: list[Flag] = field(default_factory=list)
-    takes_services: bool = False
-    """Whether the command's positional arguments are service names."""
+    takes_names: bool = False
+    """Whether the command's positional arguments are names of services, or of a local cluster's processes."""
+    takes_entries: bool = False
+    """Whether ``-name`` selects a configuration entry."""
 
     @property
     def value_flags(self) -> dict[str, bool]:
-        """For each flag that takes a value, whether the value is a service name."""
+        """For each flag that takes a value, whether the value is a name that can be completed."""
+        named = {("service", "NAME"), *([("name", "NAME")] if self.takes_entries else [])}
         return {
-            flag.name: bool(_SERVICE.fullmatch(flag.value)) or (flag.name, flag.value) == ("service", "NAME")
+            flag.name: bool(_SERVICE.fullmatch(flag.value)) or (flag.name, flag.value) in named
             for flag in self.flags
             if not flag.switch
         }
@@ -52,20 +55,23 @@ def choices(top_level: Mapping[str, Mapping[str, Command]]) -> dict[str, Complet
                 if parts[length] not in [word for word, _ in words]:
                     words.append((parts[length], command.summary if length == len(parts) - 1 else ""))
             completions.setdefault(name, Completions()).flags.extend(command.flags)
-            completions[name].takes_services = bool(_SERVICE.search(command.arguments))
+            completions[name].takes_names = bool(_SERVICE.search(command.arguments)) or (
+                word == "cluster" and command.arguments.strip("[…]") in ("NAME", "NODE")
+            )
+            completions[name].takes_entries = word == "config"
     return completions
 
 
-def _service_positions(completions: Mapping[str, Completions]) -> dict[str, str]:
-    """Return where service names are offered (``yes``), and the exceptions (``no``).
+def _name_positions(completions: Mapping[str, Completions]) -> dict[str, str]:
+    """Return where names are offered (``yes``), and the exceptions (``no``).
 
     A key is ``COMMAND/`` for positional arguments, or ``COMMAND/-FLAG`` for the value of a flag.
     """
-    positions = {f"{key}/": "yes" for key, item in completions.items() if item.takes_services}
+    positions = {f"{key}/": "yes" for key, item in completions.items() if item.takes_names}
     for key, item in completions.items():
-        for flag, is_service in item.value_flags.items():
-            if is_service or item.takes_services:
-                positions[f"{key}/-{flag}"] = "yes" if is_service else "no"
+        for flag, is_name in item.value_flags.items():
+            if is_name or item.takes_names:
+                positions[f"{key}/-{flag}"] = "yes" if is_name else "no"
     return positions
 
 
@@ -77,7 +83,7 @@ def bash(completions: Mapping[str, Completions]) -> str:
     flags = "\n".join(
         f'    ["{key}/"]="{" ".join(f"-{flag.name}" for flag in item.flags)}"' for key, item in completions.items()
     )
-    services = "\n".join(f'    ["{key}"]={value}' for key, value in _service_positions(completions).items())
+    services = "\n".join(f'    ["{key}"]={value}' for key, value in _name_positions(completions).items())
     return f"""# bash completion for lictor
 declare -gA _lictor_words=(
 {words}
@@ -85,7 +91,7 @@ declare -gA _lictor_words=(
 declare -gA _lictor_flags=(
 {flags}
 )
-declare -gA _lictor_services=(
+declare -gA _lictor_names=(
 {services}
 )
 _lictor() {{
@@ -101,8 +107,8 @@ _lictor() {{
         COMPREPLY=($(compgen -W "${{_lictor_flags["$key/"]}}" -- "$current"))
     else
         local offered="${{_lictor_words["$key/"]}}" line="${{COMP_LINE:-${{COMP_WORDS[*]}}}}"
-        if [[ ${{_lictor_services["$key/$previous"]:-${{_lictor_services["$key/"]-}}}} == yes ]]; then
-            offered+=" $(lictor completion services "$line" 2>/dev/null)"
+        if [[ ${{_lictor_names["$key/$previous"]:-${{_lictor_names["$key/"]-}}}} == yes ]]; then
+            offered+=" $(lictor completion names "$line" 2>/dev/null)"
         fi
         COMPREPLY=($(compgen -W "$offered" -- "$current"))
     fi
@@ -123,7 +129,7 @@ def zsh(completions: Mapping[str, Completions]) -> str:
         options = " ".join(_zsh_quoted(f"-{flag.name}:{flag.help}") for flag in item.flags)
         cases.append(f"        {_zsh_quoted(key)}) words_=({subcommands}); flags_=({options}) ;;")
     prefixes = " ".join(_zsh_quoted(key) for key in completions if key)
-    services = " ".join(f"{_zsh_quoted(key)} {value}" for key, value in _service_positions(completions).items())
+    services = " ".join(f"{_zsh_quoted(key)} {value}" for key, value in _name_positions(completions).items())
     return f"""#compdef lictor
 _lictor() {{
     local word key="" longer
@@ -140,12 +146,12 @@ _lictor() {{
     esac
     local value="$key/${{words[CURRENT-1]/#--/-}}" argument="$key/"
     if [[ "$PREFIX" != -* && "${{services[$value]:-${{services[$argument]}}}}" == yes ]]; then
-        names=($(lictor completion services "${{words[*]}}" 2>/dev/null))
+        names=($(lictor completion names "${{words[*]}}" 2>/dev/null))
     fi
     if [[ "$PREFIX" == -* ]]; then
         _describe -o 'flag' flags_
     elif (( $#names )); then
-        _describe 'service' names || _files
+        _describe 'name' names || _files
     elif (( $#words_ )); then
         _describe 'command' words_
     else
@@ -174,18 +180,18 @@ def fish(completions: Mapping[str, Completions]) -> str:
         "    end",
         '    test "$key" = "$argv[1]"',
         "end",
-        "function __lictor_services",
-        "    lictor completion services (commandline -p | string collect) 2>/dev/null",
+        "function __lictor_names",
+        "    lictor completion names (commandline -p | string collect) 2>/dev/null",
         "end",
     ]
-    services = "-f -a '(__lictor_services)'"
+    services = "-f -a '(__lictor_names)'"
     for key, item in completions.items():
         condition = f"complete -c lictor -n {_fish_quoted(f'__lictor_after {_fish_quoted(key)}')}"
         lines += [
             f"{condition} -f -a {_fish_quoted(word)} -d {_fish_quoted(description)}"
             for word, description in item.words
         ]
-        lines += [f"{condition} {services}"] if item.takes_services else []
+        lines += [f"{condition} {services}"] if item.takes_names else []
         for flag in item.flags:
             value = "" if flag.switch else f" -r {services}" if item.value_flags[flag.name] else " -r"
             lines.append(f"{condition}{value} -o {flag.name} -d {_fish_quoted(flag.help)}")
@@ -197,14 +203,14 @@ SHELLS = {"bash": bash, "zsh": zsh, "fish": fish}
 
 @commands.add("completion", arguments="bash|zsh|fish", example="bash")
 def completion(args: Args) -> None:
-    """Print a shell completion script for commands, flags and service names.
+    """Print a shell completion script for commands, flags and names.
 
     bash: add  source <(lictor completion bash)  to ~/.bashrc
     zsh:  lictor completion zsh > a file named _lictor in a directory on $fpath
     fish: lictor completion fish > ~/.config/fish/completions/lictor.fish
 
-    Service names come from the agent that the command would use. If it does not respond within a second, none are
-    offered.
+    The names of services and configuration entries come from the agent that the command would use. If it does not
+    respond within a second, none are offered.
     """
     shell = args.positional[0].lower()
     if shell not in SHELLS:
@@ -214,10 +220,10 @@ def completion(args: Args) -> None:
     echo(SHELLS[shell](choices({word: load(word) for word in ALL})), end="")
 
 
-@commands.add("completion services", arguments="[LINE]", example="'lictor why -http-addr 10.0.0.11:8500'")
-def services(args: Args) -> None:
-    """Print the service names to offer for a partial command line. The completion scripts call this."""
-    from cli.completion_names import service_names  # generating a script does not need the API client
+@commands.add("completion names", arguments="[LINE]", example="'lictor why -http-addr 10.0.0.11:8500'")
+def names(args: Args) -> None:
+    """Print the names to offer for a partial command line. The completion scripts call this."""
+    from cli.completion_names import names_for  # generating a script does not need the API client
 
-    for name in service_names(" ".join(args.positional)):
+    for name in names_for(" ".join(args.positional)):
         echo(name)

@@ -1,6 +1,4 @@
-"""The service names that shell completion offers. The user is waiting, so none are offered if the agent is slow or
-unreachable.
-"""
+"""The names that shell completion offers. The user is waiting, so none are offered if the agent is slow."""
 
 from __future__ import annotations
 
@@ -10,6 +8,7 @@ import threading
 from contextlib import suppress
 from itertools import pairwise
 from pathlib import Path
+from urllib.parse import quote
 
 from cli.client import Api
 from cli.connection import CONNECTION_FLAGS
@@ -21,27 +20,54 @@ _PLAIN_NAME = re.compile(r"\w[\w.-]*", re.ASCII)
 """Names come from the network, so they are offered only if no character is special to a shell or a terminal."""
 
 
-def service_names(line: str) -> list[str]:
-    """Return the services known to the agent that a partial command line would use."""
+def names_for(line: str) -> list[str]:
+    """Return the services, configuration entries or processes that a partial command line may name."""
+    names: list[str] = []
+    with suppress(CliError, ValueError, RuntimeError, OSError):  # such as an unclosed quote, or no cluster
+        words = shlex.split(line)
+        names = _processes(_flags(words).get("dir", "")) if words[1:2] == ["cluster"] else _from_agent(words)
+    return sorted({name for name in names if _PLAIN_NAME.fullmatch(name)})
+
+
+def _from_agent(words: list[str]) -> list[str]:
     names: list[str] = []
 
     def fetch() -> None:
         with suppress(CliError, ValueError, RuntimeError):
-            services = Api.of(_connection_args(line)).get("/v1/catalog/services").json()
-            names.extend(services if isinstance(services, dict) else ())
+            names.extend(_fetch(words))
 
     thread = threading.Thread(target=fetch, daemon=True)  # the timeout covers DNS lookups and retries too
     thread.start()
     thread.join(TIMEOUT_S)
-    return sorted(name for name in names if _PLAIN_NAME.fullmatch(name) and not name.endswith("-sidecar-proxy"))
+    return names
 
 
-def _connection_args(line: str) -> Args:
-    """Return the line's connection flags, such as ``-http-addr``. Raises ValueError for an unclosed quote."""
+def _fetch(words: list[str]) -> list[str]:
+    flags = _flags(words)
     known = {flag.name for flag in CONNECTION_FLAGS if not flag.switch}
-    values: dict[str, object] = {"stale": True, "wait": 0.0}
-    for word, following in pairwise([*shlex.split(line), ""]):
+    values: dict[str, object] = {name: value for name, value in flags.items() if name in known}
+    api = Api.of(Args({"stale": True, "wait": 0.0} | values, (), ()))
+    if words[1:2] == ["config"] and words[2:3] != ["chain"]:
+        return [entry["Name"] for entry in api.rows(f"/v1/config/{quote(flags['kind'])}")] if "kind" in flags else []
+    services = api.get("/v1/catalog/services").json()
+    return [name for name in services if not name.endswith("-sidecar-proxy")] if isinstance(services, dict) else []
+
+
+def _processes(directory: str) -> list[str]:
+    """Return the names by which ``lictor cluster`` selects the processes in a directory."""
+    from cli.cluster.layout import DEFAULT_DIR, Layout
+
+    layout = Layout(Path(directory or DEFAULT_DIR))
+    if datacenters := layout.datacenters:
+        return [*datacenters, *(f"{node}.{name}" for name, item in datacenters.items() for node in item.load().nodes)]
+    return ["leader", *layout.load().nodes, *(workload.name for workload in layout.workloads)]
+
+
+def _flags(words: list[str]) -> dict[str, str]:
+    """Return the value that follows each flag."""
+    values: dict[str, str] = {}
+    for word, following in pairwise([*words, ""]):
         name, has_value, value = word.lstrip("-").partition("=")
-        if word.startswith("-") and name in known and (value := value if has_value else following):
+        if word.startswith("-") and (value := value if has_value else following):
             values[name] = str(Path(value).expanduser()) if value.startswith("~") else value
-    return Args(values, (), ())
+    return values
