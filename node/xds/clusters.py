@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 from urllib.parse import quote
 
 from node.xds import http1, plan, rbac, types, withdrawn_endpoints
-from node.xds.mesh_gateways import routed_name, without_repeated_gateways
+from node.xds.mesh_gateways import gateway_route, routed_name, target_locality, without_repeated_gateways
 from node.xds.settings import (
     ClusterSettings,
     circuit_breakers,
@@ -199,6 +199,7 @@ def upstream_endpoints(
             ClusterSettings(upstream, snapshot.self, by_cluster.get(name)),
             check_address,
             withdrawn_by_key.get(name, {}),
+            http=is_http(upstream.protocol),
         )
         for name, rows in withdrawn_endpoints.groups(upstream).items()
     }
@@ -211,6 +212,8 @@ def _load_assignment(
     settings: ClusterSettings,
     check_address: HealthCheckAddress | None,
     withdrawn_by_key: Mapping[Key, WithdrawnEndpoint],
+    *,
+    http: bool,
 ) -> EnvoyConfig:
     """Return a cluster's endpoints in descending priority, without revoked instances."""
     assignment: EnvoyConfig = {"cluster_name": name}
@@ -231,7 +234,8 @@ def _load_assignment(
             endpoints = [
                 _endpoint(item, name, check_address, withdrawn=key_of(item) in withdrawn_by_key) for item in part
             ]
-            rows.append({"priority": len(rows), "lb_endpoints": endpoints})
+            locality = target_locality(part[0]) if http else {}  # TCP connections are not pooled
+            rows.append({"priority": len(rows), "lb_endpoints": endpoints, **locality})
     if rows:
         assignment["endpoints"] = rows
     if factor:
@@ -249,8 +253,7 @@ def _endpoint(
             "address": address(check_address.address, check_address.port),
             "hostname": withdrawn_endpoints.label(cluster, key_of(instance)),
         }
-    route = "" if instance.node else instance.service_id  # see `node.xds.mesh_gateways`
-    label = _socket_label(instance.service, instance.cluster, route)
+    label = _socket_label(instance.service, instance.cluster, gateway_route(instance))
     socket_match: EnvoyConfig = {"withdrawn": True} if withdrawn else {"service": label}
     return {
         "endpoint": endpoint,

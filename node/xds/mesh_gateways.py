@@ -10,6 +10,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from node.xds.types import EnvoyConfig
 from raftstate.model.mesh_gateway import RoutedName, service_route
 from raftstate.model.plan import Target
 from raftstate.model.sidecar import Endpoint, SidecarUpstream
@@ -49,3 +50,19 @@ def without_repeated_gateways(groups: Sequence[Sequence[Endpoint]]) -> list[list
     return [
         [item for item in group if not item.cluster or chosen[item.address, item.port] is item] for group in groups
     ]
+
+
+def target_locality(endpoint: Endpoint) -> EnvoyConfig:
+    """Return the ``locality`` field that keeps the pooled connections of different targets apart.
+
+    When a failover gives an address to another target, Envoy updates the host in place and keeps its connections,
+    which still lead to the previous target. It replaces the host and drains them only if the locality has changed.
+    """
+    if not endpoint.cluster:
+        return {}
+    return {"locality": {"region": endpoint.cluster, "zone": endpoint.service, "sub_zone": gateway_route(endpoint)}}
+
+
+def gateway_route(endpoint: Endpoint) -> str:
+    """Return the route of an endpoint that stands for a gateway; empty for an instance."""
+    return "" if endpoint.node else endpoint.service_id
