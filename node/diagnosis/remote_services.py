@@ -9,9 +9,9 @@ from msgspec.structs import replace
 
 from node.diagnosis.evidence import ProxyState
 from node.diagnosis.objects import SERVICE, DeclaredObject, failing
+from node.mesh.call_facts import Facts
 from node.mesh.instance_status import InstanceStatus, Reason
 from node.mesh.older import Entries
-from node.mesh.why import Facts
 from raftstate.chain.kinds.service_resolver import SERVICE_RESOLVER
 from raftstate.model.clusters import describe_cluster, split_qualified_name
 

@@ -40,7 +40,8 @@ from node.mesh.problems import (
     percent,
     protocol_entry,
 )
-from node.mesh.why import ENVOY_ERRORS_REMEDY, limit_remedy, overflow_reason, tests_remedy
+from node.mesh.remedies import ENVOY_ERRORS_REMEDY, limit_remedy, tests_remedy
+from node.mesh.why import overflow_reason
 from raftstate.model.catalog import (
     GATEWAYS,
 )

@@ -25,7 +25,7 @@ from node.mesh.problems import (
     join_names,
     one_line,
 )
-from node.mesh.why import CLOCK_REMEDY, EGRESS_REMEDY, ENVOY_ERRORS_REMEDY, tests_remedy
+from node.mesh.remedies import CLOCK_REMEDY, EGRESS_REMEDY, ENVOY_ERRORS_REMEDY, tests_remedy
 from raftstate.model.catalog import (
     NODE_WARNING,
     SERF_HEALTH,

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
 
+from node.mesh.call_facts import Facts
 from node.mesh.instance_status import (
     InstanceStatus,
     Reason,
@@ -18,16 +19,15 @@ from node.mesh.instance_status import (
     exited_app,
     health_problem,
     hung_app,
-    remote_allow_remedy,
     remote_app_remedy,
 )
-from raftstate.model.clusters import describe_cluster, qualified_name, split_qualified_name
+from node.mesh.probe_reasons import probe_reason
+from node.mesh.remedies import ENVOY_ERRORS_REMEDY, limit_remedy, tests_remedy
+from raftstate.model.clusters import describe_cluster, split_qualified_name
 from raftstate.model.identity import Identity
 from raftstate.model.intention import peer_reference
-from raftstate.model.sidecar import ProbeResult
 from raftstate.model.suggestions import most_similar
 from raftstate.model.traffic import INJECTED_FAULT
-from raftstate.model.wire import Wire
 
 NOTHING = "nothing"
 CAUSES = {
@@ -52,132 +52,9 @@ CAUSES = {
 }
 """The causes in the order they are checked, each with its exit status for ``lictor why``."""
 
-CLOCK_REMEDY = "correct that host's clock, preferably with NTP"
-ENVOY_ERRORS_REMEDY = (
-    "check that the application is running and listens on its registered port, and check its log and Envoy's log"
-)
-"""The remedy for failing calls to a service behind Envoy, which cannot be tapped."""
 _LOCAL_ONLY = "its sidecar or agent runs an older release, which rejects calls between clusters"
 ERRORS_MIN = 0.01
 """The lowest error rate that is reported."""
-
-
-class Share(Wire, frozen=True):
-    """One part of a traffic split."""
-
-    percent: float
-    where: str
-    """A description of the target."""
-    callees: frozenset[tuple[str, str]] = frozenset()
-    """Node and id of the instances that these calls may go to."""
-    subset: str = ""
-
-
-class Verdict(Wire, frozen=True):
-    """The intentions' decision on the call."""
-
-    allowed: bool = True
-    intention: str = ""
-    """The matching intention, such as ``web => api``; empty if there is none."""
-    by_request: bool = False
-    """Whether the intention has L7 permissions, which are evaluated for each request."""
-    reason: str = ""
-    needs_token: bool = False
-    """Whether the intention requires a JWT. Sidecars of an older release reject such requests."""
-    audited: bool = False
-    """Whether the service is in audit mode, which allows calls that the intentions deny."""
-
-
-class RecentCalls(Wire, frozen=True):
-    """The recent results of calls to a service."""
-
-    service: str
-    calls: float = 0.0
-    errors: float = 0.0
-    is_past: bool = False
-    """True if there is no current traffic; the counts then cover the last few minutes."""
-    last_error: str = ""
-    """A description of the most recent failure, such as ``api-1 responded with 500``."""
-    limited: str = ""
-    """A description of the rate limit that is currently rejecting requests."""
-    token: str = ""
-    """Why the last request was rejected, if its JWT was the reason."""
-    failure_reason: str = ""
-    """The reason code for ``last_error``."""
-    limit_entry: tuple[str, ...] = ()
-    """The kind and name of the entry that sets ``limited``."""
-    uses_envoy: bool = False
-    """Whether the service has an Envoy sidecar."""
-    overflow: str = ""
-    """A description of the caller's circuit breaker that is currently rejecting calls."""
-
-
-class Facts(Wire, frozen=True):
-    """Everything known about the calls from one service to another."""
-
-    source: str
-    destination: str
-    services: tuple[str, ...] = ()
-    """Names in the catalog."""
-    callers: tuple[InstanceStatus, ...] = ()
-    is_gateway: bool = False
-    """Whether the caller is an API gateway, which calls on behalf of clients outside the mesh."""
-    has_upstream: bool = True
-    """Whether the caller has an upstream (or, for a gateway, a listener) that routes to the destination."""
-    is_unreadable: bool = False
-    """Whether the caller relies on the transparent proxy, but its ACL token may not read the destination."""
-    route_error: str = ""
-    """Why the configuration entries produce no route for the calls."""
-    routed_to: tuple[str, ...] = ()
-    """The services that the calls are routed to; empty if they all go to the destination."""
-    routed_by: str = ""
-    """The entry that routes them there."""
-    subset: str = ""
-    """The subset that calls go to, if there is exactly one."""
-    callees: tuple[InstanceStatus, ...] = ()
-    """Instances that calls may go to."""
-    is_external: bool = False
-    """Whether the callees are terminating gateways for an external service."""
-    shares: tuple[Share, ...] = ()
-    """How the calls are split; empty if the query names a single instance."""
-    verdict: Verdict = Verdict()
-    recent: tuple[RecentCalls, ...] = ()
-    active_tests: str = ""
-    """A description of the fault injection and mirroring that a ``request-tests`` entry enables for the callee."""
-    request: str = ""
-    """The request, such as ``GET /x``; empty for a TCP connection."""
-    uses_envoy: bool = False
-    """Whether all of the caller's sidecars are Envoy."""
-    gates: tuple[str, ...] = ()
-    """The settings on the path whose outcome depends on the client, so that probes cannot verify them."""
-    other_failure: str = ""
-    """A description of calls between the two services that keep failing, but do not block this one."""
-    remote_problem: Reason | None = None
-    """Why a target in another cluster has no instances."""
-    is_unexported: bool = False
-    """Whether the source is in a peer to which the destination is not exported."""
-    remote_caller_problem: Reason | None = None
-    """Why a source in another cluster is not trusted."""
-
-    @property
-    def chain(self) -> str:
-        """The destination's name in configuration entries."""
-        return split_qualified_name(self.destination)[0] if self.is_remote else self.destination
-
-    @property
-    def is_remote(self) -> bool:
-        """Whether any target is in another cluster."""
-        return self.remote_problem is not None or any(callee.cluster for callee in self.callees)
-
-    @property
-    def called_services(self) -> set[str]:
-        """The names under which proxies report these calls, including those that fail over to another cluster."""
-        names = {self.destination, *self.routed_to}
-        return names | {
-            qualified_name(self.destination, callee.cluster)
-            for callee in self.callees
-            if not (self.routed_to or split_qualified_name(self.destination)[1])
-        }
 
 
 def explain(facts: Facts) -> Reason:
@@ -384,17 +261,6 @@ def _errors(facts: Facts) -> Iterator[Reason]:
             )
 
 
-def tests_remedy(service: str) -> str:
-    """Return how to stop a service's fault injection and mirroring, by deleting its ``request-tests`` entry."""
-    return f"to stop the test early: lictor config delete -kind request-tests -name {shlex.quote(service)}"
-
-
-def limit_remedy(entry: Sequence[str]) -> str:
-    """Return how to raise a rate limit. ``entry``: the kind and name of its entry, if known."""
-    command = f": lictor config read -kind {shlex.quote(entry[0])} -name {shlex.quote(entry[-1])}" if entry else ""
-    return f"if the limit is too low, raise it{command}"
-
-
 def overflow_reason(source: str, destination: str, detail: str) -> Reason:
     """Return the diagnosis for calls that one of the caller's circuit breakers rejects or delays."""
     return Reason(
@@ -476,123 +342,7 @@ def _failed_probes(facts: Facts, callees: Sequence[InstanceStatus]) -> Iterator[
     probed = [callee for callee in callees if callee.probe is not None and not (callee.failing or callee.revoked)]
     if not probed or any(item.probe is not None and not item.probe.cause for item in probed):
         return
-    yield from _first_with_count(
-        [_probe_reason(facts, item, item.probe) for item in probed if item.probe is not None]
-    )
-
-
-_CERTIFICATE_CAUSES = frozenset(
-    (
-        "certificate",
-        "expired-certificate",
-        "untrusted-certificate",
-        "no-certificate",
-        "trust-domain",
-        "peer-rejects-us",
-    )
-)
-EGRESS_REMEDY = (
-    "check the external service, its settings in the terminating-gateway entry, and any -forward-proxy "
-    "flags; see docs/tasks/egress.md"
-)
-_PORT_CAUSES = frozenset(
-    ("refused", "timeout", "closed", "lost", "plain-text", "tls", "tls-version", "wrong-identity")
-)
-
-
-def _probe_reason(facts: Facts, callee: InstanceStatus, probe: ProbeResult) -> Reason:
-    clock_skew = next((side.clock for side in (*facts.callers, callee) if side.clock), "")
-    if probe.cause in _CERTIFICATE_CAUSES and clock_skew:
-        return Reason("clock", f"{clock_skew} ({probe.text})", CLOCK_REMEDY)
-    if callee.cluster and probe.cause in ("peer-rejects-us", "app-down", "unusable-answer"):
-        text, where = (
-            f"{callee.display_name} does not accept the call: {probe.text}",
-            describe_cluster(callee.cluster),
-        )
-        if probe.cause != "peer-rejects-us":
-            return Reason("app", text, f"check the application in {where}")
-        return Reason(
-            "certificate", text, f"in {where}, check the link, and that the sidecar supports other clusters"
-        )
-    if probe.cause in _CERTIFICATE_CAUSES and callee.cluster:
-        text = f"{facts.source} does not accept the certificate of {callee.display_name}: {probe.text}"
-        return Reason("certificate", text, "restart its sidecar if that runs an older release: lictor sidecars")
-    if probe.cause in _CERTIFICATE_CAUSES:
-        return Reason(
-            "certificate",
-            f"certificate verification failed between {facts.source} and {callee.display_name}: {probe.text}",
-            "check that both agents can reach a server to renew certificates, and that their clocks agree: "
-            "lictor check",
-        )
-    if probe.cause == "revoked" and callee.cluster:
-        remedy = f"check the revoked identities of {describe_cluster(callee.cluster)}, and of this cluster"
-        return Reason("revoked", f"{callee.display_name} does not accept the call: {probe.text}", remedy)
-    if probe.cause == "revoked":
-        return Reason(
-            "revoked", f"{callee.display_name} does not accept the call: {probe.text}", "lictor identity list"
-        )
-    if probe.cause == "no-descriptors":
-        text = f"the proxy of {facts.source} cannot open a connection to {probe.address}: {probe.text}"
-        return Reason("sidecar", text, "check its log, its open file limit, and its host's free ports and memory")
-    if probe.cause == "too-many-streams":
-        service = (facts.routed_to or (facts.destination,))[0]
-        remedy = limit_remedy(() if callee.cluster else ("service-defaults", service))
-        return Reason("limited", f"{callee.display_name} does not accept the call: {probe.text}", remedy)
-    if probe.cause == "not-relayed":
-        text = f"the sidecar of {callee.display_name} cannot be reached through {probe.address}: {probe.text}"
-        return Reason(
-            "port",
-            text,
-            "check the mesh gateways of both clusters with lictor status, and the firewall between them",
-        )
-    if probe.cause == "no-gateway":
-        text = f"{callee.display_name} is reached through mesh gateways, but {probe.text}"
-        return Reason("port", text, "start a mesh gateway in each cluster; see docs/tasks/mesh-gateways.md")
-    if probe.cause in _PORT_CAUSES:
-        return Reason(
-            "port",
-            f"the sidecar of {callee.display_name} cannot be reached at {probe.address}: {probe.text}",
-            f"allow traffic to {probe.address} from the hosts of {facts.source}, and check that no other "
-            "process listens there",
-        )
-    if probe.cause == "app-down" and facts.is_external:
-        return Reason(
-            "outside",
-            f"the gateway {callee.display_name} cannot reach {(facts.routed_to or (facts.destination,))[0]}: "
-            f"{probe.text}",
-            EGRESS_REMEDY,
-        )
-    if probe.cause == "app-down":
-        return Reason(
-            "app",
-            f"the application {callee.display_name} is not accepting connections: {probe.text}",
-            "start the application, and check that it listens on the registered port: lictor catalog instances "
-            f"{shlex.quote((facts.routed_to or (facts.destination,))[0])}",
-        )
-    if probe.cause == "unusable-answer" and facts.is_external:
-        remedy = f"if it expects TLS, set its CAFile and SNI; otherwise {EGRESS_REMEDY}"
-        return Reason("outside", f"{facts.destination} is reachable, but {probe.text}", remedy)
-    if probe.cause == "unusable-answer":
-        service = (facts.routed_to or (facts.destination,))[0]
-        return Reason(
-            "app",
-            f"the application {callee.display_name} sent {facts.source} no valid response: {probe.text}",
-            "check the application's log, and that it uses the declared protocol: lictor config read -kind "
-            f"service-defaults -name {shlex.quote(service)}",
-        )
-    if probe.cause == "denied" and callee.cluster:
-        service = split_qualified_name((facts.routed_to or (facts.destination,))[0])[0]
-        remedy = remote_allow_remedy(facts.source, qualified_name(service, callee.cluster))
-        return Reason("denied", f"denied by {callee.display_name}: {probe.text}", remedy)
-    if probe.cause == "denied":
-        return Reason(
-            "denied",
-            f"denied by {callee.display_name}: {probe.text}",
-            f"lictor intentions match {shlex.quote(facts.destination)}",
-        )
-    return Reason(
-        "unclear", f"{callee.display_name} does not accept the call: {probe.text}", "check the log of its sidecar"
-    )
+    yield from _first_with_count([probe_reason(facts, item, item.probe) for item in probed if item.probe is not None])
 
 
 def instance_problems(statuses: Iterable[InstanceStatus], cause: str) -> list[str]:

@@ -161,7 +161,7 @@ REPAIRS = [
         "maint", STATUS, ("maint -enable -service shop-1",), "instance_status.health_problem", {"maintenance shop-1"}
     ),
     Repair("maint", STATUS, ("maint -enable",), "instance_status.health_problem", {"maintenance "}),
-    Repair("config delete", STATUS, (FAULT,), "why.tests_remedy", {"entry request-tests shop"}),
+    Repair("config delete", STATUS, (FAULT,), "remedies.tests_remedy", {"entry request-tests shop"}),
     Repair(
         "config write",
         STATUS,

@@ -19,12 +19,9 @@ from node.http.evidence import may_diagnose
 from node.http.permit import require_permissions
 from node.http.respond import json_response
 from node.http.responses.mesh import InstanceProbe, Why
+from node.mesh.call_facts import Facts
 from node.mesh.instance_status import Reason
-from node.mesh.why import (
-    CAUSES,
-    Facts,
-    instance_problems,
-)
+from node.mesh.why import CAUSES, instance_problems
 from raftstate.acl import READ
 from raftstate.model.wire import from_fields_of
 

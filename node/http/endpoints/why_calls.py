@@ -22,13 +22,10 @@ from node.http.endpoints.gateways import ingress_routes_to
 from node.http.endpoints.mesh_status import report_of
 from node.http.endpoints.why_facts import FactCollector
 from node.http.evidence import probe_upstreams
+from node.mesh.call_facts import Facts
 from node.mesh.instance_status import Reason
 from node.mesh.problems import Problem, envoy_services
-from node.mesh.why import (
-    Facts,
-    explain,
-    first_problem,
-)
+from node.mesh.why import explain, first_problem
 from node.queries.gateways import entries_of, entries_with_indexes
 from raftstate.model.observations import INBOUND, FailureStreak
 

@@ -22,18 +22,13 @@ from node.http.endpoints.why_names import external_services
 from node.http.endpoints.why_remote import locate, remote_callees, remote_caller_problem
 from node.http.errors import BadRequest
 from node.http.evidence import probe_apps
+from node.mesh.call_facts import Facts, RecentCalls, Share, Verdict
 from node.mesh.instance_status import InstanceStatus, gateways_among, instance_status, proxied_id
 from node.mesh.merge import time_text
 from node.mesh.older import older_sidecars
 from node.mesh.pairs import errors_per_s, failure_reason, is_noise, overflow_of, refusal_of, refusals_per_s
 from node.mesh.problems import RECENT_S, envoy_services
 from node.mesh.reports import PROBE, AgentProbeReply, AgentProbeRequest
-from node.mesh.why import (
-    Facts,
-    RecentCalls,
-    Share,
-    Verdict,
-)
 from node.queries.gateways import entries_of
 from proxy.authz import JwtVerifier, Policy, Request, compile_policy
 from proxy.message.head import RequestView

@@ -9,8 +9,9 @@ from msgspec.structs import replace
 
 from node.diagnosis.evidence import ProxyState
 from node.diagnosis.remote_services import with_older_proxies
+from node.mesh.call_facts import Facts, RecentCalls, Share, Verdict
 from node.mesh.instance_status import InstanceStatus
-from node.mesh.why import CAUSES, Facts, RecentCalls, Share, Verdict, explain, instance_problems
+from node.mesh.why import CAUSES, explain, instance_problems
 from raftstate.model.observations import Dependencies
 from raftstate.model.sidecar import ProbeResult
 

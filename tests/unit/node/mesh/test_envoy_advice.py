@@ -8,10 +8,11 @@ from typing import Any
 import pytest
 
 from node.diagnosis.failures import failures
+from node.mesh.call_facts import Facts, RecentCalls
 from node.mesh.instance_status import blockers, instance_status
 from node.mesh.merge import time_text
 from node.mesh.problems import Problem
-from node.mesh.why import Facts, RecentCalls, explain
+from node.mesh.why import explain
 from proxy.message import local_reply
 from raftstate.model.observations import APP_REGRESSION, OUTBOUND, FailureStreak
 from tests.ui import meshes

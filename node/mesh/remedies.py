@@ -1,0 +1,27 @@
+"""The remedies that both ``lictor why`` and ``lictor status`` suggest. Pure."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Sequence
+
+CLOCK_REMEDY = "correct that host's clock, preferably with NTP"
+ENVOY_ERRORS_REMEDY = (
+    "check that the application is running and listens on its registered port, and check its log and Envoy's log"
+)
+"""The remedy for failing calls to a service behind Envoy, which cannot be tapped."""
+EGRESS_REMEDY = (
+    "check the external service, its settings in the terminating-gateway entry, and any -forward-proxy "
+    "flags; see docs/tasks/egress.md"
+)
+
+
+def tests_remedy(service: str) -> str:
+    """Return how to stop a service's fault injection and mirroring, by deleting its ``request-tests`` entry."""
+    return f"to stop the test early: lictor config delete -kind request-tests -name {shlex.quote(service)}"
+
+
+def limit_remedy(entry: Sequence[str]) -> str:
+    """Return how to raise a rate limit. ``entry``: the kind and name of its entry, if known."""
+    command = f": lictor config read -kind {shlex.quote(entry[0])} -name {shlex.quote(entry[-1])}" if entry else ""
+    return f"if the limit is too low, raise it{command}"
