@@ -74,12 +74,16 @@ def unexport(args: Args) -> None:
     api, name, peers = Api.of(args), args.text("name"), _peers(args)
     has_changed = _set_consumers(api, name, [], peers or None)
     rows = (row for row in api.rows("/v1/exported-services") if row["Service"].lower() == name.lower())
-    if left := [peer for row in rows for peer in row["Consumers"]["Peers"] if not peers or peer in peers]:
+    consumers = sorted(peer for row in rows for peer in row["Consumers"]["Peers"])
+    if left := [peer for peer in consumers if not peers or peer in peers]:
         raise CliError(
             f"{name} is still exported to {', '.join(left)} by the wildcard *. Export the other services by name, "
             "then run: lictor services unexport -name '*'"
         )
-    echo(f"Service no longer exported: {name}" if has_changed else f"Service was not exported: {name}")
+    subject = f": {name}"
+    if consumers:
+        subject = f" to {', '.join(peers)}: {name} (still exported to {', '.join(consumers)})"
+    echo(f"Service no longer exported{subject}" if has_changed else f"Service was not exported{subject}")
 
 
 @commands.add("services exported-services", *READ_FLAGS, example="-json")

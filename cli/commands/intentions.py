@@ -136,9 +136,10 @@ def _create(api: Api, source: str, destination: str, body: dict[str, Any], *, re
             )
         except Rejected as error:
             if "already" in str(error) or "duplicate" in str(error).lower():
+                scope = f" -datacenter {api.datacenter}" if api.datacenter else ""
                 raise CliError(
                     f"an intention {source} => {destination} already exists; -replace overwrites it, and lictor "
-                    "intentions delete removes it"
+                    f"intentions delete{scope} removes it"
                 ) from None
             raise
     action = body.get("Action") or body.get("action") or "allow"

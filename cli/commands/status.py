@@ -155,13 +155,25 @@ _SIDECAR_COLUMNS: Columns = {
 }
 
 
+def _mark_older_agents(api: Api, sidecars: list[dict[str, Any]]) -> None:
+    """If other clusters are linked, add a problem to the sidecars whose agent is too old to know about them."""
+    # Only an older agent reports no connection state. An older server omits the field, and has no links.
+    older = [item for item in sidecars if item.get("Connected", True) is None and not item["Trouble"]]
+    status = mesh_status(api) if older else {}
+    if status.get("Datacenters") or status.get("Peerings"):
+        for item in older:
+            item["Trouble"] = "cannot make or accept calls between clusters: its agent runs an older release"
+
+
 @commands.add("sidecars", *READ_FLAGS, example="-json")
 def sidecars(args: Args) -> None:
     """List the sidecars on all hosts, unhealthy ones first.
 
     The Configuration column shows whether the sidecar has applied the latest changes.
     """
-    rows: list[dict[str, Any]] = Api.of(args).get("/v1/mesh/traffic").json()["Sidecars"]
+    api = Api.of(args)
+    rows: list[dict[str, Any]] = api.get("/v1/mesh/traffic").json()["Sidecars"]
+    _mark_older_agents(api, rows)
     rows.sort(key=lambda item: (_is_healthy(item), item["Service"], item["Instance"]))
     print_rows(args, rows, _SIDECAR_COLUMNS, empty="No service has a sidecar yet. See: lictor connect -help")
 

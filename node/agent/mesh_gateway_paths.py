@@ -119,6 +119,8 @@ class GatewayPaths:
             return None
         local = self._hold(before, "mesh_gateway.list")
         remote = self._hold(before, "mesh_gateway.list", linked.cluster, cluster=linked.cluster)
+        if not mode and remote.is_unknown:  # a peer is dialed directly only if it is known to have no gateways
+            mode = REMOTE
         return gateway_path(mode, linked, local.typed(MeshGateway), remote.typed(MeshGateway))
 
     def _hold(

@@ -60,6 +60,8 @@ class View(Observable):
         """The linked cluster that is read; empty for the local one."""
         self.error = ""
         """Why a linked cluster cannot be read."""
+        self.is_unknown = False
+        """Whether the view is empty only because a linked cluster cannot be read."""
         self.rows: Rows = {}
         self.index = 0
         self.connected = False
@@ -128,11 +130,11 @@ class View(Observable):
             self._memos[key] = cached
         return cast(T, cached[1])
 
-    def apply(self, event: ViewEvent) -> None:
+    def apply(self, event: ViewEvent, *, is_unknown: bool = False) -> None:
         """Apply one event of the stream, and notify waiters and listeners."""
         rows = merge(self.rows, event)
-        changed = not self.is_loaded or not event.reset or rows != self.rows
-        self.rows = rows
+        changed = not self.is_loaded or not event.reset or rows != self.rows or is_unknown != self.is_unknown
+        self.rows, self.is_unknown = rows, is_unknown
         # The index never decreases, even after switching to a server that is behind.
         self.index = max(self.index, event.index, 1)
         if changed:
@@ -150,7 +152,7 @@ class View(Observable):
         """Record that a linked cluster cannot be read. Readers do not wait for it any longer."""
         changed, self.error = error != self.error, error
         if not (keep_rows and self.is_loaded):
-            self.apply(ViewEvent(0, True, {}))
+            self.apply(ViewEvent(0, True, {}), is_unknown=True)
         if changed:
             self.notify()
 

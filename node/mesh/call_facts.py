@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from node.mesh.instance_status import (
     InstanceStatus,
     Reason,
@@ -19,6 +21,8 @@ class Share(Wire, frozen=True):
     callees: frozenset[tuple[str, str]] = frozenset()
     """Node and id of the instances that these calls may go to."""
     subset: str = ""
+    failover: tuple[frozenset[tuple[str, str]], ...] = ()
+    """``callees`` by target, in order of preference; empty without failover."""
 
 
 class Verdict(Wire, frozen=True):
@@ -34,6 +38,8 @@ class Verdict(Wire, frozen=True):
     """Whether the intention requires a JWT. Sidecars of an older release reject such requests."""
     audited: bool = False
     """Whether the service is in audit mode, which allows calls that the intentions deny."""
+    service: str = ""
+    """The service whose intentions were evaluated, which may be a failover target."""
 
 
 class RecentCalls(Wire, frozen=True):
@@ -126,3 +132,23 @@ class Facts(Wire, frozen=True):
             for callee in self.callees
             if not (self.routed_to or split_qualified_name(self.destination)[1])
         }
+
+    def active_callees(self, share: Share) -> list[InstanceStatus]:
+        """Return the instances of the share's first target that can be reached; all of them if none can."""
+        for keys in share.failover:
+            callees = [callee for callee in self.callees if (callee.node, callee.id) in keys]
+            if any(map(_is_reachable, callees)):
+                return callees
+        return [callee for callee in self.callees if (callee.node, callee.id) in share.callees]
+
+    @property
+    def receivers(self) -> Sequence[InstanceStatus]:
+        """The callees, without those of the failover targets that currently get no calls."""
+        if not any(share.failover for share in self.shares):
+            return self.callees
+        return [callee for share in self.shares for callee in self.active_callees(share)]
+
+
+def _is_reachable(callee: InstanceStatus) -> bool:
+    """Whether callers keep using an instance. A denial does not eject it."""
+    return callee.is_usable and (callee.probe is None or callee.probe.cause in ("", "denied"))

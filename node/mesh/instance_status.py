@@ -63,6 +63,8 @@ class InstanceStatus(Wire, frozen=True):
     """Callees only: the result of the probe; None if it was not probed."""
     cluster: str = ""
     """The linked cluster that it is in, where only its health is known."""
+    service: str = ""
+    """Callees in another cluster only: its service, which may be a failover target."""
     hung: str = ""
     """Callees only: the agent's evidence that the application is stopped or hung."""
     lacks_gateway: bool = False
@@ -83,6 +85,11 @@ class InstanceStatus(Wire, frozen=True):
     def display_name(self) -> str:
         """The display name in messages: ``INSTANCE on NODE``."""
         return f"{self.id} on {self.node}"
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether callers consider it healthy."""
+        return not (self.agent or self.sidecar or self.failing or self.revoked)
 
 
 def blockers(instance: InstanceStatus, service: str) -> Iterator[Reason]:
@@ -143,12 +150,14 @@ def _detached(instance: InstanceStatus) -> Reason:
     )
 
 
-def remote_allow_remedy(source: str, destination: str) -> str:
+def remote_allow_remedy(source: str, destination: str, *, replace: bool = False) -> str:
     """Return how to allow calls to a destination such as ``api@dc2``, whose own cluster authorizes them."""
     service, cluster = split_qualified_name(destination)
     if peer := peer_of(cluster):
         return f"the operator of peer {peer} must allow {source} from this cluster, in the intentions of {service}"
-    return f"to allow these calls: lictor intentions create -datacenter {shlex.join((cluster, source, service))}"
+    flags = " -replace" if replace else ""
+    command = f"lictor intentions create{flags} -datacenter {shlex.join((cluster, source, service))}"
+    return f"to allow these calls: {command}"
 
 
 def remote_app_remedy(destination: str) -> str:

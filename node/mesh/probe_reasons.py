@@ -110,8 +110,9 @@ def probe_reason(facts: Facts, callee: InstanceStatus, probe: ProbeResult) -> Re
             f"service-defaults -name {shlex.quote(service)}",
         )
     if probe.cause == "denied" and callee.cluster:
-        service = split_qualified_name((facts.routed_to or (facts.destination,))[0])[0]
-        remedy = remote_allow_remedy(facts.source, qualified_name(service, callee.cluster))
+        service = callee.service or split_qualified_name((facts.routed_to or (facts.destination,))[0])[0]
+        exists = f"DENY {facts.source} => {service} (" in probe.text  # the reason has Consul's format
+        remedy = remote_allow_remedy(facts.source, qualified_name(service, callee.cluster), replace=exists)
         return Reason("denied", f"denied by {callee.display_name}: {probe.text}", remedy)
     if probe.cause == "denied":
         return Reason(

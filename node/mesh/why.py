@@ -96,10 +96,13 @@ def _success_text(facts: Facts) -> str:
         else "no instance could be probed from here"
     )
     subject = f"calls from {facts.source} to {facts.destination}"
-    usable = [callee for callee in facts.callees if not (callee.agent or callee.sidecar or callee.failing)]
+    usable = [callee for callee in facts.receivers if callee.is_usable]
     if remote := _unverified_remote_side(facts, usable):
         probe_summary += f". Not verified: {remote}"
-    text = conclusion(subject, facts.gates, facts.other_failure, probe_summary, is_verified=probed > 0 and not remote)
+    failure = facts.other_failure
+    if not failure and facts.remote_problem is not None:
+        failure = f"one of the targets is unavailable: {facts.remote_problem.text}"
+    text = conclusion(subject, facts.gates, failure, probe_summary, is_verified=probed > 0 and not remote)
     if usable and usable[0].cluster and not split_qualified_name(facts.destination)[1]:
         text += f". The calls go to {describe_cluster(usable[0].cluster)}"
     if facts.active_tests:
@@ -174,7 +177,7 @@ def _reasons(facts: Facts) -> Iterator[Reason]:
         yield _denied(facts)
     if not facts.verdict.audited:
         yield from _cannot_verify_jwts(facts)
-    yield from _failed_probes(facts, facts.callees)
+    yield from _failed_probes(facts, facts.receivers)
     yield from _failing_splits(facts)
     yield from (overflow_reason(facts.source, item.service, item.overflow) for item in facts.recent if item.overflow)
     yield from _errors(facts)
@@ -225,7 +228,7 @@ def _older_sidecars(facts: Facts) -> Iterator[Reason]:
 def _failing_splits(facts: Facts) -> Iterator[Reason]:
     """Yield the problems of each failing part of a traffic split, such as a canary."""
     for share in facts.shares if len(facts.shares) > 1 else ():
-        callees = [callee for callee in facts.callees if (callee.node, callee.id) in share.callees]
+        callees = facts.active_callees(share)
         routed = f"{share.percent:g} % of the calls to {facts.destination} are routed to {share.where}"
         if not callees:
             yield Reason("route", f"{routed}, which has no instances", _empty_target_remedy(facts, share.subset))
@@ -297,7 +300,7 @@ def _first_with_count(found: list[Reason]) -> Iterator[Reason]:
 def _denied(facts: Facts) -> Reason:
     caller, verdict = Identity.named(facts.source), facts.verdict
     source = peer_reference(caller.peer, caller.service) if facts.callers[0].cluster else facts.source
-    destination = (facts.routed_to or (facts.destination,))[0]
+    destination = verdict.service or (facts.routed_to or (facts.destination,))[0]
     if facts.is_unexported:
         remedy = f"add {caller.peer} to its Consumers in the exported-services entry"
         return Reason("denied", f"denied: {destination} is not exported to peer {caller.peer}", remedy)

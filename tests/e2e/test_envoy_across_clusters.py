@@ -7,8 +7,11 @@ import sys
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 
+import aiohttp
+
 from cli.ready_line import READY
 from tests.e2e.support_envoy import need_envoy
+from tests.e2e.test_federation_status import advised, lictor
 from tests.support.federation import Datacenter, federation
 from tests.support.linked_mesh import Connection, Workload, allow
 from tests.support.mesh_gateways import Gateway
@@ -16,7 +19,7 @@ from tests.support.peering import export, peer
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 from tests.support.rpc import eventually
-from tests.support.sidecars import App, naming
+from tests.support.sidecars import App, Handler, naming
 from tests.support.small_mesh import poll
 
 
@@ -67,6 +70,27 @@ async def live(caller: Workload, upstream: str, reply: str) -> Connection:
     return connection
 
 
+def http_naming(name: str) -> Handler:
+    """An app that responds to each request of a persistent connection with its own name."""
+
+    async def handler(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        while line := await reader.readline():
+            if line == b"\r\n":
+                writer.write(f"HTTP/1.1 200 OK\r\ncontent-length: {len(name)}\r\n\r\n{name}".encode())
+
+    return handler
+
+
+async def until_response(port: int, expected: str) -> None:
+    async with aiohttp.ClientSession() as session:
+
+        async def get() -> str:
+            async with session.get(f"http://127.0.0.1:{port}/") as response:
+                return await response.text()
+
+        await poll(get, lambda body: body == expected)
+
+
 async def set_sources(datacenter: Datacenter, *sources: dict[str, str]) -> None:
     await datacenter.put("/v1/config", {"Kind": "service-intentions", "Name": "api", "Sources": sources})
 
@@ -81,19 +105,28 @@ async def test_envoy_calls_and_is_called_across_clusters(tmp_path: Path) -> None
         await eu.start()
         await peer(eu, dc1, "eu", "us")
         await export(dc1, eu=["api"])
-        await export(eu, us=["db"])
+        await export(eu, us=["db", "site"])
         await allow(dc2, "api", "db")
         await allow(eu, "api", "db", Peer="us")
         failover = {"*": {"Targets": [{"Service": "none", "Datacenter": "dc2"}, {"Service": "db", "Peer": "eu"}]}}
         await dc1.put("/v1/config", {"Kind": "service-resolver", "Name": "any", "Failover": failover})
+        await allow(dc2, "api", "site")
+        await allow(eu, "api", "site", Peer="us")
+        failover = {"*": {"Targets": [{"Peer": "eu"}, {"Datacenter": "dc1"}]}}
+        await dc1.put("/v1/config", {"Kind": "service-defaults", "Name": "site", "Protocol": "http"})
+        await dc1.put("/v1/config", {"Kind": "service-resolver", "Name": "site", "Failover": failover})
         near, far = await Gateway(stack, dc1).start(), await Gateway(stack, eu).start()
         await Gateway(stack, dc2).start()
         for cluster in (dc2, eu):
             await Workload(stack, cluster, "db").start()
+            await Workload(stack, cluster, "site").start(handler=http_naming(cluster.name))
+        await Workload(stack, dc1, "site").start(handler=http_naming("dc1"))  # no intention allows calls to it
         envoy = await EnvoyWorkload(stack, dc1, "api").run(
             federated={"DestinationName": "db", "Datacenter": "dc2"},
             peered={"DestinationName": "db", "DestinationPeer": "eu"},
             failover={"DestinationName": "any", "MeshGateway": {"Mode": "local"}},
+            unlinked={"DestinationName": "site", "Datacenter": "dc9"},
+            site={"DestinationName": "site", "Datacenter": "dc2", "MeshGateway": {"Mode": "local"}},
         )
         web_dc2, web_eu = await Workload(stack, dc2, "web").start("api@dc1"), Workload(stack, eu, "web")
         await web_eu.start("api@us.peer")
@@ -103,6 +136,25 @@ async def test_envoy_calls_and_is_called_across_clusters(tmp_path: Path) -> None
         assert (far.relayed("inbound") > 0, near.relayed("outbound")) == (True, 0)
         await envoy.until_reply("failover", "db@eu")
         assert near.relayed("outbound")
+
+        # Both targets have the local gateway's address, but do not share pooled connections.
+        await until_response(envoy.ports["site"], "dc2")
+        for enable, expected in (("true", "eu"), ("false", "dc2")):
+            await dc2.put(f"/v1/agent/service/maintenance/site-1?enable={enable}")
+            await until_response(envoy.ports["site"], expected)
+
+        # Only the target that receives the calls counts, whatever the later ones would allow or deny.
+        async def why_site() -> dict[str, str]:
+            return dict(await dc1.get("/v1/mesh/why?source=api&destination=site@dc2"))
+
+        assert (await why_site())["Cause"] == "nothing"
+        await allow(dc2, "api", "site", Action="deny")
+        why = await poll(why_site, lambda why: why["Cause"] == "denied")
+        assert "site-1 on server-1@dc2" in why["Text"]
+        await lictor(dc1, *advised(why, "intentions create"))
+        await until_response(envoy.ports["site"], "dc2")
+        why = await dc1.get("/v1/mesh/why?source=api&destination=site@dc9")
+        assert "datacenter dc9 is not linked" in why["Text"]
 
         # The agent probes in place of Envoy, on the same path.
         before = far.relayed("inbound")
@@ -132,8 +184,10 @@ async def test_envoy_calls_and_is_called_across_clusters(tmp_path: Path) -> None
         # A revocation applies only to the identities of the cluster that issued it.
         await dc2.put("/v1/connect/revocations", {"Kind": "service", "Value": "web"})
         await from_dc2.closed()
-        why = await dc1.get("/v1/mesh/why?source=web@dc2&destination=api")
-        assert (why["Cause"], "revoked in datacenter dc2" in why["Text"]) == ("revoked", True)
+        why = await poll(  # the caller's own sidecar may close the connection before dc1 has the revocation
+            lambda: dc1.get("/v1/mesh/why?source=web@dc2&destination=api"), lambda why: why["Cause"] == "revoked"
+        )
+        assert "revoked in datacenter dc2" in why["Text"]
         why = await dc1.get("/v1/mesh/why?source=web@eu.peer&destination=api")
         assert why["Text"].startswith("no problem was found"), "the caller's side cannot be verified from here"
         assert (await dc1.get("/v1/mesh/why?source=web@dc9&destination=api"))["Cause"] == "certificate"

@@ -22,7 +22,7 @@ from tests.support.mesh_gateways import Gateway
 from tests.support.peering import clusters, establish, export, generate_token, peer, wait_for_state, wait_until
 from tests.support.ports import free_ports
 
-REPAIRS = {Advice("peerings.problems", f"peering {name}") for name in ("generate-token", "establish", "delete")}
+REPAIRS = {Advice("peerings._problems", f"peering {name}") for name in ("generate-token", "establish", "delete")}
 """The advised commands that these tests run."""
 
 
@@ -148,7 +148,9 @@ async def test_commands_dns_and_queries_with_acls(tmp_path: Path, capsys: pytest
         line = f"peering establish -name eu -peering-token @{tmp_path / 'token'}"
         assert "Permission denied" in await lictor(us, line, reader, code=1)
         await lictor(us, line, operator)
-        await lictor(eu, "services export -name api -consumer-peers us,other")
+        await lictor(eu, "services export -name api -consumer-peers us,other,zz")
+        removed = await lictor(eu, "services unexport -name api -consumer-peers zz")
+        assert removed == "Service no longer exported to zz: api (still exported to other, us)\n"
         await lictor(eu, "services export -name * -consumer-peers other")
         assert "wildcard" in await lictor(eu, "services unexport -name api -consumer-peers other", code=1)
         await wait_for_state(us, "eu", "ACTIVE")

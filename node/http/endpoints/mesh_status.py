@@ -115,7 +115,7 @@ async def _status(ctx: Context, request: web.Request, no_quorum: str) -> web.Str
     peerings, unverified_peerings = await _peerings(ctx, no_quorum)
     unverified = unverified or unverified_peerings
     if peerings.stored:
-        report = replace(report, problems=worst_first([*report.problems, *peerings.problems()]))
+        report = replace(report, problems=worst_first(peerings.merged_with(report.problems)))
     body = {
         **counts,
         "Troubles": report.problems,

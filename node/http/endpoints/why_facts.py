@@ -144,11 +144,13 @@ class FactCollector:
         services = tuple(dict.fromkeys(qualified_name(target.service, target.cluster) for target in targets))
         # Splits or failover may add other services.
         routed_to = () if any(target.service == destination for target in targets) else services
-        local_callees = [callee for callee in callees if not callee.cluster]
-        if callees and not local_callees:  # the other cluster's intentions decide, and the probes reveal the result
+        active = _active_targets(splits, callees, callees_by_target)
+        keys = {key for target in active for key in callees_by_target.get(target, ())}
+        local_callees = [callee for callee in callees if not callee.cluster and (callee.node, callee.id) in keys]
+        if keys and not local_callees:  # the other cluster's intentions decide, and the probes reveal the result
             caller, verdict = "", Verdict()
         else:
-            service = next((target.service for target in targets if not target.cluster), destination)
+            service = next((target.service for target in active if not target.cluster), destination)
             caller, verdict = await self._verdict(service, callers, local_callees)
         clusters = {split.targets[0].cluster for split in splits}
         only_cluster = clusters.pop() if len(clusters) == 1 else ""
@@ -178,6 +180,9 @@ class FactCollector:
                     split.targets[0].description,
                     frozenset().union(*(callees_by_target.get(item, ()) for item in split.targets)),
                     split.targets[0].subset,
+                    tuple(callees_by_target.get(item, frozenset()) for item in split.targets)
+                    if len(split.targets) > 1
+                    else (),
                 )
                 for split in (splits if not self._destination[1] else ())
             ),
@@ -405,7 +410,13 @@ class FactCollector:
                 intention_name = describe(decision.intention) if decision.intention is not None else ""
                 reason = decision.reason.rpartition(": ")[2]
                 verdict = Verdict(
-                    decision.allowed, intention_name, bool(decision.permissions), reason, needs_token, audited
+                    decision.allowed,
+                    intention_name,
+                    bool(decision.permissions),
+                    reason,
+                    needs_token,
+                    audited,
+                    service,
                 )
                 if verdict.allowed:
                     return caller, verdict
@@ -465,6 +476,19 @@ class FactCollector:
         except BadRequestFromServer:
             return ()  # a server of an older release
         return msgspec.convert(reply, AgentProbeReply).results
+
+
+def _active_targets(
+    splits: Iterable[_Split], callees: Iterable[InstanceStatus], keys: Mapping[Target, frozenset[tuple[str, str]]]
+) -> list[Target]:
+    """Return each split's first target with a usable instance, or all of its targets if none has one."""
+    usable = {(callee.node, callee.id) for callee in callees if callee.is_usable}
+    active: list[Target] = []
+    for split in splits:
+        active += [target for target in split.targets if usable.intersection(keys.get(target, ()))][
+            :1
+        ] or split.targets
+    return active
 
 
 def _upstream_cluster(sidecars: Iterable[InstanceHealth], service: str, datacenter: str) -> str:

@@ -64,14 +64,17 @@ async def remote_callees(ctx: Context, target: Target) -> RemoteCallees:
         backend = backend_of(ctx.unfiltered, cluster)
         result = await backend.query(instances_query(cluster), {"service": target.service}, mode="stale")
     except NodeError as error:
-        text = f"the instances of {target.description} are not known: {error}"
+        text = (
+            f"the current instances of {target.description} are not known: {error}. Running sidecars keep calling "
+            "the last known instances, so their calls may still succeed"
+        )
         return RemoteCallees(problem=Reason("route", text, "check the link: lictor status"))
     rows = [row for row in result.decode(list[InstanceHealth]) if ctx.may_read("node", row.node.node)]
     callees = RemoteCallees()
     for row, endpoint in remote_endpoints(rows, target):
         node = qualified_name(endpoint.node, cluster)
         failing = next((check.name or check.check_id for check in row.checks if check.status == CRITICAL), "")
-        status = InstanceStatus(endpoint.service_id, node, cluster=cluster)
+        status = InstanceStatus(endpoint.service_id, node, cluster=cluster, service=target.service)
         callees.statuses.append(replace(status, failing=repr(failing)) if failing else status)
         callees.endpoints[node, endpoint.service_id] = endpoint
     if not callees.statuses:

@@ -162,6 +162,37 @@ def test_every_cause_is_covered() -> None:
     assert {row[0] for row in BROKEN} == set(CAUSES) - {"nothing"}
 
 
+def _with_failover(*probe_causes: str, **fields: Any) -> Facts:
+    """Return facts with one target for each cause, in the datacenters dc1, dc2 and so on."""
+    callees = tuple(
+        InstanceStatus("api-1", f"n@dc{n}", cluster=f"dc{n}", probe=ProbeResult(cause, cause))
+        for n, cause in enumerate(probe_causes, 1)
+    )
+    targets = tuple(frozenset({(item.node, item.id)}) for item in callees)
+    share = Share(100.0, "api", frozenset().union(*targets), failover=targets)
+    return Facts("web", "api", callers=(WEB,), callees=callees, shares=(share,), **fields)
+
+
+@pytest.mark.parametrize(
+    ("probes", "cause", "words"),
+    [
+        (("denied", ""), "denied", "denied by api-1 on n@dc1"),
+        (("refused", "denied", ""), "denied", "denied by api-1 on n@dc2"),
+        (("", "denied"), "nothing", "go to datacenter dc1"),
+        (("app-down", ""), "nothing", "go to datacenter dc2"),
+        (("refused", "timeout"), "port", "(and 1 more with a problem)"),
+    ],
+)
+def test_the_first_reachable_failover_target_decides(probes: tuple[str, ...], cause: str, words: str) -> None:
+    found = explain(_with_failover(*probes))
+    assert (found.cause, words in found.text) == (cause, True), found
+
+
+def test_a_denial_names_the_failover_service() -> None:
+    found = explain(_with_failover("", verdict=Verdict(False, service="backup")))
+    assert found.remedy == "lictor intentions create -from web -to backup"
+
+
 def test_one_good_instance_suffices() -> None:
     callees = (*_api(failing="'http': 503"), *_tried("refused"), API)
     assert explain(Facts("web", "api", callers=(WEB,), callees=callees)).cause == "nothing"

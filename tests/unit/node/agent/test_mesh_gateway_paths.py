@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from itertools import combinations
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from node.agent.mesh_gateway_paths import callers_mode, gateway_path
+from node.agent.mesh_gateway_paths import GatewayPaths, callers_mode, gateway_path
+from node.agent.views import View, ViewEvent
 from raftstate.model.mesh_gateway import GatewayCluster, MeshGateway, RegisteredModes
 
 PRECEDENCE = ("upstream", "override", "proxy", "upstream defaults", "service defaults", "proxy defaults")
@@ -56,3 +58,21 @@ def test_the_gateways_that_a_sidecar_dials(
 ) -> None:
     path = gateway_path(mode, cluster, (NEAR, DOWN), remote)
     assert (None if path is None else [host for host, _ in path.addresses]) == hosts
+
+
+def test_a_peer_is_not_dialed_directly_before_its_gateways_are_known() -> None:
+    views = {name: View(name, {}) for name in ("mesh_gateway.clusters", "mesh_gateway.list", "peer:eu")}
+    view_set: Any = SimpleNamespace(acquire=lambda query, params, cluster: views[cluster or query])
+    views["mesh_gateway.clusters"].apply(ViewEvent(1, True, {"peer:eu": GatewayCluster("peer:eu", "x")}))
+    views["mesh_gateway.list"].apply(ViewEvent(1, True, {}))
+
+    def is_direct() -> bool:
+        return GatewayPaths(view_set).update([("api", "peer:eu")], "", allow_unknown=False) == {}
+
+    views["peer:eu"].fail("no such peer", keep_rows=False)
+    assert not is_direct()
+    revision = views["peer:eu"].unchanged_check()
+    views["peer:eu"].apply(ViewEvent(1, True, {}))
+    assert (is_direct(), revision()) == (True, False), "it has no gateways"
+    views["peer:eu"].fail("the link is down")
+    assert is_direct()
