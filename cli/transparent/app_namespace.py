@@ -10,7 +10,7 @@ from contextlib import ExitStack, suppress
 
 from cli.errors import CliError
 from cli.transparent.keeper_process import KeeperProcess
-from cli.transparent.network import DNS_PORT, OUTBOUND_PORT
+from cli.transparent.network import OUTBOUND_PORT
 from cli.transparent.private import PrivateNamespaces
 from cli.transparent.settings import NamespaceSettings
 from cli.transparent.udp_relay import UdpRelay
@@ -86,9 +86,9 @@ class AppNamespace:
                 def listen(kind: int, *ports: int) -> list[socket.socket]:
                     return [cleanup.enter_context(sock) for port in ports for sock in self._listen(kind, port)]
 
-                passed = self.settings.pass_tcp
+                passed, dns_port = self.settings.pass_tcp, self.settings.dns_port
                 listeners = listen(socket.SOCK_STREAM, OUTBOUND_PORT, *passed)
-                dns = listen(socket.SOCK_DGRAM, DNS_PORT) + listen(socket.SOCK_STREAM, DNS_PORT)
+                dns = listen(socket.SOCK_DGRAM, dns_port) + listen(socket.SOCK_STREAM, dns_port)
                 self._intercept(InterceptedSockets(listeners=listeners, dns=dns, host_ports=frozenset(passed)))
             for port in self.settings.pass_udp:
                 self._relays += map(UdpRelay, self._listen(socket.SOCK_DGRAM, port))

@@ -31,9 +31,9 @@ from proxy.net import namespace
 RETRY_MIN_S, RETRY_MAX_S = 0.1, 2.0
 
 
-def _listen(control: socket.socket, settings: NamespaceSettings) -> SocketServer:
+def _listen(control: socket.socket, settings: NamespaceSettings, *, tproxy: bool = False) -> SocketServer:
     """Bind the sidecar's ports, so that the app's first connections wait for it. Raises CliError."""
-    server = SocketServer(control)
+    server = SocketServer(control, (network.OUTBOUND_PORT, settings.dns_port) if tproxy else ())
     for kind, port in settings.ports():
         try:
             server.listen(kind, "127.0.0.1", port)
@@ -46,8 +46,8 @@ def _listen(control: socket.socket, settings: NamespaceSettings) -> SocketServer
 def keep_private(control: socket.socket, settings: NamespaceSettings) -> None:
     """Create namespaces for an app. When the process that starts the app exits, kill everything in them."""
     parent = os.pidfd_open(os.getppid())
-    private.create()
-    server = _listen(control, settings)
+    uses_tproxy = private.create()
+    server = _listen(control, settings, tproxy=uses_tproxy)
     try:
         namespace.send(control, [""])
         server.serve(until_readable=parent)
@@ -112,7 +112,8 @@ class Follower:
             linux.die_with_parent()
             network.enable_loopback()
             server = _listen(self._control, self._settings)  # first: a second sidecar must not touch the rules
-            network.configure(ipv6=ipv6)
+            network.redirect()
+            network.add_routes(ipv6=ipv6)
             report("", network.other_interfaces())
             server.serve(while_true=lambda: self._target.is_current(descriptor))
         except (CliError, OSError) as error:

@@ -13,10 +13,10 @@ from pathlib import Path
 
 from cli.redirect import nft
 from cli.redirect.rules import VIRTUAL_NETWORKS, Dns, Redirection, render
-from cli.transparent import linux
+from cli.transparent import linux, tproxy
 
 OUTBOUND_PORT, DNS_PORT = 15001, 15053
-"""The sidecar's ports on the namespace's loopback."""
+"""The sidecar's ports on the namespace's loopback. A private namespace has its resolver at ``tproxy.DNS_PORT``."""
 PLACEHOLDER_V4, PLACEHOLDER_V6 = IPv4Address("192.0.0.8"), IPv6Address("fd6c:6963:746e::1")
 """Addresses for a namespace that has only loopback. Without one, ``getaddrinfo`` with AI_ADDRCONFIG finds nothing.
 The first is the dummy address of RFC 7600."""
@@ -55,15 +55,29 @@ def enable_loopback() -> None:
         fcntl.ioctl(sock, _SIOCSIFFLAGS, struct.pack("16sh22x", b"lo", _IFF_UP))
 
 
-def configure(*, ipv6: bool) -> None:
-    """Send all traffic of this namespace to the sidecar's ports. Idempotent. Raises OSError and RedirectError.
+def redirect(dns_port: int = DNS_PORT) -> None:
+    """Send all traffic to the sidecar by NAT, and block other interfaces. Raises OSError and RedirectError."""
+    linux.pass_on_net_admin()
+    nft.load(render(Redirection(OUTBOUND_PORT, dns=Dns(dns_port), isolated=True)))
+
+
+def intercept_private() -> bool:
+    """Send all traffic of a new namespace to the sidecar. Return whether by TPROXY. Raises OSError, RedirectError."""
+    linux.pass_on_net_admin()
+    try:
+        nft.load(tproxy.render(OUTBOUND_PORT))
+    except nft.RedirectError:  # the kernel may lack the module nft_tproxy; any other cause fails again
+        redirect(tproxy.DNS_PORT)
+        return False
+    return True
+
+
+def add_routes(*, ipv6: bool) -> None:
+    """Route all addresses to loopback, or connect() would fail before any rule applies. Idempotent. Raises OSError.
 
     ``ipv6``: whether the host can reach the internet over IPv6. If not, the app's IPv6 connections must fail at once,
     as they would on the host, so that it falls back to IPv4. The sidecar would accept them first and fail later.
     """
-    linux.pass_on_net_admin()
-    nft.load(render(Redirection(OUTBOUND_PORT, dns=Dns(DNS_PORT), isolated=True)))
-    # Without a route, connect() fails before any rule sees the packet.
     _add_address(socket.AF_INET, PLACEHOLDER_V4.packed)
     _add_local_route(IPv4Network("0.0.0.0/0"))
     with suppress(OSError):  # IPv6 may be disabled

@@ -17,8 +17,11 @@ KILL_TIMEOUT_S = 5.0
 _KINDS = {"user": linux.CLONE_NEWUSER, "net": linux.CLONE_NEWNET, "mnt": linux.CLONE_NEWNS}
 
 
-def create() -> None:
-    """Move this process into new user, network and mount namespaces, and configure them. Raises CliError."""
+def create() -> bool:
+    """Move this process into new user, network and mount namespaces, and configure them. Raises CliError.
+
+    Return whether traffic is intercepted by TPROXY, and not by NAT.
+    """
     if os.path.realpath("/proc/self") != f"/proc/{os.getpid()}":  # processes are later found and killed through it
         raise CliError("-transparent needs /proc to be mounted for the sidecar's PID namespace")
     uid, gid, ipv6 = os.geteuid(), os.getegid(), network.has_ipv6_route()
@@ -32,11 +35,13 @@ def create() -> None:
         raise CliError(f"cannot create a user namespace: {why_forbidden(error)}. {ALTERNATIVE}") from None
     try:
         network.enable_loopback()
-        network.configure(ipv6=ipv6)
+        uses_tproxy = network.intercept_private()
+        network.add_routes(ipv6=ipv6)
         network.allow_low_ports()
         resolver_files.install()
     except OSError as error:
         raise CliError(f"cannot configure the app's namespaces: {why_forbidden(error)}. {ALTERNATIVE}") from None
+    return uses_tproxy
 
 
 def why_forbidden(error: OSError, sysctls: Path = Path("/proc/sys")) -> str:

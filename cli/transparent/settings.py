@@ -9,6 +9,7 @@ from dataclasses import dataclass
 
 from cli.errors import UsageError
 from cli.flags import Args, Flag
+from cli.transparent import tproxy
 from cli.transparent.network import DNS_PORT, OUTBOUND_PORT
 from cli.transparent.targets import ENGINES
 
@@ -36,6 +37,11 @@ class NamespaceSettings:
         """Whether the sidecar creates the namespace and starts the app in it."""
         return not (self.container or self.netns)
 
+    @property
+    def dns_port(self) -> int:
+        """The port of the sidecar's resolver inside. A container may have its own use for port 53."""
+        return tproxy.DNS_PORT if self.is_private else DNS_PORT
+
     def flags(self) -> str:
         """Return the flags that give these settings. The app's command is left out, because it may hold secrets."""
         passed = ",".join([*map(str, self.pass_tcp), *(f"{port}/udp" for port in self.pass_udp)])
@@ -51,7 +57,7 @@ class NamespaceSettings:
 
     def ports(self) -> list[tuple[int, int]]:
         """Return the socket types and ports that the sidecar listens on inside, without declared upstreams."""
-        tcp, udp = (OUTBOUND_PORT, DNS_PORT, *self.pass_tcp), (DNS_PORT, *self.pass_udp)
+        tcp, udp = (OUTBOUND_PORT, self.dns_port, *self.pass_tcp), (self.dns_port, *self.pass_udp)
         return [*((socket.SOCK_STREAM, port) for port in tcp), *((socket.SOCK_DGRAM, port) for port in udp)]
 
 

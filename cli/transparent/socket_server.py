@@ -5,10 +5,11 @@ from __future__ import annotations
 import errno
 import selectors
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import ExitStack
 from typing import Any
 
+from proxy.listeners.intercepted import make_transparent
 from proxy.net import namespace
 from proxy.net.tcp import KEEPALIVE
 
@@ -19,8 +20,9 @@ POLL_S = 0.1
 class SocketServer:
     """Serves the channels that arrive on the control socket."""
 
-    def __init__(self, control: socket.socket) -> None:
-        self._control = control
+    def __init__(self, control: socket.socket, tproxy_ports: Collection[int] = ()) -> None:
+        """``tproxy_ports``: the ports to which TPROXY rules deliver packets."""
+        self._control, self._tproxy_ports = control, tproxy_ports
         self._selector = selectors.DefaultSelector()
         self._bound: dict[tuple[int, str, int, int], socket.socket] = {}
 
@@ -28,7 +30,7 @@ class SocketServer:
         """Return the socket for an address, and bind it if it is new. Raises OSError."""
         key = kind, host, port, worker
         if key not in self._bound:
-            self._bound[key] = _bind(kind, host, port, shared=worker >= 0)
+            self._bound[key] = _bind(kind, host, port, shared=worker >= 0, transparent=port in self._tproxy_ports)
         return self._bound[key]
 
     def serve(self, *, while_true: Callable[[], bool] | None = None, until_readable: int | None = None) -> None:
@@ -98,9 +100,11 @@ def _close_all(sockets: list[socket.SocketType]) -> None:
         sock.close()
 
 
-def _bind(kind: int, host: str, port: int, *, shared: bool) -> socket.socket:
+def _bind(kind: int, host: str, port: int, *, shared: bool, transparent: bool) -> socket.socket:
     sock = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, kind)
     try:
+        if transparent:
+            make_transparent(sock)
         if shared:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         if kind == socket.SOCK_STREAM:  # accepted sockets inherit these options

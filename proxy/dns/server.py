@@ -14,6 +14,8 @@ from proxy.net.tasks import Tasks
 IN_FLIGHT_MAX = 512
 """The maximum number of UDP queries and TCP connections. Further ones are dropped, and their clients retry."""
 QUERY_BYTES_MAX = 4096
+PACKET_INFO_BYTES = socket.CMSG_SPACE(20)
+"""Room for ``struct in6_pktinfo``, or the smaller ``in_pktinfo``."""
 TCP_IDLE_S = 10.0
 FINISH_S = 2.0
 """How long queries in flight may take when the server closes."""
@@ -38,9 +40,9 @@ class DnsServer:
     def _on_readable(self, sock: socket.socket) -> None:
         try:
             if sock.type == socket.SOCK_DGRAM:
-                query, client = sock.recvfrom(QUERY_BYTES_MAX)
+                query, packet_info, _, client = sock.recvmsg(QUERY_BYTES_MAX, PACKET_INFO_BYTES)
                 if len(self._in_flight) < IN_FLIGHT_MAX:
-                    self._spawn(self._serve_datagram(sock, query, client))
+                    self._spawn(self._serve_datagram(sock, query, client, packet_info))
             elif len(self._in_flight) < IN_FLIGHT_MAX:
                 self._spawn(self._serve_connection(sock.accept()[0]))
             else:
@@ -56,10 +58,11 @@ class DnsServer:
         self._in_flight.add(task)
         task.add_done_callback(self._in_flight.discard)
 
-    async def _serve_datagram(self, sock: socket.socket, query: bytes, client: Any) -> None:
+    async def _serve_datagram(self, sock: socket.socket, query: bytes, client: Any, packet_info: list[Any]) -> None:
+        """``packet_info``: under TPROXY, the address that was queried, from which the response must be sent."""
         if response := await self._resolver.respond(query, udp=True):
             with suppress(OSError):  # the client retries
-                sock.sendto(response, client)
+                sock.sendmsg([response], packet_info, 0, client)
 
     async def _serve_connection(self, sock: socket.socket) -> None:
         reader, writer = await asyncio.open_connection(sock=sock)

@@ -63,7 +63,7 @@ class Egress:
         """The number of open connections."""
         return len(self._relays) + self._undecided
 
-    def accept(self, fd: int, peer: tuple[Any, ...], packed: bytes, port: int) -> None:
+    def accept(self, fd: int, peer: tuple[Any, ...], packed: bytes, port: int, *, tproxy: bool = False) -> None:
         """Serve a connection whose original destination is ``packed`` and ``port``. Raises OSError."""
         accepted, address, destinations = AcceptedSocket(fd, peer), ip_address(packed), self._config.destinations
         names = self.names.by_address.get(packed, ())
@@ -73,7 +73,7 @@ class Egress:
             accepted.close()
         elif address in VIRTUAL_V4 or address in VIRTUAL_V6:
             self.block(accepted, names[0] if names else str(address), port, UNKNOWN_ADDRESS)
-        elif self._is_forbidden(fd, address, port):
+        elif self._is_forbidden(address, port) or (not tproxy and _is_listener(fd, peer, packed, port)):
             self.block(accepted, str(address), port, LOCAL_HOST)
         elif destinations.is_restricted(str(address)) or destinations.is_restricted(str(address), port):
             self.block(accepted, str(address), port, UNREADABLE)
@@ -83,13 +83,10 @@ class Egress:
         else:
             self._route(accepted, address, port, names)
 
-    def _is_forbidden(self, fd: int, address: IpAddress, port: int) -> bool:
-        """Whether a destination is the host's loopback, the agent's API, or the listener itself."""
+    def _is_forbidden(self, address: IpAddress, port: int) -> bool:
+        """Whether a destination is the host's loopback or the agent's API."""
         if address.is_loopback or not any(address.packed[: 1 if address.version == 4 else 16]):
             return True
-        with suppress(OSError):
-            if local_address(fd) == (address.packed, port):
-                return True
         settings = self._config.destinations.config
         return port in settings.agent_ports and not settings.agent_on_loopback and _is_local(address)
 
@@ -204,6 +201,13 @@ async def _read_host(poller: Poller, accepted: AcceptedSocket) -> str:
     finally:
         preread.stop(None)
     return accepted.server_name
+
+
+def _is_listener(fd: int, peer: tuple[Any, ...], packed: bytes, port: int) -> bool:
+    """Whether a connection was made to the listener itself, instead of being redirected to it."""
+    with suppress(OSError):
+        return local_address(fd, peer) == (packed, port)
+    return False
 
 
 def _is_local(address: IpAddress) -> bool:

@@ -10,7 +10,7 @@ from typing import Any
 
 from proxy.config.configuration import Configuration
 from proxy.listeners.egress import Egress
-from proxy.listeners.intercepted import original_destination
+from proxy.listeners.intercepted import local_address, original_destination
 from proxy.listeners.preread import AcceptedSocket
 from proxy.listeners.upstream import Upstream
 from proxy.net.poller import Poller
@@ -48,17 +48,17 @@ class TransparentListener:
     def _waiting_count(self) -> int:
         return sum(map(len, self._waiting.values()))
 
-    def accept(self, fd: int, peer: tuple[Any, ...]) -> None:
-        """Serve an accepted connection. Raises OSError."""
+    def accept(self, tproxy: bool, fd: int, peer: tuple[Any, ...]) -> None:
+        """Serve a connection that was intercepted by TPROXY, or else by NAT. Raises OSError."""
         try:
-            destination = original_destination(fd, peer)
+            destination = local_address(fd, peer) if tproxy else original_destination(fd, peer)
         except OSError:
             os.close(fd)
             raise
         destinations = self._config.destinations
         name = destinations.by_address.get(destination[0]) or destinations.by_endpoint.get(destination)
         if name is None:
-            self.egress.accept(fd, peer, *destination)
+            self.egress.accept(fd, peer, *destination, tproxy=tproxy)
         elif (upstream := self._upstreams.get(name)) is not None:
             self._used.add(name)
             TcpTransport(self._poller, upstream.new_connection()).accepted(fd, peer)

@@ -9,8 +9,10 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Sequence
+from functools import partial
 
 from proxy.config import configuration as sections
+from proxy.listeners.intercepted import is_transparent
 from proxy.listeners.port import Port
 from proxy.listeners.redirection import RedirectionCheck
 from proxy.listeners.transparent import TransparentListener
@@ -41,7 +43,7 @@ class TransparentRole(Role):
         self.listener.egress.host_ports = host_ports
         for port in self._ports:
             port.sock.setblocking(False)
-            port.assign(self.listener.accept)
+            port.assign(partial(self.listener.accept, is_transparent(port.sock)))
             if self._stopped:
                 port.close()
         if self._serving:

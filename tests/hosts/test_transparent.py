@@ -17,8 +17,9 @@ from pathlib import Path
 import psutil
 import pytest
 
+from cli.redirect import nft
 from cli.transparent.private import KILL_TIMEOUT_S
-from raftstate.model.transparent import VIRTUAL_V4
+from raftstate.model.transparent import VIRTUAL_V4, VIRTUAL_V6
 from tests.e2e.support_e2e import need
 from tests.hosts.cluster import LICTOR, ROOT, host_cluster, wait_until
 from tests.hosts.users import NOBODY, SHELL, Sidecar, User
@@ -39,6 +40,49 @@ GRPC_CLIENT = (
     "import grpc; "
     'print(grpc.insecure_channel("rpc.service.consul:9090").unary_unary("/test/Echo")(b"hello", timeout=20).decode())'
 )
+INTERCEPTION = """
+import pathlib, socket, sys, dnslib
+from raftstate.model.transparent import ipv6_of
+host, virtual_v6 = sys.argv[1:]
+socket.setdefaulttimeout(20)
+query = dnslib.DNSRecord.question("cache.service.consul").pack()
+for server in ("127.0.0.1", "127.0.0.53", "::1", host, virtual_v6):
+    with socket.socket(socket.AF_INET6 if ":" in server else socket.AF_INET, socket.SOCK_DGRAM) as udp:
+        udp.connect((server, 53))  # so that it accepts a response only from there
+        udp.send(query)
+        cache = str(dnslib.DNSRecord.parse(udp.recv(512)).a.rdata)
+    with socket.create_connection((server, 53)) as tcp:
+        tcp.send(len(query).to_bytes(2) + query)
+        assert str(dnslib.DNSRecord.parse(tcp.recv(512)[2:]).a.rdata) == cache
+
+own = socket.create_server(("::", 6379), family=socket.AF_INET6, dualstack_ipv6=True)
+for address, source in ((cache, ""), ("::ffff:" + cache, ""), (ipv6_of(cache), ""), (cache, "192.0.0.8")):
+    with socket.create_connection((address, 6379), source_address=(source, 0)) as tcp:
+        tcp.send(b"ping\\r\\n")
+        assert tcp.recv(9) == b"+PONG\\r\\n"
+socket.create_connection(("127.0.0.2", 6379)), own.accept()
+assert socket.create_connection((host, 7002)).recv(9) == b"host"
+
+own = socket.socket(type=socket.SOCK_DGRAM)
+own.bind(("", 7003))
+for target in ((cache, 7003), (host, 7002)):
+    try:
+        udp = socket.socket(type=socket.SOCK_DGRAM)
+        udp.connect(target), udp.send(b"x"), udp.recv(1)
+    except (ConnectionRefusedError, PermissionError):
+        print("refused")
+count = pathlib.Path("/proc/sys/net/netfilter/nf_conntrack_count")
+print("tracked" if count.exists() and int(count.read_text()) else "untracked")
+"""
+HOST_SERVER = """
+import socket, sys
+udp = socket.socket(type=socket.SOCK_DGRAM)
+udp.bind((sys.argv[1], 7002))
+tcp = socket.create_server((sys.argv[1], 7002))
+print(flush=True)
+tcp.accept()[0].sendall(b"host")
+sys.stdin.read()
+"""
 HELLO = "Hello from echo-server on port 8080!"
 CURL = "curl -sS -m 20 http://echo-server.service.consul/"
 
@@ -129,6 +173,27 @@ def test_the_app_and_the_host_are_separated(mesh: Mesh) -> None:
     assert web.run("grep CapEff /proc/self/status; id -u")[1].split() == ["CapEff:", "0" * 16, "61001"]
     assert "Operation not permitted" in web.run("/usr/sbin/nft list ruleset")[1]
     assert host.run("nft", "list", "ruleset").stdout == ""
+
+
+@pytest.mark.parametrize("has_tproxy", [True, False])
+def test_what_is_intercepted(mesh: Mesh, has_tproxy: bool) -> None:
+    alice, address = mesh.alice, mesh.alice.host.address
+    (alice.home / "interception.py").write_text(INTERCEPTION)
+    app = (sys.executable, "interception.py", address, str(VIRTUAL_V6[1]))
+    server = alice.start(sys.executable, "-c", HOST_SERVER, address, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+    assert server.stdout is not None
+    server.stdout.readline()
+    if has_tproxy:
+        assert mesh.web.run(shlex.join(app)) == (0, "refused\nrefused\nuntracked")
+    else:
+        wrapper = alice.home / "nft"
+        wrapper.write_text(f'#!/bin/sh\ncase "$1" in *tproxy*) exit 1;; esac\nexec {nft.find()} "$@"\n')
+        wrapper.chmod(0o755)
+        alice.register("web", ID="web-2")
+        path = f"PATH={alice.home}:{alice.environment['PATH']}"
+        done = alice.run("env", path, *LICTOR, "connect", "-service-id", "web-2", "-transparent", "--", *app)
+        assert "refused\nrefused\ntracked\n" in done.stdout
+    server.communicate()
 
 
 def test_passed_ports_reach_the_hosts_loopback(mesh: Mesh) -> None:
