@@ -151,6 +151,9 @@ NOT_NEEDED = {
         audit.enabled:bool audit.sink:any license_path:str autopilot.disable_upgrade_migration:bool
         autopilot.redundancy_zone_tag:str autopilot.upgrade_version_tag:str
     """,
+    "an agent always reports its own version": """
+        version:str version_prerelease:str version_metadata:str revision:str build_date:str
+    """,
     "Lictor has no such feature": """
         acl_enforce_version_8:bool
         disable_anonymous_signature:bool disable_update_check:bool disable_coordinates:bool

@@ -63,6 +63,9 @@ class NamespacedSchema(Schema, frozen=True):
     namespace: str = ""
     partition: str = ""
 
+    accepts_all_namespaces: ClassVar[bool] = False
+    """Whether ``Namespace`` may also be the wildcard, which matches the one namespace."""
+
 
 class Entry(NamespacedSchema, frozen=True):
     """The schema of a whole entry."""

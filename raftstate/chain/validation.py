@@ -58,7 +58,8 @@ def problems_of(entry: Any, *, check_tenancy: bool) -> Problems:
         for name, field in _durations(type(part)):
             yield from duration_problems(getattr(part, field), _path(at, name))
         if check_tenancy and isinstance(part, NamespacedSchema) and (part.namespace or part.partition):
-            for name, value in (("Namespace", part.namespace), ("Partition", part.partition)):
+            namespace = "" if part.accepts_all_namespaces and part.namespace == "*" else part.namespace
+            for name, value in (("Namespace", namespace), ("Partition", part.partition)):
                 if value not in ("", "default"):
                     yield _path(at, name), f"{value!r} is not supported: only 'default' exists, so omit the field"
         if isinstance(part, Schema):

@@ -5,13 +5,16 @@ The server is configured like the one that the Go client's tests start.
 
 from __future__ import annotations
 
+import copy
 import json
 import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from email.message import Message
+from functools import reduce
 from http.client import HTTPConnection
+from operator import getitem
 from pathlib import Path
 from typing import Any
 
@@ -93,6 +96,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
         "log_level": "TRACE",
         "ports": ports,
         "segments": None,
+        "version": CONSUL_VERSION,
         "performance": {"raft_multiplier": 1},
         "peering": {"enabled": True},
         "connect": {"enabled": True, "ca_config": {"cluster_id": "11111111-2222-3333-4444-555555555555"}},
@@ -203,6 +207,74 @@ def test_unknown_keys_of_proxy_defaults_are_stored_with_a_warning(server: Server
     assert "Config['foo'] is stored, but has no effect" in response.warning
     assert "did you mean 'protocol'?" in response.warning
     assert server.get("config/proxy-defaults/global").json["Config"] == config
+
+
+HEALTH_CHECK = ("UpstreamConfig", "Defaults", "PassiveHealthCheck")
+REMOTE_KEYS = {"URI": "https://127.0.0.1:9/keys"}
+
+
+@pytest.mark.parametrize(
+    ("kind", "other_fields", "path", "in_go"),
+    [
+        ("service-defaults", {}, (*HEALTH_CHECK, "Interval"), 90_000_000_000),
+        ("service-defaults", {}, (*HEALTH_CHECK, "BaseEjectionTime"), 90_000_000_000),
+        (
+            "jwt-provider",
+            {"JSONWebKeySet": {"Remote": REMOTE_KEYS}},
+            ("JSONWebKeySet", "Remote", "CacheDuration"),
+            90_000_000_000,
+        ),
+        ("service-resolver", {}, ("ConnectTimeout",), "90s"),
+    ],
+)
+def test_the_go_client_reads_durations_in_the_type_that_it_decodes(
+    server: Server, kind: str, other_fields: dict[str, Any], path: tuple[str, ...], in_go: int | str
+) -> None:
+    entry = {"Kind": kind, "Name": "timed", **copy.deepcopy(other_fields)}
+    reduce(lambda part, key: part.setdefault(key, {}), path[:-1], entry)[path[-1]] = "90s"
+    assert server.put("config", entry).json
+    go = {"X-Consul-Token": TOKEN, "User-Agent": "Go-http-client/1.1"}
+    read = server.send("GET", f"config/{kind}/timed", **go).json
+    assert reduce(getitem, path, read) == in_go
+    assert read in server.send("GET", f"config/{kind}", **go).json
+    assert reduce(getitem, path, server.get(f"config/{kind}/timed").json) == "90s", "other clients read it as written"
+    assert server.send("DELETE", f"config/{kind}/timed").status == 200
+
+
+def test_the_go_client_reads_a_cookie_lifetime_as_a_number_and_route_timeouts_as_strings(server: Server) -> None:
+    cookie = {"Field": "cookie", "FieldValue": "sid", "CookieConfig": {"TTL": "1m"}}
+    for entry in (
+        {"Kind": "service-defaults", "Protocol": "http"},
+        {"Kind": "service-resolver", "LoadBalancer": {"Policy": "ring_hash", "HashPolicies": [cookie]}},
+        {"Kind": "service-router", "Routes": [{"Destination": {"RequestTimeout": "5s"}}]},
+    ):
+        assert server.put("config", entry | {"Name": "sticky"}).json
+    go = {"X-Consul-Token": TOKEN, "User-Agent": "Go-http-client/2.0"}
+    balancer = server.send("GET", "config/service-resolver/sticky", **go).json["LoadBalancer"]
+    assert balancer["HashPolicies"][0]["CookieConfig"] == {"TTL": 60_000_000_000}
+    routes = server.send("GET", "config/service-router/sticky", **go).json["Routes"]
+    assert routes[0]["Destination"]["RequestTimeout"] == "5s"
+
+
+def test_the_locality_of_a_registered_node_orders_results(server: Server) -> None:
+    for node, zone in (("a-far", "eu-2"), ("b-origin", "eu-1"), ("c-near", "eu-1")):
+        body = {"Node": node, "Address": "127.0.0.4", "Locality": {"Region": "eu", "Zone": zone}}
+        assert server.put("catalog/register", body).json
+    nodes = server.get("catalog/nodes?near=b-origin&node-meta=region:eu").json
+    assert [node["Node"] for node in nodes] == ["b-origin", "c-near", "a-far"]
+    response = server.put("catalog/register", body | {"NodeMeta": {"zone": "rack-7"}})
+    assert "Locality.Zone has no effect" in response.warning
+    assert server.get("catalog/node/c-near").json["Node"]["Meta"] == {"region": "eu", "zone": "rack-7"}
+
+
+def test_the_services_of_all_namespaces_can_be_exported(server: Server) -> None:
+    def export(namespace: str) -> Response:
+        services = [{"Name": "*", "Namespace": namespace, "Consumers": [{"Peer": "partner"}]}]
+        return server.put("config", {"Kind": "exported-services", "Name": "default", "Services": services})
+
+    assert export("*").json is True
+    assert export("billing").status == 400
+    assert server.put("config", {"Kind": "service-defaults", "Name": "web", "Namespace": "*"}).status == 400
 
 
 def test_a_discovery_chain_is_compiled_for_another_datacenter(server: Server) -> None:

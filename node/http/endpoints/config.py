@@ -24,6 +24,7 @@ from node.http.responses.common import Empty
 from node.http.writing import body_as, write
 from node.input.config_entries import stored_entry
 from node.input.consul_json import Duration
+from node.input.entry_durations import with_go_durations
 from node.worker_thread import VALIDATION
 from raftstate.acl import READ
 from raftstate.chain import INTENTIONS, KINDS
@@ -77,13 +78,20 @@ async def get(ctx: Context, request: web.Request) -> web.StreamResponse:
     result = await read(ctx, request, "config.get", {"kind": kind, "name": name}, rows=False)
     if result.raw is None:
         raise HttpError(404, f'Config entry not found for "{kind}" / "{name}"', result.headers)
-    return query_response(result, (await with_status(ctx, [_entry_response(result.value)]))[0])
+    return query_response(result, (await with_status(ctx, [_entry_response(request, result.value)]))[0])
 
 
-def _entry_response(entry: dict[str, Any]) -> dict[str, Any]:
-    """Return an entry with the empty objects that Consul's responses always include."""
+def _entry_response(request: web.Request, entry: dict[str, Any]) -> dict[str, Any]:
+    """Return an entry with the empty objects that Consul's responses always include.
+
+    Consul's Go client can decode most durations only as numbers. Other clients get them as they were written.
+    """
     kind, entry = KINDS.get(entry["Kind"]), without_key(entry)  # servers of a newer release may have other kinds
-    return {key: {} for key in kind.always_included} | entry if kind is not None else entry
+    if kind is None:
+        return entry
+    if request.headers.get("User-Agent", "").startswith("Go-http-client/"):
+        entry = with_go_durations(kind.name, entry)
+    return {key: {} for key in kind.always_included} | entry
 
 
 @routes.add("GET", "/v1/config/{kind:[^/]*}", response=list[dict[str, Any]])
@@ -95,7 +103,7 @@ async def list_kind(ctx: Context, request: web.Request) -> web.StreamResponse:
     if not kind:
         entries += (await ctx.backend.query("config.list", {"kind": INTENTIONS})).value
         entries.sort(key=lambda entry: (entry["Kind"], entry["Name"]))
-    rendered = await with_status(ctx, [_entry_response(entry) for entry in entries])
+    rendered = await with_status(ctx, [_entry_response(request, entry) for entry in entries])
     return query_response(result, filtered(rendered, result.options, dict[str, Any]))
 
 

@@ -15,6 +15,7 @@ from node.http.ids import uuid_of
 from raftstate.model.catalog import STATUSES, Check, Node, ServiceInstance, Weights
 from raftstate.model.clean import Address, Name, TaggedAddress
 from raftstate.model.durations import format_duration, input_duration_s
+from raftstate.model.input_warnings import warn
 from raftstate.model.wire import Wire, from_fields_of
 from raftstate.state import commands
 
@@ -166,6 +167,21 @@ class CheckBody(IndexedBody, frozen=True):
 _SERVER_MANAGED_FIELDS = {"service_name": "", "service_tags": (), "create_index": 0, "modify_index": 0}
 
 
+class LocalityBody(Wire, frozen=True):
+    """A node's ``Locality``. It is stored in the node's metadata, like the zone of an agent."""
+
+    region: str = ""
+    zone: str = ""
+
+    def added_to(self, meta: dict[str, str]) -> dict[str, str]:
+        """Return node metadata with the region and zone. The metadata's own values take precedence."""
+        provided = {key: value for key, value in (("region", self.region), ("zone", self.zone)) if value}
+        for key, value in provided.items():
+            if meta.get(key, value) != value:
+                warn(f"Locality.{key.capitalize()} has no effect: the node's metadata sets a different {key}")
+        return provided | meta
+
+
 class NodeBody(IndexedBody, frozen=True):
     """A node without its metadata."""
 
@@ -174,12 +190,15 @@ class NodeBody(IndexedBody, frozen=True):
     address: Address = ""
     datacenter: Name = ""
     tagged_addresses: dict[str, TaggedAddress] = {}
+    locality: LocalityBody | None = None
 
     def row(self, ctx: Context, meta: dict[str, str]) -> Node:
         """Return the catalog row. Raises HttpError."""
         check_datacenter(ctx, self.datacenter)
         if self.id:
             uuid_of(self.id, "Bad node ID")
+        if self.locality is not None:
+            meta = self.locality.added_to(meta)
         return Node(self.node, self.address, self.id, ctx.datacenter, self.tagged_addresses, meta)
 
 
@@ -192,10 +211,7 @@ class Registration(NodeBody, frozen=True):
     checks: tuple[CheckBody, ...] = ()
     skip_node_update: bool = False
 
-    misplaced_fields: ClassVar[Mapping[str, str]] = {
-        "locality": "move it into Service",
-        "meta": "use NodeMeta instead",
-    }
+    misplaced_fields: ClassVar[Mapping[str, str]] = {"meta": "use NodeMeta instead"}
 
 
 class Deregistration(Wire, frozen=True):

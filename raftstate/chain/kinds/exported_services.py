@@ -35,6 +35,7 @@ class Export(NamespacedSchema, frozen=True):
     consumers: tuple[Consumer, ...] = ()
 
     required_fields = ("Name",)
+    accepts_all_namespaces = True
 
     def problems(self) -> Problems:
         yield from count_problems(self.consumers, "Consumers")

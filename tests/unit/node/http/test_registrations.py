@@ -16,7 +16,6 @@ BODY = {"Node": "db", "Address": "db.example.com", "Service": {"Service": "db", 
     ("wrong", "said"),
     [
         ({"Service": {"Proxy": {"LocalServiceAddress": "http://db"}}}, "omit the scheme, port and path, as in db"),
-        ({"Locality": {"Region": "eu"}}, "'Locality': move it into Service"),
         ({"Meta": {"external-node": "true"}}, "'Meta': use NodeMeta"),
         ({"NodeMeta": {"external-node": True}}, "NodeMeta['external-node']: expected a string: write \"true\""),
         ({"Service": {"Name": "db"}}, "'Name': use Service for the service's name"),
