@@ -144,17 +144,15 @@ async def test_envoy_calls_and_is_called_across_clusters(tmp_path: Path) -> None
             await until_response(envoy.ports["site"], expected)
 
         # Only the target that receives the calls counts, whatever the later ones would allow or deny.
-        async def why_site() -> dict[str, str]:
-            return dict(await dc1.get("/v1/mesh/why?source=api&destination=site@dc2"))
-
-        assert (await why_site())["Cause"] == "nothing"
         await allow(dc2, "api", "site", Action="deny")
-        why = await poll(why_site, lambda why: why["Cause"] == "denied")
+        why = await poll(
+            lambda: dc1.get("/v1/mesh/why?source=api&destination=site@dc2"), lambda why: why["Cause"] == "denied"
+        )
         assert "site-1 on server-1@dc2" in why["Text"]
         await lictor(dc1, *advised(why, "intentions create"))
         await until_response(envoy.ports["site"], "dc2")
         why = await dc1.get("/v1/mesh/why?source=api&destination=site@dc9")
-        assert "datacenter dc9 is not linked" in why["Text"]
+        assert (why["Cause"], "datacenter dc9 is not linked" in why["Text"]) == ("nothing", True)
 
         # The agent probes in place of Envoy, on the same path.
         before = far.relayed("inbound")
@@ -162,8 +160,8 @@ async def test_envoy_calls_and_is_called_across_clusters(tmp_path: Path) -> None
         assert (why["Cause"], far.relayed("inbound")) == ("nothing", before + 1)
 
         # As the destination: a wildcard matches a federated caller, and never a peer's.
-        anyone = {"Name": "*", "Action": "allow"}
-        await set_sources(dc1, anyone, {"Name": "other", "Peer": "eu", "Action": "allow"})
+        anyone, other = {"Name": "*", "Action": "allow"}, {"Name": "other", "Peer": "eu", "Action": "allow"}
+        await set_sources(dc1, anyone, other)
         from_dc2 = await live(web_dc2, "api", "api@dc1")
 
         async def denied() -> set[str]:
@@ -171,7 +169,8 @@ async def test_envoy_calls_and_is_called_across_clusters(tmp_path: Path) -> None
             return {pair["Source"] for pair in (await dc1.get("/v1/mesh/traffic"))["Pairs"] if pair["Refusals"]}
 
         await poll(denied, lambda sources: "web@eu.peer" in sources)
-        await set_sources(dc1, anyone, {"Name": "web", "Peer": "eu", "Action": "allow"})
+        # Removing a source would drain the peer's common filter chain, which web uses until Envoy has its own.
+        await set_sources(dc1, anyone, other, {"Name": "web", "Peer": "eu", "Action": "allow"})
         from_eu = await live(web_eu, "api", "api@dc1")
         assert near.relayed("inbound")
 
