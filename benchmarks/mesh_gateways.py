@@ -83,7 +83,7 @@ def lictor(directory: Path, ca: TestCA, app_port: int, *, protocol: str) -> Targ
         endpoints=(Endpoint("n", "192.0.2.1", 1, "backend", "backend-1", cluster="peer:far"),),
         gateway_paths={"peer:far": GatewayPath(LOCAL, label, ((LOOPBACK, near),))},
     )  # fmt: skip
-    remote = GatewayCluster("peer:far", label, gateways=(MeshGateway("n", "g", "g", ("", 0), (LOOPBACK, far)),))
+    remote = _peer("far", remote_ca, far)
     routes = {instance_route("n", "backend", "backend-1"): Route("backend", ((LOOPBACK, public),))}
     specs = {
         "near": sidecars.Spec(
@@ -92,7 +92,7 @@ def lictor(directory: Path, ca: TestCA, app_port: int, *, protocol: str) -> Targ
         "far": sidecars.Spec(
             free_port(),
             (),
-            update(remote_ca, "gateway", gateway_routes=routes, gateway_clusters=()),
+            update(remote_ca, "gateway", gateway_routes=routes, gateway_clusters=(_peer("near", ca, near),)),
             gateway_port=far,
         ),
         "backend": sidecars.Spec(public, (), update(remote_ca, "backend", public, app_port)),
@@ -109,6 +109,12 @@ def lictor(directory: Path, ca: TestCA, app_port: int, *, protocol: str) -> Targ
     target = GatewayTarget(_name("lictor", protocol), upstream, processes, protocol)
     target.admin_port = admin
     return target
+
+
+def _peer(name: str, ca: TestCA, port: int) -> GatewayCluster:
+    """Return a peer with one gateway, which is registered under the identity in its certificate."""
+    gateway = MeshGateway("n", "gateway", "gateway-1", ("", 0), (LOOPBACK, port))
+    return GatewayCluster(f"peer:{name}", cluster_label(ca.trust_domain, "dc1"), gateways=(gateway,))
 
 
 def envoy(directory: Path, ca: TestCA, app_port: int, *, protocol: str) -> Target:

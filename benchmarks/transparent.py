@@ -1,10 +1,9 @@
 """Compare the transparent proxy with a declared upstream.
 
-    python -m benchmarks.transparent [--seconds 0.25] [--rounds 60] [--pairs 3]
+    python -m benchmarks.transparent [--seconds 0.04] [--rounds 240] [--pairs 3] [--control]
 
-wrk calls nginx through two sidecars: once on the host's network through a declared upstream, and once at a virtual
-address, with both apps under ``lictor connect -transparent``. The CPU time is that of both sidecars and their
-namespace keepers.
+wrk calls nginx through two sidecars: once on the host's network through a declared upstream, and once by name, with
+both apps under ``lictor connect -transparent``. The CPU time is that of both sidecars and their namespace keepers.
 
 Each round measures both paths, in alternating order. The result is the median of the rounds' ratios, with its 95%
 confidence interval. Rounds are short, because the machine's speed drifts. They rotate through several pairs of
@@ -21,16 +20,24 @@ import argparse
 import math
 import re
 import shlex
+import signal
 import statistics
+import time
+from contextlib import suppress
 from dataclasses import dataclass
-from functools import cached_property
+
+import psutil
 
 from benchmarks.cpu_time import cpu_s
 from benchmarks.data_plane import is_compiled
-from tests.hosts.cluster import host_cluster
+from tests.hosts.cluster import host_cluster, wait_until
 from tests.hosts.users import NOBODY, SHELL, Sidecar, User
 
 CONNECTIONS = 32
+WARM_UP_REQUESTS = 1000
+ROUND_REQUESTS_MIN = 4 * CONNECTIONS
+SETTLE_S = 0.01
+"""Time for the requests in flight to finish after wrk is paused."""
 PORT = 8080
 NGINX = """
 daemon off; master_process off; pid {name}.pid; error_log /dev/null;
@@ -52,29 +59,46 @@ class Pair:
     server: Sidecar
     url: str
 
-    @cached_property
-    def pids(self) -> list[int]:
-        """The sidecars and their namespace keepers."""
-        processes = (*self.client.processes(), *self.server.processes())
-        return [process.pid for process in processes if "-m" in process.cmdline()[:3]]
 
-    @cached_property
-    def resolved_url(self) -> str:
-        """The URL with an IP address. Otherwise each round would include a DNS lookup, on one path only."""
-        address = self.client.run(f"curl -4fsS -o /dev/null -w '%{{remote_ip}}:%{{remote_port}}' {self.url}")[1]
-        return f"http://{address}/"
+class Load:
+    """A wrk process that is paused between rounds, so that they include neither its startup nor its DNS lookup."""
 
-    def cpu_us(self, options: str, seconds: float) -> float:
-        """Run wrk, and return the CPU time of Lictor's processes for each request."""
-        # wrk accepts only whole seconds, but prints its results when it is interrupted.
-        wrk = f"timeout -s INT {seconds:g} wrk -t1 -c{CONNECTIONS} -d1h --timeout 10s {options} {self.resolved_url}"
-        before = cpu_s(self.pids)
-        _, output = self.client.run(wrk)
-        used = cpu_s(self.pids) - before
+    def __init__(self, pair: Pair, options: str) -> None:
+        self._client = pair.client
+        processes = (*pair.client.processes(), *pair.server.processes())
+        self._pids = [process.pid for process in processes if "-m" in process.cmdline()[:3]]
+        self._client.begin(f"echo $$; exec wrk -t1 -c{CONNECTIONS} -d1h --timeout 60s {options} {pair.url}")
+        wait_until(lambda: "\n" in self._client.output())
+        self._wrk = psutil.Process(int(self._client.output().split()[0]))
+        wait_until(lambda: self._requests() > WARM_UP_REQUESTS)
+        self._wrk.suspend()
+
+    def _requests(self) -> int:
+        """wrk sends each request with one write(2); :meth:`stop` verifies that."""
+        return int(self._wrk.io_counters().write_count)
+
+    def cpu_us(self, seconds: float) -> float:
+        """Run for a while, and return the CPU time of Lictor's processes for each request."""
+        used, requests = cpu_s(self._pids), self._requests()
+        self._wrk.resume()
+        time.sleep(seconds)
+        wait_until(lambda: self._requests() > requests + ROUND_REQUESTS_MIN)
+        self._wrk.suspend()
+        time.sleep(SETTLE_S)
+        return (cpu_s(self._pids) - used) / (self._requests() - requests) * 1e6
+
+    def stop(self) -> None:
+        """End wrk. Exits if a request has failed, or if wrk has completed fewer than were counted."""
+        counted = self._requests()
+        self._wrk.resume()
+        with suppress(psutil.NoSuchProcess):
+            while "requests in" not in self._client.output():  # only a signal that reaches its main thread ends it
+                self._wrk.send_signal(signal.SIGINT)
+                time.sleep(SETTLE_S)
+        output = self._client.result()[1]
         found = re.search(r"(\d+) requests in", output)
-        if found is None or not int(found[1]) or "Non-2xx" in output or "Socket errors" in output:
-            raise SystemExit(f"wrk failed at {self.url}:\n{output}")
-        return used / int(found[1]) * 1e6
+        if found is None or int(found[1]) < counted - 2 * CONNECTIONS or re.search("Non-2xx|Socket errors", output):
+            raise SystemExit(f"wrk failed after {counted} writes:\n{output}")
 
 
 def start_server(user: User, name: str, port: int, *flags: str) -> Sidecar:
@@ -117,14 +141,15 @@ def start_pair(user: User, number: int, *, transparent: bool) -> Pair:
 
 def compare(declared: list[Pair], others: list[Pair], flags: str, seconds: float, rounds: int) -> str:
     """Return the median CPU time of each path, and the median ratio with its confidence interval."""
-    for pair in (*declared, *others):
-        pair.cpu_us(flags, seconds)  # warm-up
+    first, second = ([Load(pair, flags) for pair in pairs] for pairs in (declared, others))
     before: list[float] = []
     after: list[float] = []
     for number in range(rounds):
-        turns = [(declared[number % len(declared)], before), (others[number // 2 % len(others)], after)]
-        for pair, results in reversed(turns) if number % 2 else turns:
-            results.append(pair.cpu_us(flags, seconds))
+        turns = [(first[number % len(first)], before), (second[number // 2 % len(second)], after)]
+        for load, results in reversed(turns) if number % 2 else turns:
+            results.append(load.cpu_us(seconds))
+    for load in (*first, *second):
+        load.stop()
     ratios = sorted(ours / theirs for ours, theirs in zip(after, before, strict=True))
     rank = max(0, math.floor(rounds / 2 - 0.98 * math.sqrt(rounds)) - 1)  # the sign test's interval for a median
     return (
@@ -136,8 +161,8 @@ def compare(declared: list[Pair], others: list[Pair], flags: str, seconds: float
 def main() -> None:
     """Run the benchmark and print its results."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seconds", type=float, default=0.25)
-    parser.add_argument("--rounds", type=int, default=60)
+    parser.add_argument("--seconds", type=float, default=0.04)
+    parser.add_argument("--rounds", type=int, default=240)
     parser.add_argument("--pairs", type=int, default=3)
     parser.add_argument("--control", action="store_true")
     options = parser.parse_args()
