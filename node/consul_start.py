@@ -143,6 +143,9 @@ class ConsulStart:
             "HTTPS is disabled because this host cannot issue a certificate: set tls.https.cert_file and key_file"
         )
         node_table = {key: value for key, value in agent.tables["node"].items() if not key.startswith("https_")}
+        if "grpc_tls_port" in node_table and not {"grpc_tls_cert_file", "grpc_tls_key_file"} <= node_table.keys():
+            log.warning("gRPC over TLS is disabled for the same reason: set tls.grpc.cert_file and key_file")
+            node_table = {key: value for key, value in node_table.items() if not key.startswith("grpc_tls_")}
         return self.write(replace(agent, tables={**agent.tables, "node": node_table}, own_https_certificate=False))
 
     async def _join_or_bootstrap(self, config: ClusterConfig) -> None:

@@ -87,6 +87,19 @@ def test_hosts_join_with_a_secret_that_was_added_or_changed_later(tmp_path: Path
             assert wait_until(lambda: has_members(api, *known), 2 * PATIENCE_S), "see the logs"
 
 
+def test_a_joining_server_starts_without_the_tls_ports_for_which_it_has_no_certificate(tmp_path: Path) -> None:
+    http, rpc, join, second_http, second_rpc, second_join, https, grpc_tls = free_ports(8)
+    common = ("-server", f"-encrypt={KEYS[0]}", "-serf-wan-port=-1")
+    first = ("-bootstrap", "-node=first", f"-http-port={http}", f"-server-port={rpc}", f"-serf-lan-port={join}")
+    second = ("-node=second", f"-http-port={second_http}", f"-server-port={second_rpc}",
+              f"-serf-lan-port={second_join}", f"-retry-join=127.0.0.1:{join}",
+              f"-hcl=ports {{ https = {https}, grpc_tls = {grpc_tls} }}")  # fmt: skip
+    log, api = tmp_path / "second.log", Api(f"127.0.0.1:{second_http}", wait_s=1.0)
+    with agent(tmp_path / "first", *common, *first), agent(tmp_path / "second", *common, *second):
+        assert wait_until(lambda: has_members(api, "first", "second"), 2 * PATIENCE_S), log.read_text()
+        assert "gRPC over TLS is disabled" in log.read_text()
+
+
 def test_a_host_joins_the_addresses_that_a_command_prints(tmp_path: Path) -> None:
     http, rpc, join, client_http, client_join = free_ports(5)
     listing, marker = tmp_path / "servers", tmp_path / "marker"
