@@ -3,10 +3,11 @@
     python -m benchmarks.federation [--round-trips-ms 0,40] [--reads 300] [--watchers 1000]
 
 Each product runs two federated servers from the same configuration files, in network namespaces, with and without
-ACLs. The client connects to the server of dc1 and reads a service of dc2 that has ten instances. Reads alternate
-between the products in runs of ten, and with two probes of the network. One exchanges a single packet. The other
-exchanges as many bytes as a read does over a bare TCP connection, because the emulated link adds time for each
-packet. A read is timed until its response arrives, which excludes the client's parsing.
+ACLs. The client connects to the server of dc1 and reads the health of services of dc2, each with ten instances, in
+a seeded random order. It polls URLs that it has read before, and also requests new ones, for which nothing is cached.
+Reads alternate between the products in runs of ten, and with two probes of the network. One exchanges a single
+packet. The other exchanges as many bytes as a read does over a bare TCP connection, because the emulated link adds
+time for each packet. Reads and exchanges are timed from sending the request's bytes until the response arrives.
 
 Needs root, and what ``tests/hosts`` needs. Consul runs only if ``CONSUL_PROGRAM`` names its executable.
 """
@@ -19,6 +20,7 @@ import ctypes
 import http.client
 import json
 import os
+import random
 import re
 import socket
 import statistics
@@ -32,7 +34,7 @@ from proxy.net.descriptors import raise_limit
 from tests.hosts.cluster import LICTOR, STARTS_S, wait_until
 from tests.hosts.datacenters import Datacenter, federation
 
-PATH = "/v1/health/service/web?dc=dc2"
+SERVICES = [f"web-{number:02}" for number in range(40)]
 INSTANCES = 10
 CLOSED_PORT = 9
 READS_PER_RUN = 10
@@ -42,6 +44,10 @@ HEADER_BYTES = 66
 SETTLE_S = 3.0
 """How long the watchers' requests are given to reach dc2. Neither product reports that."""
 _CLONE_NEWNET = 0x40000000
+
+
+def path_of(service: str) -> str:
+    return f"/v1/health/service/{service}?dc=dc2"
 
 
 @contextlib.contextmanager
@@ -83,12 +89,12 @@ class Pair:
     def __init__(self, label: str, local: Datacenter, remote: Datacenter, *, acl: bool) -> None:
         self.label, self.local, self.remote = label, local, remote
         self.headers = {"X-Consul-Token": self._read_only_token()} if acl else {}
-        self.reads_ms: list[float] = []
         self.probes_ms: list[float] = []
         self.exchanges_ms: list[float] = []
         self._port = 8000
-        for number in range(INSTANCES):
-            self.register(number)
+        for service in SERVICES:
+            for number in range(INSTANCES):
+                self.register(service, number)
 
     def _read_only_token(self) -> str:
         rules = 'node_prefix "" { policy = "read" } service_prefix "" { policy = "read" }'
@@ -98,11 +104,11 @@ class Pair:
         wait_until(lambda: self.remote.accepts(token) and self.remote.status(f"acl/policy/{policy['ID']}") == 200)
         return str(token["SecretID"])
 
-    def register(self, number: int) -> int:
+    def register(self, name: str, number: int) -> int:
         """Register an instance directly in dc2, with a port that none had before. Return the port."""
         self._port += 1
-        service = {"Service": "web", "Port": self._port}
-        check = {"CheckID": "web", "Name": "web", "ServiceID": "web", "Status": "passing"}
+        service = {"Service": name, "Port": self._port}
+        check = {"CheckID": name, "Name": name, "ServiceID": name, "Status": "passing"}
         body = {"Node": f"host-{number}", "Address": f"198.51.100.{number + 1}", "Service": service, "Check": check}
         self.remote.json("PUT", "catalog/register", body)
         return self._port
@@ -113,17 +119,20 @@ class Pair:
             connection.connect()
         return connection
 
-    def read(self, connection: http.client.HTTPConnection) -> str:
-        """Read the service once, record the latency, and return the index."""
+    def read(self, connection: http.client.HTTPConnection, path: str) -> tuple[float, str]:
+        """Read a service once. Return the latency in milliseconds, and the index."""
+        headers = "".join(f"{name}: {value}\r\n" for name, value in {"Host": "localhost", **self.headers}.items())
+        request = f"GET {path} HTTP/1.1\r\n{headers}\r\n".encode()
         started_at = time.perf_counter()
-        connection.request("GET", PATH, headers=self.headers)
+        connection.sock.sendall(request)
         connection.sock.recv(1, socket.MSG_PEEK)
-        self.reads_ms.append((time.perf_counter() - started_at) * 1000)
-        response = connection.getresponse()
+        latency_ms = (time.perf_counter() - started_at) * 1000
+        response = http.client.HTTPResponse(connection.sock)
+        response.begin()
         body = response.read()
         assert response.status == 200, body
         assert len(json.loads(body)) == INSTANCES, (self.label, body)
-        return response.headers["X-Consul-Index"]
+        return latency_ms, response.headers["X-Consul-Index"]
 
     def probe(self) -> None:
         """Record one round trip: the kernel of dc2 rejects a connection to a closed port."""
@@ -140,11 +149,11 @@ class Pair:
         self.exchanges_ms.append((time.perf_counter() - started_at) * 1000)
 
     def response_bytes(self, connection: http.client.HTTPConnection) -> int:
-        """Return the TCP payload that dc2 sends for one read: the minimum of several, to exclude idle traffic."""
+        """Return the TCP payload that dc2 sends for a read: the minimum over all services, without idle traffic."""
         sizes = []
-        for _ in range(2 * READS_PER_RUN):
+        for service in SERVICES:
             before = self._link_counters()
-            self.read(connection)
+            self.read(connection, path_of(service))
             after = self._link_counters()
             sizes.append(after[8] - before[8] - HEADER_BYTES * (after[9] - before[9]))
         return min(sizes)
@@ -174,24 +183,28 @@ def measure_reads(pairs: list[Pair], count: int) -> None:
     cpu_ms, runs = dict.fromkeys(pairs, 0.0), max(1, count // READS_PER_RUN)
     connections = {pair: pair.connect() for pair in pairs}
     sizes = {pair: pair.response_bytes(connections[pair]) for pair in pairs}
+    polled_ms: dict[Pair, list[float]] = {pair: [] for pair in pairs}
+    new_ms: dict[Pair, list[float]] = {pair: [] for pair in pairs}
+    rng = random.Random(1)
     with contextlib.ExitStack() as stack:
         bare = {pair: stack.enter_context(bare_connection(pair, sizes[pair])) for pair in pairs}
-        for _ in range(runs):
+        for run_number in range(runs):
+            paths = [path_of(service) for service in rng.sample(SERVICES, READS_PER_RUN)]
             for pair in pairs:
                 pair.probe()
                 for _ in range(READS_PER_RUN):
                     pair.exchange(bare[pair], sizes[pair])
                 before = sum(pair.cpu_ms())
-                for _ in range(READS_PER_RUN):
-                    pair.read(connections[pair])
+                polled_ms[pair] += [pair.read(connections[pair], path)[0] for path in paths]
+                new_ms[pair] += [pair.read(connections[pair], f"{path}&run={run_number}")[0] for path in paths]
                 cpu_ms[pair] += sum(pair.cpu_ms()) - before
-    count = runs * READS_PER_RUN
-    print(f"{'':14}{'bytes':>7}{'packet':>8}{'bare TCP':>10}{'read':>8}{'added to bare TCP':>19}{'CPU':>7}")
+    print(f"{'':14}{'bytes':>7}{'packet':>8}{'bare TCP':>10}{'added: polled URL':>19}{'new URL':>9}{'CPU':>7}")
     for pair in pairs:
-        packet, bare_ms, read = map(statistics.median, (pair.probes_ms, pair.exchanges_ms, pair.reads_ms[-count:]))
+        samples = pair.probes_ms, pair.exchanges_ms, polled_ms[pair], new_ms[pair]
+        packet, bare_ms, polled, new = map(statistics.median, samples)
         print(
-            f"{pair.label:14}{sizes[pair]:7}{packet:8.2f}{bare_ms:10.2f}{read:8.2f}{read - bare_ms:19.2f}"
-            f"{cpu_ms[pair] / count:7.2f}",
+            f"{pair.label:14}{sizes[pair]:7}{packet:8.2f}{bare_ms:10.2f}{polled - bare_ms:19.2f}{new - bare_ms:9.2f}"
+            f"{cpu_ms[pair] / (2 * runs * READS_PER_RUN):7.2f}",
             flush=True,
         )
 
@@ -199,14 +212,15 @@ def measure_reads(pairs: list[Pair], count: int) -> None:
 def measure_watchers(pair: Pair, count: int, options: str) -> None:
     """Print the cost of starting blocking queries and delivering one change, including the link's idle traffic."""
     with contextlib.closing(pair.connect()) as connection:
-        path = f"{PATH}{options}&index={pair.read(connection)}&wait=9m"
+        path = path_of(SERVICES[0])
+        path = f"{path}{options}&index={pair.read(connection, path)[1]}&wait=9m"
     connections, calls_before = [], pair.remote_calls()
     bytes_before, cpu_before = pair.link_bytes(), pair.cpu_ms()
     for _ in range(count):
         connections.append(pair.connect())
         connections[-1].request("GET", path, headers=pair.headers)
     time.sleep(SETTLE_S)
-    port = pair.register(0)
+    port = pair.register(SERVICES[0], 0)
     bodies = [connection.getresponse().read() for connection in connections]
     kib = (pair.link_bytes() - bytes_before) / 1024
     local_ms, remote_ms = (after - before for after, before in zip(pair.cpu_ms(), cpu_before, strict=True))

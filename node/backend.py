@@ -119,6 +119,10 @@ class Contact:
     """Age of the state that this node holds."""
 
 
+RepeatableQuery = Callable[[Callable[[QueryResult | None], None]], bool]
+"""Starts a remote query, or returns False if it cannot. The callback gets the result, or None if the query failed."""
+
+
 @dataclass(frozen=True)
 class ViewEvent:
     """One update of a subscription. Keys identify rows within the view and have no other meaning."""

@@ -20,6 +20,10 @@ class ThroughServer:
         """See Route.connection."""
         return await self._link.connection(timeout_s)
 
+    def open_connection(self, datacenter: str) -> ClientConnection | None:
+        """See Route.open_connection."""
+        return self._link.open_connection()
+
     @asynccontextmanager
     async def bulk_connection(self, datacenter: str) -> AsyncIterator[ClientConnection]:
         """See Route.bulk_connection. Like local snapshots, this uses the agent's only connection."""

@@ -118,16 +118,20 @@ class ServerLink:
         for draining in self._draining:
             draining.close()
 
+    def open_connection(self) -> ClientConnection | None:
+        """Return the live connection if there is one."""
+        return self._connection if self._connection is not None and not self._connection.closed else None
+
     async def connection(self, timeout_s: float) -> ClientConnection:
         """Return the live connection, waiting for one. Raises Unreachable."""
-        if self._connection is not None and not self._connection.closed:
-            return self._connection
+        if (connection := self.open_connection()) is not None:
+            return connection
         try:
             async with asyncio.timeout(timeout_s):
                 while True:
                     await self._connected.wait()
-                    if self._connection is not None and not self._connection.closed:
-                        return self._connection
+                    if (connection := self.open_connection()) is not None:
+                        return connection
                     self._connected.clear()
         except TimeoutError:
             reason = f"no server can be reached: {self._failures[0]}" if self._failures else ""

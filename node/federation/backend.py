@@ -12,6 +12,7 @@ import uuid
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, aclosing, suppress
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, cast
 from weakref import WeakValueDictionary
 
@@ -29,10 +30,12 @@ from node.backend import (
     OnApplied,
     QueryResult,
     ReadMode,
+    RepeatableQuery,
     ViewEvent,
 )
 from node.errors import BadRequest, NodeError, NoPath, Refused, Stopped, TimedOut, UnknownOutcome, Unreachable
 from node.federation.messages import RemoteRequest, RemoteResult, hops
+from node.federation.repeated_query import OnResult, RepeatedQuery
 from node.federation.watches import RemoteConnection, Watches
 from node.protocol import (
     ApplyReply,
@@ -69,6 +72,9 @@ class Route(Protocol):
 
     async def connection(self, datacenter: str, timeout_s: float) -> RemoteConnection:
         """Return the connection for calls to a datacenter, or to ``peer:NAME``. Raises NoPath, Unreachable."""
+
+    def open_connection(self, datacenter: str) -> ClientConnection | None:
+        """Like `connection`, but return None instead of waiting or raising."""
 
     def bulk_connection(self, datacenter: str) -> AbstractAsyncContextManager[ClientConnection]:
         """Like `connection`, for a snapshot, which must not delay other calls."""
@@ -247,6 +253,20 @@ class RemoteBackend:
             return watch.result() if watch.outage else replace(watch.result(), consistency=mode)
         result = await self.fetch(request)
         return as_result(result.reply, "stale" if result.outage else mode, request.name)
+
+    def repeatable(self, name: str, params: Mapping[str, Any], mode: ReadMode) -> RepeatableQuery:
+        """Return a way to run a non-blocking query again with the current token, without a task."""
+        request = self._request(name, params, mode)
+        if mode == "stale":
+            return partial(self._read_watch, request)
+        return RepeatedQuery(self.datacenter, request, self._route.open_connection, QUERY_TIMEOUT_S + TRANSIT_S)
+
+    def _read_watch(self, request: QueryRequest, on_result: OnResult) -> bool:
+        watch = self.watches.find(request)
+        if watch is None or watch.reply is None or watch.failure is not None:
+            return False
+        on_result(watch.result())
+        return True
 
     def _can_watch(self, request: QueryRequest) -> bool:
         return self.watches.has_spare_capacity or self.watches.find(request) is not None

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from typing import Any
 
 from node.acl_tokens import TokenResolver
-from node.backend import Backend
+from node.backend import Backend, QueryResult
 from node.config import ClusterConfig, NodeConfig
 from node.errors import NoLeader
 from node.rpc.server import Methods
@@ -28,6 +29,8 @@ class LocalCluster:
     replica: Replica
     backend: Backend
     store: Callable[[], Store]
+    query_under_lease: Callable[[str, Mapping[str, Any]], QueryResult | None]
+    """Runs a read in the default mode; returns None if it would have to wait or to be forwarded."""
     tokens: TokenResolver | None
     """None if ACLs are disabled."""
     methods: Methods

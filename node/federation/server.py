@@ -41,6 +41,10 @@ class _ServerRoute:
         """See Route.connection."""
         return await (self._to_peer(datacenter) if peer_of(datacenter) else self._links().connection(datacenter))
 
+    def open_connection(self, datacenter: str) -> ClientConnection | None:
+        """See Route.open_connection."""
+        return self._links().open_connection(datacenter)
+
     def bulk_connection(self, datacenter: str) -> AbstractAsyncContextManager[ClientConnection]:
         """See Route.bulk_connection."""
         return self._links().bulk_connection(datacenter)

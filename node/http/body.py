@@ -7,16 +7,14 @@ from typing import Any, NamedTuple
 
 from aiohttp import web
 
-from node.backend import QueryResult, ReadMode, Reads
-from node.errors import NodeError
+from node.backend import QueryResult, Reads, RepeatableQuery
 from raftstate.model.wire import Wire
 
 
 class RemoteRead(NamedTuple):
     """How a query was read from another datacenter, so that it can be read again."""
 
-    backend: Reads
-    mode: ReadMode
+    repeat: RepeatableQuery
     filtered: bool
     """Whether ACLs filtered the result."""
 
@@ -34,19 +32,17 @@ class Body:
         self.recorded_query: tuple[str, Mapping[str, Any], Any] | None = None
         self.remote_read: RemoteRead | None = None
         """Set if the recorded query ran in another datacenter."""
-        self.prefetched: tuple[str, Mapping[str, Any], QueryResult | NodeError] | None = None
-        """A remote query that has already run for this request: its name, parameters and outcome."""
+        self.prefetched: tuple[str, Mapping[str, Any], QueryResult] | None = None
+        """A remote query that has already run for this request: its name, parameters and result."""
         self.still_authorized: Callable[[], bool] | None = None
         """Whether the request's token still has the permissions it had when this response was built."""
 
     def take_prefetched(self, name: str, params: Mapping[str, Any]) -> QueryResult | None:
-        """Return the result of a query if it was prefetched. Raises the error that it failed with."""
+        """Return the result of a query if it was prefetched."""
         if self.prefetched is None or self.prefetched[:2] != (name, params):
             return None
-        outcome, self.prefetched = self.prefetched[2], None
-        if isinstance(outcome, NodeError):
-            raise outcome
-        return outcome
+        result, self.prefetched = self.prefetched[2], None
+        return result
 
     def is_eof(self) -> bool:
         return not self._data

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 import msgspec
 from aiohttp import web
@@ -26,6 +26,9 @@ from node.queries.locality import Location, distance
 from node.queries.prepared_queries import location_near
 from node.queries.wan_addresses import TRANSLATED_HEADER, translate_result
 from raftstate.model.filter import BadFilter
+
+if TYPE_CHECKING:
+    from node.federation.backend import RemoteBackend
 
 T = TypeVar("T")
 CACHED_WAIT_S = 5.0
@@ -134,7 +137,7 @@ async def _read_remote(
         return ReadResult(translate_result(name, result.raw), result.index, headers | TRANSLATED_HEADER, options)
     if options.min_index or options.cached or options.max_stale_s is not None:
         return ReadResult(result.raw, result.index, headers, options)
-    remote = RemoteRead(backend, mode, result.filtered)
+    remote = RemoteRead(cast("RemoteBackend", backend).repeatable(name, params, mode), result.filtered)
     return ReadResult(result.raw, result.index, headers, options, (name, params, result.raw), remote)
 
 

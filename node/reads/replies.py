@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import lru_cache
 from typing import Any
 
 import msgspec
@@ -12,7 +11,6 @@ from node.protocol import ApplyReply, QueryReply
 from node.reads.views import VALUE_TYPES
 
 SIGN_TIMEOUT_S = 10.0
-SHARED_BYTES_MAX = 32 * 1024
 
 
 def as_applied(reply: ApplyReply) -> Applied:
@@ -22,16 +20,11 @@ def as_applied(reply: ApplyReply) -> Applied:
 
 def as_result(reply: QueryReply, mode: ReadMode, name: str) -> QueryResult:
     """Return a query's result; rows are model types where `VALUE_TYPES` names one."""
-    if name in VALUE_TYPES and len(reply.value) <= SHARED_BYTES_MAX:
-        value = _shared_rows(name, bytes(reply.value))
-    else:
-        value = msgspec.msgpack.decode(reply.value, type=VALUE_TYPES.get(name, object))
+    return with_rows(reply, mode, msgspec.msgpack.decode(reply.value, type=VALUE_TYPES.get(name, object)))
+
+
+def with_rows(reply: QueryReply, mode: ReadMode, rows: Any) -> QueryResult:
+    """Return a query's result, given its decoded rows."""
     return QueryResult(
-        reply.index, reply.known_leader, reply.last_contact_ms, value, mode, reply.applied_index, reply.filtered
+        reply.index, reply.known_leader, reply.last_contact_ms, rows, mode, reply.applied_index, reply.filtered
     )
-
-
-@lru_cache(maxsize=32)
-def _shared_rows(name: str, encoded: bytes) -> Any:
-    """Decode rows once for repeated reads, whose rendered response is then found by identity."""
-    return msgspec.msgpack.decode(encoded, type=VALUE_TYPES[name])

@@ -430,6 +430,7 @@ class ServerNode:
             self.replica,
             self.backend,
             store=lambda: self.nodes.store,
+            query_under_lease=self.backend.query_under_lease,
             tokens=tokens,
             methods=self.rpc.methods,
             node_ca=self.certificates.trusted_pem,

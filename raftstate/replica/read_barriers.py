@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 
-from raftstate.errors import NoQuorum, NotLeader
+from raftstate.errors import NoQuorum, NotLeader, Stopped
 from raftstate.raft.core import RaftCore
 from raftstate.replica.conditions import Conditions
 from raftstate.replica.types import ReadMode, ReadStamp
@@ -53,6 +53,14 @@ class ReadBarriers:
     def caught_up(self) -> bool:
         """Whether a stale read has passed the barrier, so that later ones do not wait."""
         return self._caught_up
+
+    def has_lease(self) -> bool:
+        """Whether the `default` barrier would pass without waiting."""
+        try:
+            core = self._running_core()
+        except Stopped:
+            return False
+        return core.lease_valid() and core.applied >= core.commit
 
     async def barrier(self, mode: ReadMode = "default", timeout_s: float = 5.0) -> ReadStamp:
         """Return once the state may be read in this mode. The caller must then read it without awaiting first.

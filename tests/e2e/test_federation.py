@@ -55,13 +55,13 @@ async def test_the_datacenter_parameter_is_an_alias(fed: Federation) -> None:
 async def test_a_repeated_read_crosses_the_link_once_and_sees_every_change(
     fed: Federation, node: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    service, queries, query = f"repeated-{node}", [], RemoteAccess.query
+    service, queries, needs_no_filter = f"repeated-{node}", [], RemoteAccess.needs_no_filter
 
-    async def counted(self: RemoteAccess, request: Any, mode: Any) -> Any:
+    def counted(self: RemoteAccess, request: Any) -> bool:
         queries.append(request.params.get("service"))
-        return await query(self, request, mode)
+        return needs_no_filter(self, request)
 
-    monkeypatch.setattr(RemoteAccess, "query", counted)
+    monkeypatch.setattr(RemoteAccess, "needs_no_filter", counted)
     for count in (1, 2, 3):
         await fed["dc2"].put("/v1/catalog/register", instance(f"host-{count}", service))
         for _ in range(3):

@@ -50,6 +50,9 @@ class _NoRoute:
     async def connection(self, datacenter: str, timeout_s: float) -> Any:
         raise NoPath.unknown(datacenter)
 
+    def open_connection(self, datacenter: str) -> None:
+        return None
+
     def bulk_connection(self, datacenter: str) -> Any:
         raise NoPath.unknown(datacenter)
 

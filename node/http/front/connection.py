@@ -9,6 +9,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import sys
+from contextvars import Context, copy_context
+from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
 from aiohttp import web
@@ -217,10 +219,25 @@ class Connection(asyncio.Protocol):
         self._busy = True
         if head.parked is not None and listener.parking.park_if_unchanged(self, head, listener.stale_read):
             return False
+        if (remote := head.cached_remote_response) is not None:
+            if repeats.repeat_remote_read(remote, partial(self._finish_remote_read, head, copy_context())):
+                return not self._busy
+            head.cached_remote_response = None
         if listener.writes is not None and listener.writes.submit(head, body, self):
             return False
         self._run_handler(head, Body(body))
         return not self._busy
+
+    def _finish_remote_read(self, head: Head, context: Context, outcome: bytes | Body) -> None:
+        """Continue in this connection's ``context``: handlers must not inherit the variables of the link's."""
+        if self._discarding:
+            return
+        if isinstance(outcome, bytes):
+            self.log_shared(head, outcome)
+            context.run(self.send_response, outcome, close_after=self.closing)
+        else:
+            head.cached_remote_response = None
+            context.run(self._run_handler, head, outcome)
 
     def _run_handler(self, head: Head, body: Body) -> None:
         task = asyncio.Task(self._respond(head, body), loop=self._listener.loop, **_EAGER)
@@ -259,11 +276,6 @@ class Connection(asyncio.Protocol):
         """
         listener = self._listener
         try:
-            if (remote := head.cached_remote_response) is not None and not listener.closing:
-                if (cached := await repeats.cached_remote_response(remote, body)) is not None:
-                    self.log_shared(head, cached)
-                    return cached, False
-                head.cached_remote_response = None
             response = await listener.handle(head, listener.request(head, body, self))
             encoded = encode(response, closing=listener.closing)
             if listener.caches_reads:

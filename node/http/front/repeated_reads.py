@@ -12,13 +12,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextvars import copy_context
+from functools import partial
 from typing import Any, NamedTuple
 
 from aiohttp import web
 from aiohttp.helpers import rfc822_formatted_time
 from aiohttp.http import SERVER_SOFTWARE
 
-from node.acl_tokens import caller_token
 from node.backend import QueryResult
 from node.errors import NodeError
 from node.http.acl.anonymous import RESTRICTED_HEADER
@@ -64,7 +64,6 @@ class CachedRemoteResponse(NamedTuple):
 
     response: CachedResponse
     read: RemoteRead
-    token: str
 
 
 CACHED_HEADERS = (FILTERED_HEADER, RESTRICTED_HEADER, "X-Consul-Default-ACL-Policy", "Content-Encoding", "Vary")
@@ -90,7 +89,7 @@ def store(head: Head, body: Body, response: web.Response, *, acls_enabled: bool)
         if body.remote_read is None:
             head.cached_response = cached
         else:
-            head.cached_remote_response = CachedRemoteResponse(cached, body.remote_read, caller_token.get())
+            head.cached_remote_response = CachedRemoteResponse(cached, body.remote_read)
 
 
 _SERVER = f"\r\nServer: {SERVER_SOFTWARE}\r\n\r\n"
@@ -112,24 +111,30 @@ def cached_response(cached: CachedResponse, stale_read: StaleRead) -> bytes | No
     return None if result is None else _if_unchanged(cached, result, "stale")
 
 
-async def cached_remote_response(remote: CachedRemoteResponse, body: Body) -> bytes | None:
-    """Run the query in its datacenter, and return the cached response if nothing has changed.
+def repeat_remote_read(remote: CachedRemoteResponse, on_outcome: Callable[[bytes | Body], None]) -> bool:
+    """Run the query in its datacenter; return False if the handler must do that.
 
-    Otherwise the handler finds the outcome in ``body``, so the request still takes one round trip.
+    ``on_outcome`` gets the cached response if nothing has changed. Otherwise it gets the body with which to run the
+    handler. That body holds the new result, so the request still takes one round trip.
     """
-    cached, read = remote.response, remote.read
-    caller_token.set(remote.token)
-    if cached.still_authorized is not None and not cached.still_authorized():
-        return None
-    try:
-        result = await read.backend.query(cached.name, cached.params, mode=read.mode)
-    except NodeError as error:
-        body.prefetched = cached.name, cached.params, error
-        return None
-    body.prefetched = cached.name, cached.params, result
-    if result.filtered != read.filtered:
-        return None
-    return _if_unchanged(cached, result, consistency_name(result.consistency))
+    context, still_authorized = remote.response.context, remote.response.still_authorized
+    if context is not None and still_authorized is not None and not context.run(still_authorized):
+        return False
+    return remote.read.repeat(partial(_on_remote_result, remote, on_outcome))
+
+
+def _on_remote_result(
+    remote: CachedRemoteResponse, on_outcome: Callable[[bytes | Body], None], result: QueryResult | None
+) -> None:
+    cached, body = remote.response, Body(b"")
+    if result is not None:
+        is_comparable = result.filtered == remote.read.filtered
+        if is_comparable and (response := _if_unchanged(cached, result, consistency_name(result.consistency))):
+            cached.raw = result.raw  # the next comparison is then by identity
+            on_outcome(response)
+            return
+        body.prefetched = cached.name, cached.params, result
+    on_outcome(body)
 
 
 def _if_unchanged(cached: CachedResponse, result: QueryResult, consistency: str) -> bytes | None:
