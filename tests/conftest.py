@@ -30,7 +30,7 @@ os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 LONG = ("packages", "simulation", "soak", "chaos", "hosts", "e2e", "ui")
 """The layers with files that take minutes, the longest first."""
 
-WHOLE_RUN = "all tests: about 20 minutes on two processors; pytest tests/unit takes two"
+WHOLE_RUN = "all tests: about 35 minutes on two processors; pytest tests/unit is much quicker"
 """Told before a run of all tests."""
 
 
