@@ -9,44 +9,36 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import AsyncGenerator, Iterable
+from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
 from dataclasses import replace
-from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from cli.client import Api, quote
 from cli.errors import CliError, Rejected
-from cli.output import echo
-from cli.ready_line import READY
 from cli.sidecar.config_stream import UpdateStream
 from cli.sidecar.handover import reload_report
-from cli.sidecar.mesh_gateway import cluster_lines
 from cli.sidecar.plan import SidecarPlan
 from cli.sidecar.ports import AutoPortSockets
 from cli.sidecar.probes import Prober
 from cli.sidecar.reload import SUCCEEDED, ReloadReport
+from cli.sidecar.status_lines import StatusLines, log_status
 from cli.sidecar.successor import Predecessor, get_predecessor, start_successor
 from cli.sidecar.takeover import CONFIGURATION_TIMEOUT_S, unusable_files
 from cli.sidecar.traffic_reports import TrafficReports
 from cli.sidecar.ttl_check import keep_passing
-from cli.sidecar.upstreams import UpstreamSpec, address_for_app, environment
+from cli.sidecar.upstreams import address_for_app, environment
 from cli.transparent.app_namespace import CONTROL_SOCKET, AppNamespace
 from node.host.service_manager import inherited_sockets, notify, notify_ready
 from proxy.errors import ProxyError
-from proxy.logs.backlog import LogBacklog, printed
+from proxy.logs.backlog import LogBacklog
 from proxy.logs.serving_output import log_handler
 from proxy.net.descriptors import lower_limit, raise_limit
 from proxy.net.event_loop import SidecarLoop
 from proxy.roles.options import BoundPorts
 from proxy.runtime.proxy import Proxy
 from proxy.workers.supervisor import WorkerGroup
-from raftstate.model.address import LOOPBACK, host_port
-from raftstate.model.catalog import GATEWAYS, KIND_MESH_GATEWAY
-from raftstate.model.clusters import describe_service, split_qualified_name
-from raftstate.model.external import ExternalService
-from raftstate.model.sidecar import Endpoint, SidecarUpdate, SidecarUpstream, by_key
-from raftstate.model.sidecar_changes import difference
+from raftstate.model.sidecar import SidecarUpdate
 
 if TYPE_CHECKING:
     from cli.sidecar.keeper import Keeper
@@ -90,11 +82,7 @@ class Runner:
         self.ready = asyncio.Event()
         self.stopping = asyncio.Event()
         self.ports = BoundPorts(0)
-        self._printed_upstreams: tuple[SidecarUpstream, ...] = ()
-        self._printed_external: tuple[ExternalService, ...] = ()
-        self._upstream_lines: dict[str, str] = {}
-        self._registered = True
-        self._token_error = ""
+        self._status = StatusLines(plan)
         self._child: asyncio.subprocess.Process | None = None
         self._open_files = open_files
         self._stop_child_task: asyncio.Task[None] | None = None
@@ -133,7 +121,7 @@ class Runner:
             self.plan.definition(self.ports),
             TrafficReports(self.sidecar, time.time(), self._backlog),
             Prober(self.sidecar.config, namespace.link if namespace else None),
-            log=_log_status,
+            log=log_status,
             on_applied=self._on_applied,
             replaces=self._predecessor.pid if self._predecessor is not None else "",
             deregistration_delay_s=self.plan.deregistration_delay_s,
@@ -243,7 +231,7 @@ class Runner:
     async def _hot_restart(self, stream: UpdateStream) -> None:
         """Start a new process, and hand over the sockets and the configuration stream."""
         if not self.ready.is_set() or self.sidecar.draining:
-            _log_status("Cannot reload this sidecar: it is not ready, or is shutting down")
+            log_status("Cannot reload this sidecar: it is not ready, or is shutting down")
             ReloadReport().finish("it is not ready, or is shutting down")
             return
         from cli.sidecar.keeper import Keeper  # psutil is slow to import
@@ -256,7 +244,7 @@ class Runner:
         try:
             successor = await start_successor(sockets, keeper.environment if keeper else {})
         except CliError as error:
-            _log_status(f"Reload failed, and this process keeps serving: {error}")
+            log_status(f"Reload failed, and this process keeps serving: {error}")
             ReloadReport().finish(str(error))  # the new process may not have got far enough to report
             if keeper is not None:
                 keeper.close()
@@ -276,7 +264,7 @@ class Runner:
                 self._watchers.append(asyncio.ensure_future(self._stop_with_replacement(namespace, keeper)))
         if self._ttl_refresher is not None:
             self._ttl_refresher.cancel()
-        _log_status(
+        log_status(
             f"Process {successor.pid} is the sidecar now. Process {os.getpid()} is draining its calls in flight"
         )
         self.sidecar.start_drain(REPLACED_DRAIN_S, replaced=True)
@@ -444,89 +432,12 @@ class Runner:
         """Print what an applied update has changed."""
         config = self.sidecar.config
         if not self.ready.is_set() and self.sidecar.ready:
-            self._print_ready()
+            self._status.print_ready(config, self.ports, self._upstream_addresses())
             self.ready.set()
         if self._takeover_task is None and self.ready.is_set() and config.upstreams_known:
             self._takeover_task = asyncio.get_running_loop().create_task(self._take_over())
         token_error = self._stream.token_error if self._stream is not None else ""
-        if token_error != self._token_error:
-            self._token_error, self._registered = token_error, config.registered
-            _log_status(_token_line(self.plan, token_error) if token_error else "The ACL token is accepted again")
-        elif config.registered != self._registered:
-            self._registered = config.registered
-            deregistered_message = (
-                f"{self.plan.service_id} was deregistered: its inbound calls were closed, and new ones are rejected"
-            )
-            _log_status(
-                deregistered_message
-                if not config.registered
-                else f"{self.plan.service_id} is registered again, and accepts calls"
-            )
-        if config.external is not None:
-            for _, _, changed in difference(self._printed_external, config.external):
-                for service in changed:
-                    self._print_upstream_line(service.name, _external_service_line(service))
-            self._printed_external = config.external
-            if not config.external:
-                self._print_upstream_line(
-                    "",
-                    "The gateway has no external services: write a terminating-gateway entry named "
-                    f"{self.plan.service}",
-                )
-        elif self.plan.gateway == KIND_MESH_GATEWAY:
-            for cluster, line in cluster_lines(config.mesh_gateway):
-                self._print_upstream_line(cluster, line)
-        elif self.plan.gateway and config.upstreams_known and not config.upstreams:
-            message = f"The gateway has no listener: write an {self.plan.gateway} entry named {self.plan.service}"
-            self._print_upstream_line("", f"{message} (docs/tasks/ingress.md)")
-        previous_upstreams, self._printed_upstreams = self._printed_upstreams, config.upstreams
-        for spec in (spec for _, _, changed in difference(previous_upstreams, config.upstreams) for spec in changed):
-            if spec.error:
-                line = f"upstream {spec.name}: {spec.error}"
-            elif spec.listener is not None:
-                line = _listener_line(spec)
-            elif spec.loopback_port:
-                line = f"upstream {spec.name} is this service's own port {spec.loopback_port}"
-            else:
-                count = len(by_key(_instances(spec)))
-                instances = f"{count} instance{'' if count == 1 else 's'}"
-                name = split_qualified_name(spec.destination)[0] if spec.cluster else spec.service
-                line = f"upstream {spec.name} routes to {describe_service(name, spec.cluster)}, {instances}"
-            self._print_upstream_line(spec.name, line)
-
-    def _print_upstream_line(self, upstream: str, line: str) -> None:
-        """Print a line about an upstream, unless it is unchanged."""
-        if self._upstream_lines.get(upstream) != line:
-            self._upstream_lines[upstream] = line
-            _log_status(line)
-
-    def _print_ready(self) -> None:
-        leaf = self.sidecar.config.leaf
-        plan = self.plan
-        workers = f", {plan.workers} workers" if plan.workers > 1 else ""
-        what = "Gateway" if plan.gateway else "Sidecar of"
-        _log_status(f"{what} {plan.service} ({plan.service_id}) {READY}, pid {os.getpid()}{workers}")
-        _log_status(f"  identity  {leaf.service_uri if leaf else '?'}")
-        if plan.gateway:
-            for host, number in plan.serving.mesh_gateway_addresses:
-                _log_status(f"  listening {host_port(host, number)}")
-            self._print_admin()
-            return
-        description = (
-            f"for the app at {host_port(plan.app_address, plan.app_port)}"
-            if plan.app_port
-            else "accepts no calls: the app has no port"
-        )
-        _log_status(f"  public    {host_port(plan.public.host, self.ports.public_port)}  {description}")
-        if plan.namespace is not None:
-            _log_status(f"  network   {plan.namespace.describe()}")
-        for name, address in self._upstream_addresses().items():
-            _log_status(f"  upstream  {name} -> {address}  ({UpstreamSpec(name).variable}_ADDR)")
-        self._print_admin()
-
-    def _print_admin(self) -> None:
-        if self.ports.admin_port:
-            _log_status(f"  admin     http://{LOOPBACK}:{self.ports.admin_port}/stats")
+        self._status.print_changes(config, token_error)
 
     def _deregister(self) -> None:
         # Deregistering an instance also deregisters its sidecar.
@@ -538,46 +449,7 @@ class Runner:
         except CliError as error:
             if isinstance(error, Rejected) and error.status in (404, 409):
                 return  # already deregistered, perhaps with its service, or taken over by another process
-            _log_status(f"cannot deregister {service_id}, which stays registered as critical: {error}")
-
-
-def _log_status(line: str) -> None:
-    """Print a status line, and keep it for ``lictor logs``."""
-    echo(line)
-    printed.info("%s", line.strip())
-
-
-def _token_line(plan: SidecarPlan, error: str) -> str:
-    """Return the message for a rejected ACL token."""
-    effect = "keeps serving its last routes" if plan.gateway in GATEWAYS else "rejects incoming calls"
-    return (
-        f"{plan.service_id} gets no more configuration and {effect}: {error}. Restart it with a valid token, or"
-        " update its -token-file and send SIGUSR2 to reload"
-    )
-
-
-def _listener_line(listener: SidecarUpstream) -> str:
-    """Return the status line of a gateway listener."""
-    count = len(by_key(_instances(listener)))
-    tls = " with TLS" if listener.listener is not None and listener.listener.tls is not None else ""
-    instances = f"{count} instance{'' if count == 1 else 's'} behind it"
-    return f"listener {listener.name}: {listener.protocol}{tls} on port {listener.bind_port}, {instances}"
-
-
-def _external_service_line(service: ExternalService) -> str:
-    """Return the status line of an external service."""
-    if not service.endpoints:
-        return f"service {service.name}: no address, because it has neither an instance nor a Destination"
-    addresses = ", ".join(host_port(endpoint.host, endpoint.port) for endpoint in service.endpoints[:5])
-    tls = "with TLS origination" if service.tls is not None else "without TLS origination"
-    return f"service {service.name}: {service.protocol} to {addresses}, {tls}"
-
-
-def _instances(upstream: SidecarUpstream) -> Iterable[Endpoint]:
-    """Return the instances that calls may go to, with or without a routing plan."""
-    if upstream.plan is None:
-        return upstream.endpoints
-    return chain.from_iterable(upstream.targets.values())
+            log_status(f"cannot deregister {service_id}, which stays registered as critical: {error}")
 
 
 def run_sidecar(plan: SidecarPlan, api: Api, *, verbose: bool = False) -> int:

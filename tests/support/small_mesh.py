@@ -193,7 +193,7 @@ async def small_mesh(directory: Path) -> AsyncIterator[SmallMesh]:
             patch.setattr(view, name, 0.05)
         patch.setattr(mesh_traffic, "WATCHED_INTERVAL_S", 0.1)
         patch.setattr(mesh_traffic, "CACHE_TTL_S", 0.05)
-        patch.setattr("cli.sidecar.run.echo", lambda _: None)  # or it would mix with the output of commands
+        patch.setattr("cli.sidecar.status_lines.echo", lambda _: None)  # or it would mix with the output of commands
         node = await stack.enter_async_context(serving(directory, heartbeat_s=0.1))
         patch.setenv("LICTOR_HTTP_ADDR", node.url)
         mesh = SmallMesh(node, stack, patch)
