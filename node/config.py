@@ -156,6 +156,10 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     """More addresses for the node's row in the catalog. The advertise addresses set ``lan`` and ``wan``."""
     wan_port: int = 0
     """The port on which a server accepts joins from other datacenters, in addition to `rpc_port`."""
+    peering_port: int = 0
+    """The port on which a server accepts peered clusters, and which it advertises to them instead of `rpc_port`."""
+    peering_address: str = ""
+    """The listen address of `peering_port`; empty if it is `bind_address`."""
     rpc_port: int
     """0 on a client, which does not listen for RPC."""
     join: bool = False

@@ -175,8 +175,9 @@ def _consul_fallback(top: TableReader) -> ConsulFallbackSettings:
 def _check_node(node: NodeConfig, table: TableReader, *, has_acls: bool) -> None:
     if node.role == CLIENT and "rpc_port" in table.values:
         table.add_error("rpc_port", "a client does not listen for RPC: remove the key")
-    if node.role == CLIENT and node.wan_port:
-        table.add_error("wan_port", "applies only to servers: remove the key")
+    for key in ("wan_port", "peering_port", "peering_address"):
+        if node.role == CLIENT and getattr(node, key):
+            table.add_error(key, "applies only to servers: remove the key")
     if node.advertise_address_wan in ANY_ADDRESS:
         table.add_error(
             "advertise_address_wan", f"must be an address that others can dial, not {node.advertise_address_wan}"

@@ -10,6 +10,7 @@ import importlib
 import importlib.util
 import logging
 import shutil
+import socket
 import ssl
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -109,6 +110,8 @@ class HostServices:
             ),
         )
         self.agent.renamer.certificate = certificate
+        self.share_grpc_tls: Callable[[Callable[[socket.socket], None]], bool] = lambda accept: False
+        """On a server, `PeeringPort.share_with_xds`."""
         self._https: ssl.SSLContext | None = None
         self._grpc_tls: ssl.SSLContext | None = None
         self._cleanups: list[Callable[[], Any]] = []
@@ -233,6 +236,8 @@ class HostServices:
         listener = LazyXdsListener(create_server, checks)
         self._cleanups.append(listener.stop)
         for key, (port, tls) in endpoints.items():
+            if tls is not None and self.share_grpc_tls(partial(listener.adopt, tls)):
+                continue
             try:
                 if port:
                     await listener.start(node.grpc_address, port, tls)

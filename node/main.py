@@ -164,7 +164,10 @@ class NodeProcess:
         _set_reported_options(
             services.agent.options, config, self._consul.agent if self._consul is not None else None
         )
-        if not node.is_server:
+        if node.is_server:
+            services.agent.options.peering_port = server.peering.port.number
+            services.share_grpc_tls = server.peering.port.share_with_xds
+        else:
             client.backend.subscriptions.on_exhausted = services.agent.on_subscriptions_exhausted
         self._cleanups.append(services.stop)
         await services.start()

@@ -29,6 +29,8 @@ class AgentOptions:
     log_level: str = "INFO"
     """The log level as spelled in the configuration."""
     rpc_port: int = 0
+    peering_port: int = 0
+    """The port on which this server accepts peered clusters; 0 unless it is open."""
     http_port: int = 8500
     dns_port: int = 8600
     dns_addresses: tuple[str, ...] = ()

@@ -30,6 +30,7 @@ from node.errors import NodeError, Refused
 from node.host.free_ports import is_free
 from node.server_names import SERVER_SERVICE
 from raftstate.model.catalog import CRITICAL, SIDECAR_SUFFIX, STATUSES, Weights
+from raftstate.model.peering import PEERING_PORT_KEY
 
 log = logging.getLogger("lictor.agent")
 
@@ -295,8 +296,13 @@ class Registrations:
         raise BadDefinition("no free port is left for a sidecar; set one in Connect.SidecarService.Port")
 
     def _server_service(self) -> ServiceDefinition:
+        options = self._options
         return ServiceDefinition(
-            name=SERVER_SERVICE, id=SERVER_SERVICE, port=self._options.rpc_port, weights=Weights(passing=1, warning=1)
+            name=SERVER_SERVICE,
+            id=SERVER_SERVICE,
+            port=options.rpc_port,
+            meta={PEERING_PORT_KEY: str(options.peering_port)} if options.peering_port else {},
+            weights=Weights(passing=1, warning=1),
         )
 
     # Checks

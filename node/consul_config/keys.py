@@ -37,7 +37,7 @@ KINDS: dict[str, tuple[tuple[type, ...], str]] = {
 READ = """
     node_name:str node_id:str server:bool bootstrap:bool bootstrap_expect:int data_dir:str domain:str
     bind_addr:str client_addr:str advertise_addr:str advertise_addr_ipv4:str advertise_addr_ipv6:str
-    addresses.dns:str addresses.http:str addresses.https:str addresses.grpc:str
+    addresses.dns:str addresses.http:str addresses.https:str addresses.grpc:str addresses.grpc_tls:str
     ports.dns:int ports.http:int ports.https:int ports.grpc:int ports.server:int ports.serf_lan:int
     encrypt:str retry_join:list start_join:list retry_interval:duration retry_max:int
     acl.enabled:bool acl.default_policy:str default_intention_policy:str acl.tokens.initial_management:str
@@ -82,7 +82,7 @@ NOT_NEEDED = {
         tls.https.verify_server_hostname:bool tls_prefer_server_cipher_suites:bool
     """,
     "local Envoys get their configuration over loopback and authenticate with an ACL token": """
-        addresses.grpc_tls:str tls.grpc.ca_file:str tls.grpc.ca_path:str tls.grpc.tls_min_version:str
+        tls.grpc.ca_file:str tls.grpc.ca_path:str tls.grpc.tls_min_version:str
         tls.grpc.tls_cipher_suites:str
         tls.grpc.verify_incoming:bool tls.grpc.verify_server_hostname:bool tls.grpc.verify_outgoing:bool
         tls.grpc.use_auto_cert:bool

@@ -101,6 +101,7 @@ class _Translation:
         self._addresses()
         issued_by_node_ca = self._https()
         self._consul_fallback()
+        self._peering_port()
         self._grpc_tls()
         self._acls()
         self._size_limits()
@@ -334,6 +335,22 @@ class _Translation:
             self._set("node.https_key_file", "tls.https.key_file", f"tls/{self._node()}-https-key.pem")
         return issued_by_node_ca
 
+    def _peering_port(self) -> None:
+        """As in Consul, a server accepts its peers on the gRPC TLS port. That needs no certificate file."""
+        key = "addresses.grpc_tls" if self._parsed.is_set("addresses.grpc_tls") else "client_addr"
+        if not (self._server and (port := self._port("grpc_tls", 0))):
+            if key != "client_addr":
+                reason = "local Envoys get their configuration over loopback and authenticate with an ACL token"
+                self._parsed.notes.setdefault(reason, []).append(key)
+            return
+        try:
+            addresses = resolve(self._parsed.text(key, "127.0.0.1"), self._host.interfaces)
+        except BadAddress as error:
+            self._warnings.append(f"{key}: {error}; peers must use the RPC port")
+            return
+        self._set("node.peering_port", "ports.grpc_tls", port)
+        self._set("node.peering_address", key, min(addresses, key=is_loopback))
+
     def _grpc_tls(self) -> None:
         """Read the settings for xDS over TLS. Unlike Consul's servers, Lictor generates no certificate for it."""
         port = self._port("grpc_tls", 0)
@@ -345,8 +362,11 @@ class _Translation:
                     self._set(f"node.grpc_tls_{name}", source_key, self._path(source_key))
             return
         keys = ("ports.grpc_tls", "tls.grpc.cert_file", "tls.grpc.key_file")
-        if unused_keys := [key for key in keys if key in self._parsed.values]:
+        if "peering_port" in self._tables["node"]:
+            reason = "without a certificate, this port serves only peered clusters, and not xDS"
+        else:
             reason = "without a port and a certificate, gRPC is served in plaintext on loopback"
+        if unused_keys := [key for key in keys if key in self._parsed.values]:
             self._parsed.notes.setdefault(reason, []).extend(unused_keys)
 
     def _tls_key(self, name: str, protocol: str = "https") -> str:

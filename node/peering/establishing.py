@@ -132,7 +132,7 @@ class Establishing:
             secret_expires_at=expires_at,
             secret_used=False,
         )
-        token = create_token(self._own.describe(row), row.id, secret)
+        token = create_token(self._own.describe(row), row, self._own.addresses(), secret)
         await self._write(row, old)
         expiration = datetime.datetime.fromtimestamp(expires_at, datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
         return {"PeeringToken": token.text(), "ExpirationTime": expiration}

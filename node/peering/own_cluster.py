@@ -10,22 +10,25 @@ from msgspec.structs import replace
 
 from node.errors import NoLeader
 from node.federation.local_cluster import LocalCluster
+from node.server_names import SERVER_SERVICE
 from node.tls.contexts import ALPN_LINK, ALPN_LINK_FROM, TlsFiles, link_context
 from raftstate.model.address import host_port
-from raftstate.model.link import SERVERS_MAX
+from raftstate.model.link import SERVERS_MAX, LinkServer, is_server_address
 from raftstate.model.mesh_gateway import HostPort, usable
-from raftstate.model.peering import PeerDescription, Peering
+from raftstate.model.peering import PEERING_PORT_KEY, PeerDescription, Peering
 from raftstate.state import certificate_authority as ca
 from raftstate.state.commands import SetPeering
 from raftstate.state.peering_routes import link_gateways
 from raftstate.state.peerings import DeletedPeerings, Peerings
+from raftstate.transport.link import server_address
 
 
 class OwnCluster:
     """What the parts of peering share on one server."""
 
-    def __init__(self, local: LocalCluster) -> None:
-        self.local = local
+    def __init__(self, local: LocalCluster, peering_port: Callable[[], int] = lambda: 0) -> None:
+        """``peering_port`` returns this server's open peering port, or 0."""
+        self.local, self._peering_port = local, peering_port
 
     def rows(self) -> dict[str, Peering]:
         """Return the peerings by name."""
@@ -60,10 +63,23 @@ class OwnCluster:
         own, trust_domain = self.local.describe(), ca.roots(self.local.store()).value.trust_domain
         if not trust_domain:
             raise NoLeader("No cluster leader: the mesh CA has not been created yet; try again in a moment")
-        gateways = tuple(sorted({host_port(*item.wan) for item in link_gateways(self.local.store())}))[:SERVERS_MAX]
-        servers = tuple(item.address for item in own.servers)
-        addresses = () if row.dials else row.external_addresses or gateways or servers
+        addresses = () if row.dials else row.external_addresses or self.addresses()
         return PeerDescription(own.name, trust_domain, own.node_ca, addresses, own.dialable)
+
+    def addresses(self) -> tuple[str, ...]:
+        """Return the addresses that peers dial by default: the mesh gateways or the servers. Raises NoLeader."""
+        gateways = tuple(sorted({host_port(*item.wan) for item in link_gateways(self.local.store())}))[:SERVERS_MAX]
+        return gateways or tuple(map(self._address_of, self.local.describe().servers))
+
+    def _address_of(self, server: LinkServer) -> str:
+        """Return a server's WAN address, with its peering port if it has opened one."""
+        host, rpc_port = server_address(server.address)
+        if server.name == self.local.replica.id:
+            return host_port(host, self._peering_port() or rpc_port)
+        node = self.local.server_names().get(server.name, server.name)
+        row = self.local.store().services.rows.get((node, SERVER_SERVICE))
+        address = "" if row is None else f"{server.address.rpartition(':')[0]}:{row.meta.get(PEERING_PORT_KEY, '')}"
+        return address if is_server_address(address) else server.address
 
     def outgoing_gateway(self) -> HostPort | None:
         """Return a mesh gateway through which to dial peers; None if they are dialed directly."""

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from node.errors import NoPath, PkiError
 from node.federation.local_cluster import LocalCluster
 from node.peering.own_cluster import OwnCluster
+from node.peering.port import PeeringPort
 from node.peering_rpcs import Establish, GeneratedToken, GenerateToken, GetPeerLinks, PeerLinkStatus, RemovePeering
 from node.protocol import PEERING_EXCHANGE
 from node.rpc.listener import LinkEndpoint
@@ -27,7 +28,8 @@ class PeeringService:
 
     def __init__(self, local: LocalCluster, joining: Methods, other_servers: OtherServers) -> None:
         """``joining``: the methods for callers without a certificate."""
-        self._own, self._other_servers = OwnCluster(local), other_servers
+        self.port = PeeringPort(local, self.endpoint)
+        self._own, self._other_servers = OwnCluster(local, lambda: self.port.number), other_servers
         self._links: PeerLinks | None = None
         self._is_running = False
         self._unsubscribe: Callable[[], None] = lambda: None
@@ -47,6 +49,7 @@ class PeeringService:
         """Close all links."""
         self._is_running = False
         self._unsubscribe()
+        await self.port.close()
         if (links := self._links) is not None:
             self._links = None
             await links.close()

@@ -129,9 +129,14 @@ class Listener:
         cluster_id: Callable[[], str] = lambda: "",
         joining: JoinEndpoint | None = None,
         link_endpoint: Callable[[str], LinkEndpoint] | None = None,
+        divert: Callable[[socket.socket, str, tuple[str, ...]], bool] | None = None,
     ) -> None:
-        """``link_endpoint`` gets the origin that a link claims, and raises PkiError to reject it."""
-        self._link_endpoint = link_endpoint
+        """``link_endpoint`` gets the origin that a link claims, and raises PkiError to reject it.
+
+        ``divert`` gets a client's socket, address and ALPN values before the handshake. If it returns True, it has
+        taken over the socket.
+        """
+        self._link_endpoint, self._divert = link_endpoint, divert
         self._cluster_id = cluster_id
         self.context = context
         """Replaced when the certificate is renewed; applies to new handshakes."""
@@ -284,6 +289,8 @@ class Listener:
             self._reject(pending, _cause(ConnectionResetError("closed")))
             return
         protocols = alpn_offered(data)
+        if self._divert is not None and self._divert(pending.sock, pending.address, protocols):
+            return
         peer_cluster_id, own_cluster_id = cluster_offered(protocols), self._cluster_id()
         if peer_cluster_id and own_cluster_id and peer_cluster_id != own_cluster_id:
             self._send_alert(pending, ALERT_OTHER_CLUSTER)

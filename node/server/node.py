@@ -244,6 +244,7 @@ class ServerNode:
         self.federation.start()
         self._trust_follower.start()
         self.peering.start()
+        await self.peering.port.open(self._join_endpoint())
         await self._open_wan_port()
         for work in (
             self._send_own_heartbeats(await asyncio.to_thread(node_id, node.data_dir)),
@@ -572,6 +573,7 @@ class ServerNode:
         self.listener.joining = self._join_endpoint()
         if self._wan_listener is not None:
             self._wan_listener.joining = self._wan_endpoint()
+        self.peering.port.use_certificate(self.listener.joining)
         self.federation.use_renewed_certificate()
         self.peering.sync()
         self.certificates.save_key()

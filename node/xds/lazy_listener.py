@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import socket
 import ssl
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Protocol, cast
 
 from node.errors import NodeError
@@ -50,6 +52,7 @@ class LazyXdsListener:
         self._checks = checks or HealthChecks()
         self._server: GrpcServer | None = None
         self._server_port = 0
+        self._is_stopped = False
         self._start_lock = asyncio.Lock()
         self._listeners: list[asyncio.Server] = []
         self._tasks = Tasks("xDS relays")
@@ -69,8 +72,22 @@ class LazyXdsListener:
         bound_port: int = listener.sockets[0].getsockname()[1]
         return bound_port
 
+    def adopt(self, tls: ssl.SSLContext, sock: socket.socket) -> None:
+        """Serve a TLS connection that another listener has accepted, and has not read from."""
+        if self._is_stopped:
+            sock.close()
+        else:
+            self._tasks.spawn(self._handshake(tls, sock))
+
+    async def _handshake(self, tls: ssl.SSLContext, sock: socket.socket) -> None:
+        with suppress(OSError):  # the transport closes the socket
+            await asyncio.get_running_loop().connect_accepted_socket(
+                lambda: as_protocol(_TlsConnection(self)), sock, ssl=tls, ssl_handshake_timeout=FIRST_BYTES_TIMEOUT_S
+            )
+
     async def stop(self) -> None:
         """End the streams and close the ports."""
+        self._is_stopped = True
         for listener in self._listeners:
             listener.close()
         await self._tasks.close()

@@ -9,6 +9,8 @@ from raftstate.model.wire import Row, Wire
 
 PENDING, ESTABLISHING, ACTIVE, FAILING, TERMINATED = "PENDING", "ESTABLISHING", "ACTIVE", "FAILING", "TERMINATED"
 """Consul's states. `FAILING` is never stored: it is reported for an active peering whose link is down."""
+PEERING_PORT_KEY = "grpc_tls_port"
+"""The key in the metadata of a server's ``consul`` service that holds its peering port, as in Consul."""
 PEERINGS_MAX = 256
 NODE_CA_CHARS_MAX = 16 * 1024
 META_PAIRS_MAX, META_KEY_CHARS_MAX, META_VALUE_CHARS_MAX = 64, 128, 512

@@ -5,9 +5,11 @@ The server is configured like the one that the Go client's tests start.
 
 from __future__ import annotations
 
+import base64
 import copy
 import json
 import socket
+import ssl
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -22,6 +24,7 @@ import pytest
 
 from cli.demo.stage import wait_until
 from cli.main import main
+from node.tls.contexts import ALPN_JOIN
 from node.version import CONSUL_VERSION
 from tests.e2e.support_dev import LICTOR, running
 from tests.support.ports import free_ports
@@ -125,6 +128,21 @@ def test_usage_counts_instances_by_kind(server: Server) -> None:
     assert (usage["ServiceInstances"], usage["BillableServiceInstances"]) == (4, 2)
     gateways = {f"{kind}-gateway": 0 for kind in ("api", "ingress", "mesh", "terminating")}
     assert usage["ConnectServiceInstances"] == {"connect-native": 1, "connect-proxy": 1, **gateways}
+
+
+def test_peers_and_xds_share_the_grpc_tls_port(server: Server) -> None:
+    port = json.loads(server.config.read_text())["ports"]["grpc_tls"]
+    token = server.send("POST", "peering/token", {"PeerName": "other"}).json["PeeringToken"]
+    assert json.loads(base64.b64decode(token))["ServerAddresses"] == [f"127.0.0.1:{port}"]
+    for protocol in ("h2", ALPN_JOIN):
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        context.set_alpn_protocols([protocol])
+        with context.wrap_socket(socket.create_connection(("127.0.0.1", port), PATIENCE_S)) as tls:
+            assert tls.selected_alpn_protocol() == protocol
+            if protocol == "h2":
+                tls.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
+                assert tls.recv(9)[3] == 4  # the gRPC server's SETTINGS frame
 
 
 def test_an_agent_describes_itself(server: Server) -> None:

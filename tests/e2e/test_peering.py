@@ -49,7 +49,9 @@ async def test_the_life_of_a_peering(tmp_path: Path) -> None:
         assert await eu.get("/v1/peerings") == []
         assert (await eu.request("GET", "/v1/peering/dc1")).status == 404
         outside = await generate_token(eu, "dc1", ServerExternalAddresses=["192.0.2.9:8502"])
-        assert json.loads(base64.b64decode(outside))["ServerAddresses"] == ["192.0.2.9:8502"]
+        fields = json.loads(base64.b64decode(outside))
+        assert fields["ManualServerAddresses"] == ["192.0.2.9:8502"]
+        assert fields["ServerAddresses"] == [eu.config.servers()[0].rpc_endpoint]
         replaced = await generate_token(eu, "dc1")
         token = await generate_token(eu, "dc1", Meta={"foo": "bar"}, Partition="")
         pending = await eu.get("/v1/peering/dc1")

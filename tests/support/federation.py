@@ -13,7 +13,7 @@ import contextlib
 import json
 import os
 import uuid
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -145,6 +145,7 @@ class Federation:
         has_key: bool = True,
         dialable: bool = True,
         xds: bool = False,
+        peering_ports: Sequence[int] = (),
     ) -> Datacenter:
         """Configure a datacenter, without starting it.
 
@@ -167,6 +168,8 @@ class Federation:
                 text += f'[nodes.{role}-{number}]\nrole = "{role}"\nhttp_port = {http}\ndns_port = {dns}\n'
                 text += f"grpc_port = {grpc if xds else 0}\n"
                 text += f"rpc_port = {rpc}\n" if role == "server" else ""
+                if role == "server" and number <= len(peering_ports):
+                    text += f"peering_port = {peering_ports[number - 1]}\n"
         path = directory / "cluster.toml"
         path.write_text(text)
         config = parse_config(text, path)

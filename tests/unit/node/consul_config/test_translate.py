@@ -81,6 +81,19 @@ def test_grpc_uses_tls_when_a_certificate_is_configured() -> None:
     assert ["ports.grpc_tls"] in [list(keys) for keys in plain.notes.values()]
 
 
+def test_a_server_accepts_peers_on_its_grpc_tls_port() -> None:
+    server = {"server": True, "bootstrap_expect": 1, "data_dir": "data"}
+    port = {"ports": {"grpc_tls": 8503}}
+    for keys, expected in (
+        ({}, (0, "")),
+        (port, (8503, "127.0.0.1")),
+        (port | {"addresses": {"grpc_tls": "0.0.0.0"}}, (8503, "0.0.0.0")),
+        (port | {"addresses": {"grpc_tls": "127.0.0.1 192.0.2.1"}}, (8503, "192.0.2.1")),
+    ):
+        node = loaded(agent_of(server | keys)).node("web-1")
+        assert (node.peering_port, node.peering_address) == expected
+
+
 def test_agent_wide_settings_are_translated() -> None:
     config = {
         "server": True,
