@@ -44,32 +44,37 @@ class ServerContext:
     discarded with the context, which is replaced before they get too numerous or too old. A stateless ticket would
     contain the encrypted session, and creating one decodes the peer's certificate again, which in OpenSSL 3.0 costs
     as much as verifying it.
+
+    A context that has not been used yet holds no sessions. It is kept, so that the first handshake can use it.
     """
 
-    __slots__ = ("_clock", "_context", "_created_at", "_factory")
+    __slots__ = ("_clock", "_context", "_factory", "_first_used_at")
 
     def __init__(self, factory: Callable[[], ssl.SSLContext], clock: Callable[[], float] = time.monotonic) -> None:
         """``factory`` creates a context; its errors are raised here, and later by :meth:`current`."""
         self._factory = factory
         self._clock = clock
         self._context: ssl.SSLContext | None = factory()
-        self._created_at = clock()
+        self._first_used_at: float | None = None
 
     def current(self) -> ssl.SSLContext:
         """Return the context for the next handshake. Raises OSError if it is due for renewal and that fails."""
         context, now_s = self._context, self._clock()
+        if self._first_used_at is None:
+            self._first_used_at = now_s
         if (
             context is None
-            or now_s >= self._created_at + MAX_AGE_S
+            or now_s >= self._first_used_at + MAX_AGE_S
             or context.session_stats()["number"] >= MAX_SERVER_SESSIONS
         ):
             context = self._context = self._factory()
-            self._created_at = now_s
+            self._first_used_at = now_s
         return context
 
     def invalidate(self) -> None:
         """Invalidate all sessions made so far."""
-        self._context = None
+        if self._first_used_at is not None:
+            self._context = None
 
 
 class SessionSource(Protocol):

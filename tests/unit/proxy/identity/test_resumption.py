@@ -167,3 +167,22 @@ def test_a_server_context_is_replaced_when_old_full_or_invalidated() -> None:
     context.invalidate()
     assert context.current() is not third
     assert made == 4
+
+
+def test_a_server_context_is_kept_until_it_can_hold_sessions() -> None:
+    now_s, made = [0.0], []
+
+    def make() -> ssl.SSLContext:
+        made.append(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER))
+        return made[-1]
+
+    context = ServerContext(make, lambda: now_s[0])
+    context.invalidate()
+    now_s[0] = MAX_AGE_S
+    assert context.current() is made[0]
+    now_s[0] += MAX_AGE_S - 1
+    assert context.current() is made[0]
+    now_s[0] += 1
+    assert context.current() is made[1]
+    context.invalidate()
+    assert context.current() is made[2]
