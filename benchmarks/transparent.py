@@ -1,6 +1,6 @@
 """Compare the transparent proxy with a declared upstream.
 
-    python -m benchmarks.transparent [--seconds 0.04] [--rounds 240] [--pairs 3] [--control]
+    python -m benchmarks.transparent [--seconds 0.04] [--rounds 240] [--pairs 3] [--control] [--first-call]
 
 wrk calls nginx through two sidecars: once on the host's network through a declared upstream, and once by name, with
 both apps under ``lictor connect -transparent``. The CPU time is that of both sidecars and their namespace keepers.
@@ -9,7 +9,9 @@ Each round measures both paths, in alternating order. The result is the median o
 confidence interval. Rounds are short, because the machine's speed drifts. They rotate through several pairs of
 sidecars, because a process's speed depends on its memory layout. ``--control`` uses declared upstreams on both sides.
 
-The first call to a service is timed by curl, from before the DNS query to the end of the response.
+First calls are timed by curl, from before the DNS query to the end of the response. A new sidecar's first call is
+also the first that the server's sidecar receives. The further service is new too, and no other client calls it.
+``--first-call`` measures only these calls.
 
 Needs root for the test host, which is a network namespace; and curl, nginx and wrk. The sidecars run unprivileged.
 """
@@ -25,6 +27,7 @@ import statistics
 import time
 from contextlib import suppress
 from dataclasses import dataclass
+from operator import attrgetter
 
 import psutil
 
@@ -49,15 +52,25 @@ http {{
 }}
 """
 LOADS = {"request": "", "new connection": "-H 'Connection: close'"}
+CALLS = {
+    "first call of a new sidecar": attrgetter("url"),
+    "second call": attrgetter("url"),
+    "first call to a further service": attrgetter("further_url"),
+}
 
 
 @dataclass
 class Pair:
-    """A client's and a server's sidecar, and the URL at which the client's app reaches the server."""
+    """A client's and a server's sidecar, and the URL at which the client's app reaches the server.
+
+    ``further`` is the sidecar of a second service that the client may call.
+    """
 
     client: Sidecar
     server: Sidecar
     url: str
+    further: Sidecar
+    further_url: str
 
 
 class Load:
@@ -124,19 +137,29 @@ def call_ms(client: Sidecar, url: str) -> float:
 
 
 def start_pair(user: User, number: int, *, transparent: bool) -> Pair:
-    """Start a client and a server."""
-    client, server, port = f"web{number}", f"api{number}", PORT + number
-    if transparent:
-        return Pair(
-            start_client(user, client, "-transparent"),
-            start_server(user, server, port, "-transparent"),
-            f"http://{server}.service.consul/",
-        )
-    return Pair(
-        start_client(user, client, "-upstreams", server),
-        start_server(user, server, port),
-        f"http://${server.upper()}_ADDR/",
+    """Start a client and its servers."""
+    client, server, further, port = f"web{number}", f"api{number}", f"db{number}", PORT + 2 * number
+    flags = ["-transparent"] if transparent else []
+    url, further_url = (
+        f"http://{name}.service.consul/" if transparent else f"http://${name.upper()}_ADDR/"
+        for name in (server, further)
     )
+    return Pair(
+        start_client(user, client, *(flags or ["-upstreams", f"{server},{further}"])),
+        start_server(user, server, port, *flags),
+        url,
+        start_server(user, further, port + 1, *flags),
+        further_url,
+    )
+
+
+def print_first_calls(paths: dict[str, list[Pair]]) -> None:
+    """Time each client's first calls, and print the median and the slowest for each path."""
+    print(f"{'Median (slowest)':<34}" + "".join(f"{path:>20}" for path in paths))
+    for call, url_of in CALLS.items():
+        groups = [[call_ms(pair.client, url_of(pair)) for pair in pairs] for pairs in paths.values()]
+        cells = (f"{statistics.median(times):.1f} ms ({max(times):.1f})" for times in groups)
+        print(f"{call:<34}" + "".join(f"{cell:>20}" for cell in cells), flush=True)
 
 
 def compare(declared: list[Pair], others: list[Pair], flags: str, seconds: float, rounds: int) -> str:
@@ -165,6 +188,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=240)
     parser.add_argument("--pairs", type=int, default=3)
     parser.add_argument("--control", action="store_true")
+    parser.add_argument("--first-call", action="store_true")
     options = parser.parse_args()
     count, second = options.pairs, "control" if options.control else "transparent"
     with host_cluster(servers=1, clients=0) as cluster:
@@ -173,16 +197,15 @@ def main() -> None:
         cluster.wait_ready()
         pairs = [start_pair(user, n, transparent=n >= count and not options.control) for n in range(2 * count)]
         for pair in pairs:
-            pair.client.wait_for()
-            pair.server.wait_for()
-        user.wait_healthy(*(f"api{number}" for number in range(len(pairs))))
+            for sidecar in (pair.client, pair.server, pair.further):
+                sidecar.wait_for()
+        user.wait_healthy(*(f"{name}{number}" for name in ("api", "db") for number in range(len(pairs))))
         declared, others = pairs[:count], pairs[count:]
 
         print(f"{'Compiled' if is_compiled() else 'Plain Python'} proxy, TCP, {CONNECTIONS} connections")
-        for call in ("first", "second"):
-            for path, group in (("declared", declared), (second, others)):
-                times = [call_ms(pair.client, pair.url) for pair in group]
-                print(f"{call} call, {path}: median {statistics.median(times):.1f} ms, slowest {max(times):.1f} ms")
+        print_first_calls({"declared": declared, second: others})
+        if options.first_call:
+            return
         print(f"{'CPU for each':<16}{'declared':>12}{second:>14}{'ratio':>8}")
         for load, flags in LOADS.items():
             print(f"{load:<16}{compare(declared, others, flags, options.seconds, options.rounds)}", flush=True)
