@@ -405,6 +405,8 @@ class TcpCall:
         else:
             self.reason = reason
             instance.owner.refused(instance, time.monotonic())
+            if code == frames.DENIED:  # no failover, but another instance of the target may allow the call
+                self._picker = instance.owner
             self._attempt()
 
     def stream_closed(self, stream: MuxStream) -> None:

@@ -259,6 +259,24 @@ async def test_a_cookie_pins_its_caller_to_one_instance(mesh: Mesh) -> None:
 
 
 @with_mesh
+async def test_a_denied_connection_does_not_fail_over(mesh: Mesh) -> None:
+    stage = Stage(mesh)
+    stage.entries.clear()
+    for instance, version in (("b1", "v1"), ("b2", "v1"), ("b3", "v2")):
+        await stage.add("backend", instance, version, (await mesh.app(naming(instance))).port)
+    await stage.caller()
+    failover = {"v1": {"Targets": [{"ServiceSubset": "v2"}]}}
+    await stage.follow(resolver_backend={"Subsets": SUBSETS, "DefaultSubset": "v1", "Failover": failover})
+    await stage.servers["b1"].allow()
+    assert {await stage.client.ask() for _ in range(5)} == {b"b2\n"}, "intentions can differ between instances"
+    await stage.servers["b2"].allow()
+    assert {await stage.client.ask() for _ in range(5)} == {b""}
+    for instance in ("b1", "b2"):
+        await stage.servers[instance].sidecar.close()
+    assert await stage.client.ask() == b"b3\n"
+
+
+@with_mesh
 async def test_connections_are_split_and_fail_over_too(mesh: Mesh) -> None:
     stage = Stage(mesh)
     stage.entries.clear()
