@@ -106,8 +106,7 @@ class CheckManager:
         """Stop a check."""
         if (runner := self._runners.pop(check_id, None)) is not None:
             runner.cancel()
-        if (timer := self._timers.pop(check_id, None)) is not None:
-            timer.cancel()
+        self._cancel_ttl_timer(check_id)
         if (aliased_node := self._aliased.pop(check_id, None)) is not None:
             aliased_node.release_all()
         if (target := self._targets.pop(check_id, None)) is not None:
@@ -135,13 +134,16 @@ class CheckManager:
         if self._local.set_result(check_id, status, output, asyncio.get_running_loop().time()):
             log.info("check %s is now %s", check_id, status)
 
-    def _start_ttl_timer(self, check_id: str, ttl_s: float) -> None:
+    def _cancel_ttl_timer(self, check_id: str) -> None:
         if (timer := self._timers.pop(check_id, None)) is not None:
             timer.cancel()
+
+    def _start_ttl_timer(self, check_id: str, ttl_s: float) -> None:
+        self._cancel_ttl_timer(check_id)
         self._timers[check_id] = asyncio.get_running_loop().call_later(ttl_s, self._expired, check_id)
 
     def _expired(self, check_id: str) -> None:
-        self._timers.pop(check_id, None)
+        self._cancel_ttl_timer(check_id)
         check = self._local.checks.get(check_id)
         if check is not None:
             last_output = f" (last output before timeout follows): {check.row.output}" if check.row.output else ""

@@ -291,6 +291,17 @@ async def test_a_ttl_keeps_running_across_an_agent_restart(tmp_path: Path) -> No
         assert "TTL expired" in found["short"]["Output"]
 
 
+async def test_a_ttl_that_expired_while_the_agent_was_down_leaves_no_timer_behind(tmp_path: Path) -> None:
+    async with serving(tmp_path) as node:
+        await node.put("/v1/agent/check/register", {"Name": "beat", "TTL": "1h"})
+        timer = node.agent.checks._timers["beat"]
+        node.agent.ttl_states.put("beat", PASSING, "", -1.0)
+        node.agent.checks.restore_ttl("beat")
+        assert node.agent.local.checks["beat"].row.status == CRITICAL
+        await node.put("/v1/agent/check/pass/beat")
+        assert timer.cancelled()  # or it would fail the check one TTL after the start
+
+
 async def test_an_alias_of_a_missing_service_on_another_node_is_critical(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         there = ServiceInstance(node="n2", id="web", service="web")
