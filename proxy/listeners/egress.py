@@ -68,14 +68,14 @@ class Egress:
         accepted, address, destinations = AcceptedSocket(fd, peer), ip_address(packed), self._config.destinations
         names = self.names.by_address.get(packed, ())
         if address.is_loopback and port in self.host_ports:
-            self._relay(accepted, address, Passthrough(self._relays, None, str(address), port))
+            self._relay(accepted, [address], Passthrough(self._relays, None, str(address), port))
         elif is_probe(packed):
             accepted.close()
         elif address in VIRTUAL_V4 or address in VIRTUAL_V6:
             self.block(accepted, names[0] if names else str(address), port, UNKNOWN_ADDRESS)
         elif self._is_forbidden(address, port) or (not tproxy and _is_listener(fd, peer, packed, port)):
             self.block(accepted, str(address), port, LOCAL_HOST)
-        elif destinations.is_restricted(str(address)) or destinations.is_restricted(str(address), port):
+        elif self._is_restricted(address, port):
             self.block(accepted, str(address), port, UNREADABLE)
         elif len(names) != 1 and (destinations.has_hosts(port) or destinations.config.mesh_destinations_only):
             self._undecided += 1
@@ -129,7 +129,30 @@ class Egress:
         resolved = self.names.by_address.get(address.packed, ())
         confirm = None if len(resolved) == 1 else partial(self._confirm, address.packed)
         host = resolved[0] if resolved else str(address)
-        self._relay(accepted, address, Passthrough(self._relays, self._telemetry, host, port, confirm))
+        addresses = [address, *self._fallback(address, port)]
+        self._relay(accepted, addresses, Passthrough(self._relays, self._telemetry, host, port, confirm))
+
+    def _fallback(self, address: IpAddress, port: int) -> list[IpAddress]:
+        """Return the same host's address in the other family, if a connection to it would be passed through too.
+
+        The app would try that address next, but it has already seen its connection succeed.
+        """
+        destinations, packed = self._config.destinations, self.names.in_other_family(address.packed)
+        if packed is None or packed in destinations.by_address or (packed, port) in destinations.by_endpoint:
+            return []
+        other = ip_address(packed)
+        is_blocked = (
+            other in VIRTUAL_V4
+            or other in VIRTUAL_V6
+            or getattr(other, "ipv4_mapped", None) is not None
+            or self._is_forbidden(other, port)
+            or self._is_restricted(other, port)
+        )
+        return [] if is_blocked else [other]
+
+    def _is_restricted(self, address: IpAddress, port: int) -> bool:
+        destinations = self._config.destinations
+        return destinations.is_restricted(str(address)) or destinations.is_restricted(str(address), port)
 
     def _confirm(self, packed: bytes, relay: Passthrough, host: str) -> None:
         """Count a connection under its SNI or Host only if that name leads to the same address.
@@ -145,9 +168,9 @@ class Egress:
         else:
             self._tasks.spawn(look_up())
 
-    def _relay(self, accepted: AcceptedSocket, address: IpAddress, relay: Passthrough) -> None:
-        family = socket.AF_INET if address.version == 4 else socket.AF_INET6
-        relay.start(self._poller, accepted.fd, accepted.address, (family, (str(address), relay.port)))
+    def _relay(self, accepted: AcceptedSocket, addresses: list[IpAddress], relay: Passthrough) -> None:
+        targets = [(_family(address), (str(address), relay.port)) for address in addresses]
+        relay.start(self._poller, accepted.fd, accepted.address, targets)
 
     def block(self, accepted: AcceptedSocket, host: str, port: int, reason: str) -> None:
         """Reset a connection, and count it."""
@@ -210,10 +233,14 @@ def _is_listener(fd: int, peer: tuple[Any, ...], packed: bytes, port: int) -> bo
     return False
 
 
+def _family(address: IpAddress) -> int:
+    return socket.AF_INET if address.version == 4 else socket.AF_INET6
+
+
 def _is_local(address: IpAddress) -> bool:
     """Whether an address may belong to this host."""
     try:
-        with socket.socket(socket.AF_INET if address.version == 4 else socket.AF_INET6, socket.SOCK_DGRAM) as sock:
+        with socket.socket(_family(address), socket.SOCK_DGRAM) as sock:
             sock.bind((str(address), 0))
     except OSError as error:
         return error.errno != errno.EADDRNOTAVAIL

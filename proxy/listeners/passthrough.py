@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from proxy.net.poller import Poller
@@ -39,14 +39,14 @@ class Passthrough:
         self._is_counted = self._failed = False
         self._sides: list[_Side] = []
 
-    def start(self, poller: Poller, fd: int, peer: tuple[Any, ...], destination: Address) -> None:
-        """Take over an accepted connection, and connect to the destination. Raises OSError."""
+    def start(self, poller: Poller, fd: int, peer: tuple[Any, ...], addresses: Sequence[Address]) -> None:
+        """Take over an accepted connection, and connect to the first address that accepts. Raises OSError."""
         client, server = _Side(poller, self, is_client=True), _Side(poller, self, is_client=False)
         client.transport.accepted(fd, peer)
         client.other, server.other = server, client
         self._sides = [client, server]
         self._live.add(self)
-        server.transport.connect([destination], _relay_socket)
+        server.transport.connect(addresses, _relay_socket)
         server.transport.keep_alive()
 
     def count(self, first_bytes: bytes = b"") -> None:

@@ -19,6 +19,8 @@ class ResolvedNames:
     def __init__(self) -> None:
         self.by_address: dict[bytes, tuple[str, ...]] = {}
         """The latest name is first."""
+        self._latest: dict[tuple[str, int], bytes] = {}
+        """By name and address length: an address that the name was last resolved to."""
 
     def add(self, name: str, addresses: Iterable[bytes]) -> dict[bytes, tuple[str, ...]]:
         """Record a DNS response, and return the entries that have changed."""
@@ -36,8 +38,19 @@ class ResolvedNames:
         for address, names in entries.items():
             by_address.pop(address, None)
             by_address[address] = names
+            for name in names[:1]:
+                self._latest.pop((name, len(address)), None)
+                self._latest[name, len(address)] = address
         while len(by_address) > ADDRESSES_MAX:
             del by_address[next(iter(by_address))]
+        while len(self._latest) > ADDRESSES_MAX:
+            del self._latest[next(iter(self._latest))]
+
+    def in_other_family(self, address: bytes) -> bytes | None:
+        """Return an IPv6 address of the host at an IPv4 address, or the reverse, if both have only that one name."""
+        names = self.by_address.get(address, ())
+        other = self._latest.get((names[0], 16 if len(address) == 4 else 4)) if len(names) == 1 else None
+        return other if other is not None and self.by_address.get(other) == names else None
 
 
 def is_hostname(text: str) -> bool:

@@ -22,7 +22,7 @@ from tests.support.hosts import Host, Network
 APP_UID, ROOT_TOKEN = 61001, "root-token"
 OUTSIDE = """
 import socket, sys, threading
-from dnslib import DNSRecord, RR, A, QTYPE
+from dnslib import DNSRecord, RR, A, AAAA, QTYPE
 
 def serve(client):
     with client, client.makefile("rb") as lines:
@@ -43,7 +43,10 @@ while True:
     query, client = dns.recvfrom(999)
     reply = DNSRecord.parse(query).reply()
     if reply.q.qtype == QTYPE.A and b"vhost" not in query:
-        reply.add_answer(RR(reply.q.qname, rdata=A("192.0.2.100" if b"shop" in query else sys.argv[2])))
+        address = "192.0.2.100" if b"shop" in query else "192.0.2.102" if b"dual" in query else sys.argv[2]
+        reply.add_answer(RR(reply.q.qname, rdata=A(address)))
+    elif reply.q.qtype == QTYPE.AAAA and b"dual" in query:
+        reply.add_answer(RR(reply.q.qname, QTYPE.AAAA, rdata=AAAA("2001:db8::2")))
     dns.sendto(reply.pack(), client)
 """
 """A server that speaks first and then echoes, and a DNS server that resolves most names to its own address."""
@@ -60,7 +63,8 @@ for line in sys.stdin:
             print("closed")
             continue
         family = socket.AF_INET6 if verb == "call6" else socket.AF_UNSPEC
-        address = socket.getaddrinfo(host, port, family, socket.SOCK_STREAM)[0][4]
+        found = socket.getaddrinfo(host, port, family, socket.SOCK_STREAM)
+        address = (max(found) if verb == "prefer6" else found[0])[4]
         sock = socket.create_connection(address[:2], 20)
         sock.sendall(b"GET / HTTP/1.1\\r\\nHost: %s\\r\\n\\r\\n" % first[0].encode() if first else b"")
         print(sock.recv(99).decode().split()[0])
@@ -255,3 +259,11 @@ def test_egress_is_counted_learned_and_closed(mesh: Mesh) -> None:
     problems = [row["Text"] for row in mesh.api("mesh/status")["Troubles"] if row["Cause"] == "egress"]
     assert any("other.example:80 were blocked: MeshDestinationsOnly" in text for text in problems), problems
     assert "lacks service:read" in mesh.api("mesh/why?source=web&destination=secret")["Text"]
+
+
+def test_a_passthrough_call_falls_back_to_the_other_address_family(mesh: Mesh) -> None:
+    mesh.api("config", {"Kind": "mesh", "Name": "mesh"})
+    mesh.outside.ip("address add 192.0.2.102/24 dev eth0")
+    mesh.host.ip("route add local 2001:db8::2 dev lo")  # nothing listens there
+    wait_until(lambda: mesh.ask("call 192.0.2.102 25") == "outside")
+    assert mesh.ask("prefer6 dual.example. 25") == "outside"
