@@ -17,6 +17,7 @@ from proxy.telemetry.access_log import INBOUND, Entry, Observer
 from proxy.telemetry.metrics import Labels, Metrics, PairStats
 from raftstate.model.identity import Identity
 from raftstate.model.observations import FailureStreak
+from raftstate.model.plan import HTTP_PROTOCOLS
 from raftstate.model.traffic import CallerCounts
 
 log = logging.getLogger("lictor.proxy.inbound")
@@ -31,6 +32,8 @@ class InboundTraffic:
         """Called for each call that has ended."""
         self.requests: dict[str, HttpCounters] = {}
         """By calling service."""
+        self.serves_other_protocol = False
+        """Whether the app has served a connection in a protocol other than HTTP."""
         self._config = config
         self._metrics = metrics
         self._bad_responses: dict[str, tuple[int, str]] = {}
@@ -52,6 +55,20 @@ class InboundTraffic:
     def passive_counter(self, identity: Identity) -> PassiveHttpCounter:
         """Return a request counter for a connection that is relayed unmodified."""
         return PassiveHttpCounter(self.requests, identity.name)
+
+    def other_protocol_served(self) -> None:
+        """Record that the app has served a connection in a protocol other than HTTP."""
+        self.serves_other_protocol = True
+
+    def _has_only_stray_requests(self, protocol: str) -> bool:
+        """Whether the HTTP requests so far were sent to an app that does not speak HTTP, for example by a scanner."""
+        if protocol in HTTP_PROTOCOLS or not self.serves_other_protocol:
+            return False
+        for counters in self.requests.values():
+            for labels in counters.requests:
+                if labels[1]:  # the status of a response
+                    return False
+        return True
 
     def rate_limited(self, exchange: Exchange, reply: LocalReply) -> None:
         """Record which limit rejected a request."""
@@ -100,6 +117,7 @@ class InboundTraffic:
             for (direction, source, destination), stats in self._metrics.pairs.items()
             if direction == "inbound" and source and destination == me.service
         )
-        return self.callers.report(
-            me.service, me.protocol, pairs, self.requests, time.time(), me.service_id, abandoned
-        )
+        requests = self.requests
+        if self._has_only_stray_requests(me.protocol):  # its calls are connections
+            requests, abandoned = {}, {}
+        return self.callers.report(me.service, me.protocol, pairs, requests, time.time(), me.service_id, abandoned)

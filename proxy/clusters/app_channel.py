@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import Any, Protocol
 
 from proxy.channels.socket_channel import SocketChannel
@@ -35,6 +36,8 @@ class AppChannel(SocketChannel):
         super().__init__()
         self.http_counter: PassiveHttpCounter | None = None
         """Counts the requests of a relayed call, as long as it may carry HTTP."""
+        self.on_other_protocol: Callable[[], None] | None = None
+        """Called if neither the caller's first bytes nor the app's response to them are HTTP."""
         self._stats = stats
         self._open_channels = open_channels
         self._owner = owner
@@ -58,6 +61,11 @@ class AppChannel(SocketChannel):
         self._release()
 
     def data_received(self, data: bytes) -> None:
+        on_other_protocol = self.on_other_protocol
+        if on_other_protocol is not None:
+            self.on_other_protocol = None
+            if self.http_counter is None and not data.startswith(b"HTTP/"):
+                on_other_protocol()
         if self.http_counter is not None and not self.http_counter.response(data):
             self.http_counter = None
         super().data_received(data)
@@ -66,6 +74,11 @@ class AppChannel(SocketChannel):
         if self.http_counter is not None and not self.http_counter.request(data):
             self.http_counter = None
         super().write(data)
+
+    def write_eof(self) -> None:
+        if self.http_counter is not None:
+            self.http_counter.caller_closed()
+        super().write_eof()
 
     def unanswered(self, since: float) -> int:
         """Count the requests that started before ``since`` and have no response; 0 unless the caller half-closed."""

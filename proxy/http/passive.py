@@ -109,10 +109,17 @@ class PassiveHttpCounter:
                 return True
 
     def waiting(self, since: float) -> int:
-        """Count the requests that started before ``since`` (monotonic time) and have no response yet."""
-        if self._http2 is not None:
-            return self._http2.waiting(since)
+        """Count the HTTP/1 requests that started before ``since`` (monotonic time) and have no response yet."""
         return 1 if self._waiting and self._started_at <= since else 0
+
+    def caller_closed(self) -> None:
+        """Record that the caller has closed its side of the connection.
+
+        An HTTP/1 client may still read its response. An HTTP/2 client has abandoned its requests, so their outcome no
+        longer counts: gRPC servers typically end them with UNAVAILABLE.
+        """
+        if self._http2 is not None:
+            self._http2.ended()
 
     def ended(self) -> None:
         """Record the end of the connection."""
@@ -205,16 +212,6 @@ class PassiveHttp2Counter:
             if stream in self._started:
                 self._counters.grpc(b"other", fields.grpc_status, "app")
             self._end(stream, _CODES.get(status, 200), "app")
-
-    def waiting(self, since: float) -> int:
-        """See :meth:`PassiveHttpCounter.waiting`."""
-        return len(
-            [
-                stream
-                for stream, started_at in self._started.items()
-                if started_at <= since and stream not in self._grpc
-            ]
-        )
 
     def ended(self) -> None:
         """See :meth:`PassiveHttpCounter.ended`."""

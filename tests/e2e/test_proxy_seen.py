@@ -8,8 +8,11 @@ import time
 
 import msgspec
 import pytest
+from h2.config import H2Configuration
+from h2.connection import H2Connection
 
 from proxy.clusters import session_pool as pool
+from proxy.http.h2.frames import PREFACE
 from proxy.telemetry.metrics import Snapshot, merged
 from tests.support.http_filter import App
 from tests.support.loops import with_mesh
@@ -170,3 +173,63 @@ async def test_a_call_that_an_app_never_answers_fails_when_its_caller_gives_up(m
         (seen,) = server.sidecar.report().traffic
         assert (seen.calls, seen.errors) == (1, 1), "it is the same call"
         ends.clear()
+
+
+@pytest.mark.parametrize("first_bytes", [b"GET / HTTP/1.1\r\nHost: a\r\n\r\n", PREFACE])
+@with_mesh
+async def test_stray_http_requests_are_not_failures_of_an_app_that_serves_another_protocol(
+    mesh: Mesh, first_bytes: bytes
+) -> None:
+    async def redis(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        if await reader.readline() == b"PING\n":
+            writer.write(b"+PONG\n")
+        writer.close()
+
+    client, server, _ = await mesh.pair(redis)
+
+    async def call(data: bytes) -> tuple[str, int, int]:
+        await client.ask(data)
+        await until(lambda: not server.sidecar.live_calls())
+        return next(((one.protocol, one.calls, one.errors) for one in server.sidecar.report().traffic), ("", 0, 0))
+
+    assert await call(b"GET / HTTP/1.1\r\n\r\n") == ("http", 1, 1), "so far, it may be the wrong application"
+    assert await call(b"PING\n") == ("tcp", 2, 0)
+    assert await call(first_bytes) == ("tcp", 3, 0)
+
+
+@with_mesh
+async def test_an_http_app_that_also_serves_another_protocol_still_fails_without_a_response(mesh: Mesh) -> None:
+    async def both(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        responses = {b"PING\n": b"+PONG\n", b"GET /ok HTTP/1.1\r\n": b"HTTP/1.1 200 OK\r\n\r\n"}
+        writer.write(responses.get(await reader.readline(), b""))
+        writer.close()
+
+    client, server, _ = await mesh.pair(both)
+    for data in (b"PING\n", b"GET /ok HTTP/1.1\r\n\r\n", b"GET /crash HTTP/1.1\r\n\r\n"):
+        await client.ask(data)
+    await until(lambda: [(one.calls, one.errors) for one in server.sidecar.report().traffic] == [(2, 1)])
+
+
+@with_mesh
+async def test_the_status_of_a_grpc_stream_whose_caller_has_left_is_not_a_failure(mesh: Mesh) -> None:
+    async def stream(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        app = H2Connection(H2Configuration(client_side=False))
+        app.initiate_connection()
+        app.receive_data(await reader.read(4096))
+        app.send_headers(1, [(":status", "200"), ("content-type", "application/grpc")])
+        writer.write(app.data_to_send())
+        await reader.read()
+        app.send_headers(1, [("grpc-status", "14")], end_stream=True)  # as grpcio does when its client is gone
+        writer.write(app.data_to_send())
+        writer.close()
+
+    client, server, _ = await mesh.pair(stream)
+    caller = H2Connection()
+    caller.initiate_connection()
+    caller.send_headers(1, [(":method", "POST"), (":scheme", "http"), (":authority", "a"), (":path", "/t/S")], True)
+    reader, writer = await client.dial()
+    writer.write(caller.data_to_send())
+    assert await reader.read(4096)
+    await hang_up(writer)
+    await until(lambda: not server.sidecar.live_calls())
+    assert not any(one.errors for one in server.sidecar.report().traffic)
