@@ -141,6 +141,8 @@ class SidecarFeed:
         """Whether the sidecar can verify the certificates of other clusters. Older releases cannot."""
         self._unreachable_targets: dict[str, str] = {}
         """By upstream: a target in another cluster, if the sidecar does not support those."""
+        self.reports_observations = False
+        """Whether the sidecar reports its own failures. Envoy and releases before 0.4.0 do not."""
         self.is_older_release = False
         """Whether the sidecar runs an older release."""
         self.accepts = Accepts.NONE

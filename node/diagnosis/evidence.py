@@ -36,6 +36,7 @@ class ProxyState(Wire, frozen=True):
     reports_calls: bool = True
     connected: bool | None = None
     redirection: str = ""
+    report_pending: bool = False
 
     @property
     def display_name(self) -> str:

@@ -299,7 +299,8 @@ def _explanation(streak: FailureStreak, entries: Entries, uses_envoy: bool) -> t
         command = f"lictor why {shlex.quote(streak.source)} {shlex.quote(streak.destination)}"
         return "errors", "get no response", f"{remote}; to test the path between the clusters: {command}"
     if streak.reason == ABANDONED and streak.destination:
-        return "errors", "get no response", f"{streak.destination} may be hung: check its log or restart it"
+        causes = f"{streak.destination} may be hung, or a firewall may block its port"
+        return "errors", "get no response", f"{causes}: check its log and the firewall, or restart it"
     if streak.succeeded_before and streak.origin not in (HANDSHAKE, local_reply.MALFORMED):
         return _rejection(streak)
     if streak.reason in _REJECTIONS:
@@ -349,7 +350,11 @@ def _regression(streak: FailureStreak, entries: Entries) -> tuple[str, str, str]
     if kind == "service-defaults":
         source = protocol_entry(name, entries)
         review = f". To review it: {read_command(*source)}" if source[0] else ""
-        return "protocol", f"fail since the protocol of {name} changed", IF_INTENDED + review
+        remedy = (
+            f"restore the previous Protocol in {' '.join(source if source[0] else (kind, name))}, or update the "
+            f"clients to use the new one; {IF_INTENDED}{review}"
+        )
+        return "protocol", f"fail since the protocol of {name} changed", remedy
     is_provider = kind == "jwt-provider"
     is_routing = kind == "http-route" and streak.origin in (local_reply.APP, local_reply.NO_ROUTE.origin)
     cause = "route" if is_routing else "token" if is_provider else _rejection_cause(streak)

@@ -277,9 +277,10 @@ def _unobserved(evidence: Evidence) -> Iterator[str]:
             f"the upstreams and listeners on {join_names(nodes)} are not verified: an older release does not report "
             "them"
         )
-    if names := sorted(
-        {item.service for item in ready_proxies if item.dependencies is not None and item.observations is None}
-    ):
+    unreported = [item for item in ready_proxies if item.dependencies is not None and item.observations is None]
+    if names := sorted({item.service for item in unreported if item.report_pending}):
+        yield f"the proxies of {join_names(names)} have just connected, and have not sent their first report yet"
+    if names := sorted({item.service for item in unreported if not item.report_pending}):
         yield (
             f"the proxies of {join_names(names)} do not report their own failures: they are Envoy or an older release"
         )

@@ -40,7 +40,13 @@ from node.mesh.problems import (
     percent,
     protocol_entry,
 )
-from node.mesh.remedies import ENVOY_ERRORS_REMEDY, limit_remedy, tests_remedy
+from node.mesh.remedies import (
+    EGRESS_RESPONSE_REMEDY,
+    ENVOY_ERRORS_REMEDY,
+    app_down_remedy,
+    limit_remedy,
+    tests_remedy,
+)
 from node.mesh.why import overflow_reason
 from raftstate.model.catalog import (
     GATEWAYS,
@@ -170,6 +176,8 @@ class Attribution:
         reason = failure_reason(last)
         if reason in (CONNECT_FAILED, NO_RESPONSE, ABANDONED) and service in self._external:
             remedy = f"lictor why {shlex.quote(last['Source'])} {shlex.quote(service)}"
+        elif reason == INVALID_RESPONSE and service in self._external:
+            remedy = EGRESS_RESPONSE_REMEDY
         elif remote := remote_app_remedy(service):
             remedy = remote
         elif service in self._unreported:
@@ -177,10 +185,7 @@ class Attribution:
         elif reason == INJECTED_FAULT:
             remedy = tests_remedy(service)
         elif reason == CONNECT_FAILED:
-            remedy = (
-                "start the application, and check that it listens on the registered port: lictor catalog instances "
-                f"{shlex.quote(service)}"
-            )
+            remedy = app_down_remedy(service)
         elif reason == INVALID_RESPONSE and (entry := protocol_entry(service, self.mesh.entries))[0]:
             remedy = (
                 f"check the application's log, and that it speaks the protocol that {' '.join(entry)} declares: "
@@ -193,8 +198,9 @@ class Attribution:
             )
         elif reason in (NO_RESPONSE, ABANDONED):
             remedy = (
-                "unless clients disconnected early, the application may be hung: check its log or restart it; to "
-                f"watch its calls: lictor tap {shlex.quote(service)}"
+                "unless clients disconnected early, the application may be hung, or a firewall may block its port: "
+                "check its log and the firewall, or restart it; to watch its calls: "
+                f"lictor tap {shlex.quote(service)}"
             )
         else:
             remedy = f"check the application's log, and watch its calls: lictor tap {shlex.quote(service)}"

@@ -17,7 +17,7 @@ from raftstate.model.observations import INBOUND
 
 def reports_calls(proxy: SidecarState) -> bool:
     """Whether a proxy reports the calls that it allows. Also true if it is not ready, because it then gets none."""
-    return proxy.counts_admitted or not proxy.ready
+    return proxy.counts_admitted or proxy.report_pending or not proxy.ready
 
 
 def pairs_by_key(reports: Sequence[AgentTraffic]) -> dict[tuple[str, str], list[PairTraffic]]:

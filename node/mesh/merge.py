@@ -37,6 +37,7 @@ def traffic_of(reports: Sequence[tuple[str, AgentTraffic]], silent: Iterable[str
                 "Kind": sidecar.kind,
                 "Ready": sidecar.ready,
                 "ReportsCalls": reports_calls(sidecar),
+                "ReportPending": sidecar.report_pending,
                 "CertificateExpires": sidecar.certificate_expires,
                 "Trouble": sidecar.error,
                 "Intentions": sidecar.mode,

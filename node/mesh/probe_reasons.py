@@ -10,7 +10,7 @@ from node.mesh.instance_status import (
     Reason,
     remote_allow_remedy,
 )
-from node.mesh.remedies import CLOCK_REMEDY, EGRESS_REMEDY, limit_remedy
+from node.mesh.remedies import CLOCK_REMEDY, EGRESS_REMEDY, EGRESS_RESPONSE_REMEDY, app_down_remedy, limit_remedy
 from raftstate.model.clusters import describe_cluster, qualified_name, split_qualified_name
 from raftstate.model.sidecar import ProbeResult
 
@@ -95,12 +95,10 @@ def probe_reason(facts: Facts, callee: InstanceStatus, probe: ProbeResult) -> Re
         return Reason(
             "app",
             f"the application {callee.display_name} is not accepting connections: {probe.text}",
-            "start the application, and check that it listens on the registered port: lictor catalog instances "
-            f"{shlex.quote((facts.routed_to or (facts.destination,))[0])}",
+            app_down_remedy((facts.routed_to or (facts.destination,))[0]),
         )
     if probe.cause == "unusable-answer" and facts.is_external:
-        remedy = f"if it expects TLS, set its CAFile and SNI; otherwise {EGRESS_REMEDY}"
-        return Reason("outside", f"{facts.destination} is reachable, but {probe.text}", remedy)
+        return Reason("outside", f"{facts.destination} is reachable, but {probe.text}", EGRESS_RESPONSE_REMEDY)
     if probe.cause == "unusable-answer":
         service = (facts.routed_to or (facts.destination,))[0]
         return Reason(

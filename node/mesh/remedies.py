@@ -14,6 +14,8 @@ EGRESS_REMEDY = (
     "check the external service, its settings in the terminating-gateway entry, and any -forward-proxy "
     "flags; see docs/tasks/egress.md"
 )
+EGRESS_RESPONSE_REMEDY = f"if it expects TLS, set its CAFile and SNI; otherwise {EGRESS_REMEDY}"
+"""For an external service that accepts connections, but sends no valid response."""
 
 
 def tests_remedy(service: str) -> str:
@@ -25,3 +27,11 @@ def limit_remedy(entry: Sequence[str]) -> str:
     """Return how to raise a rate limit. ``entry``: the kind and name of its entry, if known."""
     command = f": lictor config read -kind {shlex.quote(entry[0])} -name {shlex.quote(entry[-1])}" if entry else ""
     return f"if the limit is too low, raise it{command}"
+
+
+def app_down_remedy(service: str) -> str:
+    """Return the remedy for an application that its sidecar cannot connect to."""
+    return (
+        "start the application, and check that it listens on the registered port and that no firewall blocks that "
+        f"port: lictor catalog instances {shlex.quote(service)}"
+    )

@@ -145,6 +145,8 @@ class SidecarState(_Row, frozen=True):
     """None unless it is permissive."""
     redirection: str = ""
     """The state of its rules, from `raftstate.model.redirection`."""
+    report_pending: bool = False
+    """Whether it reports its calls and failures, but has not sent its first report yet."""
 
 
 class EgressTraffic(_Row, frozen=True):

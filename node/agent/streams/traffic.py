@@ -121,6 +121,7 @@ class TrafficReports:
             mirrored=sidecar.mirrored,
             external=sidecar.external[:STATES_MAX],
             observations=sidecar.observations,
+            report_pending=sidecar.feed.reports_observations and sidecar.observations is None,
             transparent=sidecar.feed.transparent.is_active,
             plaintext=_plaintext(sidecar),
             redirection=_redirection(sidecar),

@@ -158,6 +158,7 @@ async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
         feed.accepts = _accepts(request)
         feed.supports_gateways = request.headers.get(GATEWAYS_HEADER, "") == "1"
         feed.supports_clusters = supports_clusters
+        feed.reports_observations = supports_clusters  # the same release added both
         feed.is_older_release = not feed.supports_gateways
         feed.transparent.enabled = request.headers.get(TRANSPARENT_HEADER, "") == "1"
         if ctx.access is not None:

@@ -78,6 +78,8 @@ class SidecarState(TypedDict):
     Ready: bool
     ReportsCalls: bool
     """False for Envoy. Traffic to its service then includes only HTTP requests sent by Lictor's proxies."""
+    ReportPending: NotRequired[bool]
+    """Whether it has just connected to its agent, and has not sent its first report yet."""
     CertificateExpires: str
     Trouble: str
     Intentions: str

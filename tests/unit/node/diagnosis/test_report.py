@@ -210,3 +210,18 @@ def test_two_destinations_for_one_host_are_reported() -> None:
     entries = {("service-defaults", name): {"Destination": {"Addresses": ["a.example"], "Port": 80}} for name in "xy"}
     (problem,) = report(entries).problems
     assert "x and y both have the Destination a.example:80" in problem.text
+
+
+def test_the_remedy_for_a_protocol_change_says_how_to_fix_it() -> None:
+    failure = msgspec.structs.replace(
+        streak("bad-request", "malformed", 505), destination="shop", entry=("service-defaults", "shop")
+    )
+    (problem,) = report({("service-defaults", "shop"): {"Protocol": "grpc"}}, failure).problems
+    assert problem.remedy.startswith("restore the previous Protocol in service-defaults shop, or update the clients")
+
+
+@pytest.mark.parametrize(("is_pending", "words"), [(True, "first report"), (False, "Envoy or an older release")])
+def test_a_sidecar_that_has_just_started_is_not_called_envoy(is_pending: bool, words: str) -> None:
+    sidecar = meshes.sidecar("web") | {"Dependencies": {}, "ReportPending": is_pending}
+    (note,) = diagnose(Evidence(Mesh(meshes.traffic([], [sidecar])), frozenset(("web",)), default_allow=True)).notes
+    assert words in note

@@ -152,13 +152,14 @@ def test_the_remedy_for_errors_shows_calls_that_exist() -> None:
         ),
         (
             "gave no whole answer",
-            "unless clients disconnected early, the application may be hung: check its log or restart it; to watch "
-            "its calls: lictor tap api",
+            "unless clients disconnected early, the application may be hung, or a firewall may block its port: "
+            "check its log and the firewall, or restart it; to watch its calls: lictor tap api",
         ),
         ("answered with the gRPC status 14", "check the application's log, and watch its calls: lictor tap api"),
         (
             "took no connection: Connection refused",
-            "start the application, and check that it listens on the registered port: lictor catalog instances api",
+            "start the application, and check that it listens on the registered port and that no firewall blocks "
+            "that port: lictor catalog instances api",
         ),
     ):
         pair = meshes.pair("web", "api", 10.0, 5.0, errors=5.0) | {"FailedBy": f"api-1 {how}", "FailureReason": ""}
@@ -321,3 +322,16 @@ def test_injected_faults_and_mirrors_are_reported_with_comparisons_and_drop_reas
     )
     assert one.remedy == "to stop the test early: lictor config delete -kind request-tests -name api"
     assert tested(MirrorCounts("next", no_response=4)).remedy == "lictor why api next"
+
+
+@pytest.mark.parametrize("reason", ["connect-failed", "no-response", "abandoned"])
+def test_the_remedy_for_an_unreachable_app_mentions_a_firewall(reason: str) -> None:
+    (one,) = found([meshes.pair("web", "api", 10.0, 5.0, errors=5.0) | {"FailureReason": reason}])
+    assert "firewall" in one.remedy
+
+
+def test_an_invalid_response_from_an_external_service_suggests_tls_origination() -> None:
+    pair = meshes.pair("web", "api", 10.0, 5.0, errors=5.0) | {"FailureReason": "invalid-response"}
+    egress = meshes.sidecar("egress") | {"Outside": [{"Service": "api", "Trouble": "", "CertificateExpires": ""}]}
+    (one,) = found(traffic=meshes.traffic([pair], [egress]))
+    assert one.remedy.startswith("if it expects TLS, set its CAFile and SNI")
