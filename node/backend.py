@@ -133,6 +133,8 @@ class ViewEvent:
     upserts: Mapping[str, Any]
     """Model values or builtins by row key; `decode` converts them to one type."""
     deletes: tuple[str, ...] = ()
+    is_link_down: bool = False
+    """Whether the rows are the last known ones of an unreachable cluster. Only set for its mesh gateways."""
 
     def decode(self, kind: type[T]) -> dict[str, T]:
         """Return `upserts` with every row as `kind`."""

@@ -43,11 +43,19 @@ def status_lines(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
     yield from problem_lines(status["Troubles"])
     if status.get("Unverified"):
         yield f"The mesh is not verified: {status['Unverified']}.", "yellow"
+    elif not status["Troubles"] and is_healthy(status) and status.get("UnverifiedCalls"):
+        yield "No problem was found.", "green"
     elif not status["Troubles"]:
         yield (
             ("All is well.", "green")
             if is_healthy(status)
             else ("Some objects are not verified: lictor status -all", "yellow")
+        )
+    if calls := status.get("UnverifiedCalls"):
+        yield (
+            f"Not verified: the calls from {one_line(', '.join(calls))}. Envoy does not report calls to other "
+            "clusters; probe them with lictor why",
+            "",
         )
     for text in status.get("Notes", ()):
         yield f"Note: {one_line(text)}", ""

@@ -7,7 +7,7 @@ from typing import Any
 
 from node.agent.views import View, ViewSet
 from raftstate.chain.kinds.service_defaults import SERVICE_DEFAULTS
-from raftstate.model.clusters import peer_of
+from raftstate.model.clusters import describe_cluster, peer_of
 from raftstate.model.mesh_gateway import (
     GATEWAY_MODES,
     LOCAL,
@@ -58,12 +58,17 @@ def callers_mode(
 
 
 def gateway_path(
-    mode: str, cluster: GatewayCluster, local: tuple[MeshGateway, ...], remote: tuple[MeshGateway, ...]
+    mode: str,
+    cluster: GatewayCluster,
+    local: tuple[MeshGateway, ...],
+    remote: tuple[MeshGateway, ...] | None,
+    *,
+    is_link_down: bool = False,
 ) -> GatewayPath | None:
     """Return the gateways that route to a cluster; None if its instances are dialed directly.
 
     Only our own gateways can reach a cluster behind NAT. As in Consul, a peer is reached through its gateways by
-    default, unless it has none.
+    default, unless it has none. ``remote`` is None while its gateways are not known.
     """
     if not cluster.dialable:
         mode = LOCAL
@@ -71,12 +76,18 @@ def gateway_path(
         mode = REMOTE if peer_of(cluster.cluster) and remote else NONE
     if mode == NONE:
         return None
-    remote_addresses = tuple(sorted({gateway.wan for gateway in usable(remote)}))
+    problem = ""
+    if mode == LOCAL and not any(gateway.healthy for gateway in local):
+        problem = "this cluster has no healthy mesh gateway"
+    elif is_link_down:
+        problem = f"the link to {describe_cluster(cluster.cluster)} is down"
+    elif remote is not None and not any(gateway.healthy for gateway in remote):
+        problem = f"{describe_cluster(cluster.cluster)} has no healthy mesh gateway"
+    remote_addresses = tuple(sorted({gateway.wan for gateway in usable(remote or ())}))
     if mode == REMOTE:
-        return GatewayPath(REMOTE, cluster.label, remote_addresses)
-    return GatewayPath(
-        LOCAL, cluster.label, tuple(sorted({gateway.lan for gateway in usable(local)})), remote_addresses
-    )
+        return GatewayPath(REMOTE, cluster.label, remote_addresses, problem=problem)
+    local_addresses = tuple(sorted({gateway.lan for gateway in usable(local)}))
+    return GatewayPath(LOCAL, cluster.label, local_addresses, remote_addresses, problem)
 
 
 class GatewayPaths:
@@ -121,7 +132,8 @@ class GatewayPaths:
         remote = self._hold(before, "mesh_gateway.list", linked.cluster, cluster=linked.cluster)
         if not mode and remote.is_unknown:  # a peer is dialed directly only if it is known to have no gateways
             mode = REMOTE
-        return gateway_path(mode, linked, local.typed(MeshGateway), remote.typed(MeshGateway))
+        gateways = remote.typed(MeshGateway) if remote.is_loaded and not remote.is_unknown else None
+        return gateway_path(mode, linked, local.typed(MeshGateway), gateways, is_link_down=remote.is_link_down)
 
     def _hold(
         self,

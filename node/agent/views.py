@@ -62,6 +62,8 @@ class View(Observable):
         """Why a linked cluster cannot be read."""
         self.is_unknown = False
         """Whether the view is empty only because a linked cluster cannot be read."""
+        self.is_link_down = False
+        """See ``ViewEvent.is_link_down``."""
         self.rows: Rows = {}
         self.index = 0
         self.connected = False
@@ -134,7 +136,8 @@ class View(Observable):
         """Apply one event of the stream, and notify waiters and listeners."""
         rows = merge(self.rows, event)
         changed = not self.is_loaded or not event.reset or rows != self.rows or is_unknown != self.is_unknown
-        self.rows, self.is_unknown = rows, is_unknown
+        changed |= event.is_link_down != self.is_link_down
+        self.rows, self.is_unknown, self.is_link_down = rows, is_unknown, event.is_link_down
         # The index never decreases, even after switching to a server that is behind.
         self.index = max(self.index, event.index, 1)
         if changed:
@@ -148,11 +151,12 @@ class View(Observable):
         else:
             self.wake()
 
-    def fail(self, error: str, *, keep_rows: bool = True) -> None:
+    def fail(self, error: str, *, keep_rows: bool = True, is_link_down: bool = False) -> None:
         """Record that a linked cluster cannot be read. Readers do not wait for it any longer."""
-        changed, self.error = error != self.error, error
+        changed, self.error = (error, is_link_down) != (self.error, self.is_link_down), error
+        self.is_link_down = is_link_down
         if not (keep_rows and self.is_loaded):
-            self.apply(ViewEvent(0, True, {}), is_unknown=True)
+            self.apply(ViewEvent(0, True, {}, is_link_down=is_link_down), is_unknown=True)
         if changed:
             self.notify()
 
@@ -266,7 +270,7 @@ class Views:
                     if str(error) != view.error:
                         log.warning("view %s %s: %s; retrying", view.name, params, error)
                     is_unlinked = isinstance(error, NoPath) and error.reason == NoPath.UNKNOWN
-                    view.fail(str(error), keep_rows=not is_unlinked)
+                    view.fail(str(error), keep_rows=not is_unlinked, is_link_down=isinstance(error, NoPath))
                 view.connected = False
                 await asyncio.sleep(RETRY_DELAY_S)
         finally:

@@ -13,7 +13,7 @@ from node.mesh.call_facts import Facts
 from node.mesh.instance_status import InstanceStatus, Reason
 from node.mesh.older import Entries
 from raftstate.chain.kinds.service_resolver import SERVICE_RESOLVER
-from raftstate.model.clusters import describe_cluster, split_qualified_name
+from raftstate.model.clusters import describe_cluster, peer_of, split_qualified_name
 
 
 def without_local_datacenter(entries: Entries, datacenter: str) -> Entries:
@@ -48,7 +48,23 @@ def remote_service(name: str, trusted: Container[str], needed_by: str, level: in
         return DeclaredObject(SERVICE, name)
     reason = not_trusted(cluster)
     text = f"{name} cannot be called: {reason.text}; {needed_by}"
-    return DeclaredObject(SERVICE, name, failing("not-registered", text, reason.remedy, level, service=name))
+    remedy = reason.remedy
+    if peer := peer_of(cluster):
+        remedy += f". Peerings are not replicated: each datacenter that uses this entry needs its own, named {peer}"
+    return DeclaredObject(SERVICE, name, failing("not-registered", text, remedy, level, service=name))
+
+
+def unreported_calls(proxies: Iterable[ProxyState]) -> list[str]:
+    """Return the upstreams from an Envoy to another cluster, of whose calls this cluster has no reports."""
+    return sorted(
+        {
+            f"{proxy.service} to {upstream.service}"
+            for proxy in proxies
+            if proxy.ready and not proxy.reports_calls and proxy.dependencies is not None
+            for upstream in proxy.dependencies.upstreams
+            if split_qualified_name(upstream.service)[1]
+        }
+    )
 
 
 def with_older_proxies(facts: Facts, proxies: Iterable[ProxyState]) -> Facts:

@@ -29,6 +29,7 @@ from node.diagnosis.objects import (
 )
 from node.diagnosis.reachability import unreachable
 from node.diagnosis.redirection import redirection_problems, unverified_redirection
+from node.diagnosis.remote_services import unreported_calls
 from node.diagnosis.resources import exhausted_proxies, with_exhausted
 from node.diagnosis.route_errors import route_errors
 from node.diagnosis.routing import Routing
@@ -56,6 +57,8 @@ class Report:
     """What could not be observed, and rejections that may be harmless. Notes do not affect `is_healthy`."""
     unverified: str = ""
     """Why some objects were not examined."""
+    unverified_calls: Sequence[str] = ()
+    """The calls that no proxy in this cluster reports. They do not affect `is_healthy`."""
 
     @property
     def is_healthy(self) -> bool:
@@ -109,7 +112,8 @@ def diagnose(evidence: Evidence) -> Report:
     notes = [*evidence.notes, *_unobserved(evidence), *failures.notes(streaks, evidence.entries)]
     notes += permissive_notes(traffic)
     unverified = evidence.unverified or unverified_redirection(evidence.proxies)
-    return Report(worst_first(problems), states_of(declared.values()), notes[:NOTES_MAX], unverified)
+    unreported = unreported_calls(evidence.proxies)[:NOTES_MAX]
+    return Report(worst_first(problems), states_of(declared.values()), notes[:NOTES_MAX], unverified, unreported)
 
 
 def _callers(problem: Problem) -> Sequence[str]:

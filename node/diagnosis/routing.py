@@ -14,6 +14,7 @@ from raftstate.chain.kinds.service_resolver import SERVICE_RESOLVER
 from raftstate.chain.kinds.service_router import SERVICE_ROUTER
 from raftstate.chain.kinds.service_splitter import SERVICE_SPLITTER
 from raftstate.model.catalog import KIND_INGRESS_GATEWAY
+from raftstate.model.clusters import peer_of, split_qualified_name
 from raftstate.model.observations import INBOUND, INGRESS, REQUESTS_MAX, FailureStreak
 
 CHAIN_KINDS = (SERVICE_ROUTER.name, SERVICE_SPLITTER.name, SERVICE_RESOLVER.name)
@@ -43,6 +44,9 @@ class Routing:
 
         ``upstreams``: the services that the source calls by name. A gateway's routes are always included.
         """
+        upstreams = set(upstreams)
+        if service in upstreams and peer_of(split_qualified_name(service)[1]):
+            return []  # no local entry applies to an upstream to a peer
         reachable = self.reachable(source, upstreams)
         if service not in reachable:
             return []

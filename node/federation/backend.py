@@ -65,6 +65,8 @@ TRANSIT_S = 2.0
 """Added to the other datacenter's own timeout for a read, so that its error arrives before the call times out."""
 CONNECT_TIMEOUT_S = 3.0
 RETRY_S = 0.1
+LINK_STATE_QUERIES = frozenset({"mesh_gateway.list"})
+"""The subscriptions that also get an event when the link goes down or returns."""
 
 
 class Route(Protocol):
@@ -306,16 +308,17 @@ class RemoteBackend:
             raise BadRequest(f"{name} cannot be subscribed to in another datacenter: use a blocking query")
         watch = self.watches.get(self._request(name, params))
         rows: Rows | None = None
-        version = 0
+        version, is_down = 0, False
         with watch.reading():
             while True:
                 await watch.changed(version)
                 version, result = watch.version, watch.result()
                 before, rows = rows, rows_of(name, result.raw)
+                was_down, is_down = is_down, watch.is_link_down and name in LINK_STATE_QUERIES
                 if before is None:
-                    yield ViewEvent(result.index, True, rows)
-                elif any(changes := difference(before, rows)):
-                    yield ViewEvent(result.index, False, *changes)
+                    yield ViewEvent(result.index, True, rows, is_link_down=is_down)
+                elif any(changes := difference(before, rows)) or is_down != was_down:
+                    yield ViewEvent(result.index, False, *changes, is_link_down=is_down)
 
 
 class PeerBackend(RemoteBackend):

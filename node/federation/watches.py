@@ -57,6 +57,8 @@ class Watch:
         self.reply: QueryReply | None = None
         self.outage = ""
         """Why the result may be out of date; empty while the stream works."""
+        self.is_link_down = False
+        """Whether the outage is that of the link, and not of this cluster's own servers."""
         self.failure: NodeError | None = None
         """Set once the watch has ended."""
         self.version = 0
@@ -74,7 +76,7 @@ class Watch:
         if old is None or new.index >= old.index or new.applied_index >= old.applied_index:
             self.reply, self._decoded = new, None
         self.current_at = asyncio.get_running_loop().time() - new.last_contact_ms / 1000
-        self.outage = item.outage
+        self.outage, self.is_link_down = item.outage, bool(item.outage)
         self.wake()
 
     def discard(self) -> None:
@@ -211,8 +213,9 @@ class Watches:
                 elif watch.reply is None:
                     if failures:
                         return error
-                elif not watch.outage:  # only if the first attempt to resume has failed too
-                    watch.outage = str(error)
+                elif not watch.outage or (isinstance(error, NoPath) and not watch.is_link_down):
+                    # The first attempt to resume has failed too.
+                    watch.outage, watch.is_link_down = str(error), isinstance(error, NoPath)
                     watch.wake()
             failures += 1
             await asyncio.sleep(min(RETRY_S_MAX, RETRY_S_MIN * 2 ** min(failures, 8)) * random.uniform(0.5, 1.0))

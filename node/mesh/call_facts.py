@@ -135,10 +135,11 @@ class Facts(Wire, frozen=True):
 
     def active_callees(self, share: Share) -> list[InstanceStatus]:
         """Return the instances of the share's first target that can be reached; all of them if none can."""
-        for keys in share.failover:
-            callees = [callee for callee in self.callees if (callee.node, callee.id) in keys]
-            if any(map(_is_reachable, callees)):
-                return callees
+        targets = [[item for item in self.callees if (item.node, item.id) in keys] for keys in share.failover]
+        for selects in (_is_open_to_envoy, _is_used_by_envoy) if self.uses_envoy else (_is_reachable,):
+            for callees in targets:
+                if any(map(selects, callees)):
+                    return callees
         return [callee for callee in self.callees if (callee.node, callee.id) in share.callees]
 
     @property
@@ -152,3 +153,19 @@ class Facts(Wire, frozen=True):
 def _is_reachable(callee: InstanceStatus) -> bool:
     """Whether callers keep using an instance. A denial does not eject it."""
     return callee.is_usable and (callee.probe is None or callee.probe.cause in ("", "denied"))
+
+
+def _is_used_by_envoy(callee: InstanceStatus) -> bool:
+    """Whether Envoy keeps using an instance.
+
+    It can eject one that it dials directly and cannot connect to, but not one behind a gateway or a working sidecar.
+    """
+    probe = callee.probe
+    return _is_reachable(callee) or (
+        callee.is_usable and probe is not None and (probe.used_gateway or probe.cause == "app-down")
+    )
+
+
+def _is_open_to_envoy(callee: InstanceStatus) -> bool:
+    """Like `_is_used_by_envoy`, but exclude those that :func:`node.xds.mesh_gateways.with_failover` skips."""
+    return _is_used_by_envoy(callee) and not (callee.probe is not None and callee.probe.path_problem)

@@ -29,6 +29,13 @@ _PORT_CAUSES = frozenset(
 )
 
 
+def probe_detail(probe: ProbeResult) -> str:
+    """Describe a failed probe briefly, with the mesh gateway if the connection through it failed."""
+    is_at_gateway = probe.used_gateway and probe.cause in ("refused", "timeout", "closed", "not-relayed")
+    text = f"through {probe.address}: {probe.text}" if is_at_gateway else probe.text
+    return f"{text} ({probe.path_problem})" if probe.path_problem else text
+
+
 def probe_reason(facts: Facts, callee: InstanceStatus, probe: ProbeResult) -> Reason:
     clock_skew = next((side.clock for side in (*facts.callers, callee) if side.clock), "")
     if probe.cause in _CERTIFICATE_CAUSES and clock_skew:

@@ -21,7 +21,7 @@ from node.mesh.instance_status import (
     hung_app,
     remote_app_remedy,
 )
-from node.mesh.probe_reasons import probe_reason
+from node.mesh.probe_reasons import probe_detail, probe_reason
 from node.mesh.remedies import ENVOY_ERRORS_REMEDY, limit_remedy, tests_remedy
 from raftstate.model.clusters import describe_cluster, split_qualified_name
 from raftstate.model.identity import Identity
@@ -97,14 +97,14 @@ def _success_text(facts: Facts) -> str:
     )
     subject = f"calls from {facts.source} to {facts.destination}"
     usable = [callee for callee in facts.receivers if callee.is_usable]
-    if remote := _unverified_remote_side(facts, usable):
-        probe_summary += f". Not verified: {remote}"
+    if unverified := "; ".join(filter(None, (_unverified_remote_side(facts, usable), _unverified_ejection(facts)))):
+        probe_summary += f". Not verified: {unverified}"
     failure = facts.other_failure
     if not failure and facts.remote_problem is not None:
         failure = f"one of the targets is unavailable: {facts.remote_problem.text}"
-    text = conclusion(subject, facts.gates, failure, probe_summary, is_verified=probed > 0 and not remote)
-    if usable and usable[0].cluster and not split_qualified_name(facts.destination)[1]:
-        text += f". The calls go to {describe_cluster(usable[0].cluster)}"
+    text = conclusion(subject, facts.gates, failure, probe_summary, is_verified=probed > 0 and not unverified)
+    if usable and (cluster := usable[0].cluster) != split_qualified_name(facts.destination)[1]:
+        text += f". The calls go to {describe_cluster(cluster) if cluster else 'this cluster'}"
     if facts.active_tests:
         text += f". But {facts.active_tests}"
     if not facts.verdict.audited:
@@ -118,6 +118,17 @@ def _unverified_remote_side(facts: Facts, usable: Sequence[InstanceStatus]) -> s
         return f"the caller's side in {describe_cluster(cluster)}, and the path from there"
     if usable and (callee := usable[0]).cluster and (facts.request or callee.probe is None or callee.probe.text):
         return f"the intentions of {describe_cluster(callee.cluster)}"  # a probe is no request, and Envoy ignores it
+    return ""
+
+
+def _unverified_ejection(facts: Facts) -> str:
+    """Describe a failover that depends on Envoy's outlier detection, whose state Envoy does not report."""
+    receivers = facts.receivers
+    for callee in facts.callees if facts.uses_envoy else ():
+        if callee in receivers:
+            break
+        if callee.is_usable and (probe := callee.probe) is not None and probe.cause and not probe.path_problem:
+            return f"that Envoy has ejected {callee.display_name}; calls may fail each time that it is tried again"
     return ""
 
 
@@ -345,7 +356,19 @@ def _failed_probes(facts: Facts, callees: Sequence[InstanceStatus]) -> Iterator[
     probed = [callee for callee in callees if callee.probe is not None and not (callee.failing or callee.revoked)]
     if not probed or any(item.probe is not None and not item.probe.cause for item in probed):
         return
-    yield from _first_with_count([probe_reason(facts, item, item.probe) for item in probed if item.probe is not None])
+    probes = [(item, item.probe) for item in probed if item.probe is not None]
+    for reason in _first_with_count([probe_reason(facts, item, probe) for item, probe in probes]):
+        text = reason.text + (f" ({problem})" if (problem := probes[0][1].path_problem) else "")
+        has_other_target = any(item.is_usable and item not in callees for item in facts.callees)
+        if (
+            facts.uses_envoy
+            and has_other_target
+            and len(facts.shares) == 1
+            and not problem
+            and reason.cause != "denied"
+        ):
+            text += ". Envoy does not fail over from this target until a health check fails"
+        yield Reason(reason.cause, text, reason.remedy)
 
 
 def instance_problems(statuses: Iterable[InstanceStatus], cause: str) -> list[str]:
@@ -356,16 +379,17 @@ def instance_problems(statuses: Iterable[InstanceStatus], cause: str) -> list[st
     problems = []
     for instance in statuses:
         omitted = ("", cause, "no-descriptors")  # the last is a problem of the caller
-        detail = instance.probe.text if instance.probe is not None and instance.probe.cause not in omitted else ""
+        probe, failing = instance.probe, instance.failing
         descriptions = (
             instance.agent,
             instance.sidecar,
             instance.revoked,
             _LOCAL_ONLY if instance.local_only else "",
             instance.hung,
-            instance.failing,
+            f"it is failing health check {failing}" if failing and instance.cluster else failing,
             instance.jwt_error,
-            detail,
+            probe_detail(probe) if probe is not None and probe.cause not in omitted else "",
+            probe.path_problem if probe is not None and not probe.cause else "",
             instance.ejected,
             instance.clock,
         )

@@ -7,7 +7,13 @@ from typing import Any, NamedTuple
 from urllib.parse import quote
 
 from node.xds import http1, plan, rbac, types, withdrawn_endpoints
-from node.xds.mesh_gateways import gateway_route, routed_name, target_locality, without_repeated_gateways
+from node.xds.mesh_gateways import (
+    gateway_route,
+    routed_name,
+    target_locality,
+    with_failover,
+    without_repeated_gateways,
+)
 from node.xds.settings import (
     ClusterSettings,
     circuit_breakers,
@@ -194,7 +200,7 @@ def upstream_endpoints(
     return {
         name: _load_assignment(
             name,
-            rows,
+            with_failover(rows, upstream.gateway_paths, lambda item: rbac.is_endpoint_revoked(item, snapshot)),
             snapshot,
             ClusterSettings(upstream, snapshot.self, by_cluster.get(name)),
             check_address,

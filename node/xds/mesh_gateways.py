@@ -6,12 +6,12 @@ become the endpoints instead, and the remote gateway chooses the instance.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from msgspec.structs import replace
 
 from node.xds.types import EnvoyConfig
-from raftstate.model.mesh_gateway import RoutedName, service_route
+from raftstate.model.mesh_gateway import GatewayPath, RoutedName, service_route
 from raftstate.model.plan import Target
 from raftstate.model.sidecar import Endpoint, SidecarUpstream
 
@@ -38,6 +38,26 @@ def through_gateways(upstream: SidecarUpstream) -> SidecarUpstream:
                 for host, port in upstream.gateway_paths[target.cluster].addresses
             )
     return replace(upstream, targets=targets)
+
+
+def with_failover(
+    groups: Sequence[Sequence[Endpoint]], paths: Mapping[str, GatewayPath], is_revoked: Callable[[Endpoint], bool]
+) -> Sequence[Sequence[Endpoint]]:
+    """Mark the targets whose path is down as unhealthy, if a later target is usable.
+
+    Otherwise they keep their calls, because the path may work although a check fails or the servers are unreachable.
+    """
+    down = {cluster for cluster, path in paths.items() if path.problem}
+    if not down:
+        return groups
+    result: list[Sequence[Endpoint]] = []
+    has_fallback = False
+    for group in reversed(groups):
+        result.append(
+            [replace(item, healthy=False) if has_fallback and item.cluster in down else item for item in group]
+        )
+        has_fallback |= any(item.healthy and item.cluster not in down and not is_revoked(item) for item in group)
+    return result[::-1]
 
 
 def without_repeated_gateways(groups: Sequence[Sequence[Endpoint]]) -> list[list[Endpoint]]:

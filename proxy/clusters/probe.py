@@ -29,7 +29,7 @@ from raftstate.model.address import host_port
 from raftstate.model.certificates import Leaf
 from raftstate.model.clusters import LinkedTrust
 from raftstate.model.mesh_gateway import GatewayPath, HostPort
-from raftstate.model.sidecar import PROBE_TARGETS_MAX, Endpoint, ProbeResult
+from raftstate.model.sidecar import PROBE_TARGETS_MAX, PROBED_GATEWAY, Endpoint, ProbeResult
 
 TIMEOUT_S: Final = 4.0
 READ_BYTES: Final = 64 * 1024
@@ -71,13 +71,13 @@ async def probe_instance(
         return await _result_of(probe, (callee.address, callee.port))
     gateways = via.path.addresses[:ATTEMPTS_MAX]
     if not gateways:
-        return ProbeResult("no-gateway", no_gateway(via), host_port(callee.address, callee.port))
+        return ProbeResult("no-gateway", no_gateway(via), host_port(callee.address, callee.port), via.path.problem)
     results = await asyncio.gather(*(_result_of(probe, gateway, is_gateway=True) for gateway in gateways))
     best = min(
         results,
         key=lambda result: (result.cause in ("refused", "timeout", "closed", "not-relayed"), bool(result.cause)),
     )
-    return replace(best, address=f"the mesh gateway {best.address}")
+    return replace(best, address=PROBED_GATEWAY + best.address, path_problem=via.path.problem)
 
 
 async def _result_of(

@@ -18,6 +18,8 @@ PASSING, WARNING, CRITICAL = "passing", "warning", "critical"
 STATUSES = (PASSING, WARNING, CRITICAL)
 TOKEN_CHECK_SUFFIX = ":acl-token"  # noqa: S105 - no secret
 """ID suffix of the check that a sidecar has while its ACL token is rejected."""
+STREAM_CHECK = "Sidecar Stream"
+"""The name of the check that passes while a sidecar is connected to its agent."""
 SIDECAR_CHECK = "Sidecar running"
 """The name of the TTL check that a gateway, or the sidecar of an application without a port, keeps passing."""
 ENVOY_NOTE = "Envoy"

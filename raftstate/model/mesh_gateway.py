@@ -67,6 +67,8 @@ class GatewayPath(Wire, frozen=True):
     """The gateways to which the sidecar connects."""
     beyond: tuple[HostPort, ...] = ()
     """In ``local`` mode: the remote gateways to which those relay. Sessions are reopened when one of them leaves."""
+    problem: str = ""
+    """Why the path is probably down, according to health checks and the link. Calls may still succeed."""
 
 
 class GatewayCluster(Wire, frozen=True):

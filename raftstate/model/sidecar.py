@@ -362,6 +362,10 @@ class ProbeRequest(Wire, frozen=True):
     """A check definition in JSON. The one result has the check's status as ``cause``, and its output as ``text``."""
 
 
+PROBED_GATEWAY = "the mesh gateway "
+"""The prefix of ``ProbeResult.address`` for a probe through a mesh gateway."""
+
+
 class ProbeResult(Wire, frozen=True):
     """The result of probing one instance."""
 
@@ -369,6 +373,13 @@ class ProbeResult(Wire, frozen=True):
     """A data plane label such as ``refused`` or ``denied``; empty if the call would be accepted."""
     text: str = ""
     address: str = ""
+    path_problem: str = ""
+    """The ``GatewayPath.problem`` of the mesh gateways that lead to the instance."""
+
+    @property
+    def used_gateway(self) -> bool:
+        """Whether ``address`` is that of a mesh gateway."""
+        return self.address.startswith(PROBED_GATEWAY)
 
 
 class ProbeReport(Wire, frozen=True):

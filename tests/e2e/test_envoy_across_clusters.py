@@ -115,8 +115,12 @@ async def test_envoy_calls_and_is_called_across_clusters(tmp_path: Path) -> None
         failover = {"*": {"Targets": [{"Peer": "eu"}, {"Datacenter": "dc1"}]}}
         await dc1.put("/v1/config", {"Kind": "service-defaults", "Name": "site", "Protocol": "http"})
         await dc1.put("/v1/config", {"Kind": "service-resolver", "Name": "site", "Failover": failover})
+        failover = {"*": {"Targets": [{"Service": "db", "Peer": "eu"}]}}
+        await dc1.put("/v1/config", {"Kind": "service-resolver", "Name": "cache", "Failover": failover})
+        await allow(dc2, "api", "cache")
+        await Workload(stack, dc2, "cache").start()
         near, far = await Gateway(stack, dc1).start(), await Gateway(stack, eu).start()
-        await Gateway(stack, dc2).start()
+        gateway_dc2 = await Gateway(stack, dc2).start()
         for cluster in (dc2, eu):
             await Workload(stack, cluster, "db").start()
             await Workload(stack, cluster, "site").start(handler=http_naming(cluster.name))
@@ -127,6 +131,7 @@ async def test_envoy_calls_and_is_called_across_clusters(tmp_path: Path) -> None
             failover={"DestinationName": "any", "MeshGateway": {"Mode": "local"}},
             unlinked={"DestinationName": "site", "Datacenter": "dc9"},
             site={"DestinationName": "site", "Datacenter": "dc2", "MeshGateway": {"Mode": "local"}},
+            remote={"DestinationName": "cache", "Datacenter": "dc2", "MeshGateway": {"Mode": "remote"}},
         )
         web_dc2, web_eu = await Workload(stack, dc2, "web").start("api@dc1"), Workload(stack, eu, "web")
         await web_eu.start("api@us.peer")
@@ -142,6 +147,16 @@ async def test_envoy_calls_and_is_called_across_clusters(tmp_path: Path) -> None
         for enable, expected in (("true", "eu"), ("false", "dc2")):
             await dc2.put(f"/v1/agent/service/maintenance/site-1?enable={enable}")
             await until_response(envoy.ports["site"], expected)
+
+        # Envoy leaves a datacenter whose gateways are down, even if they still accept connections.
+        await envoy.until_reply("remote", "cache@dc2")
+        for enable, expected, reply in (("true", "eu", "db@eu"), ("false", "dc2", "cache@dc2")):
+            await dc2.put(f"/v1/agent/service/maintenance/{gateway_dc2.instance}?enable={enable}")
+            await until_response(envoy.ports["site"], expected)
+            await envoy.until_reply("remote", reply)
+            why = await dc1.get("/v1/mesh/why?source=api&destination=site@dc2")
+            assert ("The calls go to peer eu" in why["Text"]) == (expected == "eu")
+        assert "api to db@eu.peer" in (await dc1.get("/v1/mesh/status"))["UnverifiedCalls"]
 
         # Only the target that receives the calls counts, whatever the later ones would allow or deny.
         await allow(dc2, "api", "site", Action="deny")
@@ -193,6 +208,11 @@ async def test_envoy_calls_and_is_called_across_clusters(tmp_path: Path) -> None
         await dc2.put("/v1/connect/revocations", {"Kind": "instance", "Value": "db-1"})
         await to_dc2.closed()
         assert (await from_eu.ask(), await to_eu.ask()) == ("api@dc1", "db@eu")
+
+        # Envoy leaves a datacenter whose link is down, although its last known gateways are healthy.
+        await until_response(envoy.ports["site"], "dc2")
+        await dc2.stop()
+        await until_response(envoy.ports["site"], "eu")
 
         # Deleting the peering ends the calls in both directions, although the peer cannot learn of it.
         await eu.stop()

@@ -12,7 +12,7 @@ from node.agent.local import LocalState, SidecarOrigin
 from node.agent.streams.connected import ConnectedSidecars, for_instance
 from node.agent.streams.health import stream_check_id
 from node.errors import NodeError
-from raftstate.model.catalog import KIND_CONNECT_PROXY, PASSING, SIDECAR_SUFFIX
+from raftstate.model.catalog import KIND_CONNECT_PROXY, PASSING, SIDECAR_SUFFIX, STREAM_CHECK
 from raftstate.model.expose import Expose
 
 
@@ -128,7 +128,7 @@ def _checks(sidecar_id: str, instance: str, notes: str) -> tuple[CheckDefinition
     """Return the checks of a connected sidecar: the stream check, and an alias check for its app."""
     check_id = stream_check_id(sidecar_id)
     return (
-        CheckDefinition(check_id=check_id, name="Sidecar Stream", notes=notes, status=PASSING, sidecar=True),
+        CheckDefinition(check_id=check_id, name=STREAM_CHECK, notes=notes, status=PASSING, sidecar=True),
         CheckDefinition(
             check_id=f"{check_id}:alias", name=f"Connect Sidecar Aliasing {instance}", alias_service=instance
         ),

@@ -121,6 +121,7 @@ async def _status(ctx: Context, request: web.Request, no_quorum: str) -> web.Str
         "Troubles": report.problems,
         "Healthy": report.is_healthy and not unverified,
         "Unverified": unverified,
+        "UnverifiedCalls": report.unverified_calls,
         "Notes": report.notes,
         "Objects": report.objects if "objects" in request.query else (),
         "Datacenters": datacenters.rows() if datacenters is not None else (),

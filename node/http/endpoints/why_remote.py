@@ -12,7 +12,7 @@ from node.diagnosis.remote_services import not_trusted
 from node.errors import NodeError
 from node.http.context import Context
 from node.mesh.instance_status import InstanceStatus, Reason
-from raftstate.model.catalog import CRITICAL, InstanceHealth
+from raftstate.model.catalog import CRITICAL, STREAM_CHECK, InstanceHealth
 from raftstate.model.clusters import LinkedTrust, describe_cluster, peer_of, qualified_name, split_qualified_name
 from raftstate.model.identity import Identity
 from raftstate.model.plan import Target
@@ -75,7 +75,8 @@ async def remote_callees(ctx: Context, target: Target) -> RemoteCallees:
         node = qualified_name(endpoint.node, cluster)
         failing = next((check.name or check.check_id for check in row.checks if check.status == CRITICAL), "")
         status = InstanceStatus(endpoint.service_id, node, cluster=cluster, service=target.service)
-        callees.statuses.append(replace(status, failing=repr(failing)) if failing else status)
+        detail = ": its sidecar is not running, or not connected to its agent" if failing == STREAM_CHECK else ""
+        callees.statuses.append(replace(status, failing=f"{failing!r}{detail}") if failing else status)
         callees.endpoints[node, endpoint.service_id] = endpoint
     if not callees.statuses:
         action = "export it to this cluster, and start it" if peer_of(cluster) else "start it"

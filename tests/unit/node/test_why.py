@@ -188,6 +188,43 @@ def test_the_first_reachable_failover_target_decides(probes: tuple[str, ...], ca
     assert (found.cause, words in found.text) == (cause, True), found
 
 
+GATEWAY = "the mesh gateway 10.0.0.1:8443"
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "cause", "words"),
+    [
+        (ProbeResult("app-down"), ProbeResult(), "app", "Envoy does not fail over"),
+        (ProbeResult("not-relayed", "", GATEWAY), ProbeResult(), "port", "Envoy does not fail over"),
+        (ProbeResult("refused", "", GATEWAY), ProbeResult(), "port", "Envoy does not fail over"),
+        (ProbeResult("refused"), ProbeResult(), "nothing", "Not verified: that Envoy has ejected api-1 on n@dc1"),
+        (ProbeResult("not-relayed", "", GATEWAY, "down"), ProbeResult(), "nothing", "go to datacenter dc2"),
+        (ProbeResult(path_problem="down"), ProbeResult(), "nothing", "go to datacenter dc2"),
+        (ProbeResult(path_problem="down"), ProbeResult(path_problem="down"), "nothing", "go to datacenter dc1"),
+    ],
+)
+def test_envoy_fails_over_only_on_known_health(
+    first: ProbeResult, second: ProbeResult, cause: str, words: str
+) -> None:
+    facts = _with_failover("", "", uses_envoy=True)
+    callees = (replace(facts.callees[0], probe=first), replace(facts.callees[1], probe=second))
+    found = explain(replace(facts, callees=callees))
+    assert (found.cause, words in found.text) == (cause, True), found
+
+
+def test_a_failover_from_a_remote_upstream_is_reported() -> None:
+    assert "go to" not in explain(replace(_with_failover("", ""), destination="api@dc1")).text
+    assert "go to datacenter dc2" in explain(replace(_with_failover("refused", ""), destination="api@dc1")).text
+
+
+def test_a_remote_instance_is_listed_with_its_check_or_gateway() -> None:
+    probe = ProbeResult("refused", "Connection refused", GATEWAY, "no mesh gateway is healthy")
+    assert instance_problems((*_api(cluster="dc2", failing="'http'"), *_api(cluster="dc2", probe=probe)), "") == [
+        "api-1 on n2: it is failing health check 'http'",
+        f"api-1 on n2: through {GATEWAY}: Connection refused (no mesh gateway is healthy)",
+    ]
+
+
 def test_a_denial_names_the_failover_service() -> None:
     found = explain(_with_failover("", verdict=Verdict(False, service="backup")))
     assert found.remedy == "lictor intentions create -from web -to backup"

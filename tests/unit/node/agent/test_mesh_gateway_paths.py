@@ -60,6 +60,25 @@ def test_the_gateways_that_a_sidecar_dials(
     assert (None if path is None else [host for host, _ in path.addresses]) == hosts
 
 
+@pytest.mark.parametrize(
+    ("mode", "local", "remote", "problem"),
+    [
+        ("local", (NEAR, DOWN), (FAR, DOWN), ""),
+        ("remote", (DOWN,), (FAR,), ""),
+        ("local", (NEAR,), None, ""),
+        ("local", (DOWN,), (FAR,), "this cluster has no healthy mesh gateway"),
+        ("local", (NEAR,), (), "datacenter dc2 has no healthy mesh gateway"),
+        ("remote", (NEAR,), (DOWN,), "datacenter dc2 has no healthy mesh gateway"),
+    ],
+)
+def test_a_path_needs_a_healthy_gateway_at_each_hop(
+    mode: str, local: tuple[MeshGateway, ...], remote: tuple[MeshGateway, ...] | None, problem: str
+) -> None:
+    path = gateway_path(mode, GatewayCluster("dc2", "x"), local, remote)
+    assert path is not None
+    assert path.problem == problem
+
+
 def test_a_peer_is_not_dialed_directly_before_its_gateways_are_known() -> None:
     views = {name: View(name, {}) for name in ("mesh_gateway.clusters", "mesh_gateway.list", "peer:eu")}
     view_set: Any = SimpleNamespace(acquire=lambda query, params, cluster: views[cluster or query])

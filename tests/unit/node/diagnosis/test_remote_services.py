@@ -1,0 +1,25 @@
+"""How ``lictor status`` describes services in other clusters."""
+
+from __future__ import annotations
+
+from cli.commands.overview import status_lines
+from node.diagnosis.remote_services import remote_service
+from node.diagnosis.routing import Routing
+
+
+def test_a_resolver_is_not_named_for_an_upstream_to_a_peer() -> None:
+    key = "service-resolver", "db"
+    routing = Routing({key: {"Name": "db", "Failover": {"*": {"Targets": [{"Peer": "us"}]}}}}, {})
+    assert routing.path("web", ["db"], "db@us.peer") == [key]
+    assert routing.path("web", ["db", "db@us.peer"], "db@us.peer") == []
+
+
+def test_the_remedy_for_an_unknown_peer_covers_replicated_entries() -> None:
+    assert "Peerings are not replicated" in remote_service("db@us.peer", (), "", 1).finding.remedy
+
+
+def test_unverified_calls_are_not_declared_well() -> None:
+    status = dict.fromkeys(("Servers", "Agents", "Services", "Sidecars"), 1) | {"Troubles": [], "Healthy": True}
+    _, verdict, unverified = (text for text, _ in status_lines(status | {"UnverifiedCalls": ["web to db@dc2"]}))
+    assert verdict == "No problem was found."
+    assert unverified.startswith("Not verified: the calls from web to db@dc2.")
