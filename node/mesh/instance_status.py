@@ -121,7 +121,7 @@ def blockers(instance: InstanceStatus, service: str) -> Iterator[Reason]:
     elif instance.sidecar:
         start_command = (
             f"lictor connect -name {shlex.quote(service)} -service-id {shlex.quote(instance.id)}, with -upstreams "
-            "for the services that it calls"
+            "for the services that it calls, or with -transparent -- COMMAND"
         )
         remedy = f"on {instance.node}: {instance.restart or start_command}"
         if instance.sidecar.endswith(HUNG):  # a second process would be rejected while this one is connected
