@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections import deque
 from dataclasses import replace
@@ -9,7 +10,7 @@ from itertools import islice
 
 from proxy.clusters.balancer import Key
 from proxy.clusters.session_pool import SessionPool
-from proxy.config.configuration import Configuration
+from proxy.config.configuration import REMOVED_UPSTREAM_DRAIN_S, Configuration
 from proxy.filters.context import FilterContext, IngressSettings
 from proxy.http.client import Client
 from proxy.http.exchange import Exchange
@@ -113,7 +114,16 @@ class IngressUpstream(Upstream):
             self._history.update(spec.plan, time.monotonic())
             self._changes.gateway = self._config.self.service if self._config.self is not None else ""
             self._changes.update(self._listener, spec.plan, time.monotonic())
+        if spec is not None and spec.protocol != "tcp" and self.router.protocol == "tcp" and self.connections:
+            asyncio.get_running_loop().call_later(REMOVED_UPSTREAM_DRAIN_S, self._close_tcp_connections)
         return super().update(spec)
+
+    def _close_tcp_connections(self) -> None:
+        """Close the connections from before a change to HTTP, because they bypass the routes and their filters."""
+        if self.router.protocol != "tcp":
+            for connection in list(self.connections):
+                if isinstance(connection, TcpCall):
+                    connection.terminate("the listener's protocol has changed")
 
     def tick(self, now: float) -> None:
         super().tick(now)

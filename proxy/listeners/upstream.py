@@ -90,8 +90,11 @@ class Upstream:
         removed_keys = self.cluster.update(spec, self._config.self)
         self.cluster.options = replace(self.cluster.options, http=self._http_options(self.cluster.options.http))
         router.telemetry.update(spec, self._config.self)
+        was_http = router.protocol in HTTP_PROTOCOLS
         self._update_routes(spec)
         self.configure_http()
+        if was_http and router.protocol not in HTTP_PROTOCOLS:
+            self._retire_http_connections()
         router.limits_changed()
         if spec is not None and before is not None and before.service != spec.service:
             self._terminate_later(
@@ -172,7 +175,19 @@ class Upstream:
         """Return the protocol for a client's connection."""
         if self.router.protocol not in HTTP_PROTOCOLS:
             return AppConnection(self._tcp)
-        return HttpAppConnection(self.router.telemetry, self.connections, self.serve_http, self._accepts_http2())
+        return HttpAppConnection(self.router.telemetry, self.connections, self._serve_client, self._accepts_http2())
+
+    def _serve_client(self, channel: Channel, http2: bool) -> DownstreamConnection:
+        codec = self.serve_http(channel, http2)
+        if self.router.protocol not in HTTP_PROTOCOLS:  # it has changed since the connection was accepted
+            codec.retire()
+        return codec
+
+    def _retire_http_connections(self) -> None:
+        """Ask HTTP clients to reconnect, with GOAWAY or ``Connection: close``, so that no request is lost."""
+        for connection in list(self.connections):
+            if isinstance(connection, HttpAppConnection) and connection.codec is not None:
+                connection.codec.retire()
 
     @property
     def speaks_http2(self) -> bool:

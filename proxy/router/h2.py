@@ -59,8 +59,11 @@ class RoutedHttp2Connection(Http2Connection):
             self._reply(exchange, reply)
             return
         attempts = exchange.attempts = Attempts(router, exchange)
-        protocol = exchange.route.protocol if exchange.route is not None else ""
-        exchange.source = router.pools.for_http2(protocol or router.protocol)
+        if router.protocol == "tcp":  # the connection is draining after a protocol change, and TCP translates nothing
+            exchange.source = router.pools.http2
+        else:
+            protocol = exchange.route.protocol if exchange.route is not None else ""
+            exchange.source = router.pools.for_http2(protocol or router.protocol)
         if not exchange.no_body:
             exchange.replay = ReplayBuffer(REPLAY_BYTES)
         if not exchange.source.multiplexes:

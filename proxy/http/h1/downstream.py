@@ -242,7 +242,7 @@ class Http1Connection(RequestReader):
                 server.channel.pause_reading()
         if exchange.timeouts is not None:
             self._update_timeouts(exchange, exchange.timeouts, sent=True)
-        server.begin(head, keep_client=head.keep_alive and not self._manager.draining)
+        server.begin(head, keep_client=head.keep_alive and not self._draining)
         if head.has_body:
             self._request_sent = False
             self._forward(message, list(replay))
@@ -510,7 +510,7 @@ class Http1Connection(RequestReader):
         assert exchange is not None
         head = message.head
         self._connecting = False
-        close = close or head is None or not head.keep_alive or not message.complete or self._manager.draining
+        close = close or head is None or not head.keep_alive or not message.complete or self._draining
         reply = pipeline.on_local_reply(exchange, reply)
         headers, body = reply.content()
         response = local_response(reply.status, headers)

@@ -49,6 +49,8 @@ class RequestReader(ChannelProtocol):
         """Whether the client is applying backpressure."""
         self._reading_paused = False
         self._client_ended = False
+        self._draining = manager.draining
+        """Whether the connection closes after the next response."""
         self._closing = False
         self._lingers_until = NEVER
         """The deadline for resetting a closing connection."""
@@ -133,11 +135,13 @@ class RequestReader(ChannelProtocol):
 
     def drain(self) -> None:
         """Close when idle."""
+        self._draining = True
         if self._active is None and not self._parser.head_started and not self._closing and not self._tunnelled:
             self._close()
 
     def retire(self) -> None:
         """Close after the response in flight, or after the next one."""
+        self._draining = True
         if self._active is not None:
             self.drain()
 
@@ -205,7 +209,7 @@ class RequestReader(ChannelProtocol):
         active, parser = self._active, self._parser
         if not self._backlog:
             if active is None and not parser.messages:
-                if self._client_ended or parser.stopped or (self._manager.draining and not parser.head_started):
+                if self._client_ended or parser.stopped or (self._draining and not parser.head_started):
                     self._close()
                     return
                 if parser.head_started and not self._awaiting_head:
