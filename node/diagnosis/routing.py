@@ -9,10 +9,11 @@ from node.diagnosis.references import read_command, services_of
 from node.mesh.instance_status import Reason
 from node.mesh.older import Entries
 from node.mesh.problems import LISTED_NAMES_MAX, join_names, protocol_entry
-from proxy.message.local_reply import APP, MALFORMED
+from proxy.message.local_reply import APP, MALFORMED, UPSTREAM_FAILED
 from raftstate.chain.kinds.service_resolver import SERVICE_RESOLVER
 from raftstate.chain.kinds.service_router import SERVICE_ROUTER
 from raftstate.chain.kinds.service_splitter import SERVICE_SPLITTER
+from raftstate.chain.protocols import declared_protocol
 from raftstate.model.catalog import KIND_INGRESS_GATEWAY
 from raftstate.model.clusters import peer_of, split_qualified_name
 from raftstate.model.observations import INBOUND, INGRESS, REQUESTS_MAX, FailureStreak
@@ -94,7 +95,13 @@ class Routing:
         responses = [item for item in streaks if item.origin == APP and item.status and reason.cause == "errors"]
         requests = [request] if request else _failing_requests(responses or streaks)
         effects = {key: self._effect(key, service, requests, rewrites=bool(responses)) for key in path}
-        if reason.cause in ("protocol", "errors") and any(item.origin == MALFORMED for item in streaks):
+        if route := self._http_route_to_tcp(path, service, requests, streaks):
+            text = f"{text.rstrip('.')}. The protocol of {service} is tcp, so http-route {route} sends it HTTP/1.1"
+            remedy = (
+                f"set the protocol that {service} speaks (http, http2 or grpc), or replace http-route {route} with a "
+                f"tcp-route: {read_command(*protocol_entry(service, self._entries))}"
+            )
+        elif reason.cause in ("protocol", "errors") and any(item.origin == MALFORMED for item in streaks):
             remedy = self._protocol_remedy(path, service, remedy)
         elif responses or reason.cause in _WRONG_SERVICE_CAUSES:
             suspect = next((key for key in path if effects[key]), None)
@@ -113,6 +120,16 @@ class Routing:
         if len(unnamed) > LISTED_NAMES_MAX:
             parts.append(f"{len(unnamed) - LISTED_NAMES_MAX} more")
         return f"{text.rstrip('.')}. Routing: {'; '.join(parts)}", remedy
+
+    def _http_route_to_tcp(
+        self, path: Sequence[Key], service: str, requests: Sequence[Request], streaks: Sequence[FailureStreak]
+    ) -> str:
+        """Return the ``http-route`` that gets invalid responses from a service declared as TCP; empty if none."""
+        is_invalid = any(item.direction == INGRESS and item.reason == UPSTREAM_FAILED.code for item in streaks)
+        if not is_invalid or declared_protocol(self._entries, service) != "tcp":
+            return ""
+        routes = (key for key in path if key[0] == "http-route")
+        return next((key[1] for key in routes if may_route(key[0], self._entries[key], requests)), "")
 
     def _protocol_remedy(self, path: Sequence[Key], service: str, remedy: str) -> str:
         """Add the other explanation of a protocol mismatch, a wrong service. The later change comes first."""

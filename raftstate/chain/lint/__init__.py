@@ -10,6 +10,7 @@ from itertools import chain, islice
 
 from raftstate.chain.kinds import KINDS
 from raftstate.chain.lint.dangling import dangling_in_entry, dangling_in_intention
+from raftstate.chain.lint.protocols import protocol_conflicts
 from raftstate.chain.lint.routes import GatewayRoutes
 from raftstate.chain.lint.rules import unreachable_in_entry, unreachable_permissions
 from raftstate.chain.lint.view import ClusterView, EntryChanges
@@ -29,6 +30,7 @@ def warnings_about(before: ClusterView, changes: EntryChanges, intentions: Itera
         _about_entries(after, written_keys),
         (text for intention in intentions for text in _about_intention(after, intention)),
         _about_other_routes(before, after, changes),
+        protocol_conflicts(before, after, changes),
     )
     warnings = list(islice(all_warnings, WARNINGS_MAX + 1))
     if len(warnings) > WARNINGS_MAX:

@@ -8,7 +8,7 @@ import pytest
 
 from node.diagnosis.routing import Routing
 from node.mesh.instance_status import Reason
-from raftstate.model.observations import FailureStreak
+from raftstate.model.observations import INGRESS, FailureStreak
 
 RULE = {"Match": {"HTTP": {"PathPrefix": "/old/"}}, "Destination": {"PrefixRewrite": "/items/"}}
 ENTRIES: dict[tuple[str, str], Any] = {
@@ -42,3 +42,16 @@ def test_a_protocol_mismatch_has_two_remedies(changed: tuple[str, str]) -> None:
     streak, reason = FailureStreak("bad-request", "malformed", 400, "inbound"), Reason("protocol", "", "set Protocol")
     _, remedy = routing.annotate(routing.path("edge", [], "orders"), "orders", reason, [streak])
     assert (remedy.index("tcp-route redis") < remedy.index("set Protocol")) == (changed[0] == "tcp-route")
+
+
+@pytest.mark.parametrize(
+    ("protocol", "code", "is_conflict"),
+    [("tcp", "upstream-failed", True), ("http", "upstream-failed", False), ("tcp", "server-error", False)],
+)
+def test_an_http_route_to_a_tcp_service_is_named(protocol: str, code: str, is_conflict: bool) -> None:
+    route = {"Parents": [{"Name": "edge"}], "Rules": [{"Services": [{"Name": "rpc"}]}]}
+    routing = Routing({("service-defaults", "rpc"): {"Protocol": protocol}, ("http-route", "calls"): route}, {})
+    streak = FailureStreak(code, "app-down", 502, INGRESS, requests=(("POST", "/t.Echo/Say"),))
+    text, remedy = routing.annotate(routing.path("edge", [], "rpc"), "rpc", Reason("failures", "", ""), [streak])
+    assert ("The protocol of rpc is tcp, so http-route calls" in text) == is_conflict
+    assert ("replace http-route calls with a tcp-route" in remedy) == is_conflict

@@ -239,3 +239,22 @@ def test_includes_agrees_with_the_proxy() -> None:
     }
     for first, second in product(matched, repeat=2):
         assert not includes(first, second) or matched[first] >= matched[second], (first, second)
+
+
+def test_protocol_conflicts() -> None:
+    def defaults(service: str, protocol: str) -> Entry:
+        return {"Kind": "service-defaults", "Name": service, "Protocol": protocol}
+
+    stored = (EDGE, route(), tcp_route("cache"), defaults("shop", "grpc"))
+    conflict = "http-route 'shop': Rules[0].Services[0].Name: service 'shop' has protocol tcp"
+    for (warning,) in (
+        warnings(defaults("shop", "tcp"), stored=stored),
+        warnings(defaults("shop", ""), stored=stored),
+        warnings(route(), defaults("shop", "tcp")),
+    ):
+        assert warning.startswith(conflict)
+    (warning,) = warnings({"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}, stored=stored)
+    assert warning.startswith("tcp-route 'cache': Services[0].Name: service 'cart' now has protocol http")
+    assert not warnings(defaults("shop", "http"), stored=stored)
+    assert not warnings(route(), tcp_route("cache"), defaults("cart", "http"))
+    assert not warnings(defaults("web", "http"), stored=(EDGE, route(), defaults("shop", "tcp")))
