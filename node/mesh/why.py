@@ -122,13 +122,20 @@ def _unverified_remote_side(facts: Facts, usable: Sequence[InstanceStatus]) -> s
 
 
 def _unverified_ejection(facts: Facts) -> str:
-    """Describe a failover that depends on Envoy's outlier detection, whose state Envoy does not report."""
+    """Describe a failover that depends on outlier detection, so that some calls still try an unreachable instance."""
     receivers = facts.receivers
-    for callee in facts.callees if facts.uses_envoy else ():
+    for callee in facts.callees:
         if callee in receivers:
             break
-        if callee.is_usable and (probe := callee.probe) is not None and probe.cause and not probe.path_problem:
+        if not callee.is_usable or (probe := callee.probe) is None:
+            continue
+        if facts.uses_envoy and probe.cause and not probe.path_problem:
             return f"that Envoy has ejected {callee.display_name}; calls may fail each time that it is tried again"
+        if not facts.uses_envoy and probe.cause in ("timeout", "not-relayed"):
+            return (
+                f"that calls avoid {callee.display_name}, which cannot be reached; calls that still try it are "
+                "delayed, and may time out"
+            )
     return ""
 
 

@@ -180,6 +180,9 @@ def _with_failover(*probe_causes: str, **fields: Any) -> Facts:
         (("refused", "denied", ""), "denied", "denied by api-1 on n@dc2"),
         (("", "denied"), "nothing", "go to datacenter dc1"),
         (("app-down", ""), "nothing", "go to datacenter dc2"),
+        (("refused", ""), "nothing", "nothing is blocking"),
+        (("timeout", ""), "nothing", "Not verified: that calls avoid api-1 on n@dc1"),
+        (("not-relayed", ""), "nothing", "may time out"),
         (("refused", "timeout"), "port", "(and 1 more with a problem)"),
     ],
 )
