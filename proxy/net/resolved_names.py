@@ -47,10 +47,10 @@ class ResolvedNames:
             del self._latest[next(iter(self._latest))]
 
     def in_other_family(self, address: bytes) -> bytes | None:
-        """Return an IPv6 address of the host at an IPv4 address, or the reverse, if both have only that one name."""
+        """Return an IPv6 address of the host at an IPv4 address, or the reverse, if both have the same names."""
         names = self.by_address.get(address, ())
-        other = self._latest.get((names[0], 16 if len(address) == 4 else 4)) if len(names) == 1 else None
-        return other if other is not None and self.by_address.get(other) == names else None
+        other = self._latest.get((names[0], 16 if len(address) == 4 else 4)) if names else None
+        return other if other is not None and set(self.by_address.get(other, ())) == set(names) else None
 
 
 def is_hostname(text: str) -> bool:

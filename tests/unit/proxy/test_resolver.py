@@ -137,3 +137,15 @@ def test_the_host_in_the_first_bytes(data: bytes, host: str | None) -> None:
 @given(st.sampled_from([b"", b"\x16\x03\x01", b"GET / HTTP/1.1\r\nHost:"]), st.binary(max_size=80))
 def test_any_first_bytes_give_a_printable_host(start: bytes, rest: bytes) -> None:
     assert (requested_host(start + rest) or "").isprintable()
+
+
+def test_an_address_has_a_fallback_only_while_both_have_the_same_names() -> None:
+    names, v4, v6 = ResolvedNames(), bytes(4), bytes(16)
+    names.add("www.example", [v4])
+    assert names.in_other_family(v4) is None
+    names.add("www.example", [v6])
+    assert (names.in_other_family(v4), names.in_other_family(v6)) == (v6, v4)
+    names.add("alias.example", [v4])
+    assert (names.in_other_family(v4), names.in_other_family(v6)) == (None, None)
+    names.add("alias.example", [v6])
+    assert (names.in_other_family(v4), names.in_other_family(v6)) == (v6, v4)
