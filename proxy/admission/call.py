@@ -85,8 +85,7 @@ class Call:
         else:
             # Until the app accepts the connection, the transport buffers the data for it, and none arrives from it.
             app.http_counter = service.traffic.passive_counter(self.identity)
-            if not service.traffic.serves_other_protocol:
-                app.on_other_protocol = service.traffic.other_protocol_served
+            app.on_other_protocol = service.traffic.other_protocol_served
             join(app, self.downstream)
         self._live.connecting[self] = monotonic() + service.connect_timeout_s
         service.cluster.connect(app)

@@ -22,6 +22,9 @@ from raftstate.model.traffic import CallerCounts
 
 log = logging.getLogger("lictor.proxy.inbound")
 
+HTTP_SILENCE_S = 10.0
+"""How long an app that serves another protocol must send no HTTP response before its calls count as connections."""
+
 
 class InboundTraffic:
     """Counts connections and requests by calling service."""
@@ -32,8 +35,11 @@ class InboundTraffic:
         """Called for each call that has ended."""
         self.requests: dict[str, HttpCounters] = {}
         """By calling service."""
-        self.serves_other_protocol = False
-        """Whether the app has served a connection in a protocol other than HTTP."""
+        self._responses_at_other_protocol = -1
+        """The number of HTTP responses when the app last served a connection in another protocol."""
+        self._reported_responses = 0
+        self._responded_at = 0.0
+        """When a report last found new HTTP responses."""
         self._config = config
         self._metrics = metrics
         self._bad_responses: dict[str, tuple[int, str]] = {}
@@ -58,17 +64,24 @@ class InboundTraffic:
 
     def other_protocol_served(self) -> None:
         """Record that the app has served a connection in a protocol other than HTTP."""
-        self.serves_other_protocol = True
+        self._responses_at_other_protocol = self._responses()
 
-    def _has_only_stray_requests(self, protocol: str) -> bool:
-        """Whether the HTTP requests so far were sent to an app that does not speak HTTP, for example by a scanner."""
-        if protocol in HTTP_PROTOCOLS or not self.serves_other_protocol:
+    def _has_only_stray_requests(self, protocol: str, now: float) -> bool:
+        """Whether HTTP requests go to an app that does not speak HTTP at present, for example from a scanner."""
+        if protocol in HTTP_PROTOCOLS:
             return False
+        responses = self._responses()
+        if responses != self._reported_responses:
+            self._reported_responses, self._responded_at = responses, now
+        return responses == self._responses_at_other_protocol and now >= self._responded_at + HTTP_SILENCE_S
+
+    def _responses(self) -> int:
+        total = 0
         for counters in self.requests.values():
-            for labels in counters.requests:
+            for labels, count in counters.requests.items():
                 if labels[1]:  # the status of a response
-                    return False
-        return True
+                    total += count
+        return total
 
     def rate_limited(self, exchange: Exchange, reply: LocalReply) -> None:
         """Record which limit rejected a request."""
@@ -117,7 +130,7 @@ class InboundTraffic:
             for (direction, source, destination), stats in self._metrics.pairs.items()
             if direction == "inbound" and source and destination == me.service
         )
-        requests = self.requests
-        if self._has_only_stray_requests(me.protocol):  # its calls are connections
+        requests, now = self.requests, time.time()
+        if self._has_only_stray_requests(me.protocol, now):  # its calls are connections
             requests, abandoned = {}, {}
-        return self.callers.report(me.service, me.protocol, pairs, requests, time.time(), me.service_id, abandoned)
+        return self.callers.report(me.service, me.protocol, pairs, requests, now, me.service_id, abandoned)

@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import re
 import time
+from unittest import mock
 
 import msgspec
 import pytest
 from h2.config import H2Configuration
 from h2.connection import H2Connection
 
+from proxy.admission.traffic import HTTP_SILENCE_S
 from proxy.clusters import session_pool as pool
 from proxy.http.h2.frames import PREFACE
 from proxy.telemetry.metrics import Snapshot, merged
@@ -208,6 +210,23 @@ async def test_an_http_app_that_also_serves_another_protocol_still_fails_without
     for data in (b"PING\n", b"GET /ok HTTP/1.1\r\n\r\n", b"GET /crash HTTP/1.1\r\n\r\n"):
         await client.ask(data)
     await until(lambda: [(one.calls, one.errors) for one in server.sidecar.report().traffic] == [(2, 1)])
+
+
+@with_mesh
+async def test_an_http_app_that_was_on_the_port_earlier_does_not_make_stray_requests_failures(mesh: Mesh) -> None:
+    async def app(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        responses = {b"PING\n": b"+PONG\n", b"GET /ok HTTP/1.1\r\n": b"HTTP/1.1 200 OK\r\n\r\n"}
+        writer.write(responses.get(await reader.readline(), b""))
+        writer.close()
+
+    client, server, _ = await mesh.pair(app)
+    for data in (b"GET /ok HTTP/1.1\r\n\r\n", b"PING\n", b"GET /scan HTTP/1.1\r\n\r\n"):
+        await client.ask(data)
+        await until(lambda: not server.sidecar.live_calls())
+    assert [(one.protocol, one.errors) for one in server.sidecar.report().traffic] == [("http", 1)]
+    later = time.time() + HTTP_SILENCE_S
+    with mock.patch("time.time", return_value=later):
+        assert [(one.protocol, one.errors) for one in server.sidecar.report().traffic] == [("tcp", 0)]
 
 
 @with_mesh
