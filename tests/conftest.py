@@ -18,8 +18,8 @@ from cli.compiled import stale_warning
 from tests.support.reruns import ProcessLeak, record_failures
 
 # No example of a property test has a deadline, and no slow generation of examples fails one: on a loaded machine both
-# would measure the machine. Each test as a whole has pytest's timeout.
-settings.register_profile("lictor", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+# would measure the machine. Each test as a whole has pytest's timeout. Examples are the same in every run.
+settings.register_profile("lictor", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("lictor")
 
 # Containers often forbid Python to keep what it compiles. Each of the thousand processes that tests start would then

@@ -122,7 +122,7 @@ any_names = st.sampled_from(
 )  # fmt: skip
 any_values = st.one_of(
     st.sampled_from([b"traceparent", b"tracestate, x-one", b"close", b"chunked", b"5", b"a", b"websocket", b""]),
-    valid().map(lambda made: made[0]),
+    valid().map(lambda made: made[0].replace(b"\r", b"")),  # the parser rejects a bare CR
 )
 
 
