@@ -23,7 +23,8 @@ REQUEST = b"GET / HTTP/1.1\r\n\r\n"
 
 async def dropped(port: int, data: bytes | None) -> None:
     """Wait until the gateway closes a connection that sends ``data``; None starts TLS with an unknown SNI."""
-    options: dict[str, Any] = {"ssl": True, "server_hostname": "unknown.test"} if data is None else {}
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # loading the system's CAs would block the gateway's loop
+    options: dict[str, Any] = {"ssl": context, "server_hostname": "unknown.test"} if data is None else {}
     with suppress(OSError):
         async with connected(port, **options) as (reader, writer):
             writer.write(data or b"")
