@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import takewhile
 
 import msgspec
 
@@ -26,6 +27,7 @@ from node.mesh.remedies import ENVOY_ERRORS_REMEDY, limit_remedy, tests_remedy
 from raftstate.model.clusters import describe_cluster, split_qualified_name
 from raftstate.model.identity import Identity
 from raftstate.model.intention import peer_reference
+from raftstate.model.sidecar import ProbeResult
 from raftstate.model.suggestions import most_similar
 from raftstate.model.traffic import INJECTED_FAULT
 
@@ -122,21 +124,28 @@ def _unverified_remote_side(facts: Facts, usable: Sequence[InstanceStatus]) -> s
 
 
 def _unverified_ejection(facts: Facts) -> str:
-    """Describe a failover that depends on outlier detection, so that some calls still try an unreachable instance."""
-    receivers = facts.receivers
-    for callee in facts.callees:
-        if callee in receivers:
-            break
-        if not callee.is_usable or (probe := callee.probe) is None:
-            continue
-        if facts.uses_envoy and probe.cause and not probe.path_problem:
+    """Describe a failover that depends on Envoy's outlier detection, whose state Envoy does not report."""
+    for callee, probe in _skipped_instances(facts) if facts.uses_envoy else ():
+        if probe.cause and not probe.path_problem:
             return f"that Envoy has ejected {callee.display_name}; calls may fail each time that it is tried again"
-        if not facts.uses_envoy and probe.cause in ("timeout", "not-relayed"):
-            return (
-                f"that calls avoid {callee.display_name}, which cannot be reached; calls that still try it are "
-                "delayed, and may time out"
-            )
     return ""
+
+
+def _slow_failover(facts: Facts) -> Iterator[Reason]:
+    """Yield the instances for which the built-in sidecar's calls wait before they fail over."""
+    for callee, probe in () if facts.uses_envoy else _skipped_instances(facts):
+        if probe.timed_out:
+            reason = probe_reason(facts, callee, probe)
+            text = f"calls are delayed or time out before they fail over: {reason.text}"
+            yield Reason(reason.cause, text, reason.remedy)
+
+
+def _skipped_instances(facts: Facts) -> Iterator[tuple[InstanceStatus, ProbeResult]]:
+    """Yield the healthy instances of the targets before the one that gets the calls, with their probes."""
+    receivers = facts.receivers
+    for callee in takewhile(lambda callee: callee not in receivers, facts.callees):
+        if callee.is_usable and callee.probe is not None:
+            yield callee, callee.probe
 
 
 def _reasons(facts: Facts) -> Iterator[Reason]:
@@ -196,6 +205,7 @@ def _reasons(facts: Facts) -> Iterator[Reason]:
     if not facts.verdict.audited:
         yield from _cannot_verify_jwts(facts)
     yield from _failed_probes(facts, facts.receivers)
+    yield from _slow_failover(facts)
     yield from _failing_splits(facts)
     yield from (overflow_reason(facts.source, item.service, item.overflow) for item in facts.recent if item.overflow)
     yield from _errors(facts)

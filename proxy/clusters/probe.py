@@ -29,7 +29,7 @@ from raftstate.model.address import host_port
 from raftstate.model.certificates import Leaf
 from raftstate.model.clusters import LinkedTrust
 from raftstate.model.mesh_gateway import GatewayPath, HostPort
-from raftstate.model.sidecar import PROBE_TARGETS_MAX, PROBED_GATEWAY, Endpoint, ProbeResult
+from raftstate.model.sidecar import PROBE_TARGETS_MAX, PROBE_TIMEOUT, PROBED_GATEWAY, Endpoint, ProbeResult
 
 TIMEOUT_S: Final = 4.0
 READ_BYTES: Final = 64 * 1024
@@ -96,7 +96,7 @@ async def _result_of(
         async with asyncio.timeout(TIMEOUT_S):
             cause, text = await probe(at, connected)
     except TimeoutError:
-        cause, text = "timeout", f"no response in {TIMEOUT_S:g} s"
+        cause, text = "timeout", f"{PROBE_TIMEOUT} {TIMEOUT_S:g} s"
         if is_gateway and is_connected:
             cause, text = "not-relayed", f"it accepted the connection, but relayed {text}"
     except (ssl.SSLError, BadCertificate) as error:

@@ -362,6 +362,7 @@ class ProbeRequest(Wire, frozen=True):
     """A check definition in JSON. The one result has the check's status as ``cause``, and its output as ``text``."""
 
 
+PROBE_TIMEOUT = "no response in"
 PROBED_GATEWAY = "the mesh gateway "
 """The prefix of ``ProbeResult.address`` for a probe through a mesh gateway."""
 
@@ -380,6 +381,11 @@ class ProbeResult(Wire, frozen=True):
     def used_gateway(self) -> bool:
         """Whether ``address`` is that of a mesh gateway."""
         return self.address.startswith(PROBED_GATEWAY)
+
+    @property
+    def timed_out(self) -> bool:
+        """Whether the instance did not respond, directly or through a mesh gateway."""
+        return self.cause == "timeout" or (self.cause == "not-relayed" and PROBE_TIMEOUT in self.text)
 
 
 class ProbeReport(Wire, frozen=True):

@@ -181,14 +181,19 @@ def _with_failover(*probe_causes: str, **fields: Any) -> Facts:
         (("", "denied"), "nothing", "go to datacenter dc1"),
         (("app-down", ""), "nothing", "go to datacenter dc2"),
         (("refused", ""), "nothing", "nothing is blocking"),
-        (("timeout", ""), "nothing", "Not verified: that calls avoid api-1 on n@dc1"),
-        (("not-relayed", ""), "nothing", "may time out"),
+        (("timeout", ""), "port", "time out before they fail over"),
+        (("not-relayed", ""), "nothing", "go to datacenter dc2"),
         (("refused", "timeout"), "port", "(and 1 more with a problem)"),
     ],
 )
 def test_the_first_reachable_failover_target_decides(probes: tuple[str, ...], cause: str, words: str) -> None:
     found = explain(_with_failover(*probes))
     assert (found.cause, words in found.text) == (cause, True), found
+
+
+def test_a_gateway_that_relays_no_response_is_a_timeout() -> None:
+    assert ProbeResult("not-relayed", "it accepted the connection, but relayed no response in 4 s").timed_out
+    assert not ProbeResult("not-relayed", "it has no route to the instance").timed_out
 
 
 GATEWAY = "the mesh gateway 10.0.0.1:8443"
