@@ -299,8 +299,8 @@ def _explanation(streak: FailureStreak, entries: Entries, uses_envoy: bool) -> t
         command = f"lictor why {shlex.quote(streak.source)} {shlex.quote(streak.destination)}"
         return "errors", "get no response", f"{remote}; to test the path between the clusters: {command}"
     if streak.reason == ABANDONED and streak.destination:
-        causes = f"{streak.destination} may be hung, or a firewall may block its port"
-        return "errors", "get no response", f"{causes}: check its log and the firewall, or restart it"
+        causes = f"{streak.destination} or its sidecar may be hung or stopped, or a firewall may block a port"
+        return "errors", "get no response", f"{causes}: check their logs and the firewall, or restart them"
     if streak.succeeded_before and streak.origin not in (HANDSHAKE, local_reply.MALFORMED):
         return _rejection(streak)
     if streak.reason in _REJECTIONS:

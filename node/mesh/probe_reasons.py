@@ -85,10 +85,11 @@ def probe_reason(facts: Facts, callee: InstanceStatus, probe: ProbeResult) -> Re
         text = f"{callee.display_name} is reached through mesh gateways, but {probe.text}"
         return Reason("port", text, "start a mesh gateway in each cluster; see docs/tasks/mesh-gateways.md")
     if probe.cause in _PORT_CAUSES:
+        hung = "check that its process is not stopped or hung; otherwise " if probe.timed_out else ""
         return Reason(
             "port",
             f"the sidecar of {callee.display_name} cannot be reached at {probe.address}: {probe.text}",
-            f"allow traffic to {probe.address} from the hosts of {facts.source}, and check that no other "
+            f"{hung}allow traffic to {probe.address} from the hosts of {facts.source}, and check that no other "
             "process listens there",
         )
     if probe.cause == "app-down" and facts.is_external:

@@ -191,6 +191,11 @@ def test_the_first_reachable_failover_target_decides(probes: tuple[str, ...], ca
     assert (found.cause, words in found.text) == (cause, True), found
 
 
+def test_a_sidecar_that_does_not_respond_may_be_stopped() -> None:
+    assert "stopped or hung" in explain(_with_failover("timeout")).remedy
+    assert "stopped or hung" not in explain(_with_failover("refused")).remedy
+
+
 def test_a_gateway_that_relays_no_response_is_a_timeout() -> None:
     assert ProbeResult("not-relayed", "it accepted the connection, but relayed no response in 4 s").timed_out
     assert not ProbeResult("not-relayed", "it has no route to the instance").timed_out
