@@ -12,7 +12,7 @@ from node.mesh.instance_status import (
 )
 from node.mesh.remedies import CLOCK_REMEDY, EGRESS_REMEDY, EGRESS_RESPONSE_REMEDY, app_down_remedy, limit_remedy
 from raftstate.model.clusters import describe_cluster, qualified_name, split_qualified_name
-from raftstate.model.sidecar import ProbeResult
+from raftstate.model.sidecar import CALLER_HUNG, ProbeResult
 
 _CERTIFICATE_CAUSES = frozenset(
     (
@@ -67,6 +67,9 @@ def probe_reason(facts: Facts, callee: InstanceStatus, probe: ProbeResult) -> Re
         return Reason(
             "revoked", f"{callee.display_name} does not accept the call: {probe.text}", "lictor identity list"
         )
+    if probe.cause == CALLER_HUNG:
+        text = f"the proxy of {facts.source} is stopped or hung: {probe.text}"
+        return Reason("sidecar", text, "resume its process, or kill it and start it again")
     if probe.cause == "no-descriptors":
         text = f"the proxy of {facts.source} cannot open a connection to {probe.address}: {probe.text}"
         return Reason("sidecar", text, "check its log, its open file limit, and its host's free ports and memory")

@@ -27,7 +27,7 @@ from node.mesh.remedies import ENVOY_ERRORS_REMEDY, limit_remedy, tests_remedy
 from raftstate.model.clusters import describe_cluster, split_qualified_name
 from raftstate.model.identity import Identity
 from raftstate.model.intention import peer_reference
-from raftstate.model.sidecar import ProbeResult
+from raftstate.model.sidecar import CALLER_HUNG, ProbeResult
 from raftstate.model.suggestions import most_similar
 from raftstate.model.traffic import INJECTED_FAULT
 
@@ -395,7 +395,7 @@ def instance_problems(statuses: Iterable[InstanceStatus], cause: str) -> list[st
     """
     problems = []
     for instance in statuses:
-        omitted = ("", cause, "no-descriptors")  # the last is a problem of the caller
+        omitted = ("", cause, "no-descriptors", CALLER_HUNG)  # the last two are problems of the caller
         probe, failing = instance.probe, instance.failing
         descriptions = (
             instance.agent,

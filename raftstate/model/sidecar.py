@@ -362,6 +362,8 @@ class ProbeRequest(Wire, frozen=True):
     """A check definition in JSON. The one result has the check's status as ``cause``, and its output as ``text``."""
 
 
+CALLER_HUNG = "caller-hung"
+"""The cause in a probe's result if the sidecar that was to send it does not respond."""
 PROBE_TIMEOUT = "no response in"
 PROBED_GATEWAY = "the mesh gateway "
 """The prefix of ``ProbeResult.address`` for a probe through a mesh gateway."""

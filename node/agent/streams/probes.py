@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from node.agent.listener_probes import probe_listener
 from node.agent.streams.connected import ConnectedSidecar, ConnectedSidecars, for_instance
 from node.agent.upstream_probes import probe_upstreams
-from raftstate.model.sidecar import Endpoint, ProbeRequest, ProbeResult, SidecarAck, SidecarUpstream
+from raftstate.model.sidecar import CALLER_HUNG, Endpoint, ProbeRequest, ProbeResult, SidecarAck, SidecarUpstream
 
 PROBE_WAIT_S = 5.0
 """How long a sidecar may take to report; its probes time out sooner."""
@@ -26,15 +26,18 @@ class SidecarProbes:
         """By request id."""
 
     async def run(self, instance: str, callees: Sequence[Endpoint]) -> tuple[ProbeResult, ...] | None:
-        """Ask an instance's sidecar to probe the callees. Return None if it cannot probe or times out."""
+        """Ask an instance's sidecar to probe the callees. Return None if it is running but cannot probe."""
         sidecar = for_instance(self._connected, instance)
         if sidecar is None or sidecar.feed.watch is None:
             return None
+        acked_at = sidecar.acked_at
         try:
             async with asyncio.timeout(PROBE_WAIT_S):
                 return await self.request(sidecar, callees)
         except TimeoutError:
-            return None
+            if sidecar.acked_at != acked_at:
+                return None
+            return (ProbeResult(CALLER_HUNG, f"it has not responded for {PROBE_WAIT_S:g} s"),) * len(callees)
 
     def upstreams_of(self, instance: str) -> tuple[SidecarUpstream, ...]:
         """Return the upstreams of an instance's sidecar; none if it is not connected."""

@@ -183,6 +183,7 @@ def _with_failover(*probe_causes: str, **fields: Any) -> Facts:
         (("refused", ""), "nothing", "nothing is blocking"),
         (("timeout", ""), "port", "time out before they fail over"),
         (("not-relayed", ""), "nothing", "go to datacenter dc2"),
+        (("caller-hung", "caller-hung"), "sidecar", "is stopped or hung"),
         (("refused", "timeout"), "port", "(and 1 more with a problem)"),
     ],
 )
