@@ -143,6 +143,7 @@ class MeshStatus(TypedDict):
     Troubles: list[Problem]
     Healthy: bool
     Unverified: str
+    UnverifiedCalls: list[str]
     Notes: list[str]
     Objects: list[ObjectState]
     Datacenters: list[DatacenterRow]
