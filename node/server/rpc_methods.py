@@ -187,24 +187,28 @@ class ServerRpc:
     def _subscription(self, call: Call) -> SubscribeRequest:
         request = decode(call.body, SubscribeRequest)
         _check_servers_only(call, request.name, QUERIES_SERVERS_ONLY)
+        return request
+
+    def _authorize_subscription(self, call: Call, request: SubscribeRequest) -> None:
         if (access := self._authorizer_for(call)) is not None:
             access.subscribe(request.token, request.name)
-        return request
 
     def feed(self, call: Call, feed: Feed) -> bool:
         """Subscribe to a query without a task; changes are pushed to the stream."""
+        request = self._subscription(call)
         if not self._backend.replica.reads.caught_up:
             return False
-        request = self._subscription(call)
+        self._authorize_subscription(call, request)
         return self._backend.reads.hub.feed(request.name, request.params, request.from_index, feed)
 
     async def subscribe(self, call: Call) -> AsyncGenerator[bytes, None]:
         """Subscribe to a query on this server. Like a stale read, this needs the state to have been loaded."""
+        request = self._subscription(call)
         try:
             await self._backend.replica.reads.barrier("stale")
         except RaftError as error:
             raise translate(error) from None
-        request = self._subscription(call)
+        self._authorize_subscription(call, request)
         events = self._backend.reads.subscribe(request.name, request.params, from_index=request.from_index)
         async with aclosing(cast(Any, events)):
             async for event in events:
