@@ -70,6 +70,7 @@ class Links:
         """By link: the last view that the datacenter acknowledged, and when (event loop time)."""
         self._sending: set[str] = set()
         self._wake = asyncio.Event()
+        self._is_closed = False
         self._reverse = ReverseConnections(
             partial(self._context, incoming=False, reverse=True), self._serve, self._tasks
         )
@@ -85,7 +86,8 @@ class Links:
         self._tasks.spawn(self._send_updates())
 
     async def close(self) -> None:
-        """Close all connections."""
+        """Close all connections, and accept no more."""
+        self._is_closed = True
         for connection in tuple(self._incoming):
             connection.close()
         await self._tasks.close()
@@ -190,6 +192,8 @@ class Links:
 
     def _accept(self, claimed: Link, reverse: bool, ssl_object: Any) -> FrameConnection:
         peer, row = peer_of(ssl_object, claimed.name), self._local.rows().get(claimed.key)
+        if self._is_closed:
+            raise PkiError("this server is stopping")
         if peer.role != SERVER:
             raise PkiError(f"{peer.node} is a {peer.role} in datacenter {claimed.name}: only servers may use a link")
         if row is None or row.cluster_id != claimed.cluster_id:

@@ -1,4 +1,4 @@
-"""A server accepts connections before it has loaded its state. Subscribers must not be given that empty state."""
+"""A server accepts connections before it has loaded its state, and until it has almost stopped."""
 
 import asyncio
 from contextlib import aclosing
@@ -7,10 +7,12 @@ from pathlib import Path
 import pytest
 
 from node import protocol
-from node.errors import Stopped
+from node.errors import NoPath, Stopped
 from raftstate.replica.replica import Replica
 from raftstate.state.commands import KVSet
 from tests.support.cluster import cluster
+from tests.support.federation import federation
+from tests.support.rpc import eventually
 
 
 async def first(events):
@@ -45,3 +47,13 @@ async def test_a_subscription_starts_with_what_was_stored_before_the_restart(
             may_load.set()
             await starting
         assert len((await event).upserts) == 1
+
+
+async def test_a_stopping_server_does_not_accept_a_link_again(tmp_path: Path) -> None:
+    async with federation(tmp_path) as fed:
+        local, stopping = await fed["dc1"].leader(), await fed["dc2"].leader()
+        link = await local.federation.connection("dc2")
+        await stopping.federation.stop()  # its listener closes later
+        await eventually(lambda: link.closed)
+        with pytest.raises(NoPath):
+            await local.federation.connection("dc2")
