@@ -119,7 +119,8 @@ class Contact:
     """Age of the state that this node holds."""
 
 
-RepeatableQuery = Callable[[Callable[[QueryResult | None], None]], bool]
+OnResult = Callable[[QueryResult | None], None]
+RepeatableQuery = Callable[[OnResult], bool]
 """Starts a remote query, or returns False if it cannot. The callback gets the result, or None if the query failed."""
 
 

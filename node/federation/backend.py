@@ -28,6 +28,7 @@ from node.backend import (
     Backend,
     Contact,
     OnApplied,
+    OnResult,
     QueryResult,
     ReadMode,
     RepeatableQuery,
@@ -35,7 +36,7 @@ from node.backend import (
 )
 from node.errors import BadRequest, NodeError, NoPath, Refused, Stopped, TimedOut, UnknownOutcome, Unreachable
 from node.federation.messages import RemoteRequest, RemoteResult, hops
-from node.federation.repeated_query import OnResult, RepeatedQuery
+from node.federation.repeated_query import RepeatedQuery
 from node.federation.watches import RemoteConnection, Watches
 from node.protocol import (
     ApplyReply,

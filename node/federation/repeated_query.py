@@ -10,14 +10,12 @@ from functools import partial
 from typing import Any
 
 from node import protocol
-from node.backend import QueryResult
+from node.backend import OnResult, QueryResult
 from node.errors import NodeError
 from node.federation.messages import RemoteRequest, RemoteResult
 from node.protocol import QueryRequest, decode, encode
 from node.reads.replies import as_result, with_rows
 from node.rpc.client import ClientConnection
-
-OnResult = Callable[[QueryResult | None], None]
 
 
 class RepeatedQuery:
