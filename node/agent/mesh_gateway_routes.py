@@ -134,7 +134,7 @@ def _revoked_instances(view: View) -> frozenset[tuple[str, str]]:
 def _routes_of(service: str, view: View, subsets: Subsets, revoked: frozenset[tuple[str, str]]) -> dict[str, Route]:
     """Return the routes to each instance of a service, to the whole service, and to its subsets.
 
-    The last two exclude revoked instances, which an Envoy that lets the gateway choose cannot avoid by itself.
+    Service and subset routes exclude revoked instances, because the gateway picks the instance for Envoy callers.
     """
     routes = {}
     for endpoint in endpoints_in(view):

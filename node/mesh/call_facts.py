@@ -75,7 +75,7 @@ class Facts(Wire, frozen=True):
     """Names in the catalog."""
     callers: tuple[InstanceStatus, ...] = ()
     is_gateway: bool = False
-    """Whether the caller is an API gateway, which calls on behalf of clients outside the mesh."""
+    """Whether the caller is an API gateway, which calls on behalf of external clients."""
     has_upstream: bool = True
     """Whether the caller has an upstream (or, for a gateway, a listener) that routes to the destination."""
     is_unreadable: bool = False

@@ -76,7 +76,7 @@ def target_locality(endpoint: Endpoint) -> EnvoyConfig:
     """Return the ``locality`` field that keeps the pooled connections of different targets apart.
 
     When a failover gives an address to another target, Envoy updates the host in place and keeps its connections,
-    which still lead to the previous target. It replaces the host and drains them only if the locality has changed.
+    which are still routed to the old target. It replaces the host and drains them only if the locality has changed.
     """
     if not endpoint.cluster:
         return {}

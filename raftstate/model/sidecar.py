@@ -377,7 +377,7 @@ class ProbeResult(Wire, frozen=True):
     text: str = ""
     address: str = ""
     path_problem: str = ""
-    """The ``GatewayPath.problem`` of the mesh gateways that lead to the instance."""
+    """The ``GatewayPath.problem`` of the mesh gateways that route to the instance."""
 
     @property
     def used_gateway(self) -> bool:
