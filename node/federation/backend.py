@@ -35,6 +35,7 @@ from node.backend import (
     ViewEvent,
 )
 from node.errors import BadRequest, NodeError, NoPath, Refused, Stopped, TimedOut, UnknownOutcome, Unreachable
+from node.federation.early_query import EarlyQuery
 from node.federation.messages import RemoteRequest, RemoteResult, hops
 from node.federation.repeated_query import RepeatedQuery
 from node.federation.watches import RemoteConnection, Watches
@@ -64,8 +65,11 @@ OPERATOR_TIMEOUT_S = 35.0
 SNAPSHOT_TIMEOUT_S = 600.0
 TRANSIT_S = 2.0
 """Added to the other datacenter's own timeout for a read, so that its error arrives before the call times out."""
+READ_TIMEOUT_S = QUERY_TIMEOUT_S + TRANSIT_S
 CONNECT_TIMEOUT_S = 3.0
 RETRY_S = 0.1
+EARLY_QUERIES_MAX = 32
+"""Per datacenter. A rejected request does not wait for its early query, so nothing else limits their number."""
 LINK_STATE_QUERIES = frozenset({"mesh_gateway.list"})
 """The subscriptions that also get an event when the link goes down or returns."""
 
@@ -123,6 +127,7 @@ class RemoteBackend:
     def __init__(self, datacenter: str, route: Route, home: Callable[[str], Backend], tasks: Tasks) -> None:
         self.datacenter, self._route, self._home = datacenter, route, home
         self.watches = Watches(datacenter, self._connect, home(""), tasks)
+        self._early_in_flight = 0
 
     def at(self, datacenter: str) -> Backend:
         """See Backend.at."""
@@ -144,17 +149,28 @@ class RemoteBackend:
         return encode(RemoteRequest(self.datacenter, method, encode(request), hops.get()))
 
     async def _call(
-        self, method: str, request: msgspec.Struct, timeout_s: float, *, write: bool = False, once: bool = False
+        self,
+        method: str,
+        request: msgspec.Struct,
+        timeout_s: float,
+        *,
+        write: bool = False,
+        once: bool = False,
+        early: EarlyQuery | None = None,
     ) -> bytes:
         """Make a call, and repeat it if its connection breaks, unless ``once`` is set.
 
-        A ``write`` that fails after it may have been received raises UnknownOutcome.
+        A ``write`` that fails after it may have been received raises UnknownOutcome. ``early`` is the first
+        attempt, if it has already been sent.
         """
         loop, body = asyncio.get_running_loop(), self._wrap(method, request)
         deadline, maybe_received = loop.time() + timeout_s, False
         while True:
             connection = None
             try:
+                if early is not None:
+                    response, early = early.response(), None
+                    return await response
                 connection = await self._connect(deadline - loop.time())
                 return await connection.call(protocol.REMOTE, body, deadline - loop.time())
             except BadRequest as error:
@@ -254,15 +270,42 @@ class RemoteBackend:
             watch = self.watches.get(request)
             await watch.changed(0)
             return watch.result() if watch.outage else replace(watch.result(), consistency=mode)
-        result = await self.fetch(request)
-        return as_result(result.reply, "stale" if result.outage else mode, request.name)
+        return _result_of(request, await self.fetch(request))
+
+    def send_early(self, name: str, params: dict[str, Any], token: str) -> EarlyQuery | None:
+        """Send a query in the default mode, for `finish_early`. Return None if it cannot be sent at once."""
+        connection = self._route.open_connection(self.datacenter)
+        if connection is None or self._early_in_flight >= EARLY_QUERIES_MAX:
+            return None
+        early = EarlyQuery(self.datacenter, QueryRequest(name, params, "default", token=token))
+        body = self._wrap(protocol.QUERY, early.request)
+        try:
+            connection.start_call(protocol.REMOTE, body, READ_TIMEOUT_S, partial(self._on_early_outcome, early))
+        except NodeError:
+            return None
+        self._early_in_flight += 1
+        return early
+
+    def _on_early_outcome(self, early: EarlyQuery, outcome: bytes | NodeError) -> None:
+        self._early_in_flight -= 1
+        if not early.outcome.cancelled():
+            early.outcome.set_result(outcome)
+
+    async def finish_early(
+        self, early: EarlyQuery, name: str, params: Mapping[str, Any], mode: ReadMode
+    ) -> QueryResult | None:
+        """Like a non-blocking `query`, but return None unless ``early`` is that query, with the current token."""
+        request = self._request(name, params, mode)
+        if (early.datacenter, early.request) != (self.datacenter, request):
+            return None
+        return _result_of(request, await self.fetch(request, early))
 
     def repeatable(self, name: str, params: Mapping[str, Any], mode: ReadMode) -> RepeatableQuery:
         """Return a way to run a non-blocking query again with the current token, without a task."""
         request = self._request(name, params, mode)
         if mode == "stale":
             return partial(self._read_watch, request)
-        return RepeatedQuery(self.datacenter, request, self._route.open_connection, QUERY_TIMEOUT_S + TRANSIT_S)
+        return RepeatedQuery(self.datacenter, request, self._route.open_connection, READ_TIMEOUT_S)
 
     def _read_watch(self, request: QueryRequest, on_result: OnResult) -> bool:
         watch = self.watches.find(request)
@@ -274,10 +317,10 @@ class RemoteBackend:
     def _can_watch(self, request: QueryRequest) -> bool:
         return self.watches.has_spare_capacity or self.watches.find(request) is not None
 
-    async def fetch(self, request: QueryRequest) -> RemoteResult:
+    async def fetch(self, request: QueryRequest, early: EarlyQuery | None = None) -> RemoteResult:
         """Run a query in the datacenter. During an outage, fall back to its watch unless it must be consistent."""
         try:
-            return decode(await self._call(protocol.QUERY, request, QUERY_TIMEOUT_S + TRANSIT_S), RemoteResult)
+            return decode(await self._call(protocol.QUERY, request, READ_TIMEOUT_S, early=early), RemoteResult)
         except NoPath as error:
             watch = self.watches.find(request)
             if watch is None or watch.reply is None or request.mode == "consistent" or error.reason == NoPath.UNKNOWN:
@@ -320,6 +363,10 @@ class RemoteBackend:
                     yield ViewEvent(result.index, True, rows, is_link_down=is_down)
                 elif any(changes := difference(before, rows)) or is_down != was_down:
                     yield ViewEvent(result.index, False, *changes, is_link_down=is_down)
+
+
+def _result_of(request: QueryRequest, result: RemoteResult) -> QueryResult:
+    return as_result(result.reply, "stale" if result.outage else protocol.read_mode(request.mode), request.name)
 
 
 class PeerBackend(RemoteBackend):

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Mapping
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from aiohttp import web
 
 from node.backend import QueryResult, Reads, RepeatableQuery
 from raftstate.model.wire import Wire
+
+if TYPE_CHECKING:
+    from node.federation.early_query import EarlyQuery
 
 
 class RemoteRead(NamedTuple):
@@ -23,10 +26,12 @@ class Body:
     """A buffered request body with aiohttp's read methods. It also carries the state that `record_query` saves for
     response caching."""
 
-    __slots__ = ("_data", "may_block", "prefetched", "recorded_query", "remote_read", "still_authorized")
+    __slots__ = ("_data", "early", "may_block", "prefetched", "recorded_query", "remote_read", "still_authorized")
 
-    def __init__(self, data: bytes, *, may_block: bool = True) -> None:
+    def __init__(self, data: bytes, *, may_block: bool = True, early: EarlyQuery | None = None) -> None:
         self._data = data
+        self.early = early
+        """A remote query that was sent for this request; see `node.http.front.early_reads`."""
         self.may_block = may_block
         """False if a blocking query has timed out, so the handler must respond with the current data."""
         self.recorded_query: tuple[str, Mapping[str, Any], Any] | None = None

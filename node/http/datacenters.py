@@ -36,8 +36,9 @@ class OtherDatacenters:
     def __init__(self, home: Context, routes: Mapping[str, Route]) -> None:
         """``routes``: see `routes_by_name`."""
         self._home, self._routes = home, routes
-        self._contexts: dict[str, tuple[Any, Context]] = {}
-        """By datacenter: the link, and the context that was built from it."""
+        self._contexts = home.remote_contexts
+        self._links: dict[str, Any] = {}
+        """By datacenter: the link from which its context was built."""
 
     async def handle(self, request: web.Request, datacenter: str) -> web.StreamResponse | None:
         """Return the response, or None if the endpoint is always served locally. Raises NoPath."""
@@ -75,12 +76,13 @@ class OtherDatacenters:
         key = datacenter.lower()
         raw = await self._link(key) if is_link_name(key) else None
         if raw is None:
+            self._links.pop(key, None)
             self._contexts.pop(key, None)
             raise NoPath.unknown(datacenter)
-        cached = self._contexts.get(key)
-        if cached is None or not (cached[0] is raw or cached[0] == raw):
-            cached = self._contexts[key] = raw, self._create_context(msgspec.convert(raw, Link))
-        return cached[1]
+        known = self._links.get(key)
+        if not (known is raw or known == raw):
+            self._contexts[key], self._links[key] = self._create_context(msgspec.convert(raw, Link)), raw
+        return self._contexts[key]
 
     async def _link(self, key: str) -> Any:
         backend, params = self._home.unfiltered, {"name": key}

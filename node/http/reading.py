@@ -113,12 +113,17 @@ async def _read_remote(
     ctx: Context, request: web.Request, name: str, params: dict[str, Any], options: ReadOptions
 ) -> ReadResult:
     """Read from another datacenter. Remote watches replace local views."""
-    backend, body = ctx.unfiltered, cast(Any, request.content)
+    backend, body = cast("RemoteBackend", ctx.unfiltered), cast(Any, request.content)
     mode = "stale" if options.cached and options.max_age_s != 0 else cast(ReadMode, options.mode)
     was_cached = mode == "stale" and backend.query_now(name, params) is not None
     can_park = isinstance(body, Body) and request.method == "GET" and options.min_index > 0
     wait_s = 0.0 if can_park else options.wait_s
+    is_repeatable = not (options.min_index or options.cached or options.max_stale_s is not None)
+    repeat = backend.repeatable(name, params, mode) if is_repeatable else None
     result = body.take_prefetched(name, params) if isinstance(body, Body) else None
+    if isinstance(body, Body) and body.early is not None and not options.min_index:
+        early, body.early = body.early, None
+        result = await backend.finish_early(early, name, params, mode)
     result = result or await backend.query(name, params, mode=mode, min_index=options.min_index, wait_s=wait_s)
     age_s = result.last_contact_ms / 1000
     age_limits_s = (options.max_stale_s, options.max_age_s if options.cached else None)
@@ -135,9 +140,9 @@ async def _read_remote(
         headers |= {"X-Cache": "HIT" if was_cached else "MISS", "Age": str(result.last_contact_ms // 1000)}
     if ctx.agent.options.translate_wan_addrs:
         return ReadResult(translate_result(name, result.raw), result.index, headers | TRANSLATED_HEADER, options)
-    if options.min_index or options.cached or options.max_stale_s is not None:
+    if repeat is None:
         return ReadResult(result.raw, result.index, headers, options)
-    remote = RemoteRead(cast("RemoteBackend", backend).repeatable(name, params, mode), result.filtered)
+    remote = RemoteRead(repeat, result.filtered)
     return ReadResult(result.raw, result.index, headers, options, (name, params, result.raw), remote)
 
 
@@ -289,9 +294,9 @@ async def rows_response(
     is_cacheable = result.options.near in ("", "_agent")
     if is_cacheable and result.query is not None:
         record_query(request, *result.query, result.remote)
-    body = ctx.rendered.get(request.path_qs, result.raw) if is_cacheable else None
+    body = ctx.rendered.get(request.raw_path, result.raw) if is_cacheable else None
     if body is None:
         body = await json_list(rows(), shape, matches)
         if is_cacheable:
-            ctx.rendered.put(request.path_qs, result.raw, body)
+            ctx.rendered.put(request.raw_path, result.raw, body)
     return json_response(body, headers=result.headers)

@@ -80,11 +80,12 @@ async def json_list(
     rows: Sequence[T], shape: Callable[[T], Any], matches: Callable[[Any], bool] | None = None
 ) -> bytes:
     """Return the rows as a JSON list. ``shape`` converts each row, and ``matches`` filters the converted rows."""
-    parts = []
-    async for part in in_slices(rows):
-        shapes = [shape(row) for row in part]
-        if matches is not None:
-            shapes = [item for item in shapes if matches(item)]
-        if shapes:
-            parts.append(to_json(shapes)[1:-1])
-    return b"[" + b",".join(parts) + b"]"
+    if len(rows) <= SLICE_ROWS:
+        return _json_slice(rows, shape, matches)
+    parts = [_json_slice(part, shape, matches)[1:-1] async for part in in_slices(rows)]
+    return b"[" + b",".join(filter(None, parts)) + b"]"
+
+
+def _json_slice(rows: Sequence[T], shape: Callable[[T], Any], matches: Callable[[Any], bool] | None) -> bytes:
+    shapes = map(shape, rows)
+    return to_json(list(shapes if matches is None else filter(matches, shapes)))

@@ -18,14 +18,17 @@ THREAD_BYTES_MIN = 64 * 1024
 
 async def apply_format(request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
     """Return the response in the form that the request asks for."""
+    is_pretty, accepted = "pretty" in request.query, request.headers.get("Accept-Encoding", "")
+    if not (is_pretty or accepted):
+        return response
     if not isinstance(response, web.Response) or response.content_type != "application/json":
         return response
     body = response.body
     if not isinstance(body, bytes):
         return response
-    if "pretty" in request.query:
+    if is_pretty:
         response.body = body = await _run(_indent, body)
-    if len(body) >= GZIP_BYTES_MIN and _accepts_gzip(request.headers.get("Accept-Encoding", "")):
+    if len(body) >= GZIP_BYTES_MIN and _accepts_gzip(accepted):
         response.body = await _run(_compress if len(body) >= THREAD_BYTES_MIN else _compress_cached, body)
         response.headers["Content-Encoding"] = "gzip"
         response.headers["Vary"] = "Accept-Encoding"

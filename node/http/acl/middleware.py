@@ -62,7 +62,7 @@ def create_acl_middleware(ctx: Context, control: AccessControl, routes: Mapping[
             if not access.unfiltered:
                 request[REQUEST_CONTEXT] = filtered_context(ctx, UNPRIVILEGED)
             return await handler(request)
-        principal = await control.principal(secret)
+        principal, secret_hash = await control.principal(secret), control.hash_for(secret)
         request[PRINCIPAL] = principal
         if access.permissions is not None:
             require_permissions(request, *access.permissions(ctx, request))
@@ -84,9 +84,7 @@ def create_acl_middleware(ctx: Context, control: AccessControl, routes: Mapping[
             response.headers[DEFAULT_POLICY_HEADER] = default
         content = cast(Any, request.content)
         if isinstance(content, Body) and content.recorded_query is not None:
-            content.still_authorized = partial(
-                control.has_same_principal, principal, secret, control.hash_for(secret)
-            )
+            content.still_authorized = partial(control.has_same_principal, principal, secret, secret_hash)
         return response
 
     return enforce

@@ -17,6 +17,7 @@ from aiohttp import web
 
 from node.http.body import Body, Parked
 from node.http.front import repeated_reads as repeats
+from node.http.front.early_reads import send_early
 from node.http.front.heads import HEAD_BYTES_MAX, Head
 from node.http.front.listener import HttpListener
 from node.http.front.repeated_headers import RequestStream
@@ -225,7 +226,8 @@ class Connection(asyncio.Protocol):
             head.cached_remote_response = None
         if listener.writes is not None and listener.writes.submit(head, body, self):
             return False
-        self._run_handler(head, Body(body))
+        early = send_early(head, listener.remote_contexts) if listener.remote_contexts else None
+        self._run_handler(head, Body(body, early=early))
         return not self._busy
 
     def _finish_remote_read(self, head: Head, context: Context, outcome: bytes | Body) -> None:
