@@ -17,6 +17,7 @@ from cli.errors import CliError
 from cli.sidecar.envoy import find_binary
 from tests.e2e.support_e2e import Mesh
 from tests.support.apps import QuietHandler, serving
+from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 
 TIMEOUT_S = PATIENCE_S
@@ -109,6 +110,16 @@ def stand(mesh: Mesh, kind: str, name: str, port: int, *arguments: str, host: in
     flags = ["envoy", "-sidecar-for", instance] if kind == ENVOY else ["-service-id", instance]
     mesh.sidecar(instance, host, [*flags, *arguments], {})
     return instance
+
+
+def register_sidecar(mesh: Mesh, name: str, upstream: str, bind_port: int) -> None:
+    """Register ``NAME-1``, and its sidecar with a reserved mesh port and one upstream."""
+    instance = f"{name}-1"
+    mesh.api().put("/v1/agent/service/register", {"Name": name, "ID": instance})
+    upstreams = [{"DestinationName": upstream, "LocalBindAddress": "127.0.0.1", "LocalBindPort": bind_port}]
+    proxy = {"DestinationServiceName": name, "DestinationServiceID": instance, "Upstreams": upstreams}
+    row = {"ID": f"{instance}-sidecar-proxy", "Name": f"{name}-sidecar-proxy", "Kind": "connect-proxy"}
+    mesh.api().put("/v1/agent/service/register", {**row, "Port": free_ports(1)[0], "Proxy": proxy})
 
 
 def upstream(mesh: Mesh, instance: str, name: str, host: int = 0) -> str:

@@ -8,11 +8,11 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-from cli.cluster.ports import free_ports
 from cli.demo.stage import wait_until
 from tests.e2e.support_e2e import Mesh, running
-from tests.e2e.support_envoy import ENVOY, stand
+from tests.e2e.support_envoy import ENVOY, register_sidecar, stand
 from tests.support.advice import Advice, command_name, commands_in
+from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 
 REPAIRS = {
@@ -74,7 +74,7 @@ def test_reload_starts_the_checks_of_external_nodes(lictor: Mesh) -> None:
     for name in lictor.supervisor.names:
         lictor.lictor("reload", "-http-addr", lictor.supervisor.http_addr(name))
     # An agent with external_checks = "on" reports a loopback target as critical, without dialling it.
-    check = {"Name": "up", "Definition": {"TCP": f"127.0.0.1:{free_ports(9000, 1)[0]}", "Interval": "1h"}}
+    check = {"Name": "up", "Definition": {"TCP": f"127.0.0.1:{free_ports(1)[0]}", "Interval": "1h"}}
     node = {"Node": "saas", "Address": "127.0.0.1", "NodeMeta": {"external-node": "true"}, "Check": check}
     lictor.api().put("/v1/catalog/register", node)
     words, before = advised(of_status(lictor), "reload"), declared(lictor)
@@ -95,7 +95,7 @@ def test_check_examines_a_host_that_has_a_warning(lictor: Mesh) -> None:
 
 
 def test_logs_shows_a_gateway_that_does_not_complete_handshakes(lictor: Mesh) -> None:
-    (port,) = free_ports(8080, 1)
+    (port,) = free_ports(1)
     lictor.api().put(
         "/v1/config", {"Kind": "api-gateway", "Name": "edge", "Listeners": [{"Name": "web", "Port": port}]}
     )
@@ -115,12 +115,13 @@ def test_logs_shows_a_gateway_that_does_not_complete_handshakes(lictor: Mesh) ->
 
 def test_envoy_is_restarted_and_then_replaced_as_advised(stage: Mesh) -> None:
     row = {"Node": "saas", "Address": "127.0.0.1", "NodeMeta": {"external-node": "true"}}
-    stage.api().put("/v1/catalog/register", row | {"Service": {"Service": "billing", "Port": free_ports(9000, 1)[0]}})
+    stage.api().put("/v1/catalog/register", row | {"Service": {"Service": "billing", "Port": free_ports(1)[0]}})
     stage.api().put(
         "/v1/config", {"Kind": "terminating-gateway", "Name": "egress", "Services": [{"Name": "billing"}]}
     )
     with running([sys.executable, "-m", "cli", "gateway", "egress"], env=stage.environment()):
-        instance, why = stand(stage, ENVOY, "web", 0, "-upstreams", "billing"), of_why(stage, "web", "billing")
+        register_sidecar(stage, "web", "billing", free_ports(1)[0])
+        instance, why = stand(stage, ENVOY, "web", 0), of_why(stage, "web", "billing")
         replace, before = advised(why, "connect proxy"), declared(stage)
 
         stage.backgrounds[-1].signal(signal.SIGKILL)

@@ -11,7 +11,19 @@ import pytest
 
 from cli.demo.stage import wait_until
 from tests.e2e.support_e2e import Mesh
-from tests.e2e.support_envoy import ENVOY, TIMEOUT_S, Web, allow, call, echo, envoy_admin, http_call, stand, upstream
+from tests.e2e.support_envoy import (
+    ENVOY,
+    TIMEOUT_S,
+    Web,
+    allow,
+    call,
+    echo,
+    envoy_admin,
+    http_call,
+    register_sidecar,
+    stand,
+    upstream,
+)
 from tests.support.apps import serving_http
 
 FLIPS = 12
@@ -76,11 +88,7 @@ def test_the_catalog_reports_configuration_that_envoy_rejects(stage: Mesh) -> No
 
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
-        stage.api().put("/v1/agent/service/register", {"Name": "shop", "ID": "shop-1"})
-        way = {"DestinationName": "store", "LocalBindAddress": "127.0.0.1", "LocalBindPort": port}
-        proxy = {"DestinationServiceName": "shop", "DestinationServiceID": "shop-1", "Upstreams": [way]}
-        row = {"ID": "shop-1-sidecar-proxy", "Name": "shop-sidecar-proxy", "Kind": "connect-proxy", "Port": 20990}
-        stage.api().put("/v1/agent/service/register", {**row, "Proxy": proxy})
+        register_sidecar(stage, "shop", "store", port)
         stand(stage, ENVOY, "shop", 0)
         assert wait_until(lambda: check()[0] == "warning", TIMEOUT_S), check()
         assert "Listener upstream:store" in check()[1], check()

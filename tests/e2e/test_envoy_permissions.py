@@ -256,7 +256,8 @@ FLAGS = ("--use-dynamic-base-id", "--drain-time-s", "1", "--concurrency", "1", "
 
 def outdated_bootstrap(agent: str, instance: str, home: Path) -> str:
     """Return the file of a bootstrap with which Envoy takes expressions of up to 100 instructions."""
-    made = json.loads(typed(agent, LICTOR, "connect", "envoy", "-sidecar-for", instance, "-bootstrap"))
+    flags = ("-sidecar-for", instance, "-bootstrap", "-admin-bind", f"127.0.0.1:{free_ports(1)[0]}")
+    made = json.loads(typed(agent, LICTOR, "connect", "envoy", *flags))
     del made["layered_runtime"]
     file = home / "bootstrap.json"
     file.write_text(json.dumps(made))

@@ -26,6 +26,7 @@ from tests.support.cluster import cluster
 from tests.support.http_api import Node, SigningBackend, TestCa, serving
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
+from tests.support.reserved_plan import with_reserved_ports
 from tests.support.sidecars import Mesh
 
 PATIENT = '[liveness]\nnode_ttl = "60s"\n'
@@ -66,7 +67,7 @@ class Stand:
     async def sidecar(self, name: str, port: int = 0, upstreams: str = "") -> AsyncIterator[Runner]:
         """Run ``lictor connect`` for an instance of this node."""
         plan = SidecarPlan(name, f"{name}-1", port, upstreams=parse_upstreams(upstreams), drain_s=0)
-        runner = Runner(plan, Api(self.node.url))
+        runner = Runner(with_reserved_ports(plan), Api(self.node.url))
         running = asyncio.ensure_future(runner.run())
         try:
             async with asyncio.timeout(PATIENCE_S):

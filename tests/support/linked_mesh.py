@@ -13,6 +13,7 @@ from cli.sidecar.upstreams import parse_upstreams
 from proxy.config.configuration import Configuration
 from tests.support.federation import Datacenter
 from tests.support.promises import PATIENCE_S
+from tests.support.reserved_plan import with_reserved_ports
 from tests.support.sidecars import App, Handler, naming
 from tests.support.small_mesh import poll
 
@@ -56,7 +57,7 @@ class Workload:
         specs = parse_upstreams(upstreams)
         settings = SidecarPlan(service, f"{service}-1", port, upstreams=specs, drain_s=0, preserved_fields={}, **plan)
         address = datacenter.config.node(self._node).http_endpoint
-        self.runner = Runner(settings, Api(f"http://{address}", token=datacenter.token))
+        self.runner = Runner(with_reserved_ports(settings), Api(f"http://{address}", token=datacenter.token))
         self._task = asyncio.ensure_future(self.runner.run())
         self._stack.push_async_callback(self.stop)
         await asyncio.wait_for(self.runner.ready.wait(), PATIENCE_S)

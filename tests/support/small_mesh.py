@@ -24,6 +24,7 @@ from node.server import mesh_traffic
 from tests.support.http_api import Node, serving
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
+from tests.support.reserved_plan import with_reserved_ports
 from tests.support.sidecars import App
 
 T = TypeVar("T")
@@ -104,7 +105,7 @@ class SmallMesh:
         plan = SidecarPlan(
             name, f"{name}-1", port, upstreams=specs, drain_s=0, preserved_fields={}, gateway=kind, config=config
         )
-        runner = Runner(plan, Api(self.node.url))
+        runner = Runner(with_reserved_ports(plan), Api(self.node.url))
         self.proxies[name] = runner, asyncio.ensure_future(runner.run())
         self._stack.push_async_callback(self.stop, name)
         await asyncio.wait_for(runner.ready.wait(), PATIENCE_S)

@@ -25,6 +25,7 @@ from cli.sidecar.upstreams import parse_upstreams
 from tests.support.cluster import Cluster, cluster
 from tests.support.http_api import Node, serving
 from tests.support.promises import PATIENCE_S
+from tests.support.reserved_plan import with_reserved_ports
 from tests.support.sidecars import App, naming
 from tests.ui.site import chromium, launched
 
@@ -112,7 +113,7 @@ class Stage:
         id = f"{name}-{number}"
         await at.put("/v1/agent/service/register", {"Name": name, "ID": id, "Port": port, **more})
         plan = SidecarPlan(name, id, port, upstreams=parse_upstreams(upstreams), drain_s=0, preserved_fields={})
-        runner = Runner(plan, Api(at.url))
+        runner = Runner(with_reserved_ports(plan), Api(at.url))
         running = asyncio.ensure_future(runner.run())
         try:
             async with asyncio.timeout(PATIENCE_S):
