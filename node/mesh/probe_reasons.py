@@ -12,7 +12,7 @@ from node.mesh.instance_status import (
 )
 from node.mesh.remedies import CLOCK_REMEDY, EGRESS_REMEDY, EGRESS_RESPONSE_REMEDY, app_down_remedy, limit_remedy
 from raftstate.model.clusters import describe_cluster, qualified_name, split_qualified_name
-from raftstate.model.sidecar import CALLER_HUNG, ProbeResult
+from raftstate.model.sidecar import CALLER_HUNG, CONNECTION_CAUSES, NOT_RELAYED, RELAY_TIMEOUT, ProbeResult
 
 _CERTIFICATE_CAUSES = frozenset(
     (
@@ -31,7 +31,7 @@ _PORT_CAUSES = frozenset(
 
 def probe_detail(probe: ProbeResult) -> str:
     """Describe a failed probe briefly, with the mesh gateway if the connection through it failed."""
-    is_at_gateway = probe.used_gateway and probe.cause in ("refused", "timeout", "closed", "not-relayed")
+    is_at_gateway = probe.used_gateway and probe.cause in CONNECTION_CAUSES
     text = f"through {probe.address}: {probe.text}" if is_at_gateway else probe.text
     return f"{text} ({probe.path_problem})" if probe.path_problem else text
 
@@ -77,7 +77,7 @@ def probe_reason(facts: Facts, callee: InstanceStatus, probe: ProbeResult) -> Re
         service = (facts.routed_to or (facts.destination,))[0]
         remedy = limit_remedy(() if callee.cluster else ("service-defaults", service))
         return Reason("limited", f"{callee.display_name} does not accept the call: {probe.text}", remedy)
-    if probe.cause == "not-relayed":
+    if probe.cause in (NOT_RELAYED, RELAY_TIMEOUT):
         text = f"the sidecar of {callee.display_name} cannot be reached through {probe.address}: {probe.text}"
         return Reason(
             "port",

@@ -29,7 +29,15 @@ from raftstate.model.address import host_port
 from raftstate.model.certificates import Leaf
 from raftstate.model.clusters import LinkedTrust
 from raftstate.model.mesh_gateway import GatewayPath, HostPort
-from raftstate.model.sidecar import PROBE_TARGETS_MAX, PROBE_TIMEOUT, PROBED_GATEWAY, Endpoint, ProbeResult
+from raftstate.model.sidecar import (
+    CONNECTION_CAUSES,
+    NOT_RELAYED,
+    PROBE_TARGETS_MAX,
+    PROBED_GATEWAY,
+    RELAY_TIMEOUT,
+    Endpoint,
+    ProbeResult,
+)
 
 TIMEOUT_S: Final = 4.0
 READ_BYTES: Final = 64 * 1024
@@ -73,10 +81,7 @@ async def probe_instance(
     if not gateways:
         return ProbeResult("no-gateway", no_gateway(via), host_port(callee.address, callee.port), via.path.problem)
     results = await asyncio.gather(*(_result_of(probe, gateway, is_gateway=True) for gateway in gateways))
-    best = min(
-        results,
-        key=lambda result: (result.cause in ("refused", "timeout", "closed", "not-relayed"), bool(result.cause)),
-    )
+    best = min(results, key=lambda result: (result.cause in CONNECTION_CAUSES, bool(result.cause)))
     return replace(best, address=PROBED_GATEWAY + best.address, path_problem=via.path.problem)
 
 
@@ -96,12 +101,12 @@ async def _result_of(
         async with asyncio.timeout(TIMEOUT_S):
             cause, text = await probe(at, connected)
     except TimeoutError:
-        cause, text = "timeout", f"{PROBE_TIMEOUT} {TIMEOUT_S:g} s"
+        cause, text = "timeout", f"no response in {TIMEOUT_S:g} s"
         if is_gateway and is_connected:
-            cause, text = "not-relayed", f"it accepted the connection, but relayed {text}"
+            cause, text = RELAY_TIMEOUT, f"it accepted the connection, but relayed {text}"
     except (ssl.SSLError, BadCertificate) as error:
         alert = explain_alert(error) if is_gateway else ""
-        cause, text = ("not-relayed", f"it {alert}") if alert else explain_handshake_failure(error)
+        cause, text = (NOT_RELAYED, f"it {alert}") if alert else explain_handshake_failure(error)
     except BadConfiguration as error:
         cause, text = "certificate", str(error)
     except MuxError as error:

@@ -364,7 +364,10 @@ class ProbeRequest(Wire, frozen=True):
 
 CALLER_HUNG = "caller-hung"
 """The cause in a probe's result if the sidecar that was to send it does not respond."""
-PROBE_TIMEOUT = "no response in"
+NOT_RELAYED, RELAY_TIMEOUT = "not-relayed", "relay-timeout"
+"""The causes if a mesh gateway rejects the connection, and if it accepts it but relays no response in time."""
+CONNECTION_CAUSES = ("refused", "timeout", "closed", NOT_RELAYED, RELAY_TIMEOUT)
+"""The causes with which a probe through a mesh gateway fails before it reaches the instance's sidecar."""
 PROBED_GATEWAY = "the mesh gateway "
 """The prefix of ``ProbeResult.address`` for a probe through a mesh gateway."""
 
@@ -387,7 +390,7 @@ class ProbeResult(Wire, frozen=True):
     @property
     def timed_out(self) -> bool:
         """Whether the instance did not respond, directly or through a mesh gateway."""
-        return self.cause == "timeout" or (self.cause == "not-relayed" and PROBE_TIMEOUT in self.text)
+        return self.cause in ("timeout", RELAY_TIMEOUT)
 
 
 class ProbeReport(Wire, frozen=True):

@@ -183,6 +183,7 @@ def _with_failover(*probe_causes: str, **fields: Any) -> Facts:
         (("refused", ""), "nothing", "nothing is blocking"),
         (("timeout", ""), "port", "time out before they fail over"),
         (("not-relayed", ""), "nothing", "go to datacenter dc2"),
+        (("relay-timeout", ""), "port", "before they fail over: the sidecar of api-1 on n@dc1 cannot be reached"),
         (("caller-hung", "caller-hung"), "sidecar", "is stopped or hung"),
         (("refused", "timeout"), "port", "(and 1 more with a problem)"),
     ],
@@ -195,11 +196,6 @@ def test_the_first_reachable_failover_target_decides(probes: tuple[str, ...], ca
 def test_a_sidecar_that_does_not_respond_may_be_stopped() -> None:
     assert "stopped or hung" in explain(_with_failover("timeout")).remedy
     assert "stopped or hung" not in explain(_with_failover("refused")).remedy
-
-
-def test_a_gateway_that_relays_no_response_is_a_timeout() -> None:
-    assert ProbeResult("not-relayed", "it accepted the connection, but relayed no response in 4 s").timed_out
-    assert not ProbeResult("not-relayed", "it has no route to the instance").timed_out
 
 
 GATEWAY = "the mesh gateway 10.0.0.1:8443"
