@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import cache
 
@@ -16,9 +16,14 @@ from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.state.commands import Command
 from raftstate.state.levels import required_level
 
-OLDER_RELEASE, UNRESPONSIVE = "runs an older release", "does not respond"
-"""Why a server keeps the cluster at its level."""
+LEVEL_UNSUPPORTED = "level"
+"""The reason code if a server runs an older release. A 0.3.0 leader also sends it for servers that do not respond."""
+LEVEL_UNKNOWN = "level-unknown"
+"""The reason code if only servers that do not respond keep the cluster at its level."""
 RETRY_S = 0.5
+
+ServerLevels = Mapping[str, int | None]
+"""The level that each server supports, by name; None if it does not respond."""
 
 
 @cache
@@ -43,15 +48,19 @@ def check_leader(needed: RequiredLevel, leader_level: int | None) -> None:
     with None, and supports level 1.
     """
     if needed.level > (leader_level or 1):
-        raise level_error(needed.feature, [f"the leader {OLDER_RELEASE}"])
+        raise level_error(needed.feature, {"the leader": leader_level or 1})
 
 
-def level_error(what: str, older: Iterable[str]) -> Refused:
-    """Return the error for a rejected write; ``older`` describes the servers that block it."""
+def level_error(what: str, blocking: ServerLevels) -> Refused:
+    """Return the error for a write that these servers block."""
+    problems = (
+        f"{server} {'does not respond' if level is None else 'runs an older release'}"
+        for server, level in sorted(blocking.items())
+    )
     return Refused(
-        f"{what} cannot be stored yet, because not all servers are known to support it: {'; '.join(older)}. Upgrade "
-        "these servers, or remove those that are gone, then try again",
-        reason="level",
+        f"{what} cannot be stored yet, because not all servers are known to support it: {'; '.join(problems)}. "
+        "Upgrade these servers, or remove those that are gone, then try again",
+        reason=LEVEL_UNKNOWN if set(blocking.values()) == {None} else LEVEL_UNSUPPORTED,
         http_status=409,
     )
 
@@ -68,7 +77,7 @@ async def _is_decided(backend: Reads, needed: RequiredLevel) -> bool:
     try:
         await call_operator(backend, RaiseFeatureLevel(needed.level, needed.feature))
     except Refused as error:
-        return UNRESPONSIVE not in str(error) or OLDER_RELEASE in str(error)
+        return error.reason != LEVEL_UNKNOWN
     except NodeError as error:
         return isinstance(error, BadRequest)  # an older leader does not know the RPC
     return True

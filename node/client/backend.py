@@ -184,9 +184,7 @@ class RpcBackend:
             try:
                 check_leader(needed, await call_operator(self, RaiseFeatureLevel(needed.level, needed.feature)))
             except BadRequest:
-                raise level_error(
-                    needed.feature, [f"{self.link.server} or the leader runs an older release"]
-                ) from None
+                raise level_error(needed.feature, {f"{self.link.server} or the leader": 0}) from None
 
     def submit(self, command: Command, on_applied: OnApplied) -> bool:
         """See Backend.submit. A client agent never applies writes itself."""

@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from node.errors import BadRequest, NodeError, Refused
-from node.levels import OLDER_RELEASE, UNRESPONSIVE, check_leader, level_error, needed_by_encoded
+from node.levels import LEVEL_UNSUPPORTED, ServerLevels, check_leader, level_error, needed_by_encoded
 from node.operator_rpcs import GetFeatureLevel, RaiseFeatureLevel
 from node.protocol import OPERATOR, OperatorRequest, encode
 from node.server.peers import PeerConnections
@@ -74,9 +74,7 @@ class FeatureLevel:
                 await self._operator(RaiseFeatureLevel.rpc_name, {"level": needed.level, "by": needed.feature}),
             )
         except BadRequest:  # the leader is older and does not know this RPC
-            raise level_error(
-                needed.feature, _describe_older_servers(await self._query_levels(), needed.level)
-            ) from None
+            raise level_error(needed.feature, _servers_below(await self._query_levels(), needed.level)) from None
 
     # -- older servers ---------------------------------------------------------------------------------------------
 
@@ -98,13 +96,13 @@ class FeatureLevel:
         if self.current and server != self._replica.id:
             supported = await self._query_level(server, address)
             if supported is not None and (reason := self.rejection_reason(server, supported)):
-                raise Refused(reason, reason="level", http_status=409)
+                raise Refused(reason, reason=LEVEL_UNSUPPORTED, http_status=409)
 
-    async def prepare_restore(self) -> list[str]:
-        """Raise the level if all servers support the next one; describe those that do not. Runs on the leader."""
-        return _describe_older_servers(await self._raise_level(), LEVEL) if self.current < LEVEL else []
+    async def prepare_restore(self) -> ServerLevels:
+        """Raise the level if all servers support the next one; return those that do not. Runs on the leader."""
+        return _servers_below(await self._raise_level(), LEVEL) if self.current < LEVEL else {}
 
-    def admit_backup(self, store: Store, outdated: list[str]) -> None:
+    def admit_backup(self, store: Store, outdated: ServerLevels) -> None:
         """Reject a backup from a level that this cluster has not reached. Raises Refused.
 
         ``outdated``: the result of `prepare_restore`.
@@ -112,7 +110,7 @@ class FeatureLevel:
         if level_of(store) > LEVEL:
             raise Refused(
                 "this backup is from a cluster with a newer release of Lictor: upgrade the servers first",
-                reason="level",
+                reason=LEVEL_UNSUPPORTED,
                 http_status=409,
             )
         if level_of(store) > self.current:
@@ -139,13 +137,11 @@ class FeatureLevel:
 
     async def reach(self, request: RaiseFeatureLevel) -> int:
         """Raise the level if all servers support it; return the level that this server supports. Raises Refused."""
-        if self.current < request.level and (
-            outdated := _describe_older_servers(await self._raise_level(), request.level)
-        ):
+        if self.current < request.level and (outdated := _servers_below(await self._raise_level(), request.level)):
             raise level_error(request.by, outdated)
         return LEVEL
 
-    async def _raise_level(self) -> dict[str, int | None]:
+    async def _raise_level(self) -> ServerLevels:
         """Raise the level to the highest that all servers support; return the other servers' responses."""
         responses = await self._query_levels()
         level = min([LEVEL, *(supported or 0 for supported in responses.values())])
@@ -161,7 +157,7 @@ class FeatureLevel:
         """Return the level that this server supports."""
         return LEVEL
 
-    async def _query_levels(self) -> dict[str, int | None]:
+    async def _query_levels(self) -> ServerLevels:
         """Return the levels that the other servers support, by name."""
         others = [member for member in self._replica.members() if member.id != self._replica.id]
         responses = await asyncio.gather(*(self._query_level(member.id, member.address) for member in others))
@@ -181,10 +177,6 @@ class FeatureLevel:
             return None
 
 
-def _describe_older_servers(levels: dict[str, int | None], level: int) -> list[str]:
-    """Describe the servers that do not support a level."""
-    return [
-        f"{server} {UNRESPONSIVE if supported is None else OLDER_RELEASE}"
-        for server, supported in sorted(levels.items())
-        if supported is None or supported < level
-    ]
+def _servers_below(levels: ServerLevels, level: int) -> ServerLevels:
+    """Return the servers that are not known to support a level."""
+    return {server: supported for server, supported in levels.items() if supported is None or supported < level}

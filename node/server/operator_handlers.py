@@ -262,7 +262,7 @@ class OperatorHandlers:
         used here, or if one of this cluster's servers is too old for its contents.
         """
         if self._replica.is_leader:
-            outdated = await self.level.prepare_restore() if self.level is not None else []
+            outdated = await self.level.prepare_restore() if self.level is not None else {}
 
             def admit(restorer: Restorer) -> None:
                 if self.level is not None:

@@ -18,6 +18,7 @@ import pytest
 from node.backend import Backend
 from node.client.backend import RpcBackend
 from node.errors import NodeError, NoLeader, Refused, Stopped, TimedOut, UnknownOutcome, Unreachable
+from node.levels import LEVEL_UNKNOWN, LEVEL_UNSUPPORTED
 from node.operator_rpcs import TransferLeader, call_operator
 from node.protocol import APPLY, ApplyReply, ApplyRequest, decode, encode
 from node.server.node import ServerNode
@@ -44,7 +45,7 @@ async def hand_on(backend: RpcBackend, command: c.Command) -> None:
         connection = await backend.link.connection(10)
         reply = decode(await connection.call(APPLY, encode(request), 10), ApplyReply)
     except Refused as refused:
-        if refused.reason != "level":
+        if refused.reason not in (LEVEL_UNSUPPORTED, LEVEL_UNKNOWN):
             raise
     except (NoLeader, Stopped, TimedOut, Unreachable, UnknownOutcome):
         pass  # its server has just ended

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from node.errors import BadRequest, NoLeader
-from node.levels import OLDER_RELEASE, UNRESPONSIVE, level_error, wait_for_level
+from node.errors import BadRequest, NoLeader, Refused, from_wire, to_wire
+from node.levels import level_error, wait_for_level
 from raftstate.model.levels import RequiredLevel
 
-STARTING = level_error("it", [f"server-3 {UNRESPONSIVE}"])
+STARTING = from_wire(*to_wire(level_error("it", {"server-3": None})))
 
 
 class Servers:
@@ -28,7 +28,9 @@ class Servers:
     [
         ([], 1),
         ([NoLeader(), STARTING, STARTING], 4),
-        ([level_error("it", [f"server-2 {OLDER_RELEASE}", f"server-3 {UNRESPONSIVE}"])], 1),
+        ([level_error("it", {"server-2": 1, "server-3": None})], 1),
+        ([level_error("an entry that runs an older release", {"server-3": None})], 2),
+        ([Refused("server-3 does not answer", reason="level", http_status=409)], 1),  # from a 0.3.0 leader
         ([BadRequest("unknown RPC")], 1),
     ],
 )
