@@ -310,8 +310,9 @@ class RotateNodeCa(OperatorRpc[RotationResponse], frozen=True):
 
 def with_request_id(rpc_name: str, params: Mapping[str, Any]) -> dict[str, Any]:
     """Return a copy of an RPC's parameters that is safe to retry: with a request ID, if the RPC needs one."""
-    needs_id = rpc_name in (RotateRoot.rpc_name, RotateNodeCa.rpc_name)
-    return {"request_id": uuid.uuid4().hex, **params} if needs_id else dict(params)
+    if "request_id" in params or rpc_name in (RotateRoot.rpc_name, RotateNodeCa.rpc_name):
+        return {**params, "request_id": params.get("request_id") or uuid.uuid4().hex}
+    return dict(params)
 
 
 class RotationStatus(TypedDict):

@@ -39,6 +39,7 @@ from node.federation.early_query import EarlyQuery
 from node.federation.messages import RemoteRequest, RemoteResult, hops
 from node.federation.repeated_query import RepeatedQuery
 from node.federation.watches import RemoteConnection, Watches
+from node.operator_rpcs import with_request_id
 from node.protocol import (
     ApplyReply,
     ApplyRequest,
@@ -215,9 +216,8 @@ class RemoteBackend:
 
     async def operator(self, rpc_name: str, params: Mapping[str, Any] | None = None) -> Any:
         """See Backend.operator. Only an RPC that has a request ID is repeated after its connection broke."""
-        params = dict(params or {})
-        if has_id := "request_id" in params:
-            params["request_id"] = params["request_id"] or uuid.uuid4().hex
+        params = with_request_id(rpc_name, params or {})
+        has_id = "request_id" in params
         request = OperatorRequest(rpc_name, params, token=caller_token.get())
         response = await self._call(protocol.OPERATOR, request, OPERATOR_TIMEOUT_S, write=has_id, once=not has_id)
         return msgspec.msgpack.decode(response)

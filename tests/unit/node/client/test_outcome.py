@@ -65,12 +65,13 @@ async def test_a_transfer_to_a_named_server_is_sent_again() -> None:
         await backend_on(link).operator("raft.transfer_leader", {"id": "server-2"})
 
 
-async def test_a_rotation_is_retried_with_the_same_request_id() -> None:
+@pytest.mark.parametrize("params", [None, {"request_id": ""}])
+async def test_a_rotation_is_retried_with_the_same_request_id(params: dict[str, str] | None) -> None:
     link = Link(Unreachable(), Refused("the second attempt"))
     with pytest.raises(Refused):
-        await backend_on(link).operator("ca.rotate")
+        await backend_on(link).operator("ca.rotate", params)
     first, second = (msgspec.msgpack.decode(body, type=OperatorRequest).params["request_id"] for body in link.bodies)
-    assert first == second
+    assert first == second != ""
 
 
 async def test_a_wait_ends_when_the_servers_refuse_its_token() -> None:
