@@ -1,10 +1,11 @@
 """Load balancing and outlier detection for one upstream. Pure: the clock and randomness are passed in.
 
-healthy    none of the instance's checks is critical in the catalog
-ejected    calls from this proxy to the instance failed recently; it is skipped until its ejection time ends
-avoided    the instance recently rejected a call by policy; it is used only when no other is left
-panic      too few instances are healthy and not ejected, so health and ejections are ignored (a faulty check or a
-           local failure must not take a service down)
+healthy       none of the instance's checks is critical in the catalog
+ejected       calls from this proxy to the instance failed recently; it is skipped until its ejection time ends
+avoided       the instance recently rejected a call by policy; it is used only when no other is left
+unresponsive  the path to the instance is silent (:mod:`proxy.clusters.reconnector`); also used only as a last resort
+panic         too few instances are healthy and not ejected, so health and ejections are ignored (a faulty check or a
+              local failure must not take a service down)
 """
 
 from __future__ import annotations
@@ -54,6 +55,7 @@ class Instance:
         """Consecutive ejections, which lengthen the next one."""
         self.ejected_until = 0.0
         self.avoid_until = 0.0
+        self.unresponsive = False
         self.current_weight = 0.0
         """Running weight for smooth weighted round robin."""
 
@@ -117,6 +119,7 @@ class Balancer:
         self._healthy: list[Instance] = []
         self._degraded_until = 0.0
         """When the last ejection or avoidance ends. Until then, pick() examines each instance."""
+        self._unresponsive: list[Instance] = []
         self._slow_start_until = 0.0
         self._equal_weights = True
         """Whether all instances have the same weight."""
@@ -162,6 +165,23 @@ class Balancer:
         self._equal_weights = len({instance.endpoint.weight for instance in self.instances.values()}) <= 1
         return list(detached.values())
 
+    def set_unresponsive(self, keys: Collection[Key]) -> list[Instance]:
+        """Avoid the instances with these keys, and no others. Return those that were not avoided before."""
+        current = [self.instances[key] for key in keys if key in self.instances]
+        added = [instance for instance in current if not instance.unresponsive]
+        for instance in self._unresponsive:
+            instance.unresponsive = False
+        for instance in current:
+            instance.unresponsive = True
+        self._unresponsive = current
+        return added
+
+    def has_responsive_instance(self, now: float, exclude: Collection[Key] = ()) -> bool:
+        """Whether an instance outside ``exclude`` is healthy, not ejected and not unresponsive."""
+        if not self._unresponsive:
+            return self.has_usable_instance(now, exclude)
+        return any(not i.unresponsive and i.ejected_until <= now and i.key not in exclude for i in self._healthy)
+
     def has_usable_instance(self, now: float, exclude: Collection[Key] = ()) -> bool:
         """Whether an instance outside ``exclude`` is healthy and not ejected."""
         if not exclude and now >= self._degraded_until:
@@ -181,7 +201,7 @@ class Balancer:
         usable = list(self.instances.values()) if self.panicking else self._healthy
         if exclude:
             usable = [i for i in usable if i.key not in exclude]
-        if now < self._degraded_until:
+        if now < self._degraded_until or self._unresponsive:
             usable = self._available_instances(usable, now)
         options = self.options
         if call_hash is not None and options.policy in (RING_HASH, MAGLEV):
@@ -217,7 +237,7 @@ class Balancer:
         return "no instance is healthy" if self.instances else "there is no instance"
 
     def _available_instances(self, usable: list[Instance], now: float) -> list[Instance]:
-        """Return the instances to use while some are ejected or avoided."""
+        """Return the instances to use while some are ejected, avoided or unresponsive."""
         options = self.options
         available = [i for i in usable if i.ejected_until <= now]
         if options.panic_threshold:
@@ -229,6 +249,8 @@ class Balancer:
                 # All instances appear unreachable: use the one whose ejection ends first.
                 return [min(usable, key=lambda i: (i.ejected_until, i.active))]
             available = usable  # ejected instances may still accept connections, so spread the load
+        if self._unresponsive:
+            available = [i for i in available if not i.unresponsive] or available
         return [i for i in available if i.avoid_until <= now] or available
 
     def succeeded(self, instance: Instance) -> None:

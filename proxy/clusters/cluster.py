@@ -28,6 +28,8 @@ log = logging.getLogger("lictor.proxy.outbound")
 
 INSTANCE_FAILURE_CODES: Final = frozenset({frames.APP_DOWN, frames.TIMED_OUT})
 """Stream rejection codes that count as failures of the instance."""
+UNRESPONSIVE_REPORT_S: Final = 30.0
+"""The remaining ejection time that is reported for an unresponsive instance, whose ejection has no fixed end."""
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -97,6 +99,12 @@ class Cluster:
         if instance.owner.responded(instance, status, monotonic()):
             self._ejected(instance, f"responded with {status} too often in a row")
 
+    def set_unresponsive(self, keys: Collection[Key]) -> None:
+        """Avoid the instances with these keys, and no others, while another instance is usable."""
+        for balancer in self.balancers.values():
+            for instance in balancer.set_unresponsive(keys):
+                self._ejected(instance, "does not respond to pings or new connections")
+
     def _ejected(self, instance: Instance, reason: str) -> None:
         self.count("lictor_ejections_total")
         key = instance.key
@@ -111,9 +119,9 @@ class Cluster:
         if not reasons:
             return
         for balancer in self.balancers.values():
-            ejected = [instance for instance in balancer.instances.values() if instance.ejected_until > now]
+            ejected = [item for item in balancer.instances.values() if item.ejected_until > now or item.unresponsive]
             for item in ejected if len(ejected) < len(balancer.instances) else ():
-                until = epoch_s + item.ejected_until - now
+                until = epoch_s + max(item.ejected_until - now, UNRESPONSIVE_REPORT_S if item.unresponsive else 0.0)
                 service = qualified_name(item.key.service, item.key.cluster)
                 yield EjectedInstance(service, item.key.instance, reasons.get(item.key, ""), round(until, 1))
 

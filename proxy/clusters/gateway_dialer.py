@@ -97,6 +97,10 @@ class GatewayDialer:
     def __init__(self) -> None:
         self._suspect_until: dict[HostPort, float] = {}
 
+    def suspect(self, gateway: HostPort) -> None:
+        """Try this gateway last for a while."""
+        self._suspect_until[gateway] = time.monotonic() + SUSPECT_S
+
     async def dial(self, via: Via, timeout_s: float, attempt: Callable[[HostPort, float], Awaitable[T]]) -> T:
         """Call ``attempt`` with a gateway and a timeout until it succeeds. Raises :class:`ConnectFailed`."""
         now = time.monotonic()
@@ -117,7 +121,7 @@ class GatewayDialer:
                 if alert := explain_alert(error.__cause__):
                     problems.append(f"mesh gateway {host_port(*gateway)} {alert}")
                 elif error.cause in _NETWORK_CAUSES and error.__cause__ is not None:
-                    self._suspect_until[gateway] = time.monotonic() + SUSPECT_S
+                    self.suspect(gateway)
                     cause = "timeout" if error.cause == "timeout" else cause
                     problems.append(f"mesh gateway: {error}")
                 else:

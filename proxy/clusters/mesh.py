@@ -70,6 +70,8 @@ class MeshCluster(Cluster):
             self._set_paths(spec.gateway_paths)
         self.balancer = self.balancers[next(iter(endpoints))] if endpoints else Balancer(random.random)
         self.keys = frozenset().union(*[balancer.instances for balancer in self.balancers.values()])
+        if self.sessions.reconnector.unresponsive:
+            self.set_unresponsive(self.sessions.reconnector.unresponsive)
         return {
             key for key in removed_keys - self.keys if not (key.gateway and drains_after_deregistration(key.instance))
         }

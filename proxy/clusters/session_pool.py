@@ -23,6 +23,7 @@ import msgspec
 from proxy.channels.peer_channel import NonMuxChannel
 from proxy.clusters.balancer import Key
 from proxy.clusters.gateway_dialer import SESSION_AGE_MAX_S, GatewayDialer, Via, must_reopen, server_name_of
+from proxy.clusters.reconnector import Reconnector
 from proxy.config.configuration import GRACE_PERIOD_S
 from proxy.errors import BadCertificate, ConnectFailed, StreamClosed
 from proxy.identity.contexts import HandshakeResult, TlsMaterial, explain_handshake_failure, handshake_result
@@ -32,6 +33,7 @@ from proxy.mux import ALPN, frames
 from proxy.mux.core import MAX_STREAMS
 from proxy.mux.flow import MemoryBudget
 from proxy.mux.session import MuxSession
+from proxy.mux.watchdog import StallWatchdog
 from proxy.net.descriptors import RESOURCE_ERRORS
 from proxy.net.namespace import NamespaceLink
 from proxy.net.poller import Poller
@@ -47,6 +49,8 @@ log = logging.getLogger("lictor.proxy.outbound")
 CONNECT_TIMEOUT_S = 5.0
 IDLE_SESSION_S = 300.0
 MAX_PENDING_DIALS = 1024
+SLOW_FAILURE_S = 2.0
+"""After a dial has taken this long to fail, the endpoint is retried in the background instead of by calls."""
 RECENTLY_USED_S = 60.0
 """When our certificate is renewed, sessions that were used this recently are reopened before they are needed."""
 NO_MUX_TTL_S = 60.0
@@ -56,13 +60,14 @@ NO_MUX_TTL_S = 60.0
 class _Peer:
     """Connections to one endpoint."""
 
-    __slots__ = ("dialing", "no_mux_until", "opened_at", "sessions", "via")
+    __slots__ = ("connect_timeout_s", "dialing", "no_mux_until", "opened_at", "sessions", "via")
 
     def __init__(self) -> None:
         self.sessions: list[MuxSession] = []
         """Sessions that accept new streams, the newest last."""
         self.dialing: asyncio.Task[MuxSession | NonMuxChannel | ConnectFailed] | None = None
         self.no_mux_until = 0.0
+        self.connect_timeout_s = CONNECT_TIMEOUT_S
         self.via: Via | None = None
         """The mesh gateways through which it is dialed."""
         self.opened_at = 0.0
@@ -119,6 +124,8 @@ class SessionPool:
         self._non_mux: dict[NonMuxChannel, tuple[Key, HandshakeResult]] = {}
         self._session_cache = SessionCache()
         self._gateways = GatewayDialer()
+        self._watchdogs: dict[MuxSession, StallWatchdog] = {}
+        self.reconnector = Reconnector(tasks, self._reconnect)
         self._pending = 0
 
     # Configuration
@@ -158,7 +165,7 @@ class SessionPool:
             if key not in self._peers:
                 continue  # gone from the catalog meanwhile
             try:
-                result = await self.connect(key, via=self._peers[key].via)
+                result = await self.connect(key, self._peers[key].connect_timeout_s, via=self._peers[key].via)
             except ConnectFailed:
                 continue  # the next call will dial, and report the error
             if isinstance(result, NonMuxChannel):
@@ -173,6 +180,7 @@ class SessionPool:
     def drop(self, key: Key, reason: str) -> None:
         """Stop calling an endpoint that has left the catalog. Calls in flight have ``GRACE_PERIOD_S`` to finish."""
         self._peers.pop(key, None)
+        self.reconnector.stop(key)
         self._session_cache.drop(key)
         sessions = [session for session, (peer_key, _) in self._live.items() if peer_key == key]
         channels = [channel for channel, (peer_key, _) in self._non_mux.items() if peer_key == key]
@@ -202,6 +210,28 @@ class SessionPool:
                 old_sessions, "the certificate was renewed" if is_renewal else "moved to another mesh gateway"
             )
 
+    def _stall_changed(self, session: MuxSession, dial: _Dial, is_stalled: bool) -> None:
+        peer = self._peers.get(dial.key)
+        if peer is None or session not in peer.sessions:
+            return
+        if not is_stalled:
+            self.reconnector.stop(dial.key)
+            return
+        log.info("session with %s does not respond; opening another", session.name)
+        if dial.via is not None:
+            self._gateways.suspect(dial.address)
+        self.reconnector.start(dial.key, peer.connect_timeout_s)
+
+    async def _reconnect(self, key: Key, timeout_s: float) -> None:
+        """Try to replace the sessions to an endpoint that does not respond. Their calls continue."""
+        peer = self._peers[key]
+        old_sessions = list(peer.sessions)
+        result = await self._try_dial(key, timeout_s, http2=False)
+        if isinstance(result, NonMuxChannel):
+            result.abort()
+        if not isinstance(result, ConnectFailed):
+            peer.retire(old_sessions, "replaced because it did not respond")
+
     def _end(self, sessions: Sequence[MuxSession], channels: Sequence[NonMuxChannel], reason: str) -> None:
         for session in sessions:
             session.kill(StreamClosed(reason))
@@ -230,7 +260,7 @@ class SessionPool:
         """
         loop = asyncio.get_running_loop()
         peer = self._peers.setdefault(key, _Peer())
-        peer.via = via
+        peer.via, peer.connect_timeout_s = via, timeout_s
         while True:
             if (session := self.ready(key)) is not None:
                 return session
@@ -281,9 +311,19 @@ class SessionPool:
     async def _dial(self, key: Key, timeout_s: float, *, offer_mux: bool, http2: bool) -> MuxSession | NonMuxChannel:
         via = self._peers[key].via if key in self._peers else None
         attempt = partial(self._dial_at, key, via, offer_mux=offer_mux, http2=http2)
-        if via is None:
-            return await attempt((key.address, key.port), timeout_s)
-        return await self._gateways.dial(via, timeout_s, attempt)
+        started, is_reconnecting = time.monotonic(), key in self.reconnector.keys
+        try:
+            if via is None:
+                result = await attempt((key.address, key.port), timeout_s)
+            else:
+                result = await self._gateways.dial(via, timeout_s, attempt)
+        except ConnectFailed:
+            peer, is_slow = self._peers.get(key), time.monotonic() - started >= SLOW_FAILURE_S
+            if is_slow and not is_reconnecting and peer is not None and not peer.sessions:
+                self.reconnector.start(key, peer.connect_timeout_s)
+            raise
+        self.reconnector.stop(key)
+        return result
 
     async def _dial_at(
         self, key: Key, via: Via | None, address: HostPort, timeout_s: float, *, offer_mux: bool, http2: bool
@@ -358,6 +398,7 @@ class SessionPool:
             server_name=server_name_of(material.identity, key.cluster, dial.via),
             session=cached.session if cached is not None else None,
         )
+        started = time.monotonic()
         transport.connect(addresses)
         await transport.handshake()
         try:
@@ -404,6 +445,8 @@ class SessionPool:
         self._live[session] = (key, handshake)
         peer.sessions.append(session)
         peer.opened_at = time.monotonic()
+        on_change, call_later = partial(self._stall_changed, session, dial), asyncio.get_running_loop().call_later
+        self._watchdogs[session] = StallWatchdog(session, peer.opened_at - started, on_change, call_later)
         channel.hand_over_to(session)
         self._metrics.count("lictor_sessions_opened_total", direction="outbound")
         return session
@@ -423,6 +466,7 @@ class SessionPool:
 
     def _lost(self, session: MuxSession, error: Exception | None) -> None:
         key, _ = self._live.pop(session)
+        self._watchdogs.pop(session).stop()
         peer = self._peers.get(key)
         if peer is not None and session in peer.sessions:
             peer.sessions.remove(session)
@@ -448,6 +492,7 @@ class SessionPool:
     def close(self) -> None:
         """Close everything immediately."""
         self._peers.clear()
+        self.reconnector.retain(())
         self._session_cache.clear()
         for session in list(self._live):
             session.kill(StreamClosed("the sidecar is stopping"))

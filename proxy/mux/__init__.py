@@ -5,6 +5,7 @@ stream   one app connection: opened by the dialing side, accepted or refused by 
 credit   how many bytes a side may still send on a stream (:mod:`proxy.mux.flow`)
 core     a session's logic without I/O (:mod:`proxy.mux.core`)
 session  the core on an asyncio transport (:mod:`proxy.mux.session`)
+stall    a session gets no response to what it has sent (:mod:`proxy.mux.watchdog`)
 
 The framing follows the published yamux specification in spirit (stream windows, half-close, go-away, ping) and
 adds accept and refuse, so that a stream that was not admitted can be tried on another instance.

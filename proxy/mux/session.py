@@ -94,6 +94,12 @@ class MuxSession(TransportProtocol):
         self.core.growth.window_max = NEAR_WINDOW_BYTES
         self.round_trip_s = float("inf")
         """The shortest round-trip time measured."""
+        self.reads = 0
+        """How often data was received."""
+        self.awaits_response = False
+        """Whether a keepalive, or anything on behalf of a stream, was sent since data was last received."""
+        self.on_next_send: Callable[[], None] | None = None
+        """Called once, when ``awaits_response`` is next set."""
         self._ping_sent_at: float | None = None
         """When the unacknowledged ping was sent."""
         self._on_lost = on_lost
@@ -103,7 +109,7 @@ class MuxSession(TransportProtocol):
         self._poller = poller
         """The poller that handles the transport's events; output is flushed at the end of each of its batches."""
         self._flush_due = False
-        self._received_data = True
+        self._reads_at_keepalive = -1
         self._pinged = False
         self._ending = False
         self._timer: asyncio.TimerHandle | None = None
@@ -125,7 +131,8 @@ class MuxSession(TransportProtocol):
         self._ping()
 
     def data_received(self, data: bytes) -> None:
-        self._received_data = True
+        self.reads += 1
+        self.awaits_response = False
         if self.closed:
             return
         try:
@@ -205,6 +212,8 @@ class MuxSession(TransportProtocol):
         try:
             if transport is None or self.closed:
                 return
+            if core.streams:
+                self._expect_response()
             while not core.blocked:
                 if core.out:
                     out, size = core.out, core.out_bytes
@@ -247,12 +256,19 @@ class MuxSession(TransportProtocol):
         if self._transport is not None and not self.core.streams:  # else a stream was opened meanwhile
             self._transport.close()
 
+    def _expect_response(self) -> None:
+        self.awaits_response = True
+        callback = self.on_next_send
+        if callback is not None:
+            self.on_next_send = None
+            callback()
+
     def _ping(self) -> None:
         self._ping_sent_at = time.monotonic()  # the loop's clock may be cached for a whole iteration
         self.core.ping()
 
     def _pong(self) -> None:
-        if self._ping_sent_at is None:
+        if self._ping_sent_at is None or self.core.pongs < self.core.pings:  # it may belong to an earlier ping
             return
         self.round_trip_s = min(self.round_trip_s, time.monotonic() - self._ping_sent_at)
         self._ping_sent_at = None
@@ -261,13 +277,15 @@ class MuxSession(TransportProtocol):
             self._ping()
 
     def _keepalive(self) -> None:
-        if not self._received_data and self._pinged:
+        is_silent = self.reads == self._reads_at_keepalive
+        if is_silent and self._pinged:
             self.kill(StreamClosed(f"session with {self.name} does not respond to pings"), frames.TIMED_OUT)
             return
-        self._pinged = not self._received_data
+        self._pinged = is_silent
         if not self.closed:
+            self._expect_response()
             self._ping()
-        self._received_data = False
+        self._reads_at_keepalive = self.reads
         newest = self.core.newest_stream
         if self.core.streams or newest != self._last_stream_id:
             # Streams that were opened and closed since the last check also count as activity.

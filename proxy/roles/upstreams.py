@@ -42,6 +42,7 @@ class Upstreams:
         """The requests that ingress listeners mirror."""
         self._draining: list[tuple[float, Upstream]] = []
         """Removed upstreams that still have connections, each with its drain deadline."""
+        pool.reconnector.on_change = self._avoid_unresponsive
 
     def get(self, name: str) -> Upstream:
         """Return the upstream of that name, creating it if necessary."""
@@ -107,6 +108,10 @@ class Upstreams:
     def _all(self) -> list[Upstream]:
         return [*self.by_name.values(), *(upstream for _, upstream in self._draining)]
 
+    def _avoid_unresponsive(self) -> None:
+        for upstream in self._all():
+            upstream.cluster.set_unresponsive(self._pool.reconnector.unresponsive)
+
     def block_if_revoked(self) -> None:
         """End all calls, and refuse new ones, while our own identity is revoked."""
         material = self._config.material
@@ -127,6 +132,8 @@ class Upstreams:
             upstream.tick(now)
             if sweep:
                 upstream.sweep()
+        if sweep and self._pool.reconnector.keys:
+            self._pool.reconnector.retain({key for upstream in self._all() for key in upstream.cluster.keys})
 
     def drain(self) -> None:
         """Close idle HTTP connections now, and busy ones after their current request."""
@@ -194,6 +201,7 @@ class Upstreams:
                         "active": instance.active,
                         "failures": instance.failures,
                         "ejected_for_s": round(max(0.0, instance.ejected_until - now), 3),
+                        "unresponsive": instance.unresponsive,
                     }
                     for target, balancer in upstream.cluster.balancers.items()
                     for instance in balancer.instances.values()

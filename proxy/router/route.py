@@ -69,6 +69,9 @@ class Destination:
     def pick(self, now: float, exclude: Collection[Key] = (), call_hash: int | None = None) -> Instance | None:
         """Return an instance of the first target that has a healthy one. If no target does, return any instance."""
         for balancer in self.balancers:
+            if balancer.has_responsive_instance(now, exclude):
+                return balancer.pick(now, exclude, call_hash)
+        for balancer in self.balancers:
             if balancer.has_usable_instance(now, exclude):
                 return balancer.pick(now, exclude, call_hash)
         for balancer in self.balancers:

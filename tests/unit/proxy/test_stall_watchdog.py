@@ -1,0 +1,106 @@
+"""When a mux session counts as stalled, on a fake clock, and where calls go meanwhile."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Callable
+
+import pytest
+
+from proxy.clusters.balancer import Balancer
+from proxy.mux import frames
+from proxy.mux.session import INITIAL_PINGS, MuxSession
+from proxy.mux.watchdog import CHECK_INTERVAL_S, StallWatchdog
+from proxy.router.route import Destination
+from raftstate.model.identity import Identity
+from raftstate.model.plan import ResolverNode
+from raftstate.model.sidecar import Endpoint
+
+PONG = frames.frame(frames.PONG, 0)
+
+
+class Watched:
+    """A session with one stream. This object is its transport, the stream's peer and the watchdog's clock."""
+
+    def __init__(self, handshake_s: float = 0.01) -> None:
+        identity = Identity("db", "db-1", "", "domain", "dc1")
+        self.session = MuxSession(identity=identity, name="db", acceptor=None, on_lost=lambda *_: None)
+        self.now = 0.0
+        self.changes: list[tuple[float, bool]] = []
+        self.due: Callable[[], None] | None = None
+        StallWatchdog(self.session, handshake_s, lambda stalled: self.changes.append((self.now, stalled)), self.later)
+        self.session.connection_made(self)
+        self.stream = self.session.core.open("db", self, None)  # type: ignore[arg-type]
+
+    def set_write_buffer_limits(self, high: int) -> None:
+        pass
+
+    def write(self, data: bytes) -> None:
+        pass
+
+    def later(self, delay_s: float, callback: Callable[[], None]) -> asyncio.TimerHandle:
+        assert (self.due, delay_s) == (None, CHECK_INTERVAL_S)
+        self.due = callback
+        return asyncio.TimerHandle(0, callback, (), asyncio.get_running_loop())
+
+    def advance(self, seconds: float) -> None:
+        for _ in range(round(seconds / CHECK_INTERVAL_S)):
+            self.now += CHECK_INTERVAL_S
+            due, self.due = self.due, None
+            if due is not None:
+                due()
+
+
+@pytest.mark.parametrize(("round_trip_s", "stalled_at"), [(0.01, 1.5), (1.0, 4.5)])
+async def test_silence_is_reported_once_and_ends_with_any_data(round_trip_s: float, stalled_at: float) -> None:
+    watched = Watched(round_trip_s)
+    watched.advance(10)
+    assert (watched.session.core.pings, watched.stream.closed) == (2, False)
+    watched.session.data_received(frames.window(1, 1))
+    watched.advance(10)
+    assert watched.changes == [(stalled_at, True), (10.5, False)]
+
+
+async def test_a_pong_is_enough_and_an_idle_session_needs_no_timer() -> None:
+    watched = Watched()
+    watched.advance(1)
+    for _ in range(INITIAL_PINGS):
+        watched.session.data_received(PONG)
+    watched.advance(60)
+    assert (watched.changes, watched.due) == ([], None)
+    watched.stream.write(b"request")
+    watched.advance(2)
+    assert watched.changes == [(62.5, True)]
+
+
+async def test_a_session_that_receives_data_is_not_pinged() -> None:
+    watched = Watched()
+    for _ in range(20):
+        watched.session.data_received(frames.window(1, 1))
+        watched.stream.write(b"request")
+        watched.advance(CHECK_INTERVAL_S)
+    assert (watched.changes, watched.session.core.pings) == ([], 1)
+
+
+async def test_a_late_pong_does_not_shorten_the_measured_round_trip() -> None:
+    watched = Watched()
+    watched.session._keepalive()
+    watched.session.data_received(PONG)
+    assert watched.session.round_trip_s == float("inf")
+
+
+@pytest.mark.parametrize(
+    ("unresponsive", "unhealthy", "expected"),
+    [("", "", "a"), ("a", "", "b"), ("ab", "", "a"), ("a", "b", "a"), ("b", "a", "b")],
+)
+def test_an_unresponsive_target_is_skipped_only_for_a_usable_one(
+    unresponsive: str, unhealthy: str, expected: str
+) -> None:
+    balancers = (Balancer(random.random), Balancer(random.random))
+    for name, balancer in zip("ab", balancers, strict=True):
+        balancer.update([Endpoint("n", "127.0.0.1", 1, "db", name, healthy=name not in unhealthy)])
+        balancer.set_unresponsive([key for key in balancer.instances if name in unresponsive])
+    instance = Destination(balancers, ResolverNode("a"), "db", "db", "tcp").pick(1.0)
+    assert instance is not None
+    assert instance.key.instance == expected
