@@ -103,7 +103,7 @@ async def measure(instances: int, changes: int, *, whole: bool = False) -> Costs
         follower = Follower()
         sidecar = follower.sidecar
         await sidecar.bind()
-        feed.accepts = Accepts.NONE if whole else Accepts.ALL
+        feed.sections.accepts = Accepts.NONE if whole else Accepts.ALL
         spent, size = [0.0, 0.0, 0.0], 0
         try:
             backend.passed.put_nowait((await anext(seen)).packed)

@@ -203,9 +203,9 @@ class LocalAgent:
         row = sidecar.to_row(self.options.node)
         views = self.cache.views_for(row.id, proxy.destination_service_name, kind)
         feed = SidecarFeed(self.options, views, self.leaves, row, proxy.expose, key_sets=self.key_sets, gateway=kind)
-        feed.gateway_modes = proxy.gateway_modes()
+        feed.sections.gateway_modes = proxy.gateway_modes()
         services, instance = self.local.services, proxy.destination_service_id
-        feed.registered_port = lambda: services[instance].row.port if instance in services else 0
+        feed.sections.registered_port = lambda: services[instance].row.port if instance in services else 0
         return feed
 
     async def _register_sidecar(self, definition: ServiceDefinition, origin: SidecarOrigin) -> None:

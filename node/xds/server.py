@@ -23,8 +23,9 @@ from node.access.permissions import denial_message, first_missing
 from node.acl_tokens import AccessControl, caller_token
 from node.agent.agent import LocalAgent
 from node.agent.definitions import BadDefinition, ServiceDefinition
-from node.agent.sidecars import ENVOY_PID, SidecarFeed
+from node.agent.sidecars import SidecarFeed
 from node.agent.streams.manager import StreamInUse
+from node.agent.streams.owner import ENVOY_PID
 from node.agent.streams.registration import UnknownTarget
 from node.errors import NodeError, Refused
 from node.http.acl.registration_permissions import registration_permissions
@@ -162,10 +163,10 @@ class XdsServer:
             resumes = bool(first.initial_resource_versions)
             async with self._agent.streams.open(definition, ENVOY_PID, resumes=resumes) as feed:
                 watch_token()
-                feed.derive_upstreams()
+                feed.sections.derive_upstreams()
                 if authorizer is not None:
-                    feed.transparent.authorizer = authorizer
-                feed.supports_clusters = True
+                    feed.sections.transparent.authorizer = authorizer
+                feed.sections.supports_clusters = True
                 if not resumes:
                     feed.mark_starting(takes_over=False)
                 log.info("Envoy of %s has connected", _log_id(first))
@@ -391,13 +392,13 @@ class _Stream:
 
     def report(self) -> None:
         """Report the configuration that this Envoy does not apply, whenever that changes."""
-        mode = self._feed.mode
+        mode = self._feed.sent.mode
         unsupported = f"Meta[{MODE_KEY!r}] = {mode!r}: Envoy cannot record requests" if mode == RECORD else ""
         if mode == AUDIT and not self._session.reports_denials:
             unsupported = (
                 "audit mode cannot report calls with this bootstrap; regenerate it (lictor connect envoy -bootstrap)"
             )
-        if ignored := self._feed.active_rule_names:
+        if ignored := self._feed.sent.active_rule_names:
             ignored = (
                 f"{ignored}: not applied, because rate limits, fault injection and mirroring require a Lictor sidecar"
             )

@@ -94,7 +94,10 @@ class StreamHealth:
             self._publish(sidecar.id)
         problem = ack.error
         feed = sidecar.feed
-        unsupported = (feed.unsupported_configuration if feed.is_older_release else "", feed.unsupported_clusters)
+        unsupported = (
+            feed.sent.unsupported_configuration if feed.is_older_release else "",
+            feed.unsupported_clusters,
+        )
         if text := "; ".join(filter(None, unsupported)):
             problem = f"{text}, because this sidecar runs an older release; restart it"
         if problem != sidecar.config_error:

@@ -54,7 +54,7 @@ class LimitShares:
         """Return the demand by sidecar, and reset it."""
         demands = {}
         for sidecar in self._connected.values():
-            if limits := limit_ids(sidecar.feed.limits):
+            if limits := limit_ids(sidecar.feed.sent.limits):
                 demands[sidecar.id] = ProxyDemands(limits, sidecar.demands)
                 sidecar.demands = ()
         return demands

@@ -12,11 +12,12 @@ from msgspec.structs import replace
 from node.agent.definitions import ServiceDefinition
 from node.agent.local import LocalState, SidecarOrigin
 from node.agent.options import AgentOptions
-from node.agent.sidecars import SidecarFeed, StreamOwner
+from node.agent.sidecars import SidecarFeed
 from node.agent.streams.connected import ConnectedSidecar, for_instance
 from node.agent.streams.exposed_checks import ExposedChecks
 from node.agent.streams.health import StreamHealth
 from node.agent.streams.limit_shares import LimitShares
+from node.agent.streams.owner import StreamOwner
 from node.agent.streams.probes import SidecarProbes
 from node.agent.streams.proxy_logs import ProxyLogs
 from node.agent.streams.registration import SidecarDefinitions, UnknownTarget
@@ -113,7 +114,7 @@ class SidecarStreams:
             requested,
             asyncio.get_running_loop().time(),
         )
-        sidecar.note, sidecar.feed.namespaced = note, bool(namespace)
+        sidecar.note, sidecar.feed.sections.namespaced = note, bool(namespace)
         if previous is not None:
             previous.feed.close()
         monitor: asyncio.Task[None] | None = None
@@ -147,7 +148,7 @@ class SidecarStreams:
             raise UnknownTarget(f'unknown service ID: "{sidecar_id}"')
         feed = self._new_feed(registered.definition)
         feed.is_replaced = True
-        feed.namespaced = registered.origin.namespaced
+        feed.sections.namespaced = registered.origin.namespaced
         draining_feed = sidecar_id, feed
         self._draining_feeds.append(draining_feed)
         try:
@@ -180,7 +181,7 @@ class SidecarStreams:
             return False
         sidecar.acked_at = asyncio.get_running_loop().time()
         sidecar.applied = ack.version or sidecar.applied
-        sidecar.feed.add_former_endpoints(ack.former_endpoints)
+        sidecar.feed.sections.add_former_endpoints(ack.former_endpoints)
         sidecar.feed.refetch_keys(ack.providers_to_refresh)
         self.probes.record_ack(ack)
         self.logs.add(sidecar.service, sidecar.instance, ack.log)
@@ -193,9 +194,9 @@ class SidecarStreams:
         """Set the on-demand upstreams of a sidecar process. Return whether it may have a stream."""
         sidecar = self._connected.get(sidecar_id)
         if sidecar is not None and sidecar.owner.pid == pid:
-            sidecar.feed.transparent.want(names)
+            sidecar.feed.sections.transparent.want(names)
             return True
-        feeds = [feed.transparent for draining_id, feed in self._draining_feeds if draining_id == sidecar_id]
+        feeds = [feed.sections.transparent for draining_id, feed in self._draining_feeds if draining_id == sidecar_id]
         for feed in feeds:  # several replaced processes may be draining, so only add
             feed.want((*names, *feed.wanted))
         return bool(feeds)
@@ -208,7 +209,7 @@ class SidecarStreams:
         if registered.origin.overridden:
             sidecar.requested = registered.definition
         if (proxy.destination_service_name, proxy.destination_service_id) == (sidecar.service, sidecar.instance):
-            sidecar.feed.gateway_modes = proxy.gateway_modes()
+            sidecar.feed.sections.gateway_modes = proxy.gateway_modes()
             sidecar.feed.update(registered.row, proxy.expose)
         else:
             sidecar.feed.close()  # its target changed, so it must reconnect to get another certificate

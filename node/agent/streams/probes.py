@@ -42,7 +42,7 @@ class SidecarProbes:
     def upstreams_of(self, instance: str) -> tuple[SidecarUpstream, ...]:
         """Return the upstreams of an instance's sidecar; none if it is not connected."""
         sidecar = for_instance(self._connected, instance)
-        return sidecar.feed.upstreams() if sidecar is not None else ()
+        return sidecar.feed.sent.upstreams() if sidecar is not None else ()
 
     async def request(
         self, sidecar: ConnectedSidecar, callees: Sequence[Endpoint] = (), check: str = ""
@@ -64,7 +64,7 @@ class SidecarProbes:
         still be a TCP listener, which would forward the handshake to an app.
         """
         gateway = for_instance(self._connected, instance)
-        listeners = gateway.feed.listeners() if gateway is not None else {}
+        listeners = gateway.feed.sent.listeners() if gateway is not None else {}
         if gateway is None or len(names) > len(listeners) or not listeners.keys() >= set(names):
             return ()
         host = host if gateway.feed.is_current(gateway.applied) else ""
@@ -77,7 +77,7 @@ class SidecarProbes:
         }
         return await probe_upstreams(
             [
-                feeds[instance].upstream(name) if instance in feeds else None
+                feeds[instance].sent.upstream(name) if instance in feeds else None
                 for instance, name in upstreams[:UPSTREAMS_MAX]
             ]
         )

@@ -42,7 +42,7 @@ class TrafficReports:
 
     def subscribe(self, sidecar: ConnectedSidecar) -> None:
         """Ask a sidecar for reports."""
-        services = {sidecar.service, *sidecar.feed.external_names}
+        services = {sidecar.service, *sidecar.feed.sent.external_names}
         taps = tuple(tap for tap in self._watch.taps if tap.service in services)
         sidecar.feed.watch = msgspec.structs.replace(self._watch, taps=taps, details=True, reason_codes=True)
 
@@ -114,15 +114,15 @@ class TrafficReports:
             mode=sidecar.mode,
             configuration="" if not sidecar.applied else "present" if is_current else "old",
             ejected=sidecar.ejected[:EJECTED_MAX],
-            active_tests=sidecar.feed.describe_tests(time.time())[:MESSAGE_CHARS_MAX],
+            active_tests=sidecar.feed.sent.describe_tests(time.time())[:MESSAGE_CHARS_MAX],
             tests_entry=next(
-                (test.name for test in reversed(sidecar.feed.tests) if test.description(time.time())), ""
+                (test.name for test in reversed(sidecar.feed.sent.tests) if test.description(time.time())), ""
             ),
             mirrored=sidecar.mirrored,
             external=sidecar.external[:STATES_MAX],
             observations=sidecar.observations,
             report_pending=sidecar.feed.reports_observations and sidecar.observations is None,
-            transparent=sidecar.feed.transparent.is_active,
+            transparent=sidecar.feed.sections.transparent.is_active,
             plaintext=_plaintext(sidecar),
             redirection=_redirection(sidecar),
             dependencies=sidecar.feed.dependencies(),
@@ -132,13 +132,13 @@ class TrafficReports:
 
 
 def _redirection(sidecar: ConnectedSidecar) -> str:
-    if not sidecar.feed.transparent.is_active or sidecar.feed.namespaced or sidecar.draining:
+    if not sidecar.feed.sections.transparent.is_active or sidecar.feed.sections.namespaced or sidecar.draining:
         return ""
     return sidecar.redirection if sidecar.redirection in (VERIFIED, MISSING, LOOP) else UNVERIFIED
 
 
 def _plaintext(sidecar: ConnectedSidecar) -> PlaintextReport | None:
-    if not (port := sidecar.feed.plaintext_port):
+    if not (port := sidecar.feed.sent.plaintext_port):
         return None
     note = "the sidecar has not confirmed permissive mode yet; one of an older release never does, and stays strict"
     return sidecar.plaintext or PlaintextReport(port, note=note)

@@ -155,14 +155,14 @@ async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
         flags = unquote(request.headers.get(NAMESPACED_HEADER, ""))[:NAMESPACE_FLAGS_CHARS_MAX]
         feed_context = streams.open(definition, _pid(request), acks=acks, replaces=replaces, namespace=flags)
     async with feed_context as feed:
-        feed.accepts = _accepts(request)
-        feed.supports_gateways = request.headers.get(GATEWAYS_HEADER, "") == "1"
-        feed.supports_clusters = supports_clusters
+        feed.sections.accepts = _accepts(request)
+        feed.sections.supports_gateways = request.headers.get(GATEWAYS_HEADER, "") == "1"
+        feed.sections.supports_clusters = supports_clusters
         feed.reports_observations = supports_clusters  # the same release added both
-        feed.is_older_release = not feed.supports_gateways
-        feed.transparent.enabled = request.headers.get(TRANSPARENT_HEADER, "") == "1"
+        feed.is_older_release = not feed.sections.supports_gateways
+        feed.sections.transparent.enabled = request.headers.get(TRANSPARENT_HEADER, "") == "1"
         if ctx.access is not None:
-            feed.transparent.authorizer = ctx.access.follow(request_token(request), request[PRINCIPAL])
+            feed.sections.transparent.authorizer = ctx.access.follow(request_token(request), request[PRINCIPAL])
         if request.headers.get(STARTING_HEADER, "") == "1":
             feed.mark_starting(takes_over=bool(replaces))
         if ctx.access is not None and not is_replaced:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
@@ -55,8 +56,8 @@ class Known:
 
 
 class Feed:
-    active_rule_names = ""
-    mode = ENFORCE
+    def __init__(self) -> None:
+        self.sent = SimpleNamespace(active_rule_names="", mode=ENFORCE)
 
     async def updates(self) -> AsyncIterator[Any]:
         await asyncio.Event().wait()
@@ -97,7 +98,7 @@ async def test_a_pending_message_is_sent_before_the_stream_ends() -> None:
 async def test_an_envoy_is_reported_as_not_recording_or_limiting_requests() -> None:
     told: list[str] = []
     feed, context, over = Feed(), Context(), asyncio.Event()
-    feed.mode, feed.active_rule_names = RECORD, "request-limits 'web'"
+    feed.sent.mode, feed.sent.active_rule_names = RECORD, "request-limits 'web'"
     context.may_leave.set()
 
     async def withdrawn() -> str:
