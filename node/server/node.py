@@ -3,67 +3,36 @@
 from __future__ import annotations
 
 import asyncio
-import gc
 import hashlib
 import logging
-import random
 from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-import msgspec
-
-from node.access.agent_calls import RpcAuthorizer
 from node.acl_tokens import TokenResolver, create_token_resolver, initial_management_token
-from node.acme.orders import CertificateOrders
 from node.ca.authority import MeshCa
 from node.ca.linked_trust import TrustFollower
 from node.config import SERVER, ClusterConfig, NodeConfig
-from node.errors import NodeError, OlderRelease, PkiError
-from node.external.rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
+from node.errors import OlderRelease, PkiError
 from node.federation.local_cluster import LocalCluster
-from node.federation.server import Federation
 from node.host.data_dir import node_id
-from node.mesh.reports import CALLS, HISTORY, PROBE, PROBE_RESULTS, REPORT, ROUTES, SEEN, TAP, TRAFFIC
 from node.operator_rpcs import (
-    CreateJoinToken,
     ExecuteQuery,
-    GetFeatureLevel,
-    GetFederation,
-    GetRotationStatus,
-    JoinWan,
-    Login,
-    LoginCallback,
-    LoginUrl,
-    Logout,
     OpenKeys,
-    OpenSecrets,
-    RaiseFeatureLevel,
-    RemoveDatacenter,
     RenewAcmeCertificate,
-    RotateNodeCa,
     SealKey,
     ShareLimits,
-    WriteAcl,
     WriteBatch,
 )
-from node.peering.server import PeeringService
-from node.peering_rpcs import Establish, GenerateToken, GetPeerLinks, RemovePeering
-from node.protocol import CERTIFICATE, LINK_HELLO, LINK_JOIN, OPERATOR, CertificateReply, Heartbeat
-from node.replication.links import Links
+from node.protocol import CERTIFICATE, CertificateReply, Heartbeat
 from node.replication.sealing import Sealing
-from node.replication.service import Replication
-from node.replication_rpcs import GetLeaderReplicationStatus, GetReplicationStatus, Promote, StartReplication
 from node.rpc.listener import JoinEndpoint, LinkEndpoint, Listener
-from node.rpc.server import Methods
-from node.server.acl_writes import AclWrites
+from node.server import components, periodic
 from node.server.agent_reports import REPORT_INTERVAL_S, AgentReports
 from node.server.backend import ServerBackend
 from node.server.batch_writes import BatchWrites
 from node.server.bootstrap import GetBootstrapStatus
 from node.server.cluster_metadata import assign_cluster_id, keep_address_current
-from node.server.external_checks import ExternalChecks
-from node.server.feature_level import FeatureLevel
 from node.server.forced_recovery import read_recovery
 from node.server.gateway_keys import GatewayKeys
 from node.server.key_admission import KeyAdmission
@@ -73,9 +42,6 @@ from node.server.leader_duties import LeaderDuties
 from node.server.leader_route import LeaderRoute
 from node.server.leaf_ttl import apply_leaf_ttl
 from node.server.limit_shares import SharedLimits
-from node.server.logins import Logins
-from node.server.mesh_traffic import MeshTraffic
-from node.server.node_certificates import NodeCertificates
 from node.server.operator_handlers import OperatorHandlers
 from node.server.peers import PeerConnections
 from node.server.query_failover import QueryExecutor
@@ -85,6 +51,7 @@ from node.server.rpc_methods import ServerRpc
 from node.server.startup import RaftStartup
 from node.server.token_requirement import TokenRequirement
 from node.server.token_secrets import TokenSecrets
+from node.server.wan_port import WanPort
 from node.simulated_partitions import FaultFilter
 from node.tasks import Tasks
 from node.tls.contexts import (
@@ -117,8 +84,6 @@ from raftstate.transport.peers import TlsPeerTransport
 
 log = logging.getLogger("lictor.server")
 
-PRECONNECT_INTERVAL_S = 1.0
-GC_INTERVAL_S = 1800.0
 QUIET_TTLS = 3
 """If no older agent sends a heartbeat for this many ``node_ttl`` periods, all count as upgraded."""
 
@@ -148,7 +113,7 @@ class ServerNode:
         self.on_assigned_checks: Callable[[str], None] = lambda version: None
         """Called with the version of the external node checks assigned to this host's agent."""
         self._files = TlsFiles(config.tls_dir)
-        self._wan_listener: Listener | None = None
+        self._wan_port = WanPort(config, node)
         self._listening = self._running = False
         """Whether there is anything to stop, and whether startup has completed."""
 
@@ -191,11 +156,17 @@ class ServerNode:
             names=self.nodes.server_names,
         )
         handlers.add(GetBootstrapStatus, startup.bootstrap_status)
-        self.level = self._make_feature_level(handlers)
-        self.mesh = self._make_mesh(handlers)
+        core = components.ServerCore(config, node, self.replica, self.peers, self.nodes, self.backend, handlers)
+        self.level = components.make_feature_level(core)
+        self.mesh = components.make_mesh(core)
         secrets = TokenSecrets(cluster_key)
         tokens = create_token_resolver(config, self.backend) if config.acl_enabled else None
-        access = self._make_access(handlers, secrets, tokens)
+        handlers.add(WriteBatch, BatchWrites(self.backend.apply, tokens, core.query_locally).run)
+        self._queries = QueryExecutor(config, self.backend, tokens, secrets)
+        handlers.add(ExecuteQuery, self._queries.execute)
+        access = None
+        if tokens is not None:
+            access, self.tokens_required = components.make_access(core, secrets, tokens, self._is_secondary)
         keys = GatewayKeys(lambda: self.nodes.store, secrets)
         self.backend.writes.admission.keys = KeyAdmission(lambda: self.nodes.store, keys)
         handlers.add(SealKey, keys.seal)
@@ -208,9 +179,9 @@ class ServerNode:
             config.liveness,
             first_token=initial_management_token(config, secrets.seal),
         )
-        orders = self._make_acme_orders(secrets, keys)
+        orders = components.make_acme_orders(core, self.duties, secrets, keys)
         handlers.add(RenewAcmeCertificate, orders.renew, on_leader=True)
-        self.certificates = self._make_certificates(cluster_key, handlers)
+        self.certificates = components.make_certificates(core, cluster_key, self._shared_key)
         self.renewal = CertificateRenewal(
             files, id, self._renew, self._use_renewed_certificate, spread_s=config.liveness.node_ttl_s
         )
@@ -219,14 +190,17 @@ class ServerNode:
         )
         self.rpc = ServerRpc(self.backend, handlers, self.duties, self.reports, access)
         self.rpc.methods.add(CERTIFICATE, self.certificates.renew)
-        self.external = self._make_external_checks(handlers)
+        self.external = components.make_external_checks(core)
         self.rpc.external = self.external.version
         self.rpc.clock.node = node.name
         self.node_warnings = NodeWarnings(self.renewal, self.rpc.clock)
         local = self._make_local_cluster(cluster_key, tokens)
-        self.peering = self._make_peering(handlers, local)
-        self.federation = self._make_federation(handlers, local)
-        self.replication = self._make_replication(handlers, Sealing(secrets, keys), tokens)
+        self.peering = components.make_peering(core, local, self.certificates)
+        self.federation = components.make_federation(core, local, self.certificates, self.peering)
+        self.replication = components.make_replication(
+            core, self.federation, self.duties, Sealing(secrets, keys), tokens
+        )
+        self.duties.is_secondary = self._is_secondary
         self.listener = self._make_listener()
         self.rpc.is_overloaded = lambda: self.listener.is_overloaded
         try:
@@ -245,13 +219,23 @@ class ServerNode:
         self._trust_follower.start()
         self.peering.start()
         await self.peering.port.open(self._join_endpoint())
-        await self._open_wan_port()
+        await self._wan_port.open(self.listener.context, self._join_endpoint())
+        own_id = await asyncio.to_thread(node_id, node.data_dir)
         for work in (
-            self._send_own_heartbeats(await asyncio.to_thread(node_id, node.data_dir)),
-            self._keep_peers_connected(),
-            self._collect_garbage(),
+            periodic.send_heartbeats(partial(self._record_own_heartbeat, own_id), config.liveness.heartbeat_s),
+            periodic.keep_peers_connected(self.peers, self.nodes),
+            periodic.collect_garbage(self.replica),
             apply_leaf_ttl(authority, config.leaf_ttl_s, node.data_dir),
-            self._track_rollouts(),
+            periodic.track_rollouts(
+                self.replica,
+                self.duties,
+                self.reports,
+                self.certificates,
+                self.renewal,
+                self.federation,
+                self.peering,
+                self.tokens_required,
+            ),
             self.renewal.run(),
             startup.complete(),
             keep_address_current(member, self.replica, handlers),
@@ -317,6 +301,12 @@ class ServerNode:
             domains=(self.config.dns_domain, self.config.dns.alt_domain),
         )
 
+    def _record_own_heartbeat(self, own_id: str) -> None:
+        # Until the catalog has this node's new name, keep it alive under the old one.
+        self.rpc.record_heartbeat(self.nodes.store.nodes.name_by_id.get(own_id, self.node.name), own_id)
+        self.reports.record_heartbeat(self.node.name, Heartbeat(trust=self.renewal.version))
+        self.on_assigned_checks(self.external.version(self.node.name))
+
     def _is_secondary(self) -> bool:
         return self.replication.local.state.is_secondary
 
@@ -326,87 +316,6 @@ class ServerNode:
             return False
         status = self.replica.status()
         return status.applied_index >= status.commit_index
-
-    def _make_feature_level(self, handlers: OperatorHandlers) -> FeatureLevel:
-        level = handlers.level = self.backend.writes.level = FeatureLevel(
-            self.replica, self.peers, self.backend.apply, self.backend.operator
-        )
-        handlers.add(GetFeatureLevel, level.supported_level)
-        handlers.add(RaiseFeatureLevel, level.reach, on_leader=True)
-        return level
-
-    def _make_mesh(self, handlers: OperatorHandlers) -> MeshTraffic:
-        mesh = MeshTraffic(self.node.name, self._run_on_server, self.nodes.other_servers, self.nodes.agents)
-        handlers.add_raw(REPORT, mesh.report)
-        handlers.add_raw(TRAFFIC, mesh.traffic)
-        handlers.add_raw(SEEN, mesh.observed_calls)
-        handlers.add_raw(CALLS, mesh.record_calls)
-        handlers.add_raw(ROUTES, mesh.routes)
-        handlers.add_raw(HISTORY, mesh.history)
-        handlers.add_raw(TAP, mesh.tap)
-        handlers.add_raw(PROBE, mesh.probe)
-        handlers.add_raw(PROBE_RESULTS, mesh.probes.record_result)
-        return mesh
-
-    def _make_external_checks(self, handlers: OperatorHandlers) -> ExternalChecks:
-        external = ExternalChecks(lambda: self.nodes.store, self.backend.apply)
-        handlers.add(GetAssignedChecks, external.assigned)
-        handlers.add(ReportResult, external.record_result)
-        handlers.add(RemoveInstance, external.remove)
-        handlers.add(ListExternal, external.list_nodes)
-        return external
-
-    def _make_access(
-        self, handlers: OperatorHandlers, secrets: TokenSecrets, tokens: TokenResolver | None
-    ) -> RpcAuthorizer | None:
-        """Add the RPCs for ACL-protected writes. Return the authorizer for agents' calls, if ACLs are enabled."""
-        config, apply = self.config, self.backend.apply
-        handlers.add(WriteBatch, BatchWrites(apply, tokens, self._query_locally).run)
-        self._queries = QueryExecutor(config, self.backend, tokens, secrets)
-        handlers.add(ExecuteQuery, self._queries.execute)
-        if tokens is None:
-            return None
-        logins = Logins(self.backend, secrets, config.datacenter, self._is_secondary)
-        writes = AclWrites(apply, tokens, secrets, self.node.data_dir, self._query_locally, logins.check)
-        handlers.add(WriteAcl, writes.run)
-        handlers.add(OpenSecrets, writes.secrets)
-        handlers.add(Login, logins.login)
-        handlers.add(Logout, logins.logout)
-        handlers.add(LoginUrl, logins.url)
-        handlers.add(LoginCallback, logins.callback)
-        self.tokens_required = TokenRequirement(lambda: self.nodes.store, apply)
-        return RpcAuthorizer(
-            tokens,
-            self._query_locally,
-            tokens_required=self.tokens_required.is_required,
-            key_list_policy=self.config.acl_key_list_policy,
-        )
-
-    def _make_acme_orders(self, secrets: TokenSecrets, keys: GatewayKeys) -> CertificateOrders:
-        return CertificateOrders(
-            lambda: self.nodes.store,
-            lambda: self.duties.leading,
-            self.duties.write,
-            secrets,
-            keys.account_key,
-            self.config.acme_proxy,
-            self.node.acme_dns_hook,
-        )
-
-    def _make_certificates(self, cluster_key: bytes, handlers: OperatorHandlers) -> NodeCertificates:
-        certificates = NodeCertificates(
-            self.config,
-            cluster_key,
-            store=lambda: self.nodes.store,
-            apply=self.backend.apply,
-            alive=self.nodes.is_taken,
-            cluster_id=lambda: self.replica.cluster_id,
-            shared_key=self._shared_key,
-        )
-        handlers.add(CreateJoinToken, certificates.create_join_token, on_leader=True)
-        handlers.add(RotateNodeCa, certificates.rotate, on_leader=True)
-        handlers.add(GetRotationStatus, certificates.status, on_leader=True)
-        return certificates
 
     def _make_listener(self) -> Listener:
         return Listener(
@@ -442,59 +351,6 @@ class ServerNode:
             blocked=self.faults.blocks,
         )
 
-    def _make_peering(self, handlers: OperatorHandlers, local: LocalCluster) -> PeeringService:
-        peering = PeeringService(
-            local,
-            self.certificates.joining,
-            lambda: [partial(self.peers.get, *server) for server in self.nodes.other_servers()],
-        )
-        handlers.add(GenerateToken, peering.generate_token)
-        handlers.add(Establish, peering.establish)
-        handlers.add(RemovePeering, peering.remove)
-        handlers.add(GetPeerLinks, peering.links)
-        return peering
-
-    def _make_federation(self, handlers: OperatorHandlers, local: LocalCluster) -> Federation:
-        federation = Federation(local, self.certificates.joining, self.peering.connection)
-        self.backend.remote, self.backend.remote_peer = federation.backend, federation.peer_backend
-        handlers.add(GetFederation, federation.status)
-        handlers.add(JoinWan, federation.join)
-        handlers.add(RemoveDatacenter, federation.remove)
-        return federation
-
-    def _make_replication(
-        self, handlers: OperatorHandlers, sealing: Sealing, tokens: TokenResolver | None
-    ) -> Replication:
-        links = Links(self.federation)
-        replication = Replication(self.config, self.backend, links, sealing, tokens, self.duties.write)
-        self.backend.writes.forwarder = replication.forwarder
-        self.duties.is_secondary = self._is_secondary
-        handlers.add(GetReplicationStatus, replication.get_status)
-        handlers.add(GetLeaderReplicationStatus, replication.get_leader_status, on_leader=True)
-        handlers.add(StartReplication, replication.start, on_leader=True)
-        handlers.add(Promote, replication.promote, on_leader=True)
-        return replication
-
-    async def _open_wan_port(self) -> None:
-        """Accept other datacenters' joins, and nothing else, on the WAN port."""
-        if self.node.wan_port:
-            joining = self._wan_endpoint()
-            listener = Listener(
-                self.listener.context, self.config.datacenter, Methods(), limits=self.config.limits, joining=joining
-            )
-            try:
-                await listener.start(self.node.bind_address, self.node.wan_port)
-            except OSError as error:
-                log.warning("federation: other datacenters must join at %s: %s", self.node.rpc_endpoint, error)
-            else:
-                self._wan_listener = listener
-
-    def _wan_endpoint(self) -> JoinEndpoint:
-        endpoint, methods = self._join_endpoint(), Methods()
-        for name in (LINK_HELLO, LINK_JOIN):
-            methods.add(name, endpoint.methods.unary[name])
-        return JoinEndpoint(endpoint.context, methods)
-
     # -- shutdown --------------------------------------------------------------------------------------------------
 
     async def hand_over(self, timeout_s: float) -> None:
@@ -518,8 +374,7 @@ class ServerNode:
         await self.peering.stop()
         await self.federation.stop()
         await self._queries.close()
-        if self._wan_listener is not None:
-            await self._wan_listener.close()
+        await self._wan_port.close()
         await self.duties.stop()
         await self.replica.stop()
         await self.mesh.close()
@@ -571,8 +426,7 @@ class ServerNode:
         self._use_cluster_id(self.replica.cluster_id)
         self.listener.context = server_context(self._files, name)
         self.listener.joining = self._join_endpoint()
-        if self._wan_listener is not None:
-            self._wan_listener.joining = self._wan_endpoint()
+        self._wan_port.use_certificate(self.listener.joining)
         self.peering.port.use_certificate(self.listener.joining)
         self.federation.use_renewed_certificate()
         self.peering.sync()
@@ -582,58 +436,3 @@ class ServerNode:
         certificate = read_certificates(self._files.cert(self._member.name))[0]
         self.certificates.certificate_hash = hashlib.sha256(certificate).digest()
         return JoinEndpoint(joining_context(self._files, self._member.name), self.certificates.joining)
-
-    async def _track_rollouts(self) -> None:
-        """Report the progress of cluster-wide changes; on the leader, complete those that all nodes have applied."""
-        reports = self.reports
-        while True:
-            await asyncio.sleep(REPORT_INTERVAL_S)
-            try:
-                await self.certificates.share_key()
-                self.renewal.announce(self.certificates.trust())
-                if self.duties.leading:
-                    servers = [member.id for member in self.replica.members()]
-                    clusters = [f"datacenter {name}" for name in self.federation.without_node_ca()]
-                    clusters += [f"peer {name}" for name in self.peering.without_node_ca()]
-                    await self.certificates.advance_rotation(reports.without_trust, servers, self._now(), clusters)
-                    if self.tokens_required is not None:
-                        await self.tokens_required.update(reports.without_tokens, servers, self._now())
-            except (NodeError, RaftError, OSError) as error:
-                log.warning("server: %s", error)
-
-    @staticmethod
-    def _now() -> float:
-        return asyncio.get_running_loop().time()
-
-    # -- liveness --------------------------------------------------------------------------------------------------
-
-    async def _run_on_server(self, name: str, address: str, request: bytes, timeout_s: float) -> bytes:
-        """Run an operator RPC on another server."""
-        connection = await self.peers.get(name, address)
-        return await connection.call(OPERATOR, request, timeout_s)
-
-    async def _keep_peers_connected(self) -> None:
-        """Keep a connection to each server, so that requests need no handshake after a change of leader."""
-        while True:
-            await self.peers.preconnect(self.nodes.other_servers())
-            await asyncio.sleep(PRECONNECT_INTERVAL_S * random.uniform(0.8, 1.2))
-
-    async def _query_locally(self, query: str, params: dict[str, Any]) -> Any:
-        """Read this server's state, as builtins, without waiting."""
-        result = self.backend.reads.query(query, params)
-        return msgspec.to_builtins(result.value, builtin_types=(bytes,))
-
-    async def _collect_garbage(self) -> None:
-        """Run an occasional full garbage collection. It takes 0.5 s with a large state, so the leader skips it."""
-        while True:
-            await asyncio.sleep(GC_INTERVAL_S * random.uniform(0.8, 1.2))
-            if not self.replica.is_leader:
-                gc.collect()
-
-    async def _send_own_heartbeats(self, own_id: str) -> None:
-        while True:
-            # Until the catalog has this node's new name, keep it alive under the old one.
-            self.rpc.record_heartbeat(self.nodes.store.nodes.name_by_id.get(own_id, self.node.name), own_id)
-            self.reports.record_heartbeat(self.node.name, Heartbeat(trust=self.renewal.version))
-            self.on_assigned_checks(self.external.version(self.node.name))
-            await asyncio.sleep(self.config.liveness.heartbeat_s * random.uniform(0.8, 1.2))

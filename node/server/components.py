@@ -1,0 +1,213 @@
+"""Creates a server's services, and adds their operator RPCs. `node.server.node` decides the order."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from node.access.agent_calls import RpcAuthorizer
+from node.acl_tokens import TokenResolver
+from node.acme.orders import CertificateOrders
+from node.config import ClusterConfig, NodeConfig
+from node.external.rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
+from node.federation.local_cluster import LocalCluster
+from node.federation.server import Federation
+from node.mesh.reports import CALLS, HISTORY, PROBE, PROBE_RESULTS, REPORT, ROUTES, SEEN, TAP, TRAFFIC
+from node.operator_rpcs import (
+    CreateJoinToken,
+    GetFeatureLevel,
+    GetFederation,
+    GetRotationStatus,
+    JoinWan,
+    Login,
+    LoginCallback,
+    LoginUrl,
+    Logout,
+    OpenSecrets,
+    RaiseFeatureLevel,
+    RemoveDatacenter,
+    RotateNodeCa,
+    WriteAcl,
+)
+from node.peering.server import PeeringService
+from node.peering_rpcs import Establish, GenerateToken, GetPeerLinks, RemovePeering
+from node.protocol import OPERATOR
+from node.replication.links import Links
+from node.replication.sealing import Sealing
+from node.replication.service import Replication
+from node.replication_rpcs import GetLeaderReplicationStatus, GetReplicationStatus, Promote, StartReplication
+from node.server.acl_writes import AclWrites
+from node.server.backend import ServerBackend
+from node.server.external_checks import ExternalChecks
+from node.server.feature_level import FeatureLevel
+from node.server.gateway_keys import GatewayKeys
+from node.server.known_nodes import KnownNodes
+from node.server.leader_duties import LeaderDuties
+from node.server.logins import Logins
+from node.server.mesh_traffic import MeshTraffic
+from node.server.node_certificates import NodeCertificates
+from node.server.operator_handlers import OperatorHandlers
+from node.server.peers import PeerConnections
+from node.server.token_requirement import TokenRequirement
+from node.server.token_secrets import TokenSecrets
+from raftstate.replica.replica import Replica
+
+
+@dataclass(frozen=True)
+class ServerCore:
+    """The parts of a server on which all its services are built."""
+
+    config: ClusterConfig
+    node: NodeConfig
+    replica: Replica
+    peers: PeerConnections
+    nodes: KnownNodes
+    backend: ServerBackend
+    handlers: OperatorHandlers
+
+    async def query_locally(self, query: str, params: dict[str, Any]) -> Any:
+        """Read this server's state, as builtins, without waiting."""
+        result = self.backend.reads.query(query, params)
+        return msgspec.to_builtins(result.value, builtin_types=(bytes,))
+
+
+def make_feature_level(core: ServerCore) -> FeatureLevel:
+    """Return the feature level, and make writes and restores check it."""
+    level = core.handlers.level = core.backend.writes.level = FeatureLevel(
+        core.replica, core.peers, core.backend.apply, core.backend.operator
+    )
+    core.handlers.add(GetFeatureLevel, level.supported_level)
+    core.handlers.add(RaiseFeatureLevel, level.reach, on_leader=True)
+    return level
+
+
+def make_mesh(core: ServerCore) -> MeshTraffic:
+    """Return the collector of traffic reports, taps and probes."""
+    mesh = MeshTraffic(
+        core.node.name, partial(_run_on_server, core.peers), core.nodes.other_servers, core.nodes.agents
+    )
+    core.handlers.add_raw(REPORT, mesh.report)
+    core.handlers.add_raw(TRAFFIC, mesh.traffic)
+    core.handlers.add_raw(SEEN, mesh.observed_calls)
+    core.handlers.add_raw(CALLS, mesh.record_calls)
+    core.handlers.add_raw(ROUTES, mesh.routes)
+    core.handlers.add_raw(HISTORY, mesh.history)
+    core.handlers.add_raw(TAP, mesh.tap)
+    core.handlers.add_raw(PROBE, mesh.probe)
+    core.handlers.add_raw(PROBE_RESULTS, mesh.probes.record_result)
+    return mesh
+
+
+async def _run_on_server(peers: PeerConnections, name: str, address: str, request: bytes, timeout_s: float) -> bytes:
+    """Run an operator RPC on another server."""
+    connection = await peers.get(name, address)
+    return await connection.call(OPERATOR, request, timeout_s)
+
+
+def make_external_checks(core: ServerCore) -> ExternalChecks:
+    """Return the service that assigns the checks of external nodes to agents."""
+    external = ExternalChecks(lambda: core.nodes.store, core.backend.apply)
+    core.handlers.add(GetAssignedChecks, external.assigned)
+    core.handlers.add(ReportResult, external.record_result)
+    core.handlers.add(RemoveInstance, external.remove)
+    core.handlers.add(ListExternal, external.list_nodes)
+    return external
+
+
+def make_access(
+    core: ServerCore, secrets: TokenSecrets, tokens: TokenResolver, is_secondary: Callable[[], bool]
+) -> tuple[RpcAuthorizer, TokenRequirement]:
+    """Add the RPCs for ACL writes and logins. Return the authorizer for agents' calls, and its token requirement."""
+    config, apply = core.config, core.backend.apply
+    logins = Logins(core.backend, secrets, config.datacenter, is_secondary)
+    writes = AclWrites(apply, tokens, secrets, core.node.data_dir, core.query_locally, logins.check)
+    core.handlers.add(WriteAcl, writes.run)
+    core.handlers.add(OpenSecrets, writes.secrets)
+    core.handlers.add(Login, logins.login)
+    core.handlers.add(Logout, logins.logout)
+    core.handlers.add(LoginUrl, logins.url)
+    core.handlers.add(LoginCallback, logins.callback)
+    requirement = TokenRequirement(lambda: core.nodes.store, apply)
+    authorizer = RpcAuthorizer(
+        tokens,
+        core.query_locally,
+        tokens_required=requirement.is_required,
+        key_list_policy=core.config.acl_key_list_policy,
+    )
+    return authorizer, requirement
+
+
+def make_acme_orders(
+    core: ServerCore, duties: LeaderDuties, secrets: TokenSecrets, keys: GatewayKeys
+) -> CertificateOrders:
+    """Return the service with which the leader orders ACME certificates."""
+    return CertificateOrders(
+        lambda: core.nodes.store,
+        lambda: duties.leading,
+        duties.write,
+        secrets,
+        keys.account_key,
+        core.config.acme_proxy,
+        core.node.acme_dns_hook,
+    )
+
+
+def make_certificates(core: ServerCore, cluster_key: bytes, shared_key: bytes) -> NodeCertificates:
+    """Return the service that issues node certificates and join tokens."""
+    certificates = NodeCertificates(
+        core.config,
+        cluster_key,
+        store=lambda: core.nodes.store,
+        apply=core.backend.apply,
+        alive=core.nodes.is_taken,
+        cluster_id=lambda: core.replica.cluster_id,
+        shared_key=shared_key,
+    )
+    core.handlers.add(CreateJoinToken, certificates.create_join_token, on_leader=True)
+    core.handlers.add(RotateNodeCa, certificates.rotate, on_leader=True)
+    core.handlers.add(GetRotationStatus, certificates.status, on_leader=True)
+    return certificates
+
+
+def make_peering(core: ServerCore, local: LocalCluster, certificates: NodeCertificates) -> PeeringService:
+    """Return the cluster peering service."""
+    peering = PeeringService(
+        local,
+        certificates.joining,
+        lambda: [partial(core.peers.get, *server) for server in core.nodes.other_servers()],
+    )
+    core.handlers.add(GenerateToken, peering.generate_token)
+    core.handlers.add(Establish, peering.establish)
+    core.handlers.add(RemovePeering, peering.remove)
+    core.handlers.add(GetPeerLinks, peering.links)
+    return peering
+
+
+def make_federation(
+    core: ServerCore, local: LocalCluster, certificates: NodeCertificates, peering: PeeringService
+) -> Federation:
+    """Return the WAN federation, and route the backend's remote calls through it."""
+    federation = Federation(local, certificates.joining, peering.connection)
+    core.backend.remote, core.backend.remote_peer = federation.backend, federation.peer_backend
+    core.handlers.add(GetFederation, federation.status)
+    core.handlers.add(JoinWan, federation.join)
+    core.handlers.add(RemoveDatacenter, federation.remove)
+    return federation
+
+
+def make_replication(
+    core: ServerCore, federation: Federation, duties: LeaderDuties, sealing: Sealing, tokens: TokenResolver | None
+) -> Replication:
+    """Return the replication from the primary datacenter, and forward writes to it."""
+    links = Links(federation)
+    replication = Replication(core.config, core.backend, links, sealing, tokens, duties.write)
+    core.backend.writes.forwarder = replication.forwarder
+    core.handlers.add(GetReplicationStatus, replication.get_status)
+    core.handlers.add(GetLeaderReplicationStatus, replication.get_leader_status, on_leader=True)
+    core.handlers.add(StartReplication, replication.start, on_leader=True)
+    core.handlers.add(Promote, replication.promote, on_leader=True)
+    return replication
