@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from raftstate.chain.kinds.definition import EditorHelp, Kind
 from raftstate.chain.schema import Entry, NamespacedSchema, Problems, count_problems, duplicate_indexes
+from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.model.plan import HeaderChange
 
 
@@ -15,6 +16,16 @@ class SplitSchema(NamespacedSchema, frozen=True):
     service_subset: str = ""
     request_headers: HeaderChange | None = None
     response_headers: HeaderChange | None = None
+
+    @property
+    def destination(self) -> tuple[str, str]:
+        """The service and subset, as they are written."""
+        return self.service, self.service_subset
+
+    @property
+    def has_headers(self) -> bool:
+        """Whether ``RequestHeaders`` or ``ResponseHeaders`` is present."""
+        return self.request_headers is not None or self.response_headers is not None
 
     def problems(self) -> Problems:
         if not 0 <= self.weight <= 100 or 0 < self.weight < 0.01:
@@ -33,8 +44,15 @@ class SplitterEntry(Entry, frozen=True):
         total = sum(round(split.weight * 100) for split in self.splits)
         if total != 10_000:
             yield "Splits", f"the weights add up to {total / 100:g}, not to 100"
-        for number in duplicate_indexes((split.service, split.service_subset) for split in self.splits):
-            yield f"Splits[{number}]", "an earlier split has the same service and subset"
+        # As in Consul, a split that changes headers is never a duplicate.
+        keys = (number if split.has_headers else split.destination for number, split in enumerate(self.splits))
+        for number in duplicate_indexes(keys):
+            yield f"Splits[{number}]", "an earlier split has the same service and subset: add up their weights"
+
+    def needed_level(self) -> RequiredLevel:
+        """Return the feature level that the entry needs. Servers at level 1 reject any repeated destination."""
+        repeats = len({split.destination for split in self.splits}) < len(self.splits)
+        return RequiredLevel(2, "a repeated destination in Splits") if repeats else NO_LEVEL
 
 
 SERVICE_SPLITTER = Kind(
