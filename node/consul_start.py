@@ -179,7 +179,7 @@ class ConsulStart:
         api = WaitingApi(config.node(self._agent.node), port)
         try:
             await api.start()
-            return await port.discover(api.addresses, 0, RETRY_S)
+            return await api.cluster()
         finally:
             await api.stop()
 

@@ -36,8 +36,15 @@ class InheritedListeners:
         """Return a bound UDP socket. Raises OSError."""
         return self._open(f"{kind} udp", host, port, socket.SOCK_DGRAM)
 
+    def keep(self, kind: str, host: str, port: int, sock: socket.socket) -> None:
+        """Keep a socket from `tcp` open for a later call, so that clients wait until it is served again."""
+        name = _name(kind, host, port)
+        if self._inherited is not None and name not in self._inherited:
+            self._inherited[name] = sock.dup()
+        self._used.discard(name)
+
     def _open(self, kind: str, host: str, port: int, type: socket.SocketKind) -> socket.socket:
-        name = f"{kind} {host.replace(':', '_')} {port}"
+        name = _name(kind, host, port)
         if self._inherited is None:
             self._inherited = inherited_sockets()
         if (original := self._inherited.get(name)) is not None:
@@ -68,6 +75,10 @@ class InheritedListeners:
             if name not in self._used:
                 remove_stored_socket(name)
         self._inherited = {}
+
+
+def _name(kind: str, host: str, port: int) -> str:
+    return f"{kind} {host.replace(':', '_')} {port}"
 
 
 def bound_socket(host: str, port: int, type: socket.SocketKind, deadline: float = 0.0) -> socket.socket:

@@ -70,10 +70,7 @@ class JoinPort:
         loop = asyncio.get_running_loop()
         started_at = logged_at = loop.time()
         while True:
-            responses = await self._greet_all(addresses)
-            cluster = decide(self.local, self.known, responses)
-            if cluster is not None:
-                self.servers = cluster.servers
+            if (cluster := await self.poll(addresses)) is not None:
                 return cluster
             now = loop.time()
             if attempts_max and now - started_at > attempts_max * interval_s:
@@ -83,6 +80,14 @@ class JoinPort:
                 logged_at = now
                 log.warning("join: %s is waiting: %s", self.local.node, waiting_reason(self.local, self.known))
             await asyncio.sleep(POLL_S)
+
+    async def poll(self, addresses: Sequence[str]) -> DiscoveredCluster | None:
+        """Greet all agents once. Return this agent's cluster, or None if it is not known yet."""
+        responses = await self._greet_all(addresses)
+        cluster = decide(self.local, self.known, responses)
+        if cluster is not None:
+            self.servers = cluster.servers
+        return cluster
 
     async def reported_servers(self, addresses: Sequence[str]) -> list[AgentInfo]:
         """Return every server that one of the agents at these addresses reports."""

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import logging
+import socket
 from typing import Any
 
 from aiohttp import web
 
 from node.config import NodeConfig, is_loopback
 from node.host.inherited_listeners import LISTENERS
+from node.join_port.discovery import DiscoveredCluster
 from node.join_port.port import JoinPort
 from node.version import CONSUL_VERSION
 
@@ -25,11 +27,12 @@ WAITING_TAG = "waiting"
 
 
 class WaitingApi:
-    """Serves local programs until the agent has joined. Addresses that respond are added to `addresses`."""
+    """Serves local programs until the agent has found its cluster."""
 
     def __init__(self, node: NodeConfig, port: JoinPort) -> None:
         self._node, self._port = node, port
-        self.addresses: list[str] = []
+        self._addresses: list[str] = []
+        self._sockets: dict[str, socket.socket] = {}
         app = web.Application()
         app.router.add_put("/v1/agent/join/{address:.*}", self._join)
         app.router.add_get("/v1/agent/members", self._members)
@@ -44,8 +47,23 @@ class WaitingApi:
             return
         configured = (self._node.http_address, *self._node.http_more_addresses)
         for address in [item for item in configured if is_loopback(item)] or ["127.0.0.1"]:
-            await web.SockSite(self._runner, LISTENERS.tcp("http", address, self._node.http_port)).start()
+            sock = self._sockets[address] = LISTENERS.tcp("http", address, self._node.http_port)
+            await web.SockSite(self._runner, sock).start()
         log.warning("join: %s knows no server and is waiting for: lictor join ADDRESS", self._node.name)
+
+    async def cluster(self) -> DiscoveredCluster:
+        """Return the cluster that a join request leads to, once enough of its servers respond."""
+        cluster = await self._port.discover(self._addresses, 0, 0.0)
+        await self._hand_over()
+        return cluster
+
+    async def _hand_over(self) -> None:
+        """Stop accepting connections. They wait in the sockets' queues for the agent's real API."""
+        while self._sockets:
+            address, sock = self._sockets.popitem()
+            LISTENERS.keep("http", address, self._node.http_port, sock)
+        for site in self._runner.sites:
+            await site.stop()
 
     async def stop(self) -> None:
         """Stop listening."""
@@ -56,8 +74,12 @@ class WaitingApi:
         if not await self._port.is_reachable(address):
             text = NO_DEV_SERVER if self._port.keyless else "no agent with the same `encrypt` key responds at {}"
             return web.Response(status=500, text=text.format(address))
-        self.addresses.append(address)
-        return web.Response()
+        self._addresses.append(address)
+        if await self._port.poll(self._addresses) is not None:
+            await self._hand_over()
+        response = web.Response()
+        response.force_close()  # the client's next request may be for the real API
+        return response
 
     async def _members(self, _request: web.Request) -> web.Response:
         return web.json_response([self._member()])

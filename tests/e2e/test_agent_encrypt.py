@@ -9,8 +9,9 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
+from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
@@ -29,7 +30,7 @@ KEYS = ("pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s=", "aPuGh+5UDskRAbkLaXRzFoS
 
 
 @contextmanager
-def agent(directory: Path, *flags: str) -> Iterator[None]:
+def agent(directory: Path, *flags: str) -> Iterator[subprocess.Popen[bytes]]:
     """Run an agent on loopback until the end of the block."""
     command = [sys.executable, "-P", "-m", "cli", "agent", "-bind=127.0.0.1", "-dns-port=-1", *flags]
     log = directory.with_suffix(".log")
@@ -38,7 +39,7 @@ def agent(directory: Path, *flags: str) -> Iterator[None]:
         subprocess.Popen([*command, f"-data-dir={directory}"], stdout=file, stderr=file) as one,
     ):
         try:
-            yield
+            yield one
         finally:
             one.send_signal(signal.SIGTERM)
             one.wait(PATIENCE_S)
@@ -155,6 +156,26 @@ def test_an_agent_without_a_secret_joins_only_a_development_server(tmp_path: Pat
         client_process.close()  # it counts as alive for a few more seconds, which force-leave waits for
         assert main(["force-leave", "-http-addr", f"127.0.0.1:{http}", "client"]) == 0
         assert has_members(api, "dev")
+
+
+def test_an_agent_can_leave_as_soon_as_it_has_joined(tmp_path: Path) -> None:
+    http, rpc, join, client_http = free_ports(4)
+    ports = (f"-http-port={http}", f"-server-port={rpc}", f"-serf-lan-port={join}", "-grpc-port=-1")
+    api, client = (Api(f"127.0.0.1:{port}", wait_s=PATIENCE_S) for port in (http, client_http))
+    with (
+        agent(tmp_path / "dev", "-dev", "-node=dev", *ports),
+        agent(tmp_path / "client", "-node=client", f"-http-port={client_http}") as process,
+    ):
+        for one, name in ((api, "dev"), (client, "client")):
+            assert wait_until(partial(has_members, one, name), 2 * PATIENCE_S), name
+        # Like Consul's Go client, this one reuses its connection, and never retries.
+        with closing(HTTPConnection("127.0.0.1", client_http, timeout=2 * PATIENCE_S)) as connection:
+            for path in (f"join/127.0.0.1:{join}", "leave"):
+                connection.request("PUT", f"/v1/agent/{path}")
+                response = connection.getresponse()
+                assert (response.status, response.read()) == (200, b""), path
+        assert process.wait(PATIENCE_S) == 0
+        assert wait_until(partial(has_members, api, "dev"), PATIENCE_S)
 
 
 def test_the_public_join_key_admits_no_server() -> None:
