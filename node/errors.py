@@ -131,6 +131,12 @@ class NoPath(NodeError):
             return cls(f"No path to peer {peer!r}: {cause}")
         return cls(f"No path to datacenter {datacenter!r}: Remote DC has no server currently reachable ({cause})")
 
+    @classmethod
+    def without_servers(cls, datacenter: str, cause: str) -> NoPath:
+        """Return the error of a client agent that cannot reach its own servers, which would relay the call."""
+        target = f"peer {peer!r}" if (peer := peer_of(datacenter)) else f"datacenter {datacenter!r}"
+        return cls(f"No path to {target}: this agent cannot reach the servers of its own datacenter ({cause})")
+
 
 class PkiError(NodeError):
     """A certificate or key file is missing, unreadable or invalid; the message names the file and the fix."""

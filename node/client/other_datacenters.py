@@ -7,11 +7,14 @@ from contextlib import asynccontextmanager
 
 from node.backend import QUERY_TIMEOUT_S
 from node.client.server_link import ServerLink
+from node.rpc.call_timer import TRANSFER_S_MAX
 from node.rpc.client import ClientConnection
 
 
 class ThroughServer:
     """The `node.federation.backend.Route` of a client agent."""
+
+    relay_s = TRANSFER_S_MAX
 
     def __init__(self, link: ServerLink) -> None:
         self._link = link

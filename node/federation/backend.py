@@ -78,8 +78,15 @@ LINK_STATE_QUERIES = frozenset({"mesh_gateway.list"})
 class Route(Protocol):
     """The first hop of a remote call: a link on a server, and the connection to a server on a client agent."""
 
+    relay_s: float
+    """Added to the timeout of a read that a server relays. That server enforces the timeout itself, and extends it
+    while a large result arrives."""
+
     async def connection(self, datacenter: str, timeout_s: float) -> RemoteConnection:
-        """Return the connection for calls to a datacenter, or to ``peer:NAME``. Raises NoPath, Unreachable."""
+        """Return the connection for calls to a datacenter, or to ``peer:NAME``.
+
+        Raises NoPath, or Unreachable if a client agent has no server.
+        """
 
     def open_connection(self, datacenter: str) -> ClientConnection | None:
         """Like `connection`, but return None instead of waiting or raising."""
@@ -128,6 +135,7 @@ class RemoteBackend:
     def __init__(self, datacenter: str, route: Route, home: Callable[[str], Backend], tasks: Tasks) -> None:
         self.datacenter, self._route, self._home = datacenter, route, home
         self.watches = Watches(datacenter, self._connect, home(""), tasks)
+        self._read_timeout_s = READ_TIMEOUT_S + route.relay_s
         self._early_in_flight = 0
 
     def at(self, datacenter: str) -> Backend:
@@ -166,26 +174,28 @@ class RemoteBackend:
         """
         loop, body = asyncio.get_running_loop(), self._wrap(method, request)
         deadline, maybe_received = loop.time() + timeout_s, False
+        relay_s = self._route.relay_s if method == protocol.QUERY else 0.0
         while True:
-            connection = None
+            was_sent = early is not None
             try:
                 if early is not None:
                     response, early = early.response(), None
                     return await response
-                connection = await self._connect(deadline - loop.time())
-                return await connection.call(protocol.REMOTE, body, deadline - loop.time())
+                connection, was_sent = await self._connect(deadline - loop.time()), True
+                return await connection.call(protocol.REMOTE, body, deadline - loop.time() + relay_s)
             except BadRequest as error:
                 if str(error).startswith(f"unknown method {protocol.REMOTE!r}"):
                     raise NoPath.unknown(self.datacenter, "the servers run a release without federation") from None
                 raise
             except (Unreachable, Stopped, TimedOut, UnknownOutcome) as error:
-                maybe_received = maybe_received or connection is not None
+                maybe_received = maybe_received or was_sent
                 if not (once and maybe_received) and deadline - loop.time() > 2 * RETRY_S:
                     await asyncio.sleep(RETRY_S * random.uniform(0.2, 1.0))
                     continue
                 if write and maybe_received:
                     raise self._unknown_outcome(error) from None
-                raise NoPath.unreachable(self.datacenter, str(error)) from None
+                no_path = NoPath.unreachable if was_sent else NoPath.without_servers
+                raise no_path(self.datacenter, str(error)) from None
             except Refused:
                 raise
             except NodeError as error:
@@ -280,7 +290,7 @@ class RemoteBackend:
         early = EarlyQuery(self.datacenter, QueryRequest(name, params, "default", token=token))
         body = self._wrap(protocol.QUERY, early.request)
         try:
-            connection.start_call(protocol.REMOTE, body, READ_TIMEOUT_S, partial(self._on_early_outcome, early))
+            connection.start_call(protocol.REMOTE, body, self._read_timeout_s, partial(self._on_early_outcome, early))
         except NodeError:
             return None
         self._early_in_flight += 1
@@ -305,7 +315,7 @@ class RemoteBackend:
         request = self._request(name, params, mode)
         if mode == "stale":
             return partial(self._read_watch, request)
-        return RepeatedQuery(self.datacenter, request, self._route.open_connection, READ_TIMEOUT_S)
+        return RepeatedQuery(self.datacenter, request, self._route.open_connection, self._read_timeout_s)
 
     def _read_watch(self, request: QueryRequest, on_result: OnResult) -> bool:
         watch = self.watches.find(request)

@@ -102,7 +102,9 @@ class OutgoingLink:
         for old in filter(None, (remote.offered, remote.connection)):
             old.abort()
         peer = Peer(peer_name(server, self.row.name), SERVER, self.row.name)
-        remote.offered = ClientConnection(peer, blocked=self._blocked, on_end=lambda connection: remote.wake.set())
+        remote.offered = ClientConnection(
+            peer, blocked=self._blocked, on_end=lambda connection: remote.wake.set(), paced=True
+        )
         remote.wake.set()
         return remote.offered
 

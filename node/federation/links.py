@@ -218,6 +218,7 @@ class Links:
             inflight_max=CALLS_MAX,
             blocked=partial(self._blocked, row.name),
             on_end=forget,
+            paced=True,
         )
         self._incoming[connection] = row
         if (link := self._outgoing.get(row.key)) is not None:

@@ -34,6 +34,8 @@ PeerRoute = Callable[[str], Awaitable["RemoteConnection"]]
 class _ServerRoute:
     """The `Route` of a server: its links to datacenters and to peers."""
 
+    relay_s = 0.0
+
     def __init__(self, links: Callable[[], Links], to_peer: PeerRoute) -> None:
         self._links, self._to_peer = links, to_peer
 

@@ -29,6 +29,8 @@ WATCHES_MAX = 16384
 """Per datacenter. Non-blocking reads may use only half of them."""
 IDLE_TIMEOUT_S = 60.0
 """A watch ends after being unused for between one and two of these periods."""
+UNREAD_BYTES_MAX = 256 * 1024
+"""It ends sooner once this much was received and then replaced since its last use."""
 RETRY_S_MIN, RETRY_S_MAX = 0.02, 1.0
 
 
@@ -65,6 +67,8 @@ class Watch:
         """Incremented by each change of `reply`, `outage` or `failure`."""
         self.readers = 0
         self.was_used = True
+        self._is_result_read = True
+        self._unread_bytes = 0
         self.current_at = 0.0
         """The loop time at which the result was last known to be current."""
         self._decoded: QueryResult | None = None
@@ -73,11 +77,23 @@ class Watch:
     def store(self, item: RemoteResult) -> None:
         """Store an item of the stream, unless it comes from a server that is behind the previous one."""
         old, new = self.reply, item.reply
+        if old is not None and not (self.readers or self._is_result_read):
+            self._unread_bytes += len(old.value)
+        self._is_result_read = False
         if old is None or new.index >= old.index or new.applied_index >= old.applied_index:
             self.reply, self._decoded = new, None
         self.current_at = asyncio.get_running_loop().time() - new.last_contact_ms / 1000
         self.outage, self.is_link_down = item.outage, bool(item.outage)
         self.wake()
+
+    def touch(self) -> None:
+        """Record a use."""
+        self.was_used, self._is_result_read, self._unread_bytes = True, True, 0
+
+    @property
+    def is_wasteful(self) -> bool:
+        """Whether the stream has carried many results that nobody has read."""
+        return not self.readers and self._unread_bytes > UNREAD_BYTES_MAX
 
     def discard(self) -> None:
         """Drop the result. Readers wait for the next one."""
@@ -115,7 +131,7 @@ class Watch:
             yield
         finally:
             self.readers -= 1
-            self.was_used = True
+            self.touch()
 
     async def changed(self, version: int) -> None:
         """Return once the watch has a result and is past ``version``. Raises the error that ended it."""
@@ -149,7 +165,7 @@ class Watches:
         """Return the watch of a query if there is one, and count that as a use."""
         watch = self._watches.get(_key(request))
         if watch is not None:
-            watch.was_used = True
+            watch.touch()
         return watch
 
     def get(self, request: QueryRequest) -> Watch:
@@ -181,6 +197,8 @@ class Watches:
                 while (watch.was_used or watch.readers) and not following.done():
                     watch.was_used = False
                     await asyncio.wait({following}, timeout=IDLE_TIMEOUT_S)
+                    if following.done() and following.result() is None and not watch.is_wasteful:
+                        following = loop.create_task(self._follow(watch))  # a reader has just arrived
             if following.done():
                 watch.failure = following.result()
         finally:
@@ -189,8 +207,8 @@ class Watches:
             watch.failure = watch.failure or NodeError(f"the watch on {describe_cluster(self._datacenter)} has ended")
             watch.wake()
 
-    async def _follow(self, watch: Watch) -> NodeError:
-        """Keep the result current, across reconnects. Return the error that ends the watch."""
+    async def _follow(self, watch: Watch) -> NodeError | None:
+        """Keep the result current, across reconnects. Return the error that ends the watch, or None if unread."""
         body = encode(RemoteRequest(self._datacenter, WATCH, encode(watch.request)))
         failures = 0
         while True:
@@ -202,6 +220,8 @@ class Watches:
                     async for item in items:
                         failures, received = 0, True
                         watch.store(decode(item, RemoteResult))
+                        if watch.is_wasteful:
+                            return None
             except (BadRequest, Refused) as error:
                 return error
             except NodeError as error:

@@ -47,7 +47,7 @@ class ImportConnection(ClientConnection):
         blocked: Callable[[str], bool] = lambda node: False,
         on_end: Callable[[ClientConnection], None] = lambda connection: None,
     ) -> None:
-        super().__init__(peer, blocked=blocked, on_end=on_end, bytes_max=RESULT_BYTES_MAX)
+        super().__init__(peer, blocked=blocked, on_end=on_end, bytes_max=RESULT_BYTES_MAX, paced=True)
         self._limit = _ReadLimit(self, RESULT_BYTES_PER_S)
 
     def data_received(self, data: bytes) -> None:
@@ -68,7 +68,14 @@ class ExportConnection(ServerConnection):
         on_end: Callable[[ServerConnection], None],
     ) -> None:
         super().__init__(
-            peer, methods, tasks, inflight_max=CALLS_MAX, blocked=blocked, on_end=on_end, bytes_max=REQUEST_BYTES_MAX
+            peer,
+            methods,
+            tasks,
+            inflight_max=CALLS_MAX,
+            blocked=blocked,
+            on_end=on_end,
+            bytes_max=REQUEST_BYTES_MAX,
+            paced=True,
         )
         self._limit = _ReadLimit(self, REQUEST_BYTES_PER_S)
 

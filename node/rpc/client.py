@@ -7,10 +7,12 @@ import os
 import socket
 import ssl
 from collections.abc import AsyncIterator, Callable
+from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
 from node.config import SERVER
 from node.errors import BadRequest, NodeError, OtherCluster, Overloaded, PkiError, TimedOut, Unreachable, from_wire
+from node.rpc.call_timer import CallTimer
 from node.rpc.connection import FrameConnection
 from node.rpc.frames import (
     REQUEST_BYTES_MAX,
@@ -24,7 +26,7 @@ from node.rpc.frames import (
     Request,
     Response,
 )
-from node.tls.contexts import ALPN_RPC, Peer, peer_of
+from node.tls.contexts import ALPN_LINK, ALPN_RPC, Peer, peer_of
 from raftstate.model.address import host_port
 
 STREAM_ITEMS_MAX = 1024
@@ -58,12 +60,14 @@ class ClientConnection(FrameConnection):
         blocked: Callable[[str], bool] = lambda node: False,
         on_end: Callable[[ClientConnection], None] = lambda connection: None,
         bytes_max: int = RESPONSE_BYTES_MAX,
+        paced: bool = False,
     ) -> None:
-        super().__init__(peer, bytes_max=bytes_max, blocked=blocked)
+        super().__init__(peer, bytes_max=bytes_max, blocked=blocked, paced=paced)
         self._on_end = on_end
         self._last_call_id = 0
         self._waiting: dict[int, asyncio.Future[bytes]] = {}
-        self._callbacks: dict[int, tuple[OnResponse, asyncio.TimerHandle]] = {}
+        self._callbacks: dict[int, OnResponse] = {}
+        self._timers: dict[int, CallTimer] = {}
         self._streams: dict[int, _Stream] = {}
         self._draining = False
 
@@ -85,14 +89,14 @@ class ClientConnection(FrameConnection):
     async def call(self, method: str, body: bytes, timeout_s: float) -> bytes:
         """Return the response. Raises TimedOut, Unreachable, and the server's errors.
 
-        After Unreachable and TimedOut it is unknown whether the server acted on the request.
+        After Unreachable and TimedOut it is unknown whether the server acted on the request. On a paced connection,
+        the timeout starts again with each part of the request or response.
         """
         call_id = self._open(method, body)
         loop = asyncio.get_running_loop()
         future: asyncio.Future[bytes] = loop.create_future()
         self._waiting[call_id] = future
-        # Use a plain timer, because `asyncio.timeout` would account for a third of a short call's time.
-        timer = loop.call_later(timeout_s, _expire, future)
+        self._timers[call_id] = CallTimer(loop, timeout_s, partial(_expire, future))
         try:
             self.send(Request(call_id, method, _millis(timeout_s), body))
             return await future
@@ -103,7 +107,7 @@ class ClientConnection(FrameConnection):
             self.send(Cancel(call_id))
             raise
         finally:
-            timer.cancel()
+            self._timers.pop(call_id).cancel()
             self._waiting.pop(call_id, None)
             self._close_if_drained()
 
@@ -113,8 +117,8 @@ class ClientConnection(FrameConnection):
         ``on_response`` must not raise. Raises Unreachable or BadRequest if nothing was sent.
         """
         call_id = self._open(method, body)
-        timer = self._loop.call_later(timeout_s, self._time_out, call_id, method, timeout_s)
-        self._callbacks[call_id] = on_response, timer
+        self._timers[call_id] = CallTimer(self._loop, timeout_s, partial(self._time_out, call_id, method, timeout_s))
+        self._callbacks[call_id] = on_response
         self.send(Request(call_id, method, _millis(timeout_s), body))
 
     def _time_out(self, call_id: int, method: str, timeout_s: float) -> None:
@@ -122,9 +126,8 @@ class ClientConnection(FrameConnection):
         self._call_back(call_id, TimedOut(f"{self.peer.node} did not respond to {method} within {timeout_s:g} s"))
 
     def _call_back(self, call_id: int, outcome: bytes | NodeError) -> None:
-        on_response, timer = self._callbacks.pop(call_id)
-        timer.cancel()
-        on_response(outcome)
+        self._timers.pop(call_id).cancel()
+        self._callbacks.pop(call_id)(outcome)
         self._close_if_drained()
 
     async def stream(self, method: str, body: bytes, *, resumable: bool = False) -> AsyncIterator[bytes]:
@@ -165,6 +168,7 @@ class ClientConnection(FrameConnection):
                         if future.done():
                             return await future
                         self.send(Item(call_id, chunk[start : start + UPLOAD_CHUNK_BYTES]))
+                        await self.sent(call_id)
                 self.send(End(call_id))
                 return await future
         except TimeoutError:
@@ -198,6 +202,15 @@ class ClientConnection(FrameConnection):
                 stream.items.put_nowait(None)
         else:
             raise BadFrame(f"a server may not send {type(frame).__name__}")
+
+    def accepts_part(self, call_id: int, incomplete: int) -> bool:
+        """Accept only the parts of calls in progress."""
+        return call_id in self._waiting or call_id in self._callbacks or call_id in self._streams
+
+    def part_transferred(self, call_id: int) -> None:
+        """Restart the call's timeout."""
+        if (timer := self._timers.get(call_id)) is not None:
+            timer.restart()
 
     def _complete(self, call_id: int, body: bytes, error: NodeError | None) -> None:
         if call_id in self._callbacks:
@@ -277,7 +290,7 @@ async def dial(
         address, context, datacenter, expect_node=expect_node, timeout_s=timeout_s, blocked=blocked,
         on_reached=on_reached, protocol=protocol,
     )  # fmt: skip
-    return tls.attach(ClientConnection(tls.peer, blocked=blocked, on_end=on_end))
+    return tls.attach(ClientConnection(tls.peer, blocked=blocked, on_end=on_end, paced=protocol == ALPN_LINK))
 
 
 async def handshake(

@@ -11,7 +11,8 @@ import socket
 from collections.abc import Callable
 from typing import Any
 
-from node.rpc.frames import BadFrame, Frame, FrameReader, Ping, Pong, encode_frame
+from node.rpc.frames import BadFrame, Cancel, Credit, Frame, FrameReader, Part, Ping, Pong, encode_frame
+from node.rpc.pacing import PartReceiver, PartSender
 from node.tls.contexts import Peer
 from proxy.logs.limited_log import BurstLog
 
@@ -37,7 +38,10 @@ def _set_keep_alive(sock: Any) -> None:
 class FrameConnection(asyncio.Protocol):
     """The base class of both ends. Subclasses implement `frame_received` and `connection_ended`."""
 
-    def __init__(self, peer: Peer, *, bytes_max: int, blocked: Callable[[str], bool] = lambda node: False) -> None:
+    def __init__(
+        self, peer: Peer, *, bytes_max: int, blocked: Callable[[str], bool] = lambda node: False, paced: bool = False
+    ) -> None:
+        """``paced``: whether both ends use flow control (`node.rpc.pacing`)."""
         self.peer = peer
         self.closed = False
         self._blocked = blocked
@@ -53,6 +57,9 @@ class FrameConnection(asyncio.Protocol):
         self._has_dropped_data = False
         self._pings: dict[int, asyncio.Future[None]] = {}
         self._ping_id = 0
+        self._sender = PartSender() if paced else None
+        self._receiver = PartReceiver(bytes_max) if paced else None
+        self._sent_waiters: dict[int, asyncio.Event] = {}
 
     # -- implemented by subclasses ----------------------------------------------------------------------------------
 
@@ -63,6 +70,13 @@ class FrameConnection(asyncio.Protocol):
     def connection_ended(self, error: BaseException | None) -> None:
         """Handle the end of the connection; called once."""
         raise NotImplementedError
+
+    def accepts_part(self, call_id: int, incomplete: int) -> bool:
+        """Whether to keep a part of this call, beside ``incomplete`` frames. May raise BadFrame."""
+        raise NotImplementedError
+
+    def part_transferred(self, call_id: int) -> None:
+        """Handle the progress of a call's large frame, in either direction."""
 
     # -- asyncio.Protocol ------------------------------------------------------------------------------------------
 
@@ -81,11 +95,29 @@ class FrameConnection(asyncio.Protocol):
                     self.send(Pong(frame.call))
                 elif isinstance(frame, Pong):
                     self._pong(frame.call)
+                elif self._sender is not None and self._receiver is not None:
+                    self._paced_frame_received(frame, self._sender, self._receiver)
                 else:
                     self.frame_received(frame)
         except BadFrame as error:
             _bad_frame_log.warning(f"rpc: closed the connection of {self.peer.node}: {error}")
             self.abort(error)
+
+    def _paced_frame_received(self, frame: Frame, sender: PartSender, receiver: PartReceiver) -> None:
+        if isinstance(frame, Credit):
+            sender.acknowledge(frame.size, self.last_read_at)
+            self._send_parts(sender)
+        elif isinstance(frame, Part):
+            if (credit := receiver.credit_for(frame)) is not None:
+                self.send(credit)
+            if self.accepts_part(frame.call, len(receiver)):
+                self.part_transferred(frame.call)
+                if (whole := receiver.add(frame)) is not None:
+                    self.frame_received(whole)
+        else:
+            if isinstance(frame, Cancel):
+                self._discard_parts(frame.call)
+            self.frame_received(frame)
 
     def pause_writing(self) -> None:
         self._writable.clear()
@@ -100,7 +132,42 @@ class FrameConnection(asyncio.Protocol):
     # -- use -------------------------------------------------------------------------------------------------------
 
     def send(self, frame: Frame) -> None:
-        """Send a frame: immediately if it is the first in this loop iteration, otherwise batched with the rest."""
+        """Send a frame, or queue it until the window has room."""
+        if self._sender is not None:
+            if self._sender.offer(frame):
+                self._send_parts(self._sender)
+                return
+            if isinstance(frame, Cancel):
+                self._discard_parts(frame.call)
+        self._send_now(frame)
+
+    async def sent(self, call_id: int) -> None:
+        """Wait until none of a call's frames is waiting for the window."""
+        if self._sender is not None and call_id in self._sender and not self.closed:
+            await self._sent_waiters.setdefault(call_id, asyncio.Event()).wait()
+
+    def _send_parts(self, sender: PartSender) -> None:
+        for part in sender.parts():
+            self._send_now(part)
+            self.part_transferred(part.call)
+            if part.call not in sender:
+                self._wake_sent_waiter(part.call)
+        if sender.queued_bytes > WRITE_BUFFER_MAX:
+            self._close_unread()
+
+    def _discard_parts(self, call_id: int) -> None:
+        assert self._sender is not None
+        assert self._receiver is not None
+        self._sender.discard(call_id)
+        self._receiver.discard(call_id)
+        self._wake_sent_waiter(call_id)
+
+    def _wake_sent_waiter(self, call_id: int) -> None:
+        if (waiter := self._sent_waiters.pop(call_id, None)) is not None:
+            waiter.set()
+
+    def _send_now(self, frame: Frame) -> None:
+        """Write a frame: immediately if it is the first in this loop iteration, otherwise batched with the rest."""
         if self.closed or self._dropped():
             return
         if self._flushing or self._transport is None:
@@ -183,6 +250,10 @@ class FrameConnection(asyncio.Protocol):
             return
         self._transport.write(data)
         if self._transport.get_write_buffer_size() > WRITE_BUFFER_MAX:
+            self._close_unread()
+
+    def _close_unread(self) -> None:
+        if not self.closed:
             log.warning("rpc: closed the connection of %s: the peer is not reading", self.peer.node)
             self.abort()
 
@@ -191,6 +262,8 @@ class FrameConnection(asyncio.Protocol):
             return
         self.closed = True
         self._writable.set()
+        for waiter in self._sent_waiters.values():
+            waiter.set()
         for future in self._pings.values():
             if not future.done():
                 future.set_exception(ConnectionResetError("the connection was closed"))

@@ -79,11 +79,29 @@ class Pong(_Frame, frozen=True, tag=8):
     """The response to a Ping."""
 
 
-Frame = Request | Response | Failure | Item | End | Cancel | Ping | Pong
+class Part(_Frame, frozen=True, tag=9):
+    """A piece of another frame of this call. Only used between clusters; see `node.rpc.pacing`."""
+
+    body: bytes
+    last: bool
+
+
+class Credit(_Frame, frozen=True, tag=10):
+    """Acknowledges the bodies of parts, of any calls."""
+
+    size: Annotated[int, msgspec.Meta(ge=0)]
+
+
+Frame = Request | Response | Failure | Item | End | Cancel | Ping | Pong | Part | Credit
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder: msgspec.msgpack.Decoder[Frame] = msgspec.msgpack.Decoder(Frame)
 _length = struct.Struct(">I")
+
+
+def serialize_frame(frame: Frame) -> bytes:
+    """Return a frame's bytes without their length."""
+    return _encoder.encode(frame)
 
 
 def encode_frame(frame: Frame) -> bytes:
@@ -113,12 +131,13 @@ class FrameReader:
                     break
                 body = bytes(memoryview(buffer)[start + 4 : start + 4 + size])
                 start += 4 + size
-                yield _decode(body)
+                yield decode_frame(body)
         finally:
             del buffer[:start]
 
 
-def _decode(body: bytes) -> Frame:
+def decode_frame(body: bytes | bytearray) -> Frame:
+    """Reverse `serialize_frame`. Raises BadFrame."""
     try:
         return _decoder.decode(body)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:

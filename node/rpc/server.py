@@ -215,8 +215,9 @@ class ServerConnection(FrameConnection):
         blocked: Callable[[str], bool],
         on_end: Callable[[ServerConnection], None],
         bytes_max: int = REQUEST_BYTES_MAX,
+        paced: bool = False,
     ) -> None:
-        super().__init__(peer, bytes_max=bytes_max, blocked=blocked)
+        super().__init__(peer, bytes_max=bytes_max, blocked=blocked, paced=paced)
         self._methods, self._tasks, self._inflight_max, self._on_end = methods, tasks, inflight_max, on_end
         self._calls: dict[int, asyncio.Task[Any]] = {}
         self._uploads: dict[int, Upload] = {}
@@ -253,6 +254,12 @@ class ServerConnection(FrameConnection):
             self._on_chunk(frame)
         else:
             raise BadFrame(f"a client may not send {type(frame).__name__}")
+
+    def accepts_part(self, call_id: int, incomplete: int) -> bool:
+        """See FrameConnection.accepts_part."""
+        if incomplete > self._inflight_max:
+            raise BadFrame(f"more than {self._inflight_max} requests are incomplete")
+        return True
 
     def _start_call(self, request: Request) -> None:
         call_id = request.call
@@ -405,6 +412,7 @@ class ServerConnection(FrameConnection):
             async for body in items:
                 await self.writable()
                 self.send(Item(call_id, body))
+                await self.sent(call_id)  # a watch then skips the results that a slow link could not carry
         self.send(End(call_id))
 
     def _fail(self, call_id: int, error: NodeError) -> None:

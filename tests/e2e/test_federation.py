@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import AsyncIterator
 from contextlib import aclosing
 from typing import Any, cast
@@ -12,7 +13,7 @@ import pytest
 import pytest_asyncio
 
 from node import protocol
-from node.errors import BadRequest, NoPath, Refused
+from node.errors import BadRequest, NoPath, Refused, Unreachable
 from node.federation.access import RemoteAccess
 from node.federation.messages import HOPS_MAX, PING, RemoteRequest, hops
 from node.protocol import ApplyRequest, encode
@@ -20,6 +21,7 @@ from node.rpc.server import Call
 from raftstate.model.link import Link
 from raftstate.state import commands
 from tests.support.federation import Federation, federation
+from tests.support.promises import PATIENCE_S
 from tests.support.rpc import eventually
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -224,6 +226,35 @@ async def test_a_write_whose_response_is_lost_is_applied_once(
     monkeypatch.setitem(methods, protocol.APPLY, apply_and_disconnect)
     assert await fed["dc1"].put(f"/v1/kv/lost/{node}?dc=dc2&cas=0", b"x", node=node) is True
     assert len(attempts) == 2
+
+
+@through
+async def test_a_watch_ends_early_if_nobody_reads_its_large_results(fed: Federation, node: str) -> None:
+    dc1, key = fed["dc1"], f"large/{node}"
+
+    def watching() -> list[str]:
+        watches = {name: cast(Any, dc1.backend(name).at("dc2")).watches for name in dc1.nodes}
+        return [name for name in watches if any(watch.request.params == {"key": key} for watch in watches[name])]
+
+    await fed["dc2"].put(f"/v1/kv/{key}", b"small")
+    await dc1.get(f"/v1/kv/{key}?dc=dc2&stale", node=node)
+    assert node in watching()
+    async with asyncio.timeout(PATIENCE_S):
+        while watching():
+            await fed["dc2"].put(f"/v1/kv/{key}", value := os.urandom(200_000))
+    assert (await dc1.request("GET", f"/v1/kv/{key}?dc=dc2&stale&raw", node=node)).body == value
+
+
+async def test_an_agent_without_servers_does_not_blame_the_other_datacenter(
+    fed: Federation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def no_server(timeout_s: float) -> None:
+        raise Unreachable("no server can be reached")
+
+    backend = cast(Any, fed["dc1"].backend("client-1"))
+    monkeypatch.setattr(backend.link, "connection", no_server)
+    with pytest.raises(NoPath, match="'dc2': this agent cannot reach the servers of its own datacenter"):
+        await backend.at("dc2").apply(commands.KVSet("unsent", b""), timeout_s=0.1)
 
 
 async def test_during_an_outage_only_watched_results_are_served(fed: Federation) -> None:

@@ -47,6 +47,8 @@ async def _no_server(name: str, address: str, request: bytes, timeout_s: float) 
 
 
 class _NoRoute:
+    relay_s = 0.0
+
     async def connection(self, datacenter: str, timeout_s: float) -> Any:
         raise NoPath.unknown(datacenter)
 
