@@ -13,6 +13,7 @@ block, open files or use a global clock or random source, so the same code runs 
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import Callable
 
@@ -72,6 +73,8 @@ class RaftCore(SnapshotTransfer):
         self._transfer: tuple[str, float, TransferDone] | None = None
         """The leadership transfer in progress: (target, deadline, callback)."""
         self._timeout_now_sent = False
+        self.led_until = -math.inf
+        """If this server was the leader: when it last heard from its quorum."""
         self.stabilization_s: Callable[[], float] = lambda: 0.0
         """Returns how long a learner must stay caught up before it becomes a voter."""
         self._apply_waiters: list[tuple[int, ReadDone]] = []
@@ -319,6 +322,7 @@ class RaftCore(SnapshotTransfer):
             transfer[2](error)
 
     def _on_leadership_lost(self) -> None:
+        self.led_until = self._last_quorum_contact(self._clock())
         super()._on_leadership_lost()
         self._end_transfer(None)
 

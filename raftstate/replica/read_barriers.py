@@ -18,10 +18,10 @@ START_WAIT_S = 5.0
 
 
 def contact_ms(core: RaftCore, now: float) -> int:
-    """Return how long ago this server last heard from a leader; 0 on the leader itself."""
+    """Return how long ago this server last heard from a leader, or led a quorum; 0 on the leader itself."""
     if core.is_leader:
         return 0
-    age_s = now - core.heard_at
+    age_s = now - max(core.heard_at, core.led_until)
     return int(age_s * 1000) if age_s < 1e9 else 2**31 - 1
 
 

@@ -27,6 +27,7 @@ from raftstate.raft.messages import (
     encode_message,
 )
 from raftstate.raft.pysyncobj_adapter import NO_OP
+from raftstate.replica.read_barriers import contact_ms
 from tests.support.raft_memory import MemoryLog
 from tests.unit.raftstate.raft.support_core import CONFIG, THREE, Lone, entries
 
@@ -191,6 +192,16 @@ def test_a_leader_without_a_quorum_steps_down_within_one_election_timeout() -> N
     assert "retry with the same request id" in str(lost[0])
     with pytest.raises(NotLeader):
         node.core.propose(b"w", lambda _value, _error: None)
+
+
+def test_a_deposed_leaders_last_contact_is_that_with_its_quorum() -> None:
+    node = Lone()
+    node.lead()
+    node.now += 0.2
+    node.core.receive("c", HeartbeatReply(node.core.term, 0))
+    node.now += 3.0
+    node.core.tick()
+    assert (node.core.is_leader, contact_ms(node.core, node.now)) == (False, pytest.approx(3000, abs=1))
 
 
 def test_a_leader_knows_whose_connection_broke_until_they_answer() -> None:
