@@ -22,6 +22,7 @@ from node.mesh.pairs import (
     overflow_of,
     refusal_of,
     refusals_per_s,
+    rejected_share,
 )
 from node.mesh.problems import (
     DEGRADED,
@@ -135,6 +136,13 @@ class Attribution:
             problem = Problem(breaker.cause, level, breaker.text, breaker.remedy, destination, source)
         elif (known := self._service(destination)) is not None:
             return known
+        elif code != "revoked" and (share := rejected_share(pair)) < 1:
+            key, level = ("not-accepted", source, destination), STOPPED if share >= FAILING_ERROR_RATE else DEGRADED
+            text = (
+                f"{percent(share)} of the calls from {source} to {destination} are not accepted by an instance: "
+                f"{cause.detail.rstrip('.')}"
+            )
+            problem = Problem("unclear", level, text, why_command, destination)
         else:
             why = cause.detail.rstrip(".")
             key = ("unavailable", why)  # one cause may affect all of the source's upstreams

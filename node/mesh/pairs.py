@@ -46,6 +46,17 @@ def refusals_per_s(pair: Mapping[str, Any]) -> float:
     return _current_rate(float(pair["RefusalsPerSecond"]), pair["LastRefusal"], pair["LastCall"])
 
 
+def rejected_share(pair: Mapping[str, Any]) -> float:
+    """Return the share of rejected calls among those that are rejected or succeed; 1 if calls no longer succeed."""
+    successes = pair["CallsPerSecond"] - pair["ErrorsPerSecond"]
+    if successes <= 0 or not pair["LastCall"] or not pair["LastRefusal"]:
+        return 1.0
+    gap = datetime.fromisoformat(pair["LastRefusal"]) - datetime.fromisoformat(pair["LastCall"])
+    if gap.total_seconds() > RECOVERY_S:
+        return 1.0
+    return float(pair["RefusalsPerSecond"] / (pair["RefusalsPerSecond"] + successes))
+
+
 def failing_per_s(pair: Mapping[str, Any]) -> float:
     """Return the current rate of calls that fail or are rejected."""
     return errors_per_s(pair) + refusals_per_s(pair)

@@ -5,6 +5,9 @@ from __future__ import annotations
 import shlex
 from collections.abc import Sequence
 
+from raftstate.model.clusters import split_qualified_name
+from raftstate.model.traffic import UNREACHABLE, UNRESPONSIVE
+
 CLOCK_REMEDY = "correct that host's clock, preferably with NTP"
 ENVOY_ERRORS_REMEDY = (
     "check that the application is running and listens on its registered port, and check its log and Envoy's log"
@@ -34,4 +37,23 @@ def app_down_remedy(service: str) -> str:
     return (
         "start the application, and check that it listens on the registered port and that no firewall blocks that "
         f"port: lictor catalog instances {shlex.quote(service)}"
+    )
+
+
+def ejection_remedy(cause: str, service: str, instance: str) -> str:
+    """Return the remedy for an instance that was ejected because calls do not reach it; empty for other causes."""
+    if cause not in (UNRESPONSIVE, UNREACHABLE):
+        return ""
+    processes = "its sidecar" if cause == UNRESPONSIVE else "its application and sidecar"
+    remedy = f"check that the host of {instance} and {processes} are up, and that no firewall blocks the path"
+    return f"{remedy}; also check any mesh gateways" if split_qualified_name(service)[1] else remedy
+
+
+def without_why(remedy: str) -> str:
+    """Return a remedy for ``lictor why`` to print: without the advice to run that command."""
+    if "lictor why " not in remedy:
+        return remedy
+    others = "; ".join(part for part in remedy.split("; ") if "lictor why " not in part)
+    return (
+        others or "check the logs of the sidecars and gateways on the path, and that no firewall blocks their ports"
     )

@@ -25,12 +25,13 @@ from node.mesh.problems import (
     join_names,
     one_line,
 )
-from node.mesh.remedies import CLOCK_REMEDY, EGRESS_REMEDY, ENVOY_ERRORS_REMEDY, tests_remedy
+from node.mesh.remedies import CLOCK_REMEDY, EGRESS_REMEDY, ENVOY_ERRORS_REMEDY, ejection_remedy, tests_remedy
 from raftstate.model.catalog import (
     NODE_WARNING,
     SERF_HEALTH,
 )
 from raftstate.model.request_tests import MirrorCounts, merged_mirror_counts
+from raftstate.model.traffic import UNRESPONSIVE
 
 REPORTED_S = 15.0
 """Maximum delay between a call and its sidecar's report."""
@@ -40,15 +41,15 @@ EXPIRY_WARNING_S = 7 * 86400.0
 
 def ejected_instances(mesh: Mesh, found: Mapping[Key, Problem]) -> Iterator[Problem]:
     """Yield the instances that callers have ejected, unless another problem already explains the failures."""
-    callers: dict[tuple[str, str, str], set[str]] = {}
+    callers: dict[tuple[str, str, str, str], set[str]] = {}
     for sidecar in mesh.traffic["Sidecars"]:
         for item in sidecar["LeftOut"]:
-            service = item["Service"]
+            service, cause = item["Service"], item.get("Cause", "")  # older servers omit the cause
             if datetime.fromisoformat(item["Until"]).timestamp() > mesh.now and not (
-                ("service", service) in found or ("errors", service) in found
+                ("service", service) in found or (("errors", service) in found and cause != UNRESPONSIVE)
             ):
-                callers.setdefault((service, item["Instance"], item["Reason"]), set()).add(sidecar["Service"])
-    for (service, instance, reason), sources in callers.items():
+                callers.setdefault((service, item["Instance"], item["Reason"], cause), set()).add(sidecar["Service"])
+    for (service, instance, reason, cause), sources in callers.items():
         text = (
             f"{instance} {reason}: it is temporarily ejected by {join_names(sorted(sources))}, and calls go to the "
             "other instances"
@@ -59,7 +60,8 @@ def ejected_instances(mesh: Mesh, found: Mapping[Key, Problem]) -> Iterator[Prob
         )
         if service in envoy_services(mesh.traffic):
             remedy = ENVOY_ERRORS_REMEDY
-        yield Problem("left-out", DEGRADED, text, remote_app_remedy(service) or remedy, service)
+        remedy = ejection_remedy(cause, service, instance) or remote_app_remedy(service) or remedy
+        yield Problem("left-out", DEGRADED, text, remedy, service)
 
 
 def mesh_warnings(mesh: Mesh, found: Mapping[Key, Problem]) -> Iterator[Problem]:

@@ -405,7 +405,9 @@ def instance_problems(statuses: Iterable[InstanceStatus], cause: str) -> list[st
             instance.hung,
             f"it is failing health check {failing}" if failing and instance.cluster else failing,
             instance.jwt_error,
-            probe_detail(probe) if probe is not None and probe.cause not in omitted else "",
+            "; ".join(filter(None, (probe_detail(probe), instance.ejected)))
+            if probe is not None and probe.cause not in omitted
+            else "",
             probe.path_problem if probe is not None and not probe.cause else "",
             instance.ejected,
             instance.clock,

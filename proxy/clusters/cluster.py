@@ -22,12 +22,13 @@ from proxy.net.mypyc_hints import mypyc_attr
 from proxy.net.poller import Poller
 from proxy.net.tasks import Tasks
 from raftstate.model.clusters import qualified_name
-from raftstate.model.traffic import EjectedInstance
+from raftstate.model.traffic import UNREACHABLE, UNRESPONSIVE, EjectedInstance
 
 log = logging.getLogger("lictor.proxy.outbound")
 
 INSTANCE_FAILURE_CODES: Final = frozenset({frames.APP_DOWN, frames.TIMED_OUT})
 """Stream rejection codes that count as failures of the instance."""
+UNRESPONSIVE_REASON: Final = "does not respond to pings or new connections"
 UNRESPONSIVE_REPORT_S: Final = 30.0
 """The remaining ejection time that is reported for an unresponsive instance, whose ejection has no fixed end."""
 
@@ -54,7 +55,8 @@ class Cluster:
         self.keys: Collection[Key] = frozenset()
         """The keys of all instances that calls may go to."""
         self.retries = RetryBudget()
-        self._ejection_reasons: dict[Key, str] = {}
+        self._ejection_reasons: dict[Key, tuple[str, str]] = {}
+        """The text and the cause of each instance's last ejection."""
         self._log = LimitedLog(log)
 
     # Connections
@@ -83,7 +85,7 @@ class Cluster:
     def report_unreachable(self, instance: Instance, reason: str) -> None:
         """Report that an instance could not be reached."""
         if instance.owner.failed(instance, monotonic()):
-            self._ejected(instance, reason)
+            self._ejected(instance, reason, UNREACHABLE)
 
     def report_no_response(self, instance: Instance, reason: str) -> None:
         """Report that an instance accepted a request and did not respond."""
@@ -101,14 +103,24 @@ class Cluster:
 
     def set_unresponsive(self, keys: Collection[Key]) -> None:
         """Avoid the instances with these keys, and no others, while another instance is usable."""
-        for balancer in self.balancers.values():
-            for instance in balancer.set_unresponsive(keys):
-                self._ejected(instance, "does not respond to pings or new connections")
+        balancers, now = list(self.balancers.values()), monotonic()
+        added = [instance for balancer in balancers for instance in balancer.set_unresponsive(keys)]
+        for instance in added:
+            key = instance.key
+            self._ejection_reasons[key] = (UNRESPONSIVE_REASON, UNRESPONSIVE)
+            if any(balancer.has_responsive_instance(now) for balancer in balancers):
+                self._log_ejection(key, UNRESPONSIVE_REASON)
+            else:
+                text = f"upstream {self.name}: {key.instance} {UNRESPONSIVE_REASON}, and no other instance is usable"
+                self._log.warning(f"unresponsive {key}", text)
 
-    def _ejected(self, instance: Instance, reason: str) -> None:
+    def _ejected(self, instance: Instance, reason: str, cause: str = "") -> None:
+        if not instance.unresponsive:  # otherwise the failure is a result of what was already reported
+            self._ejection_reasons[instance.key] = (reason, cause)
+            self._log_ejection(instance.key, reason)
+
+    def _log_ejection(self, key: Key, reason: str) -> None:
         self.count("lictor_ejections_total")
-        key = instance.key
-        self._ejection_reasons[key] = reason
         self._log.warning(f"ejected {key}", f"upstream {self.name}: ejected {key.instance}: {reason}")
 
     def ejections(self, now: float, epoch_s: float) -> Iterator[EjectedInstance]:
@@ -123,7 +135,8 @@ class Cluster:
             for item in ejected if len(ejected) < len(balancer.instances) else ():
                 until = epoch_s + max(item.ejected_until - now, UNRESPONSIVE_REPORT_S if item.unresponsive else 0.0)
                 service = qualified_name(item.key.service, item.key.cluster)
-                yield EjectedInstance(service, item.key.instance, reasons.get(item.key, ""), round(until, 1))
+                text, cause = reasons.get(item.key, ("", ""))
+                yield EjectedInstance(service, item.key.instance, text, round(until, 1), cause)
 
     def count(self, name: str, reason: str = "") -> None:
         """Increment one of the cluster's counters."""

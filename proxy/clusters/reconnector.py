@@ -17,6 +17,8 @@ GRACE_S = 1.0
 """How long the replacement of a stalled session may take before its endpoint counts as unresponsive."""
 FIRST_ATTEMPTS_S = (2.0, 2.0, 2.0)
 """Durations of the first attempts. They are short, because a gateway may choose the failed next hop again."""
+HANDSHAKE_ROUND_TRIPS = 4
+"""The grace period and the first attempts last at least this many round trips."""
 ATTEMPT_INTERVAL_S = 5.0
 """Minimum time between the starts of later attempts."""
 
@@ -40,11 +42,12 @@ class Reconnector:
         """The endpoints that are being reconnected to."""
         return self._grace_timers.keys()
 
-    def start(self, key: Key, connect_timeout_s: float) -> None:
+    def start(self, key: Key, connect_timeout_s: float, round_trip_s: float = 0.0) -> None:
         """Reconnect to an endpoint until :meth:`stop` is called. Idempotent."""
         if key not in self._grace_timers:
-            timer = self._grace_timers[key] = asyncio.get_running_loop().call_later(GRACE_S, self._mark, key)
-            self._tasks.spawn(self._run(key, timer, connect_timeout_s))
+            loop, handshake_s = asyncio.get_running_loop(), HANDSHAKE_ROUND_TRIPS * round_trip_s
+            timer = self._grace_timers[key] = loop.call_later(max(GRACE_S, handshake_s), self._mark, key)
+            self._tasks.spawn(self._run(key, timer, connect_timeout_s, handshake_s))
 
     def stop(self, key: Key) -> None:
         """Stop reconnecting to an endpoint, and stop avoiding it. An attempt in progress finishes."""
@@ -63,11 +66,11 @@ class Reconnector:
         self.unresponsive.add(key)
         self.on_change()
 
-    async def _run(self, key: Key, timer: asyncio.TimerHandle, connect_timeout_s: float) -> None:
-        loop, first_attempts = asyncio.get_running_loop(), iter(FIRST_ATTEMPTS_S)
+    async def _run(self, key: Key, timer: asyncio.TimerHandle, connect_timeout_s: float, handshake_s: float) -> None:
+        loop, first_attempts = asyncio.get_running_loop(), (max(item, handshake_s) for item in FIRST_ATTEMPTS_S)
         while self._grace_timers.get(key) is timer:
             short_s = next(first_attempts, None)
-            next_at = loop.time() + (short_s or ATTEMPT_INTERVAL_S)
+            next_at = loop.time() + min(short_s or ATTEMPT_INTERVAL_S, ATTEMPT_INTERVAL_S)
             await self._reconnect(key, min(short_s or connect_timeout_s, connect_timeout_s))
             if self._grace_timers.get(key) is timer:
                 await asyncio.sleep(next_at - loop.time())

@@ -17,6 +17,7 @@ import time
 from collections.abc import Sequence
 from functools import partial
 from typing import NamedTuple
+from weakref import WeakValueDictionary
 
 import msgspec
 
@@ -30,6 +31,7 @@ from proxy.identity.contexts import HandshakeResult, TlsMaterial, explain_handsh
 from proxy.identity.peer import Revoked, Validity, check_expected, check_peer
 from proxy.identity.resumption import CachedSession, CacheKey, SessionCache
 from proxy.mux import ALPN, frames
+from proxy.mux.congestion import HostRoundTrip
 from proxy.mux.core import MAX_STREAMS
 from proxy.mux.flow import MemoryBudget
 from proxy.mux.session import MuxSession
@@ -41,6 +43,7 @@ from proxy.net.tasks import Tasks
 from proxy.net.tcp import numeric_address, resolve
 from proxy.net.tls import TlsTransport
 from proxy.telemetry.metrics import Metrics
+from raftstate.model.address import host_port
 from raftstate.model.mesh_gateway import HostPort
 from raftstate.model.sidecar import NextHop
 
@@ -125,6 +128,8 @@ class SessionPool:
         self._session_cache = SessionCache()
         self._gateways = GatewayDialer()
         self._watchdogs: dict[MuxSession, StallWatchdog] = {}
+        self._round_trips: WeakValueDictionary[str, HostRoundTrip] = WeakValueDictionary()
+        """By dialed host, for as long as a watchdog uses the entry."""
         self.reconnector = Reconnector(tasks, self._reconnect)
         self._pending = 0
 
@@ -217,10 +222,11 @@ class SessionPool:
         if not is_stalled:
             self.reconnector.stop(dial.key)
             return
-        log.info("session with %s does not respond; opening another", session.name)
+        through = f" through mesh gateway {host_port(*dial.address)}" if dial.via is not None else ""
+        log.info("session with %s%s does not respond; opening another", session.name, through)
         if dial.via is not None:
             self._gateways.suspect(dial.address)
-        self.reconnector.start(dial.key, peer.connect_timeout_s)
+        self.reconnector.start(dial.key, peer.connect_timeout_s, self._watchdogs[session].round_trip_s)
 
     async def _reconnect(self, key: Key, timeout_s: float) -> None:
         """Try to replace the sessions to an endpoint that does not respond. Their calls continue."""
@@ -446,7 +452,8 @@ class SessionPool:
         peer.sessions.append(session)
         peer.opened_at = time.monotonic()
         on_change, call_later = partial(self._stall_changed, session, dial), asyncio.get_running_loop().call_later
-        self._watchdogs[session] = StallWatchdog(session, peer.opened_at - started, on_change, call_later)
+        host = self._round_trips.setdefault(dial.address[0], HostRoundTrip())
+        self._watchdogs[session] = StallWatchdog(session, peer.opened_at - started, on_change, call_later, host)
         channel.hand_over_to(session)
         self._metrics.count("lictor_sessions_opened_total", direction="outbound")
         return session

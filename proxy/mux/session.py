@@ -122,6 +122,11 @@ class MuxSession(TransportProtocol):
         """Return the address of the session's peer as sockets give it; None when unknown."""
         return self._transport.get_extra_info("peername") if self._transport is not None else None
 
+    def tcp_info(self) -> bytes:
+        """Return the kernel's ``struct tcp_info`` of the connection; empty when unknown."""
+        info = self._transport.get_extra_info("tcp_info") if self._transport is not None else None
+        return info if isinstance(info, bytes) else b""
+
     # TransportProtocol
 
     def connection_made(self, transport: Any) -> None:

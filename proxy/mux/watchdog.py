@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
+from proxy.mux.congestion import HostRoundTrip, parse_tcp_info
 from proxy.mux.session import MuxSession
 
 CHECK_INTERVAL_S = 0.5
@@ -28,9 +29,21 @@ class StallWatchdog:
     """
 
     def __init__(
-        self, session: MuxSession, handshake_s: float, on_change: Callable[[bool], None], call_later: CallLater
+        self,
+        session: MuxSession,
+        handshake_s: float,
+        on_change: Callable[[bool], None],
+        call_later: CallLater,
+        host: HostRoundTrip | None = None,
     ) -> None:
-        """``handshake_s``: how long the connection took to establish, which bounds its round-trip time."""
+        """``handshake_s``: how long the connection took to establish, which bounds its round-trip time.
+
+        ``host``: shared by all sessions to the same host.
+        """
+        self._host = host or HostRoundTrip()
+        self.round_trip_s = 0.0
+        """The round-trip time, including queueing, when the session was last silent."""
+        self._delivered = 0
         self._session, self._handshake_s = session, handshake_s
         self._on_change, self._call_later = on_change, call_later
         self._timer: asyncio.TimerHandle | None = None
@@ -51,17 +64,31 @@ class StallWatchdog:
         self._reads = self._session.reads
         self._timer = self._call_later(CHECK_INTERVAL_S, self._check)
 
+    def _sample_tcp(self) -> bool:
+        """Update the round-trip time. Return whether the peer is still acknowledging a backlog of data.
+
+        Acknowledgements alone prove nothing, because the kernel of a frozen peer sends them too.
+        """
+        sample = parse_tcp_info(self._session.tcp_info())
+        self._host.record(sample)
+        unloaded_s = min(self._session.round_trip_s, self._handshake_s)
+        self.round_trip_s = max(unloaded_s, sample.round_trip_s, self._host.seconds)
+        before, self._delivered = self._delivered, sample.delivered
+        return sample.is_backlogged and sample.delivered != before
+
     def _check(self) -> None:
         session, was_stalled = self._session, self._is_stalled
         if session.reads != self._reads:
             self._since_ping_s, self._is_stalled = None, False
         elif self._since_ping_s is None:
             self._since_ping_s = 0.0
+            self._sample_tcp()
             session.core.ping()
         else:
-            self._since_ping_s += CHECK_INTERVAL_S
-            round_trip_s = min(session.round_trip_s, self._handshake_s)
-            self._is_stalled = self._since_ping_s >= max(PING_TIMEOUT_S, PING_TIMEOUT_ROUND_TRIPS * round_trip_s)
+            is_congested = self._sample_tcp()
+            self._since_ping_s = 0.0 if is_congested else self._since_ping_s + CHECK_INTERVAL_S
+            timeout_s = max(PING_TIMEOUT_S, PING_TIMEOUT_ROUND_TRIPS * self.round_trip_s)
+            self._is_stalled = was_stalled or self._since_ping_s >= timeout_s
         if session.awaits_response or session.core.blocked:
             self._schedule()
         else:

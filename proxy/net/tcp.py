@@ -73,7 +73,7 @@ SILENT_CHECKS_MAX: Final = 4
 """
 PEER_CHECK_MS: Final = PEER_CHECKS * 1000
 """Time between two checks of a connection."""
-_INFO_BYTES: Final = 60
+_INFO_BYTES: Final = 196
 _UNACKNOWLEDGED_AT: Final = 24
 """Offset of ``tcpi_unacked`` in Linux's ``struct tcp_info``: segments that were sent and not acknowledged."""
 _LAST_ACK_AT: Final = 56
@@ -627,7 +627,12 @@ class TcpTransport(Handler):
     # As asyncio.BaseTransport
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """Return the ``peername`` of an accepted connection; nothing else is kept."""
+        """Return the ``peername`` of an accepted connection, or the kernel's current ``tcp_info``."""
+        if name == "tcp_info" and self._fd >= 0:
+            try:
+                return _tcp_info(self._fd)
+            except OSError:
+                return default
         return self.peername if name == "peername" else default
 
     def set_protocol(self, protocol: TransportProtocol) -> None:

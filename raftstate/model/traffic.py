@@ -32,6 +32,10 @@ SERVER_ERROR = "server-error"
 GRPC_ERROR = "grpc-error"
 INJECTED_FAULT = "injected-fault"
 
+# The values of `EjectedInstance.cause`.
+UNRESPONSIVE = "unresponsive"
+UNREACHABLE = "unreachable"
+
 
 class Refusal(Wire, frozen=True):
     """Why a service's calls were last rejected."""
@@ -140,6 +144,11 @@ class EjectedInstance(Wire, frozen=True):
     """Why it was ejected, such as consecutive 500 responses."""
     until: float = 0.0
     """Seconds since the epoch."""
+    cause: str = ""
+    """``unresponsive``: the path to its sidecar is silent. ``unreachable``: connections to it failed.
+
+    Empty if its requests failed, and in reports of older releases.
+    """
 
 
 class SidecarTraffic(Wire, frozen=True, omit_defaults=True):

@@ -98,7 +98,7 @@ async def test_calls_leave_a_silent_path_and_return(mesh: Mesh) -> None:
     await until_served_by(client, b"far")
     assert {await client.ask() for _ in range(10)} == {b"far\n"}
     (ejected,) = client.sidecar.upstreams.report().ejected
-    assert ejected.instance == "near"
+    assert (ejected.instance, ejected.cause) == ("near", "unresponsive")
 
     near.passing.set()
     assert await asyncio.wait_for(reader.readline(), LEAVE_S) == b"near\n"
@@ -107,13 +107,14 @@ async def test_calls_leave_a_silent_path_and_return(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_the_only_instance_keeps_its_calls_during_a_pause(mesh: Mesh) -> None:
+async def test_the_only_instance_keeps_its_calls_during_a_pause(mesh: Mesh, caplog: pytest.LogCaptureFixture) -> None:
     near = await backend(mesh, "near")
     client = await caller(mesh, near)
     assert await client.ask() == b"near\n"
     near.passing.clear()
     first = asyncio.ensure_future(client.ask())
     await until(lambda: bool(client.sidecar.context.pool.reconnector.unresponsive))
+    assert "ejected" not in caplog.text
     second = asyncio.ensure_future(client.ask())
     await until(lambda: client.sidecar.live_calls() == 2)
     near.passing.set()

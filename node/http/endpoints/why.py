@@ -21,6 +21,7 @@ from node.http.respond import json_response
 from node.http.responses.mesh import InstanceProbe, Why
 from node.mesh.call_facts import Facts
 from node.mesh.instance_status import Reason
+from node.mesh.remedies import without_why
 from node.mesh.why import CAUSES, instance_problems
 from raftstate.acl import READ
 from raftstate.model.wire import from_fields_of
@@ -59,7 +60,7 @@ async def why(ctx: Context, request: web.Request) -> web.StreamResponse:
         if callee.probe is not None
     )
     problems = instance_problems((*facts.callers, *facts.callees), reason.cause)
-    return json_response(from_fields_of(Why, reason, status=CAUSES[reason.cause], tried=probes, troubles=problems))
+    return _respond(reason, tried=probes, troubles=problems)
 
 
 async def _explain_url(ctx: Context, text: str, method: str) -> web.StreamResponse:
@@ -80,6 +81,10 @@ async def _explain_url(ctx: Context, text: str, method: str) -> web.StreamRespon
         )
 
     steps, reason = await explain_url(ctx, url, method, report, explain_calls)
-    return json_response(
-        from_fields_of(Why, reason, status=CAUSES[reason.cause], tried=(), troubles=[], steps=tuple(steps))
-    )
+    return _respond(reason, tried=(), troubles=[], steps=tuple(steps))
+
+
+def _respond(reason: Reason, **details: object) -> web.StreamResponse:
+    """Return the response. A problem that ``lictor status`` found may advise ``lictor why``, which has just run."""
+    remedy = without_why(reason.remedy)
+    return json_response(from_fields_of(Why, reason, status=CAUSES[reason.cause], remedy=remedy, **details))

@@ -28,6 +28,7 @@ from node.mesh.merge import time_text
 from node.mesh.older import older_sidecars
 from node.mesh.pairs import errors_per_s, failure_reason, is_noise, overflow_of, refusal_of, refusals_per_s
 from node.mesh.problems import RECENT_S, envoy_services
+from node.mesh.remedies import ejection_remedy
 from node.mesh.reports import PROBE, AgentProbeReply, AgentProbeRequest
 from node.queries.gateways import entries_of
 from proxy.authz import JwtVerifier, Policy, Request, compile_policy
@@ -207,9 +208,10 @@ class FactCollector:
         rows = [row for row in traffic["Pairs"] if row["Source"] == facts.source and row["Destination"] in services]
         callers = {caller.id for caller in facts.callers}
         ejected = {
-            (split_qualified_name(item["Service"])[1] if facts.is_remote else "", item["Instance"]): (
-                f"ejected by a sidecar of {facts.source} until {item['Until'][11:19]}: {item['Reason']}"
-            )
+            (
+                split_qualified_name(item["Service"])[1] if facts.is_remote else "",
+                item["Instance"],
+            ): _describe_ejection(facts.source, item)
             for sidecar in traffic["Sidecars"]
             if sidecar["Instance"] in callers
             for item in sidecar["LeftOut"]
@@ -533,3 +535,9 @@ def _recent_calls(pair: Mapping[str, Any], uses_envoy: bool) -> RecentCalls:
         uses_envoy,
         overflow_of(pair),
     )
+
+
+def _describe_ejection(source: str, item: Mapping[str, Any]) -> str:
+    text = f"ejected by a sidecar of {source} until {item['Until'][11:19]}: {item['Reason']}"
+    remedy = ejection_remedy(item.get("Cause", ""), item["Service"], item["Instance"])
+    return f"{text}; {remedy}" if remedy else text

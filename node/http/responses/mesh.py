@@ -54,6 +54,7 @@ class LeftOut(TypedDict):
     Instance: str
     Reason: str
     Until: str
+    Cause: NotRequired[str]
 
 
 class OutsideState(TypedDict):

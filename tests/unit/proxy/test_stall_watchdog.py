@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import random
+import struct
 from collections.abc import Callable
 
 import pytest
 
 from proxy.clusters.balancer import Balancer
 from proxy.mux import frames
+from proxy.mux.congestion import HostRoundTrip
 from proxy.mux.session import INITIAL_PINGS, MuxSession
 from proxy.mux.watchdog import CHECK_INTERVAL_S, StallWatchdog
 from proxy.router.route import Destination
@@ -23,18 +25,28 @@ PONG = frames.frame(frames.PONG, 0)
 class Watched:
     """A session with one stream. This object is its transport, the stream's peer and the watchdog's clock."""
 
-    def __init__(self, handshake_s: float = 0.01) -> None:
+    def __init__(self, handshake_s: float = 0.01, host: HostRoundTrip | None = None) -> None:
+        self.tcp_info = bytearray(196)
         identity = Identity("db", "db-1", "", "domain", "dc1")
         self.session = MuxSession(identity=identity, name="db", acceptor=None, on_lost=lambda *_: None)
         self.now = 0.0
         self.changes: list[tuple[float, bool]] = []
         self.due: Callable[[], None] | None = None
-        StallWatchdog(self.session, handshake_s, lambda stalled: self.changes.append((self.now, stalled)), self.later)
+        StallWatchdog(
+            self.session, handshake_s, lambda stalled: self.changes.append((self.now, stalled)), self.later, host
+        )
         self.session.connection_made(self)
         self.stream = self.session.core.open("db", self, None)  # type: ignore[arg-type]
 
     def set_write_buffer_limits(self, high: int) -> None:
         pass
+
+    def get_extra_info(self, name: str) -> bytes:
+        return bytes(self.tcp_info)
+
+    def set_tcp(self, *, rtt_s: float = 0.0, unacked: int = 0, unsent: int = 0, delivered: int = 0) -> None:
+        for offset, value in ((24, unacked), (68, int(rtt_s * 1e6)), (144, unsent), (192, delivered)):
+            struct.pack_into("I", self.tcp_info, offset, value)
 
     def write(self, data: bytes) -> None:
         pass
@@ -60,6 +72,33 @@ async def test_silence_is_reported_once_and_ends_with_any_data(round_trip_s: flo
     watched.session.data_received(frames.window(1, 1))
     watched.advance(10)
     assert watched.changes == [(stalled_at, True), (10.5, False)]
+
+
+@pytest.mark.parametrize(("rtt_s", "stalled_at"), [(0.04, 1.5), (2.0, 8.5), (60.0, 10.5)])
+async def test_the_ping_timeout_follows_the_current_round_trip_time(rtt_s: float, stalled_at: float) -> None:
+    watched = Watched()
+    watched.set_tcp(rtt_s=rtt_s)
+    watched.advance(20)
+    assert watched.changes == [(stalled_at, True)]
+
+
+@pytest.mark.parametrize(("unsent", "stalled_at"), [(9000, 6.0), (0, 1.5)], ids=["congested", "frozen"])
+async def test_acknowledgements_count_only_while_the_ping_is_queued(unsent: int, stalled_at: float) -> None:
+    watched = Watched()
+    for delivered in range(10):
+        watched.set_tcp(unacked=3, unsent=unsent, delivered=delivered)
+        watched.advance(CHECK_INTERVAL_S)
+    watched.advance(5)
+    assert watched.changes == [(stalled_at, True)]
+
+
+async def test_a_session_uses_the_round_trip_time_of_others_to_the_same_host() -> None:
+    host = HostRoundTrip()
+    busy, idle = Watched(host=host), Watched(host=host)
+    busy.set_tcp(rtt_s=2.0)
+    busy.advance(CHECK_INTERVAL_S)
+    idle.advance(20)
+    assert idle.changes == [(8.5, True)]
 
 
 async def test_a_pong_is_enough_and_an_idle_session_needs_no_timer() -> None:

@@ -10,6 +10,7 @@ import msgspec
 import pytest
 
 from node.mesh.problems import DEGRADED, INFO, REFUSED, STOPPED, Mesh, Problem
+from node.mesh.remedies import without_why
 from node.mesh.root_causes import find_problems
 from raftstate.model.catalog import (
     CRITICAL,
@@ -272,6 +273,38 @@ def test_an_ejected_instance_is_reported_unless_its_service_is_failing() -> None
     (one,) = found(traffic=meshes.traffic([meshes.pair("web", "api", 9.0, 5.0, errors=9.0)], sidecars))
     assert one.cause == "errors"
     assert found(traffic=meshes.traffic([], sidecars), now=time.time() + 60) == []
+
+
+@pytest.mark.parametrize("service", ["api", "api@eu.peer"])
+@pytest.mark.parametrize("cause", ["unresponsive", "unreachable"])
+def test_the_remedy_for_an_ejection_follows_its_cause(service: str, cause: str) -> None:
+    out = {"Service": service, "Instance": "api-2", "Reason": "?", "Until": meshes.time_text(-20.0), "Cause": cause}
+    (one,) = found(traffic=meshes.traffic([], [meshes.sidecar("web") | {"LeftOut": [out]}]))
+    assert ("firewall" in one.remedy, "application's log" in one.remedy) == (True, False)
+    assert ("mesh gateways" in one.remedy) == ("@" in service)
+
+
+@pytest.mark.parametrize(
+    ("calls", "last_call_age_s", "level", "text"),
+    [
+        (9.0, 0.0, DEGRADED, "10 % of the calls from web to api are not accepted by an instance"),
+        (0.25, 0.0, STOPPED, "80 % of the calls from web to api are not accepted by an instance"),
+        (9.0, 6.0, STOPPED, "calls from web cannot reach any instance of api"),
+        (0.0, 0.0, STOPPED, "calls from web cannot reach any instance of api"),
+    ],
+)
+def test_an_outage_is_total_only_if_no_call_succeeds(
+    calls: float, last_call_age_s: float, level: int, text: str
+) -> None:
+    times = {"LastCall": meshes.time_text(last_call_age_s), "LastRefusal": meshes.time_text(0.0)}
+    (one,) = found([unavailable("web", "api", 1.0) | times | {"CallsPerSecond": calls}])
+    assert (one.level, one.text.partition(":")[0]) == (level, text)
+
+
+def test_why_does_not_advise_itself() -> None:
+    (one,) = found([unavailable("web", "api", 1.0)])
+    assert (one.remedy, "firewall" in without_why(one.remedy)) == ("lictor why web api", True)
+    assert without_why("check its log; to test the path: lictor why web api") == "check its log"
 
 
 def test_warnings_come_last() -> None:
