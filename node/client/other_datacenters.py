@@ -29,5 +29,9 @@ class ThroughServer:
 
     @asynccontextmanager
     async def bulk_connection(self, datacenter: str) -> AsyncIterator[ClientConnection]:
-        """See Route.bulk_connection. Like local snapshots, this uses the agent's only connection."""
-        yield await self._link.connection(QUERY_TIMEOUT_S)
+        """See Route.bulk_connection. The server pauses it while the link is busy, so it carries no heartbeats."""
+        connection = await self._link.extra_connection(QUERY_TIMEOUT_S)
+        try:
+            yield connection
+        finally:
+            connection.close()

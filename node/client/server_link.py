@@ -137,6 +137,14 @@ class ServerLink:
             reason = f"no server can be reached: {self._failures[0]}" if self._failures else ""
             raise Unreachable(reason) from None
 
+    async def extra_connection(self, timeout_s: float) -> ClientConnection:
+        """Open another connection to the current server, which the caller must close. Raises Unreachable."""
+        current = await self.connection(timeout_s)
+        return await dial(
+            current.peer_address, self._context, self._datacenter,
+            expect_node=current.peer.node, timeout_s=timeout_s, blocked=self._blocked,
+        )  # fmt: skip
+
     def set_tls_context(self, context: ssl.SSLContext) -> None:
         """Use this TLS context for new connections."""
         self._context = context

@@ -79,8 +79,8 @@ class Route(Protocol):
     """The first hop of a remote call: a link on a server, and the connection to a server on a client agent."""
 
     relay_s: float
-    """Added to the timeout of a read that a server relays. That server enforces the timeout itself, and extends it
-    while a large result arrives."""
+    """Added to the timeout of a call that a server relays. That server enforces the timeout itself, because only
+    it knows how long the transfer takes."""
 
     async def connection(self, datacenter: str, timeout_s: float) -> RemoteConnection:
         """Return the connection for calls to a datacenter, or to ``peer:NAME``.
@@ -154,8 +154,8 @@ class RemoteBackend:
             raise NoPath.unknown(self.datacenter.replace(":", " "))  # it must not pass for a peer
         return await self._route.connection(self.datacenter, timeout_s)
 
-    def _wrap(self, method: str, request: msgspec.Struct) -> bytes:
-        return encode(RemoteRequest(self.datacenter, method, encode(request), hops.get()))
+    def _wrap(self, method: str, request: msgspec.Struct, timeout_s: float = 0.0) -> bytes:
+        return encode(RemoteRequest(self.datacenter, method, encode(request), hops.get(), timeout_s))
 
     async def _call(
         self,
@@ -172,9 +172,8 @@ class RemoteBackend:
         A ``write`` that fails after it may have been received raises UnknownOutcome. ``early`` is the first
         attempt, if it has already been sent.
         """
-        loop, body = asyncio.get_running_loop(), self._wrap(method, request)
+        loop = asyncio.get_running_loop()
         deadline, maybe_received = loop.time() + timeout_s, False
-        relay_s = self._route.relay_s if method == protocol.QUERY else 0.0
         while True:
             was_sent = early is not None
             try:
@@ -182,7 +181,9 @@ class RemoteBackend:
                     response, early = early.response(), None
                     return await response
                 connection, was_sent = await self._connect(deadline - loop.time()), True
-                return await connection.call(protocol.REMOTE, body, deadline - loop.time() + relay_s)
+                remaining_s = max(deadline - loop.time(), RETRY_S)
+                body = self._wrap(method, request, remaining_s)
+                return await connection.call(protocol.REMOTE, body, remaining_s + self._route.relay_s)
             except BadRequest as error:
                 if str(error).startswith(f"unknown method {protocol.REMOTE!r}"):
                     raise NoPath.unknown(self.datacenter, "the servers run a release without federation") from None

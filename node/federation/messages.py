@@ -43,6 +43,8 @@ class RemoteRequest(_Body, frozen=True):
     method: str
     body: bytes
     hops: int = 0
+    timeout_s: Annotated[float, msgspec.Meta(ge=0)] = 0.0
+    """If set, a relaying server waits this long for the response, not counting the time for the transfer."""
 
 
 class RemoteResult(_Body, frozen=True):

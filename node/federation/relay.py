@@ -24,7 +24,7 @@ class Relay:
         request = decode(call.body, RemoteRequest)
         if request.method == protocol.QUERY:
             return encode(await self._backends.of(request.datacenter).fetch(decode(request.body, QueryRequest)))
-        timeout_s = min(call.remaining_s(), SNAPSHOT_TIMEOUT_S)
+        timeout_s = min(request.timeout_s or call.remaining_s(), SNAPSHOT_TIMEOUT_S)
         if call.chunks is not None:
             async with self._route.bulk_connection(request.datacenter) as connection:
                 return await connection.upload(protocol.REMOTE, call.body, call.upload(), timeout_s)

@@ -5,7 +5,6 @@ Every read of a peer passes through here: tokens are dropped, writes are rejecte
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator
 from contextlib import aclosing
 from typing import Any, cast
@@ -13,7 +12,7 @@ from typing import Any, cast
 from msgspec.structs import replace
 
 from node import protocol
-from node.errors import NodeError, NoPath, Refused, Unreachable
+from node.errors import NodeError, NoPath, Refused, TimedOut, Unreachable
 from node.federation import messages as federation
 from node.federation.messages import RemoteRequest, RemoteResult
 from node.peering.imported import import_reply, request_for
@@ -67,12 +66,11 @@ class Imports:
         """See RemoteConnection.stream."""
         query, request = self._translate(body, federation.WATCH)
         try:
-            async with aclosing(cast(Any, self._connection.stream(WATCH, encode(request)))) as items:
-                data = await asyncio.wait_for(anext(items, None), FIRST_RESULT_TIMEOUT_S)
-                while data is not None:
+            stream = self._connection.stream(WATCH, encode(request), timeout_s=FIRST_RESULT_TIMEOUT_S)
+            async with aclosing(cast(Any, stream)) as items:
+                async for data in items:
                     yield self._result(query, request, data)
-                    data = await anext(items, None)
-        except TimeoutError:
+        except TimedOut:
             raise self._error(NodeError("it did not respond in time")) from None
         except NodeError as error:
             raise self._error(error) from None

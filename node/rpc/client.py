@@ -90,7 +90,7 @@ class ClientConnection(FrameConnection):
         """Return the response. Raises TimedOut, Unreachable, and the server's errors.
 
         After Unreachable and TimedOut it is unknown whether the server acted on the request. On a paced connection,
-        the timeout starts again with each part of the request or response.
+        the timeout does not include the time that the request or response is queued or in transfer.
         """
         call_id = self._open(method, body)
         loop = asyncio.get_running_loop()
@@ -107,7 +107,7 @@ class ClientConnection(FrameConnection):
             self.send(Cancel(call_id))
             raise
         finally:
-            self._timers.pop(call_id).cancel()
+            self._stop_timer(call_id)
             self._waiting.pop(call_id, None)
             self._close_if_drained()
 
@@ -123,20 +123,31 @@ class ClientConnection(FrameConnection):
 
     def _time_out(self, call_id: int, method: str, timeout_s: float) -> None:
         self.send(Cancel(call_id))
-        self._call_back(call_id, TimedOut(f"{self.peer.node} did not respond to {method} within {timeout_s:g} s"))
+        self._complete(call_id, b"", TimedOut(f"{self.peer.node} did not respond to {method} within {timeout_s:g} s"))
 
     def _call_back(self, call_id: int, outcome: bytes | NodeError) -> None:
-        self._timers.pop(call_id).cancel()
+        self._stop_timer(call_id)
         self._callbacks.pop(call_id)(outcome)
         self._close_if_drained()
 
-    async def stream(self, method: str, body: bytes, *, resumable: bool = False) -> AsyncIterator[bytes]:
+    def _stop_timer(self, call_id: int) -> None:
+        if (timer := self._timers.pop(call_id, None)) is not None:
+            timer.cancel()
+
+    async def stream(
+        self, method: str, body: bytes, *, resumable: bool = False, timeout_s: float = 0.0
+    ) -> AsyncIterator[bytes]:
         """Yield the items of a stream; closing the generator cancels the call.
 
         ``resumable``: the reader resumes it on another connection if this one ends.
+        ``timeout_s``: if set, the timeout for the first item, as in `call`.
         """
         call_id = self._open(method, body)
         stream = self._streams[call_id] = _Stream(resumable=resumable)
+        if timeout_s:
+            self._timers[call_id] = CallTimer(
+                self._loop, timeout_s, partial(self._time_out, call_id, method, timeout_s)
+            )
         has_ended = False
         try:
             self.send(Request(call_id, method, 0, body))
@@ -150,6 +161,7 @@ class ClientConnection(FrameConnection):
                 yield item
         finally:
             self._streams.pop(call_id, None)
+            self._stop_timer(call_id)
             if not has_ended:
                 self.send(Cancel(call_id))
             self._close_if_drained()
@@ -207,7 +219,12 @@ class ClientConnection(FrameConnection):
         """Accept only the parts of calls in progress."""
         return call_id in self._waiting or call_id in self._callbacks or call_id in self._streams
 
-    def part_transferred(self, call_id: int) -> None:
+    def transfer_pending(self, call_id: int) -> None:
+        """Pause the call's timeout."""
+        if (timer := self._timers.get(call_id)) is not None:
+            timer.pause()
+
+    def transfer_sent(self, call_id: int) -> None:
         """Restart the call's timeout."""
         if (timer := self._timers.get(call_id)) is not None:
             timer.restart()
@@ -231,6 +248,7 @@ class ClientConnection(FrameConnection):
         stream = self._streams.get(frame.call)
         if stream is None:
             return
+        self._stop_timer(frame.call)
         if stream.items.qsize() >= STREAM_ITEMS_MAX:
             del self._streams[frame.call]
             self.send(Cancel(frame.call))

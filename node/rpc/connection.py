@@ -11,7 +11,19 @@ import socket
 from collections.abc import Callable
 from typing import Any
 
-from node.rpc.frames import BadFrame, Cancel, Credit, Frame, FrameReader, Part, Ping, Pong, encode_frame
+from node.rpc.frames import (
+    BadFrame,
+    Cancel,
+    Credit,
+    Frame,
+    FrameReader,
+    Item,
+    Part,
+    Ping,
+    Pong,
+    Response,
+    encode_frame,
+)
 from node.rpc.pacing import PartReceiver, PartSender
 from node.tls.contexts import Peer
 from proxy.logs.limited_log import BurstLog
@@ -75,8 +87,11 @@ class FrameConnection(asyncio.Protocol):
         """Whether to keep a part of this call, beside ``incomplete`` frames. May raise BadFrame."""
         raise NotImplementedError
 
-    def part_transferred(self, call_id: int) -> None:
-        """Handle the progress of a call's large frame, in either direction."""
+    def transfer_pending(self, call_id: int) -> None:
+        """Handle that a frame of this call is queued or in transfer, in either direction."""
+
+    def transfer_sent(self, call_id: int) -> None:
+        """Handle that the last queued frame of this call was sent."""
 
     # -- asyncio.Protocol ------------------------------------------------------------------------------------------
 
@@ -108,16 +123,16 @@ class FrameConnection(asyncio.Protocol):
             sender.acknowledge(frame.size, self.last_read_at)
             self._send_parts(sender)
         elif isinstance(frame, Part):
-            if (credit := receiver.credit_for(frame)) is not None:
-                self.send(credit)
             if self.accepts_part(frame.call, len(receiver)):
-                self.part_transferred(frame.call)
+                self.transfer_pending(frame.call)
                 if (whole := receiver.add(frame)) is not None:
                     self.frame_received(whole)
         else:
             if isinstance(frame, Cancel):
                 self._discard_parts(frame.call)
             self.frame_received(frame)
+        if (credit := receiver.credit_for(frame)) is not None:
+            self._loop.call_soon(self.send, credit)  # after the work that the frame has started
 
     def pause_writing(self) -> None:
         self._writable.clear()
@@ -135,7 +150,10 @@ class FrameConnection(asyncio.Protocol):
         """Send a frame, or queue it until the window has room."""
         if self._sender is not None:
             if self._sender.offer(frame):
+                self.transfer_pending(frame.call)
                 self._send_parts(self._sender)
+                if isinstance(frame, (Response, Item)) and frame.call in self._sender:
+                    self._send_now(Part(frame.call, b"", last=False))  # the caller must not time out meanwhile
                 return
             if isinstance(frame, Cancel):
                 self._discard_parts(frame.call)
@@ -149,8 +167,8 @@ class FrameConnection(asyncio.Protocol):
     def _send_parts(self, sender: PartSender) -> None:
         for part in sender.parts():
             self._send_now(part)
-            self.part_transferred(part.call)
             if part.call not in sender:
+                self.transfer_sent(part.call)
                 self._wake_sent_waiter(part.call)
         if sender.queued_bytes > WRITE_BUFFER_MAX:
             self._close_unread()
@@ -176,6 +194,13 @@ class FrameConnection(asyncio.Protocol):
         self._flushing = True
         self._loop.call_soon(self._flush)
         self._write(encode_frame(frame))
+
+    @property
+    def peer_address(self) -> tuple[str, int]:
+        """The peer's IP address and port, while the connection is open."""
+        assert self._transport is not None
+        host, port = self._transport.get_extra_info("peername")[:2]
+        return host, port
 
     @property
     def can_write(self) -> bool:

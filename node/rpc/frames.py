@@ -80,14 +80,17 @@ class Pong(_Frame, frozen=True, tag=8):
 
 
 class Part(_Frame, frozen=True, tag=9):
-    """A piece of another frame of this call. Only used between clusters; see `node.rpc.pacing`."""
+    """A piece of another frame of this call. An empty one announces that the frame is queued.
+
+    Only used between clusters; see `node.rpc.pacing`.
+    """
 
     body: bytes
     last: bool
 
 
 class Credit(_Frame, frozen=True, tag=10):
-    """Acknowledges the bodies of parts, of any calls."""
+    """Acknowledges the bodies of frames, of any calls."""
 
     size: Annotated[int, msgspec.Meta(ge=0)]
 

@@ -1,7 +1,8 @@
-"""Flow control for connections between clusters, so that a large transfer does not delay small calls. Sans I/O.
+"""Flow control for connections between clusters, so that large transfers do not delay small calls. Sans I/O.
 
-Large frames and all stream items are sent as `Part` frames. Calls take turns, and only a window of bytes may be
-unacknowledged. Other frames bypass the window, so they wait behind at most one window of data in the network.
+Only a window of body bytes may be unacknowledged. Frames that are large, or for which the window has no room, are
+queued and sent as `Part` frames. Size classes take turns, as do the calls within a class. The smallest requests and
+responses are never queued, so they wait behind at most one window of data in the network.
 """
 
 from __future__ import annotations
@@ -24,17 +25,24 @@ from node.rpc.frames import (
 )
 
 PART_BYTES = 32 * 1024
-WINDOW_BYTES_MIN, WINDOW_BYTES_MAX = 256 * 1024, 8 * 1024 * 1024
+UNQUEUED_BYTES_MAX = 1024
+WINDOW_BYTES_MIN, WINDOW_BYTES_MAX = 256 * 1024, 1024 * 1024
 QUEUE_DELAY_S = 0.4
 """The window is the amount that the link delivers in this time. It grows on a link with a shorter round trip."""
 
 
+def _body_size(frame: Frame) -> int:
+    return len(frame.body) if isinstance(frame, (Request, Response, Item, Part)) else 0
+
+
 class PartSender:
-    """The frames that wait for the window."""
+    """The window, and the frames that wait for it."""
 
     def __init__(self) -> None:
         self._queues: dict[int, deque[memoryview]] = {}
-        """By call, in the order of their turns: what is left of each frame."""
+        """By call: what is left of each frame."""
+        self._turns: dict[int, deque[int]] = {}
+        """By size class, in the order of their turns: the calls, in the order of theirs."""
         self.queued_bytes = 0
         self._window, self._in_flight = WINDOW_BYTES_MIN, 0
         self._period_started_at, self._period_bytes = 0.0, 0
@@ -44,14 +52,19 @@ class PartSender:
         return call_id in self._queues
 
     def offer(self, frame: Frame) -> bool:
-        """Queue a frame, or return False if it must be sent as it is. The frames of a call stay in order."""
+        """Queue a frame, or return False if it must be sent now, as it is. The frames of a call stay in order."""
         if not isinstance(frame, (Request, Response, Item, Failure, End)):
             return False
-        is_large = isinstance(frame, (Request, Response)) and len(frame.body) > PART_BYTES
-        if not (is_large or isinstance(frame, Item) or frame.call in self._queues):
-            return False
+        size = _body_size(frame)
+        if frame.call not in self._queues:
+            has_room = size <= PART_BYTES and self._in_flight < self._window
+            if has_room or (size <= UNQUEUED_BYTES_MAX and not isinstance(frame, Item)):
+                self._in_flight += size
+                return False
+            self._queues[frame.call] = deque()
+            self._turns.setdefault(size.bit_length(), deque()).append(frame.call)
         data = serialize_frame(frame)
-        self._queues.setdefault(frame.call, deque()).append(memoryview(data))
+        self._queues[frame.call].append(memoryview(data))
         self.queued_bytes += len(data)
         return True
 
@@ -61,18 +74,29 @@ class PartSender:
 
     def parts(self) -> Iterator[Part]:
         """Yield the parts that fit in the window."""
-        while self._queues and self._in_flight < self._window:
-            call_id = next(iter(self._queues))
-            queue = self._queues.pop(call_id)
-            data = queue.popleft()
-            body, rest = bytes(data[:PART_BYTES]), data[PART_BYTES:]
-            if rest:
-                queue.appendleft(rest)
-            if queue:
-                self._queues[call_id] = queue
-            self.queued_bytes -= len(body)
-            self._in_flight += len(body)
-            yield Part(call_id, body, last=not rest)
+        while self._turns and self._in_flight < self._window:
+            size_class = next(iter(self._turns))
+            calls = self._turns.pop(size_class)
+            part = self._next_part(calls.popleft())
+            if part is not None and part.call in self._queues:
+                calls.append(part.call)
+            if calls:
+                self._turns[size_class] = calls
+            if part is not None:
+                yield part
+
+    def _next_part(self, call_id: int) -> Part | None:
+        if (queue := self._queues.get(call_id)) is None:
+            return None  # it was cancelled
+        data = queue.popleft()
+        body, rest = bytes(data[:PART_BYTES]), data[PART_BYTES:]
+        if rest:
+            queue.appendleft(rest)
+        if not queue:
+            del self._queues[call_id]
+        self.queued_bytes -= len(body)
+        self._in_flight += len(body)
+        return Part(call_id, body, last=not rest)
 
     def acknowledge(self, size: int, now: float) -> None:
         """Record that the peer has received more bytes. Raises BadFrame."""
@@ -87,7 +111,7 @@ class PartSender:
 
 
 class PartReceiver:
-    """Reassembles frames. ``bytes_max`` limits each frame."""
+    """Acknowledges and reassembles frames. ``bytes_max`` limits each frame."""
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
@@ -98,9 +122,9 @@ class PartReceiver:
         """The number of incomplete frames."""
         return len(self._incomplete)
 
-    def credit_for(self, part: Part) -> Credit | None:
-        """Count a part, even one that is ignored. Return an acknowledgement if one is due."""
-        self._unacknowledged += len(part.body)
+    def credit_for(self, frame: Frame) -> Credit | None:
+        """Count a frame as it arrived, even one that is ignored. Return an acknowledgement if one is due."""
+        self._unacknowledged += _body_size(frame)
         if self._unacknowledged < PART_BYTES:
             return None
         size, self._unacknowledged = self._unacknowledged, 0

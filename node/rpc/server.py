@@ -31,8 +31,9 @@ from raftstate.metrics import counter
 
 log = logging.getLogger("lictor.rpc")
 
-UPLOAD_BYTES_HIGH, UPLOAD_BYTES_LOW = 8 * 1024 * 1024, 2 * 1024 * 1024
-"""Watermarks for an upload's buffer: reading pauses above the first and resumes below the second."""
+UPLOAD_BYTES_HIGH, UPLOAD_BYTES_LOW = 8 * 1024 * 1024, 7 * 1024 * 1024
+"""Watermarks for an upload's buffer: reading pauses above the first and resumes below the second. They are close,
+because the sender's kernel closes a connection that is paused for 15 s."""
 CHUNK_OVERHEAD_BYTES = 128
 FAILURE_TEXT_MAX = 4096
 SUBSCRIPTIONS_FACTOR = 4

@@ -13,7 +13,7 @@ import pytest
 import pytest_asyncio
 
 from node import protocol
-from node.errors import BadRequest, NoPath, Refused, Unreachable
+from node.errors import BadRequest, NodeError, NoPath, Refused, Unreachable
 from node.federation.access import RemoteAccess
 from node.federation.messages import HOPS_MAX, PING, RemoteRequest, hops
 from node.protocol import ApplyRequest, encode
@@ -243,6 +243,20 @@ async def test_a_watch_ends_early_if_nobody_reads_its_large_results(fed: Federat
         while watching():
             await fed["dc2"].put(f"/v1/kv/{key}", value := os.urandom(200_000))
     assert (await dc1.request("GET", f"/v1/kv/{key}?dc=dc2&stale&raw", node=node)).body == value
+
+
+async def test_an_agent_uploads_on_a_connection_of_its_own(fed: Federation) -> None:
+    backend = cast(Any, fed["dc1"].backend("client-1"))
+
+    async def chunks() -> AsyncIterator[bytes]:
+        yield b"not a snapshot"
+
+    main = backend.link.open_connection()
+    main.upload = None  # an upload on the agent's own connection would fail the test
+    with pytest.raises(NodeError, match=r"snapshot|archive|backup"):
+        await backend.at("dc2").snapshot_restore(chunks())
+    del main.upload
+    assert backend.link.open_connection() is main
 
 
 async def test_an_agent_without_servers_does_not_blame_the_other_datacenter(

@@ -11,7 +11,7 @@ import pytest
 from node.errors import TimedOut
 from node.rpc import call_timer
 from node.rpc.client import ClientConnection
-from node.rpc.frames import Credit, Item, Part, Response, encode_frame
+from node.rpc.frames import Credit, End, Item, Part, Response, encode_frame
 from node.rpc.pacing import PART_BYTES, WINDOW_BYTES_MAX, WINDOW_BYTES_MIN, PartSender
 from node.rpc.server import Call, Methods, ServerConnection
 from node.tasks import Tasks
@@ -51,12 +51,14 @@ class Link:
         self.version, self.tasks, methods = 0, Tasks("test"), Methods()
         methods.add("echo", self._echo)
         methods.add("large", self._large)
+        methods.add("zeros", self._zeros)
+        methods.add("hang", lambda _: asyncio.get_running_loop().create_future())
         methods.add("count", self._count)
         methods.add_stream("versions", self._versions)
         peer, self.up, self.down = Peer("server", "server", "dc2"), Pipe(), Pipe()
         self.client = ClientConnection(peer, paced=True)
         self.server = ServerConnection(
-            peer, methods, self.tasks, inflight_max=8, blocked=lambda _: False, on_end=lambda _: None, paced=True
+            peer, methods, self.tasks, inflight_max=200, blocked=lambda _: False, on_end=lambda _: None, paced=True
         )
         self.client.connection_made(self.up)
         self.server.connection_made(self.down)
@@ -66,6 +68,9 @@ class Link:
 
     async def _large(self, call: Call) -> bytes:
         return LARGE
+
+    async def _zeros(self, call: Call) -> bytes:
+        return bytes(int(call.body))
 
     async def _count(self, call: Call) -> bytes:
         return b"%d" % sum([len(chunk) async for chunk in call.upload()])
@@ -141,18 +146,37 @@ async def test_a_cancelled_call_is_not_sent_to_its_end(link: Link, method: str, 
     assert await link.finish(link.call("echo", LARGE)) == LARGE
 
 
-async def test_progress_restarts_the_timeout_up_to_a_limit(link: Link, monkeypatch: pytest.MonkeyPatch) -> None:
-    loop, timeouts = asyncio.get_running_loop(), []
-    call_later = loop.call_later
+async def test_a_small_response_overtakes_many_larger_ones(link: Link) -> None:
+    others = [link.call("zeros", b"20000") for _ in range(150)]
+    for _ in range(8):
+        await link.step()
+    assert await link.finish(link.call("zeros", b"5000")) == bytes(5000)
+    assert sum(call.done() for call in others) < 50
+    assert await link.finish(asyncio.gather(*others)) == [bytes(20000)] * 150
 
-    def recorded(delay_s, *arguments, **options):
-        timeouts.append(delay_s)
-        return call_later(delay_s, *arguments, **options)
 
-    with monkeypatch.context() as patch:
-        patch.setattr(loop, "call_later", recorded)
-        await link.finish(link.call("large", timeout_s=1234))
-    assert timeouts.count(1234) > len(LARGE) // PART_BYTES
+async def test_the_timeout_does_not_include_queueing_or_transfer(link: Link) -> None:
+    async def first_item() -> bytes:
+        async with aclosing(link.client.stream("versions", b"", timeout_s=1234)) as items:
+            return await anext(items)
+
+    calls = [link.call("zeros", b"20000", 1234) for _ in range(40)]
+    calls += [asyncio.ensure_future(first_item()), link.call("echo", LARGE, 1234)]
+    now = asyncio.get_running_loop().time()
+    while link.down.delivered < WINDOW_BYTES_MIN + 2 * PART_BYTES:
+        await link.step()
+    waiting = [timer._handle.when() - now for timer in link.client._timers.values()]
+    assert len(waiting) > 20
+    assert min(waiting) > 1234 + call_timer.TRANSFER_S_MAX - 1
+    await link.finish(asyncio.gather(*calls))
+    assert not link.client._timers
+
+
+async def test_a_transfer_and_the_wait_after_it_are_limited(link: Link, monkeypatch: pytest.MonkeyPatch) -> None:
+    with pytest.raises(TimedOut):
+        await link.finish(link.call("hang", LARGE, timeout_s=0.05))
+    with pytest.raises(TimedOut):
+        await link.finish(anext(link.client.stream("hang", b"", timeout_s=0.05)))
     monkeypatch.setattr(call_timer, "TRANSFER_S_MAX", 0.0)
     with pytest.raises(TimedOut):
         await link.finish(link.call("large", timeout_s=0.05), pause_s=0.005)
@@ -162,7 +186,7 @@ async def test_progress_restarts_the_timeout_up_to_a_limit(link: Link, monkeypat
     "frames",
     [
         [Credit(0, 1)],
-        [Part(call, b"x", last=False) for call in range(20)],
+        [Part(call, b"x", last=False) for call in range(300)],
         [Part(1, LARGE, last=False)] * 3,
         [Part(1, b"junk", last=True)],
     ],
@@ -175,7 +199,7 @@ async def test_a_peer_that_breaks_the_rules_is_disconnected(link: Link, frames: 
 
 @pytest.mark.parametrize(
     ("bytes_per_s", "round_trip_s", "expected"),
-    [(600_000, 0.04, WINDOW_BYTES_MIN), (10_000_000, 0.04, 4_000_000), (10**9, 0.1, WINDOW_BYTES_MAX)],
+    [(600_000, 0.04, WINDOW_BYTES_MIN), (2_000_000, 0.04, 800_000), (10**9, 0.1, WINDOW_BYTES_MAX)],
 )
 def test_the_window_follows_the_links_speed(bytes_per_s: int, round_trip_s: float, expected: int) -> None:
     sender, now, in_flight = PartSender(), 0.0, 0
@@ -190,10 +214,9 @@ def test_the_window_follows_the_links_speed(bytes_per_s: int, round_trip_s: floa
     assert window == pytest.approx(expected, rel=0.15)
 
 
-def test_only_small_unary_frames_bypass_the_window() -> None:
+def test_only_the_smallest_unary_frames_bypass_a_full_window() -> None:
     sender = PartSender()
-    assert [sender.offer(frame) for frame in (Response(1, b""), Item(2, b""), Response(2, b""))] == [
-        False,
-        True,
-        True,
-    ]
+    sender.offer(Response(1, LARGE))
+    list(sender.parts())
+    frames = Response(2, b"x"), Response(3, bytes(2000)), Item(4, b"x"), End(4)
+    assert [sender.offer(frame) for frame in frames] == [False, True, True, True]

@@ -289,7 +289,7 @@ async def test_the_buffer_of_an_upload_is_bounded_for_pieces_of_any_size() -> No
         read = 0
         async for _ in upload.read():
             read += 1
-            assert calls == ["hold"] or read > put // 2, "read on only once much of it is gone"
+            assert calls == ["hold"] or read > put // 10, "reading resumes only at the low watermark"
         assert (read, calls) == (put, ["hold", "go on"])
 
 
