@@ -107,7 +107,7 @@ def _link_down(own: str, link: LinkStatus, *, is_primary: bool) -> Problem:
         f"{link['LastError'] or 'no server has responded yet'}. Requests for {name} fail"
     )
     addresses = join_names([server["Address"] for server in link["Servers"]]) if link["Servers"] else "them"
-    remedy = f"check that the servers of {name} are running, and that those of {own} can connect to {addresses}. "
+    remedy = f"check that the servers of {name} are running, and the network between those of {own} and {addresses}. "
     if is_primary:
         text += ". Because it is the primary, replication and writes of ACLs, entries and intentions fail too"
         remedy += f"If it will not come back, make {own} the primary: lictor operator federation promote {flags}"
