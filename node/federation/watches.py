@@ -231,7 +231,7 @@ class Watches:
                     if watch.latest().reply.known_leader:
                         watch.current_at = connection.last_read_at
                 elif watch.reply is None:
-                    if failures:
+                    if failures >= (1 if connection is None else 3):  # a link that broke reports NoPath next
                         return error
                 elif not watch.outage or (isinstance(error, NoPath) and not watch.is_link_down):
                     # The first attempt to resume has failed too.

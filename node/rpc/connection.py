@@ -196,6 +196,11 @@ class FrameConnection(asyncio.Protocol):
         self._write(encode_frame(frame))
 
     @property
+    def is_uploading(self) -> bool:
+        """Whether a paced connection has much unacknowledged data, which also delays its pings."""
+        return self._sender is not None and self._sender.is_busy
+
+    @property
     def peer_address(self) -> tuple[str, int]:
         """The peer's IP address and port, while the connection is open."""
         assert self._transport is not None

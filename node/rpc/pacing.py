@@ -26,7 +26,7 @@ from node.rpc.frames import (
 
 PART_BYTES = 32 * 1024
 UNQUEUED_BYTES_MAX = 1024
-WINDOW_BYTES_MIN, WINDOW_BYTES_MAX = 256 * 1024, 1024 * 1024
+WINDOW_BYTES_MIN, WINDOW_BYTES_MAX = 128 * 1024, 1024 * 1024
 QUEUE_DELAY_S = 0.4
 """The window is the amount that the link delivers in this time. It grows on a link with a shorter round trip."""
 
@@ -50,6 +50,11 @@ class PartSender:
     def __contains__(self, call_id: int) -> bool:
         """Whether a call has unsent frames."""
         return call_id in self._queues
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether so much is in flight that, on a slow link, a new frame takes seconds to arrive."""
+        return self._in_flight >= 2 * PART_BYTES
 
     def offer(self, frame: Frame) -> bool:
         """Queue a frame, or return False if it must be sent now, as it is. The frames of a call stay in order."""

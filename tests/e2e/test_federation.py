@@ -245,6 +245,26 @@ async def test_a_watch_ends_early_if_nobody_reads_its_large_results(fed: Federat
     assert (await dc1.request("GET", f"/v1/kv/{key}?dc=dc2&stale&raw", node=node)).body == value
 
 
+async def test_a_ping_behind_a_slow_upload_does_not_take_the_link_down(
+    fed: Federation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    link, held = await fed["dc1"].servers["server-1"].federation.connection("dc2"), []
+    call, pings = link.call, []
+
+    async def counted(method: str, body: bytes, timeout_s: float) -> bytes:
+        pings.extend([method] * (method == PING))
+        return await call(method, body, timeout_s)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(link, "_write", held.append)
+        write = asyncio.ensure_future(fed["dc1"].put("/v1/kv/slow?dc=dc2", bytes(500_000)))
+        await eventually(lambda: link.is_uploading)
+        patch.setattr(link, "call", counted)
+        await eventually(lambda: len(pings) >= 2 or link.closed)
+    link._write(b"".join(held))
+    assert (await write, link.closed) == (True, False)
+
+
 async def test_an_agent_uploads_on_a_connection_of_its_own(fed: Federation) -> None:
     backend = cast(Any, fed["dc1"].backend("client-1"))
 

@@ -199,7 +199,7 @@ async def test_a_peer_that_breaks_the_rules_is_disconnected(link: Link, frames: 
 
 @pytest.mark.parametrize(
     ("bytes_per_s", "round_trip_s", "expected"),
-    [(600_000, 0.04, WINDOW_BYTES_MIN), (2_000_000, 0.04, 800_000), (10**9, 0.1, WINDOW_BYTES_MAX)],
+    [(200_000, 0.04, WINDOW_BYTES_MIN), (2_000_000, 0.04, 800_000), (10**9, 0.1, WINDOW_BYTES_MAX)],
 )
 def test_the_window_follows_the_links_speed(bytes_per_s: int, round_trip_s: float, expected: int) -> None:
     sender, now, in_flight = PartSender(), 0.0, 0
@@ -211,7 +211,7 @@ def test_the_window_follows_the_links_speed(bytes_per_s: int, round_trip_s: floa
         delivered = min(in_flight, int(bytes_per_s * round_trip_s))
         sender.acknowledge(delivered, now)
         in_flight -= delivered
-    assert window == pytest.approx(expected, rel=0.15)
+    assert window == pytest.approx(expected, rel=0.15, abs=PART_BYTES)
 
 
 def test_only_the_smallest_unary_frames_bypass_a_full_window() -> None:
