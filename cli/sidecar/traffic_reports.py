@@ -14,7 +14,7 @@ from proxy.logs.backlog import LogBacklog
 from raftstate.model.external import STATES_MAX, ExternalState
 from raftstate.model.route_traffic import RouteCounts
 from raftstate.model.sidecar import SidecarAck, Watch
-from raftstate.model.traffic import CallerCounts, SidecarTraffic, Tap, TappedCall
+from raftstate.model.traffic import CallerCounts, EjectedInstance, SidecarTraffic, Tap, TappedCall
 from raftstate.model.transparent import EgressCounts
 from raftstate.model.wire import to_json
 
@@ -114,7 +114,7 @@ class TrafficReports:
             tuple(counts for counts in changed if not counts.destination),
             self._sidecar.config.mode,
             tuple(counts for counts in changed if counts.destination),
-            ejected=report.ejected if self.accepts_details else (),
+            ejected=_compatible_ejections(report.ejected, self._watch),
             plaintext=report.plaintext,
             redirection=report.redirection,
             observations=report.observations if self._watch.reason_codes else None,
@@ -199,6 +199,13 @@ def _compatible(counts: CallerCounts, watch: Watch) -> CallerCounts:
     if not watch.details:
         counts = msgspec.structs.replace(counts, last_error=_DEFAULTS.last_error, failed_by=_DEFAULTS.failed_by)
     return counts
+
+
+def _compatible_ejections(ejected: tuple[EjectedInstance, ...], watch: Watch) -> tuple[EjectedInstance, ...]:
+    """Like `_compatible`. Older agents accept an unknown field if it is empty."""
+    if not watch.details:
+        return ()
+    return ejected if watch.reason_codes else tuple(msgspec.structs.replace(item, cause="") for item in ejected)
 
 
 _DEFAULTS = CallerCounts("")

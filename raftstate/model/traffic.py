@@ -147,7 +147,7 @@ class EjectedInstance(Wire, frozen=True):
     cause: str = ""
     """``unresponsive``: the path to its sidecar is silent. ``unreachable``: connections to it failed.
 
-    Empty if its requests failed, and in reports of older releases.
+    Empty if its requests failed. Sent only if the agent sets ``Watch.reason_codes``.
     """
 
 

@@ -27,7 +27,9 @@ class Counted:
         return [CallerCounts(name, calls=count) for name, count in self.calls.items()]
 
     def report(self) -> ProxyReport:
-        return ProxyReport(traffic=tuple(self.traffic()), ejected=(EjectedInstance("db", "db-2"),))
+        return ProxyReport(
+            traffic=tuple(self.traffic()), ejected=(EjectedInstance("db", "db-2", cause="unreachable"),)
+        )
 
     def status(self) -> ProxyReport:
         return self.report()
@@ -64,6 +66,7 @@ def test_fields_that_older_agents_reject_are_sent_only_on_request() -> None:
     assert b"FailureReason" not in to_json(plain) + to_json(told)
     reports.watch(Watch(10.0, details=True, reason_codes=True))
     assert (reports.report_if_due(30.0) or plain).callers[0].failure_reason == "server-error"
+    assert (reports.report_if_due(30.0) or plain).ejected[0].cause == "unreachable"
 
 
 def test_a_report_is_due_at_once_when_calls_begin_to_fail() -> None:
