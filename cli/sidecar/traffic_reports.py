@@ -202,7 +202,7 @@ def _compatible(counts: CallerCounts, watch: Watch) -> CallerCounts:
 
 
 def _compatible_ejections(ejected: tuple[EjectedInstance, ...], watch: Watch) -> tuple[EjectedInstance, ...]:
-    """Like `_compatible`. Older agents accept an unknown field if it is empty."""
+    """Like `_compatible`, for ejections."""
     if not watch.details:
         return ()
     return ejected if watch.reason_codes else tuple(msgspec.structs.replace(item, cause="") for item in ejected)

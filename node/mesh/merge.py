@@ -53,7 +53,8 @@ def traffic_of(reports: Sequence[tuple[str, AgentTraffic]], silent: Iterable[str
                 "Plaintext": msgspec.to_builtins(sidecar.plaintext),
                 "Dependencies": msgspec.to_builtins(sidecar.dependencies),
                 "LeftOut": [
-                    {**msgspec.to_builtins(entry), "Until": time_text(entry.until)} for entry in sidecar.ejected
+                    {"Reason": "", "Cause": "", **msgspec.to_builtins(entry), "Until": time_text(entry.until)}
+                    for entry in sidecar.ejected
                 ],
             }
             for sidecar in report.sidecars

@@ -135,7 +135,7 @@ class CallerCounts(Wire, frozen=True, omit_defaults=True):
     """The structured cause of ``refused_by``. Sent only if the agent sets ``Watch.reason_codes``."""
 
 
-class EjectedInstance(Wire, frozen=True):
+class EjectedInstance(Wire, frozen=True, omit_defaults=True):
     """An instance that a sidecar has temporarily ejected from load balancing because calls to it failed."""
 
     service: str

@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+import subprocess
 from collections.abc import Callable, Sequence
+from pathlib import Path
+
+import msgspec
+import pytest
 
 from cli.sidecar.traffic_reports import TrafficReports
 from proxy.config.configuration import Configuration
@@ -12,6 +17,7 @@ from raftstate.model.route_traffic import RouteCounts
 from raftstate.model.sidecar import SidecarAck, Watch
 from raftstate.model.traffic import CallerCounts, EjectedInstance, SidecarTraffic, Tap, TappedCall
 from raftstate.model.wire import to_json
+from tests.support.released import RELEASES, Release, command, released
 
 
 class Counted:
@@ -183,3 +189,37 @@ def test_route_counts_are_sent_once_and_in_reports_of_bounded_size() -> None:
         reports.mark_reported(report, now)
         sent += report.routes
     assert sent == list(routes[:0:-1])
+
+
+def filled(kind):
+    """Return a struct in which no text or number has its default value."""
+    values = {str: "x", int: 1, float: 1.0}
+    return kind(**{field.name: values[field.type] for field in msgspec.structs.fields(kind) if field.type in values})
+
+
+@pytest.mark.parametrize(
+    ("release", "parser", "watch"),
+    [
+        (RELEASES[0], "node.consul_json", Watch(10.0)),
+        (RELEASES[1], "node.input.consul_json", Watch(10.0, details=True)),
+    ],
+    ids=[release.commit for release in RELEASES],
+)
+def test_a_released_agent_can_parse_a_full_report(
+    release: Release, parser: str, watch: Watch, tmp_path: Path
+) -> None:
+    class Busy(Counted):
+        def report(self) -> ProxyReport:
+            return ProxyReport(traffic=(filled(CallerCounts),), ejected=(filled(EjectedInstance),))
+
+    reports = TrafficReports(Busy(), 5.0)
+    reports.watch(watch)
+    script = (
+        f"import sys, {parser} as parser; from raftstate.model.traffic import SidecarTraffic;"
+        "parser.loads(sys.stdin.buffer.read(), SidecarTraffic)"
+    )
+    report = to_json(reports.report_if_due(10.0))
+    done = subprocess.run(
+        command(released(tmp_path, release), "-c", script), input=report, capture_output=True, check=False
+    )
+    assert done.returncode == 0, done.stderr.decode()
