@@ -39,7 +39,7 @@ def pytest_cmdline_main(config: pytest.Config) -> None:
     """Run a full test run in parallel, unless -n is given.
 
     Uses two workers per CPU, since tests spend a third of their time waiting, and at most four, since clusters have
-    twelve port ranges. Each file stays on one worker so that its tests share a cluster.
+    eleven port ranges. Each file stays on one worker so that its tests share a cluster.
     """
     options = config.option
     worker = "PYTEST_XDIST_WORKER" in os.environ

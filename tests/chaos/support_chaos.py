@@ -14,9 +14,9 @@ from typing import Any
 from cli.chaos.history import CAS, FOREVER, READ, WRITE, Operation
 from cli.chaos.linearizability import check
 from cli.cluster.layout import Layout, Plan, write_plan
-from cli.cluster.ports import free_offset
 from cli.cluster.processes import DEAD, LICTOR
 from cli.cluster.supervisor import Supervisor
+from tests.support.ports import cluster_offset
 
 SETTLE_S = 60.0
 REQUEST_ID_HEADER = "X-Lictor-Request-Id"
@@ -38,7 +38,7 @@ def server_processes(
     before anything starts.
     """
     layout = Layout(directory)
-    write_plan(layout, Plan(servers, 0, free_offset(servers, 0)))
+    write_plan(layout, Plan(servers, 0, cluster_offset(servers, 0)))
     with layout.config.open("a") as file:
         file.write(toml)
     supervisor = Supervisor(layout, program)

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.cluster.ports import free_offset
+from tests.support.ports import cluster_offset
 
 FAULTS = "kill,pause,partition,one-way,kill-all"
 
@@ -20,7 +20,7 @@ def test_client_history_under_faults_is_linearizable(tmp_path: Path) -> None:
     """Three servers on one day, five on the next; what is printed repeats both at any time."""
     servers, seed = ((3, 1), (5, 2))[datetime.datetime.now(datetime.UTC).toordinal() % 2]
     command = [sys.executable, "-P", "-m", "cli", "chaos", "run", "-seed", str(seed), "-minutes", "0.5"]
-    command += ["-servers", str(servers), "-faults", FAULTS, "-port-offset", str(free_offset(servers, 2))]
+    command += ["-servers", str(servers), "-faults", FAULTS, "-port-offset", str(cluster_offset(servers, 2))]
     done = subprocess.run(
         [*command, "-out", str(tmp_path / "out")], capture_output=True, text=True, timeout=300, check=False
     )

@@ -19,11 +19,12 @@ import pytest
 
 from cli.client import Api
 from cli.cluster.layout import Layout
-from cli.cluster.ports import free_offset, free_ports
+from cli.cluster.ports import free_ports
 from cli.cluster.processes import PAUSED
 from cli.cluster.supervisor import NodeStatus, Supervisor
 from cli.demo.stage import DemoRunner, wait_until
 from cli.errors import CliError, Rejected
+from tests.support.ports import cluster_offset
 from tests.support.promises import PATIENCE_S
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -144,7 +145,7 @@ class Mesh(DemoRunner):
 @contextmanager
 def mesh(directory: Path, servers: int = 3) -> Iterator[Mesh]:
     """Run a cluster on its own ports, and always stop its processes by pid when the test ends."""
-    stage = Mesh(directory, free_offset(servers, CLIENTS))
+    stage = Mesh(directory, cluster_offset(servers, CLIENTS))
     stage.servers = servers
     try:
         stage.up()

@@ -16,10 +16,11 @@ import pytest
 
 from cli.client import Api
 from cli.cluster.layout import Plan
-from cli.cluster.ports import free_offset, free_ports
+from cli.cluster.ports import free_ports
 from cli.cluster.processes import LICTOR
 from cli.demo.stage import wait_until
 from tests.e2e.support_e2e import ROOT, running
+from tests.support.ports import cluster_offset
 from tests.support.promises import PATIENCE_S
 
 ENTRIES = """
@@ -38,7 +39,7 @@ class Project:
 
     def __init__(self, directory):
         self.directory = directory
-        self.nodes = Plan(1, 1, free_offset(1, 1, standard=False)).toml()
+        self.nodes = Plan(1, 1, cluster_offset(1, 1)).toml()
         self.app_port, _, self.edge_port = free_ports(27400, 3)
         (directory / "mesh.hcl").write_text(ENTRIES.format(port=self.edge_port))
 

@@ -14,11 +14,11 @@ import pytest
 
 from cli.client import Api
 from cli.cluster.layout import Layout, Plan, write_plan
-from cli.cluster.ports import free_offset
 from cli.cluster.processes import DEAD
 from cli.cluster.supervisor import Supervisor
 from cli.demo.stage import wait_until
 from cli.errors import CliError
+from tests.support.ports import cluster_offset
 from tests.support.promises import PATIENCE_S
 
 LIVENESS = '\n[liveness]\nheartbeat = "200ms"\nnode_ttl = "3s"\nremove_server_after = "4s"\n'
@@ -28,7 +28,7 @@ LIVENESS = '\n[liveness]\nheartbeat = "200ms"\nnode_ttl = "3s"\nremove_server_af
 def five(directory: Path) -> Iterator[Supervisor]:
     """A file that names five servers, of which three found the cluster and run."""
     layout = Layout(directory / "cluster")
-    write_plan(layout, Plan(5, 0, free_offset(5, 0)))
+    write_plan(layout, Plan(5, 0, cluster_offset(5, 0)))
     text = layout.config.read_text()
     for late in ("server-4", "server-5"):
         text = text.replace(f"[nodes.{late}]", f"[nodes.{late}]\njoin = true")

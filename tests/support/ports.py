@@ -8,7 +8,7 @@ import itertools
 import socket
 from collections.abc import Iterator
 
-from cli.cluster.ports import is_free
+from cli.cluster.ports import free_offset, is_free
 
 PORTS_FROM, BLOCKS, BLOCK = 26000, 60, 100
 """Blocks of ports below those that the kernel hands out by itself and above those of local clusters."""
@@ -37,3 +37,8 @@ def _own_ports() -> Iterator[int]:
         atexit.register(holder.close)
         return itertools.cycle(range(PORTS_FROM + block * BLOCK, PORTS_FROM + (block + 1) * BLOCK))
     raise RuntimeError(f"{BLOCKS} processes hold all ports that tests may use")
+
+
+def cluster_offset(servers: int, clients: int) -> int:
+    """Return a port offset for a local cluster. It is never 0, because other tests' agents open default ports."""
+    return free_offset(servers, clients, standard=False)
