@@ -29,6 +29,8 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
+import psutil
+
 from benchmarks.cpu_time import cpu_s
 from proxy.net.descriptors import raise_limit
 from tests.hosts.cluster import LICTOR, STARTS_S, wait_until
@@ -178,6 +180,17 @@ class Pair:
         return cpu_s([self.local.pid]) * 1000, cpu_s([self.remote.pid]) * 1000
 
 
+def prioritize_the_network() -> None:
+    """Run the programs that emulate the links in real time.
+
+    A network carries a packet while its sender goes on computing. An emulator that is woken on the sender's processor
+    would wait for it instead.
+    """
+    for process in psutil.Process().children(recursive=True):
+        if process.name() in ("vde_switch", "wirefilter"):
+            os.sched_setscheduler(process.pid, os.SCHED_FIFO, os.sched_param(1))
+
+
 def measure_reads(pairs: list[Pair], count: int) -> None:
     """Print the time that a read takes beyond one round trip, and the CPU time of both servers."""
     cpu_ms, runs = dict.fromkeys(pairs, 0.0), max(1, count // READS_PER_RUN)
@@ -242,6 +255,7 @@ def run(round_trip_ms: float, reads: int, watchers: int) -> None:
             for name, program in programs.items():
                 running = federation(program, ["dc1", "dc2"], round_trip_ms=round_trip_ms, acl=acl)
                 pairs.append(Pair(f"{name}, ACLs" if acl else name, *stack.enter_context(running), acl=acl))
+        prioritize_the_network()
         print(f"\nDatacenters {round_trip_ms:g} ms apart (medians in ms)")
         measure_reads(pairs, reads)
         if watchers:
