@@ -52,7 +52,7 @@ class WaitingApi:
         log.warning("join: %s knows no server and is waiting for: lictor join ADDRESS", self._node.name)
 
     async def cluster(self) -> DiscoveredCluster:
-        """Return the cluster that a join request leads to, once enough of its servers respond."""
+        """Return the cluster at the joined addresses, once enough of its servers respond."""
         cluster = await self._port.discover(self._addresses, 0, 0.0)
         await self._hand_over()
         return cluster
