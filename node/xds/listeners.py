@@ -29,7 +29,10 @@ SHARED_CONNECTION_LIFETIME = "5s"
 DELAYED_CLOSE_TIMEOUT = "0.1s"
 """How long Envoy waits for the peer to close a connection after a truncated response. Its default is 1 s."""
 CONNECT_ATTEMPTS_MAX = 5
-"""Maximum connection attempts for a TCP call, each to a different instance."""
+"""Maximum connection attempts for a TCP call.
+
+Envoy's TCP proxy has no retry host predicate, so only ejection keeps a retry away from the same instance.
+"""
 REQUEST_HEADERS_TIMEOUT = "10s"
 """Timeout for receiving request headers. Without it, a partial request would be kept forever."""
 _PROTECTED_FIELDS = frozenset(

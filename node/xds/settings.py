@@ -42,9 +42,14 @@ class ClusterSettings:
         return {
             "lb_policy": _LB_POLICIES.get(options.policy, "LEAST_REQUEST"),
             "connect_timeout": seconds(options.connect_timeout_s),
-            # As in Lictor's balancer, health is ignored when no instance is healthy (0 would mean never), and a
-            # critical check closes no connection: it may be the remote agent that is down, not the instance.
-            "common_lb_config": {"healthy_panic_threshold": {"value": max(1.0, options.panic_threshold * 100)}},
+            "common_lb_config": {
+                # As in Lictor's balancer, health is ignored when no instance is healthy (0 would mean never).
+                "healthy_panic_threshold": {"value": max(1.0, options.panic_threshold * 100)},
+                # By default, a health change within 1 s of the previous update reaches the load balancer 1 s late.
+                # Until then, an ejected instance would still be picked, and use up all of a call's attempts.
+                "update_merge_window": "0s",
+            },
+            # A critical check closes no connection: it may be the remote agent that is down, not the instance.
             "ignore_health_on_host_removal": True,
             "circuit_breakers": self._circuit_breakers(),
             "outlier_detection": self._outlier_detection(),

@@ -121,6 +121,11 @@ def test_no_call_is_lost_to_an_unreachable_instance(stage: Mesh) -> None:
         stand(stage, ENVOY, "shop", 0, "-upstreams", "store")
         store = upstream(stage, "shop-1", "store")
         assert wait_until(lambda: call(store) == b"two hello\n", TIMEOUT_S)
+
+        def is_ejected_after_calls(dead: int) -> bool:
+            assert [call(store) for _ in range(4)] == [b"two hello\n"] * 4
+            return f":{dead}::health_flags::/failed_outlier_check" in envoy_admin(stage, "shop-1", "clusters")
+
         with busy(*[store] * 4) as lines:
             for _ in range(8):
                 nobody = held.enter_context(socket.socket())
@@ -128,6 +133,5 @@ def test_no_call_is_lost_to_an_unreachable_instance(stage: Mesh) -> None:
                 dead = nobody.getsockname()[1]
                 row = {"ID": "store-9-sidecar-proxy", "Name": "store-sidecar-proxy", "Kind": "connect-proxy"}
                 stage.api().put("/v1/agent/service/register", {**row, "Port": dead, "Proxy": proxy})
-                assert wait_until(lambda at=dead: f":{at}::" in envoy_admin(stage, "shop-1", "clusters"), TIMEOUT_S)
-                assert [call(store) for _ in range(4)] == [b"two hello\n"] * 4
+                assert wait_until(lambda at=dead: is_ejected_after_calls(at), TIMEOUT_S), "it is tried, and ejected"
             untouched(stage, "shop-1", *lines)

@@ -79,6 +79,10 @@ def test_a_passive_health_check_is_applied_as_configured() -> None:
     assert made(web({}))[types.CLUSTER][WAY]["outlier_detection"]["enforcing_consecutive_5xx"] == 0
 
 
+def test_ejections_reach_the_load_balancer_without_delay() -> None:
+    assert made(web({}))[types.CLUSTER][WAY]["common_lb_config"]["update_merge_window"] == "0s"
+
+
 def test_unset_limits_are_not_enforced() -> None:
     cluster = made(web({"limits": {"max_connections": -1, "max_pending_requests": True}}))[types.CLUSTER][WAY]
     (threshold,) = cluster["circuit_breakers"]["thresholds"]
