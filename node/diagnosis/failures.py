@@ -24,6 +24,7 @@ from node.mesh.instance_status import remote_app_remedy
 from node.mesh.older import Entries
 from node.mesh.pairs import is_noise, refusals_per_s
 from node.mesh.problems import DEGRADED, ERRORS_MIN, FAILING_ERROR_RATE, STOPPED, Problem, protocol_entry
+from node.mesh.remedies import WhyRemedy, join_remedies, why_remedy
 from node.mesh.why import overflow_reason
 from proxy.message import local_reply
 from raftstate.model.catalog import KIND_API_GATEWAY, KIND_INGRESS_GATEWAY
@@ -296,8 +297,8 @@ def _explanation(streak: FailureStreak, entries: Entries, uses_envoy: bool) -> t
         remedy = f"find out why {streak.destination} is slow, or raise the timeout: {read_command(kind, name)}"
         return "timeout", f"exceed a timeout ({setting} in {kind} {name})", remedy
     if streak.reason == ABANDONED and (remote := remote_app_remedy(streak.destination)):
-        command = f"lictor why {shlex.quote(streak.source)} {shlex.quote(streak.destination)}"
-        return "errors", "get no response", f"{remote}; to test the path between the clusters: {command}"
+        command = why_remedy(streak.source, streak.destination)
+        return "errors", "get no response", join_remedies(remote, command, "to test the path between the clusters: ")
     if streak.reason == ABANDONED and streak.destination:
         causes = f"{streak.destination} or its sidecar may be hung or stopped, or a firewall may block a port"
         return "errors", "get no response", f"{causes}: check their logs and the firewall, or restart them"
@@ -322,7 +323,7 @@ def _explanation(streak: FailureStreak, entries: Entries, uses_envoy: bool) -> t
         remedy = "check that the listener's Protocol, ProxyProtocol, TLS and certificates are what its clients expect"
         return "protocol", "fail", _DROP_REMEDIES.get(streak.reason, remedy)
     if streak.destination:
-        return "failures", "fail", f"lictor why {shlex.quote(streak.source)} {shlex.quote(streak.destination)}"
+        return "failures", "fail", why_remedy(streak.source, streak.destination)
     return "failures", "fail", f"check the log of {streak.source}"
 
 
@@ -340,7 +341,9 @@ def _rejection(streak: FailureStreak) -> tuple[str, str, str]:
     elif streak.reason in _JWT_REASONS:
         remedy = f"send a valid JWT, or review the JWT requirements of the route and the intentions: {intentions}"
     else:
-        remedy = "review the filters of the listener and the route; `lictor why URL` lists them"
+        remedy = join_remedies(
+            "review the filters of the listener and the route", WhyRemedy("`lictor why URL` lists them")
+        )
     return _rejection_cause(streak), "are rejected by a proxy, although such requests succeeded before", remedy
 
 

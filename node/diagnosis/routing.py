@@ -9,6 +9,7 @@ from node.diagnosis.references import read_command, services_of
 from node.mesh.instance_status import Reason
 from node.mesh.older import Entries
 from node.mesh.problems import LISTED_NAMES_MAX, join_names, protocol_entry
+from node.mesh.remedies import join_remedies
 from proxy.message.local_reply import APP, MALFORMED, UPSTREAM_FAILED
 from raftstate.chain.kinds.service_resolver import SERVICE_RESOLVER
 from raftstate.chain.kinds.service_router import SERVICE_ROUTER
@@ -106,7 +107,9 @@ class Routing:
         elif responses or reason.cause in _WRONG_SERVICE_CAUSES:
             suspect = next((key for key in path if effects[key]), None)
             if suspect is not None and read_command(*suspect) not in remedy:
-                remedy = f"check that this routing is intended: {read_command(*suspect)}; if so: {remedy}"
+                remedy = join_remedies(
+                    f"check that this routing is intended: {read_command(*suspect)}", remedy, "if so: "
+                )
         sent = requests if request is None else [(request[0], sent_target)] if sent_target else []
         path = [
             key for key in path if may_route(key[0], self._entries[key], sent if key[0] == "http-route" else requests)
@@ -138,7 +141,7 @@ class Routing:
             return remedy
         other = f"if {service} is the wrong service, correct {' '.join(sender)}: {read_command(*sender)}"
         is_later = self._modified.get(sender, 0) > self._modified.get(protocol_entry(service, self._entries), 0)
-        return f"{other}; or, {remedy}" if is_later else f"{remedy}; or, {other}"
+        return join_remedies(other, remedy, "or, ") if is_later else join_remedies(remedy, other, "or, ")
 
     def _effect(self, key: Key, service: str, requests: Sequence[Request], *, rewrites: bool) -> str:
         """Describe what a router, splitter or resolver does to these requests on their way to ``service``."""

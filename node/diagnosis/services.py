@@ -14,6 +14,7 @@ from node.diagnosis.remote_services import remote_service
 from node.mesh.instance_status import Reason, gateways_among
 from node.mesh.older import Entries
 from node.mesh.problems import DEGRADED, STOPPED, Problem, join_names
+from node.mesh.remedies import why_remedy
 from node.mesh.root_causes import service_problems
 from raftstate.chain.destination import stored_destination
 from raftstate.chain.kinds.terminating_gateway import TERMINATING_GATEWAY
@@ -79,7 +80,7 @@ def _unusable(evidence: Evidence, proxy: ProxyState, upstream: UpstreamState) ->
         if cluster not in evidence.trusted_clusters:
             return None  # reported for the service
         text = f"{subject} has no destination: {upstream.error}"
-        remedy = f"lictor why {shlex.join((proxy.service, upstream.service))}"
+        remedy = why_remedy(proxy.service, upstream.service)
         return failing("upstream", text, remedy, service=upstream.service, source=proxy.service)
     if upstream.error:
         remedy = (

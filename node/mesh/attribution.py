@@ -47,6 +47,7 @@ from node.mesh.remedies import (
     app_down_remedy,
     limit_remedy,
     tests_remedy,
+    why_remedy,
 )
 from node.mesh.why import overflow_reason
 from raftstate.model.catalog import (
@@ -116,7 +117,7 @@ class Attribution:
     def _rejection_cause(self, pair: Mapping[str, Any]) -> Key:
         """Return why a pair's calls are rejected."""
         source, destination, reason = pair["Source"], pair["Destination"], pair["RefusedBy"]
-        text, why_command = reason["Text"], f"lictor why {shlex.quote(source)} {shlex.quote(destination)}"
+        text, why_command = reason["Text"], why_remedy(source, destination)
         code, cause = refusal_of(pair)
         if code == "limited":  # rate limiting is intentional
             text = text.rstrip(".")
@@ -183,7 +184,7 @@ class Attribution:
         last = max(inbound, key=lambda pair: str(pair["LastError"]))
         reason = failure_reason(last)
         if reason in (CONNECT_FAILED, NO_RESPONSE, ABANDONED) and service in self._external:
-            remedy = f"lictor why {shlex.quote(last['Source'])} {shlex.quote(service)}"
+            remedy = why_remedy(last["Source"], service)
         elif reason == INVALID_RESPONSE and service in self._external:
             remedy = EGRESS_RESPONSE_REMEDY
         elif remote := remote_app_remedy(service):

@@ -19,6 +19,8 @@ EGRESS_REMEDY = (
 )
 EGRESS_RESPONSE_REMEDY = f"if it expects TLS, set its CAFile and SNI; otherwise {EGRESS_REMEDY}"
 """For an external service that accepts connections, but sends no valid response."""
+PATH_REMEDY = "check the logs of the sidecars and gateways on the path, and that no firewall blocks their ports"
+"""What ``lictor why`` advises if the only other remedy is to run it."""
 
 
 def tests_remedy(service: str) -> str:
@@ -49,11 +51,39 @@ def ejection_remedy(cause: str, service: str, instance: str) -> str:
     return f"{remedy}; also check any mesh gateways" if split_qualified_name(service)[1] else remedy
 
 
+class WhyRemedy(str):
+    """A remedy that includes the advice to run ``lictor why``. It is serialized as its text.
+
+    String operations return a plain ``str``, so use `join_remedies` to extend a remedy that may be one of these.
+    """
+
+    other_advice: str
+    """The rest of the remedy; empty if there is nothing else."""
+
+    def __new__(cls, text: str, other_advice: str = "") -> WhyRemedy:
+        remedy = super().__new__(cls, text)
+        remedy.other_advice = other_advice
+        return remedy
+
+
+def why_remedy(source: str, destination: str) -> str:
+    """Return the advice to diagnose the calls between two services."""
+    return WhyRemedy(f"lictor why {shlex.quote(source)} {shlex.quote(destination)}")
+
+
+def join_remedies(first: str, second: str, lead_in: str = "") -> str:
+    """Return two remedies as one. ``lead_in`` introduces the second, as in ``"if so: "``."""
+    text = f"{first}; {lead_in}{second}"
+    if not isinstance(first, WhyRemedy) and not isinstance(second, WhyRemedy):
+        return text
+    first, second = _other_advice(first), _other_advice(second)
+    return WhyRemedy(text, "; ".join(filter(None, (first, second and lead_in + second))))
+
+
 def without_why(remedy: str) -> str:
     """Return a remedy for ``lictor why`` to print: without the advice to run that command."""
-    if "lictor why " not in remedy:
-        return remedy
-    others = "; ".join(part for part in remedy.split("; ") if "lictor why " not in part)
-    return (
-        others or "check the logs of the sidecars and gateways on the path, and that no firewall blocks their ports"
-    )
+    return (remedy.other_advice or PATH_REMEDY) if isinstance(remedy, WhyRemedy) else remedy
+
+
+def _other_advice(remedy: str) -> str:
+    return remedy.other_advice if isinstance(remedy, WhyRemedy) else remedy

@@ -25,7 +25,14 @@ from node.mesh.problems import (
     join_names,
     one_line,
 )
-from node.mesh.remedies import CLOCK_REMEDY, EGRESS_REMEDY, ENVOY_ERRORS_REMEDY, ejection_remedy, tests_remedy
+from node.mesh.remedies import (
+    CLOCK_REMEDY,
+    EGRESS_REMEDY,
+    ENVOY_ERRORS_REMEDY,
+    ejection_remedy,
+    tests_remedy,
+    why_remedy,
+)
 from raftstate.model.catalog import (
     NODE_WARNING,
     SERF_HEALTH,
@@ -145,9 +152,7 @@ def _active_tests(sidecars: Iterable[Mapping[str, Any]]) -> Iterator[Problem]:
         unreachable = [
             item.service for item in totals if item.no_response and not (item.same_status or item.other_status)
         ]
-        remedy = (
-            f"lictor why {shlex.quote(service)} {shlex.quote(unreachable[0])}" if unreachable else tests_remedy(entry)
-        )
+        remedy = why_remedy(service, unreachable[0]) if unreachable else tests_remedy(entry)
         yield Problem("tested", INFO, text, remedy, service)
 
 

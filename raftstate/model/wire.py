@@ -60,7 +60,14 @@ def _shared_fields(types: Any, overrides: tuple[str, ...]) -> tuple[tuple[str, .
     ]
 
 
-_json_encoder = msgspec.json.Encoder()
+def _plain_text(value: object) -> str:
+    """Convert a subclass of ``str``, which msgspec does not encode."""
+    if isinstance(value, str):
+        return str(value)
+    raise TypeError(f"Encoding objects of type {type(value).__name__} is unsupported")
+
+
+_json_encoder = msgspec.json.Encoder(enc_hook=_plain_text)
 _msgpack_encoder = msgspec.msgpack.Encoder()
 
 

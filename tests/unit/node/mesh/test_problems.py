@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import time
 from collections.abc import Iterable
 from typing import Any
@@ -10,7 +11,7 @@ import msgspec
 import pytest
 
 from node.mesh.problems import DEGRADED, INFO, REFUSED, STOPPED, Mesh, Problem
-from node.mesh.remedies import without_why
+from node.mesh.remedies import PATH_REMEDY, join_remedies, limit_remedy, without_why
 from node.mesh.root_causes import find_problems
 from raftstate.model.catalog import (
     CRITICAL,
@@ -24,6 +25,7 @@ from raftstate.model.catalog import (
     ServiceProxy,
 )
 from raftstate.model.request_tests import MirrorCounts
+from raftstate.model.wire import to_json
 from tests.ui import meshes
 
 
@@ -304,7 +306,16 @@ def test_an_outage_is_total_only_if_no_call_succeeds(
 def test_why_does_not_advise_itself() -> None:
     (one,) = found([unavailable("web", "api", 1.0)])
     assert (one.remedy, "firewall" in without_why(one.remedy)) == ("lictor why web api", True)
-    assert without_why("check its log; to test the path: lictor why web api") == "check its log"
+    assert json.loads(to_json(one))["Remedy"] == "lictor why web api"
+    joined = join_remedies("check the route", join_remedies("check its log", one.remedy, "to test it: "), "if so: ")
+    assert joined == "check the route; if so: check its log; to test it: lictor why web api"
+    assert without_why(joined) == "check the route; if so: check its log"
+
+
+def test_a_name_does_not_change_which_advice_why_omits() -> None:
+    assert without_why(limit_remedy(("http-route", "lictor why not"))).endswith("-name 'lictor why not'")
+    (one,) = found([unavailable("web", "a; b", 1.0)])
+    assert without_why(one.remedy) == PATH_REMEDY
 
 
 def test_warnings_come_last() -> None:
