@@ -9,8 +9,10 @@ from cli.client import Api
 from cli.commands.peering import styled_state
 from cli.errors import CliError
 from cli.output import Styled, echo, one_line, print_table
+from node.mesh.causes import is_cluster_cause
 
 PROBLEMS_MAX = 8
+"""How many problems are printed, in addition to those of the cluster and its links, which are all printed."""
 WARNING_LEVEL = 3
 """The severity level of warnings."""
 COLOURS = ("red", "red", "yellow", "yellow")
@@ -99,12 +101,17 @@ def print_datacenter_note(api: Api) -> None:
 
 def problem_lines(rows: Sequence[dict[str, Any]]) -> Iterator[tuple[str, str]]:
     """Yield (line, colour) pairs for each problem and its fix."""
-    for row in rows[:PROBLEMS_MAX]:
+    others = 0
+    for row in rows:
+        if not is_cluster_cause(row["Cause"]):
+            others += 1
+            if others > PROBLEMS_MAX:
+                continue
         yield f"- {one_line(row['Text'])}", COLOURS[min(row["Level"], len(COLOURS) - 1)]
         if row["Remedy"]:
             yield f"  To fix it: {one_line(row['Remedy'])}", ""
-    if len(rows) > PROBLEMS_MAX:
-        yield f"… and {len(rows) - PROBLEMS_MAX} more: lictor ui", ""
+    if others > PROBLEMS_MAX:
+        yield f"… and {others - PROBLEMS_MAX} more: lictor ui", ""
 
 
 def _counts(status: dict[str, Any]) -> Iterator[str]:

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from node.mesh.causes import is_cluster_cause
 from node.mesh.instance_status import remote_allow_remedy
 from node.mesh.older import Entries
 from raftstate.chain.certificate_status import CertificateStatus
@@ -90,10 +91,18 @@ class Mesh:
 
 
 def worst_first(problems: Iterable[Problem]) -> list[Problem]:
-    """Sort problems by severity, and then by how many calls fail."""
-    return sorted(
-        problems, key=lambda item: (item.level, item.cause != "quorum", -item.failing_per_second, item.text)
-    )
+    """Sort problems by severity. Within a level, those of the cluster come first, then those that fail most calls."""
+
+    def rank(item: Problem) -> tuple[int, bool, bool, float, str]:
+        return (
+            item.level,
+            item.cause != "quorum",
+            not is_cluster_cause(item.cause),
+            -item.failing_per_second,
+            item.text,
+        )
+
+    return sorted(problems, key=rank)
 
 
 Key = tuple[str, ...]

@@ -1,0 +1,35 @@
+"""Which problems ``lictor status`` prints if there are too many."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from cli.commands.overview import PROBLEMS_MAX, problem_lines
+from node.mesh.problems import DEGRADED, STOPPED, Problem, worst_first
+from raftstate.model.wire import to_json
+
+
+def lines(problems: list[Problem]) -> list[str]:
+    return [line for line, _ in problem_lines(json.loads(to_json(worst_first(problems))))]
+
+
+def instance_problems(level: int) -> list[Problem]:
+    return [Problem("unhealthy", level, f"1 of 2 instances of app-{n}", failing_per_second=1) for n in range(10)]
+
+
+@pytest.mark.parametrize("cause", ["replication-failing", "link-down", "wan-join", "peering-terminated", "server"])
+def test_a_cluster_problem_is_never_cut_off(cause: str) -> None:
+    problem = Problem(cause, DEGRADED, "the cluster")
+    assert lines([*instance_problems(DEGRADED), problem])[0] == "- the cluster"
+    assert lines([*instance_problems(STOPPED), problem])[PROBLEMS_MAX:] == [
+        "- the cluster",
+        "… and 2 more: lictor ui",
+    ]
+
+
+def test_cluster_problems_leave_room_for_the_others() -> None:
+    links = [Problem("link-down", STOPPED, f"the link to dc{n}") for n in range(10)]
+    printed = lines([*links, Problem("sidecar", STOPPED, "nobody can call db")])
+    assert printed[len(links) :] == ["- nobody can call db"]
