@@ -10,14 +10,15 @@ import http.client
 import json
 import os
 import random
+import socket
 import ssl
 import time
 import urllib.parse
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import cached_property
-from typing import Any, BinaryIO
+from typing import Any
 
 from cli.connection import (
     AGENT,
@@ -48,6 +49,8 @@ REQUEST_ID_HEADER = "X-Lictor-Request-Id"
 
 Params = Mapping[str, str] | Sequence[tuple[str, str]]
 """Query parameters; a sequence of pairs if a name can repeat."""
+OnConnect = Callable[[socket.socket], None] | None
+"""Receives a request's socket before the request is sent."""
 FILTERED_HEADER = "X-Consul-Results-Filtered-By-ACLs"
 RESTRICTED_HEADER = "X-Lictor-Results-Restricted"
 """Replaces `FILTERED_HEADER` if the request has no token.
@@ -105,7 +108,7 @@ class Request:
     method: str
     path: str
     params: Params = ()
-    body: bytes | BinaryIO | None = None
+    body: bytes | Iterator[bytes] | None = None
     id: str = field(default_factory=lambda: os.urandom(16).hex())
 
 
@@ -221,10 +224,13 @@ class Api:
             Request(method, path, params, payload), (200, 404) if allow_404 else (200,), once=once
         )
 
-    def read_stream(self, path: str, params: Params = (), *, idle_timeout_s: float | None = 60.0) -> Iterator[bytes]:
+    def read_stream(
+        self, path: str, params: Params = (), *, idle_timeout_s: float | None = 60.0, on_connect: OnConnect = None
+    ) -> Iterator[bytes]:
         """Stream the body of a GET, such as a snapshot. ``idle_timeout_s=None`` disables the idle timeout."""
+        request = Request("GET", path, params)
         try:
-            with self._exchange(Request("GET", path, params), timeout_s=60.0) as (connection, response):
+            with self._exchange(request, timeout_s=60.0, on_connect=on_connect) as (connection, response):
                 if idle_timeout_s is None and connection.sock is not None:
                     connection.sock.settimeout(None)
                 if response.status != 200:
@@ -234,13 +240,14 @@ class Api:
         except _ConnectionLost as error:
             raise CliError(f"the response was cut short: {error}; nothing usable was received") from None
 
-    def put_file(self, path: str, file: BinaryIO) -> Response:
-        """PUT a file's content."""
+    def put_stream(self, path: str, blocks: Iterator[bytes], *, on_connect: OnConnect = None) -> Response:
+        """PUT a body in chunks, without retries."""
+        request = Request("PUT", path, body=blocks)
         try:
-            with self._exchange(Request("PUT", path, body=file), timeout_s=120.0) as (_, response):
+            with self._exchange(request, timeout_s=120.0, on_connect=on_connect) as (_, response):
                 body = response.read()
         except _ConnectionLost as error:
-            raise self._connection_lost_error("PUT", str(error)) from None
+            raise self._connection_lost_error("PUT", str(error)) from error
         if response.status != 200:
             raise _error_for(response.status, body)
         return Response(200, response.headers, body)
@@ -319,17 +326,17 @@ class Api:
                 f"cannot use -datacenter {self.datacenter}. Run it against an agent in {self.datacenter}"
             )
 
-    def is_reachable(self) -> bool:
+    def is_reachable(self, timeout_s: float = PROBE_TIMEOUT_S) -> bool:
         """Return whether the agent responds to a request that does not involve the servers."""
         try:
-            with self._exchange(Request("GET", VERSION_PATH), timeout_s=PROBE_TIMEOUT_S):
+            with self._exchange(Request("GET", VERSION_PATH), timeout_s=timeout_s):
                 return True
         except (_ConnectionLost, CliError):
             return False
 
     @contextmanager
     def _exchange(
-        self, request: Request, *, timeout_s: float
+        self, request: Request, *, timeout_s: float, on_connect: OnConnect = None
     ) -> Iterator[tuple[http.client.HTTPConnection, http.client.HTTPResponse]]:
         """Send one request, and close the connection once the response is read.
 
@@ -343,6 +350,8 @@ class Api:
         except (OSError, UnicodeError) as error:
             connection.close()
             raise self._connect_error(error) from None
+        if on_connect is not None:
+            on_connect(connection.sock)
         is_read = request.method == "GET"
         pairs = [*self.query.items()] if is_read else []
         pairs += request.params.items() if isinstance(request.params, Mapping) else request.params

@@ -14,9 +14,11 @@ from typing import TYPE_CHECKING
 from cli.client import API_FLAGS, Api
 from cli.commands.snapshot_consul import Contents, print_consul_snapshot
 from cli.commands.snapshot_federation import replication_source, warn_after_restore
+from cli.commands.snapshot_transfer import NOT_RESTORED, download, require_agent, upload
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, duration, whole_number
 from cli.output import called_as_consul, echo, note, print_json, print_table
+from cli.progress import Progress
 from proxy.logs.serving_output import serving_output
 
 if TYPE_CHECKING:
@@ -102,8 +104,9 @@ def _write_atomically(path: Path, chunks: Iterable[bytes]) -> SnapshotSummary:
 def save(args: Args) -> None:
     """Save a snapshot of a running cluster, or of a stopped server."""
     path = Path(args.positional[0])
-    chunks = _snapshot_from_data_dir(args) if args.text("data-dir") else Api.of(args).read_stream("/v1/snapshot")
-    summary = _write_atomically(path, chunks)
+    with Progress("Saving the snapshot") as progress:
+        chunks = _snapshot_from_data_dir(args) if args.text("data-dir") else download(Api.of(args), progress)
+        summary = _write_atomically(path, chunks)
     echo(f"Saved and verified snapshot to index {summary.header.index}: {path}")
 
 
@@ -132,13 +135,17 @@ def restore(args: Args) -> None:
     from raftstate.state.snapshot import rows_in
 
     path, tables = Path(args.positional[0]), set()
-    summary = _read(path, lambda chunk: tables.add(rows_in(chunk)[0]))
-    api = Api.of(args)
-    source = replication_source(api)
-    with path.open("rb") as file:
-        api.put_file("/v1/snapshot" + ("?foreign=true" if args.boolean("foreign") else ""), file)
-    echo(f"Restored snapshot of index {summary.header.index}")
-    warn_after_restore(api, source, has_links=Links.name in tables)
+    with Progress(f"Verifying {path}") as progress:
+        summary = _read(path, lambda chunk: tables.add(rows_in(chunk)[0]))
+        api = Api.of(args)
+        require_agent(api, progress, NOT_RESTORED)
+        progress.step = "Checking whether this datacenter replicates from another"
+        source = replication_source(api)
+        with path.open("rb") as file:
+            upload(api, progress, file, foreign=args.boolean("foreign"))
+        progress.step = "Checking replication and links after the restore"
+        echo(f"Restored snapshot of index {summary.header.index}")
+        warn_after_restore(api, source, has_links=Links.name in tables)
 
 
 @commands.add(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import io
 import socket
 import threading
 import time
@@ -40,7 +39,7 @@ def test_losing_the_agent_during_a_snapshot_is_not_an_internal_error() -> None:
         with pytest.raises(CliError, match="the response was cut short"):
             list(api.read_stream("/v1/snapshot"))
         with pytest.raises(OutcomeUnknown, match="may or may not have been applied"):
-            api.put_file("/v1/snapshot", io.BytesIO(b"state"))
+            api.put_stream("/v1/snapshot", iter([b"state"]))
 
 
 def test_a_write_is_retried_with_the_same_request_id() -> None:

@@ -1,0 +1,139 @@
+"""Transfers a snapshot to or from the agent, with progress messages and stall detection.
+
+A transfer can be idle for a long time while the servers work, or while the agent forwards it over a slow link. It has
+stalled only if no data moves and the agent does not respond to a probe on another connection either.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import BinaryIO, Self
+
+from cli.client import Api
+from cli.errors import CliError, NoAgent, OutcomeUnknown
+from cli.progress import Progress
+
+STALL_S = 15.0
+"""The timeout of a probe, unless ``-wait`` is longer."""
+PROBE_INTERVAL_S = 2.0
+BLOCK_BYTES = 8192
+NOT_SAVED = "The snapshot was not saved"
+NOT_RESTORED = "The restore was not applied"
+
+
+def require_agent(api: Api, progress: Progress, outcome: str) -> None:
+    """Raise :class:`NoAgent` if the agent is frozen. ``outcome`` is what that means for the command."""
+    progress.step = f"Waiting for the agent at {api.address}"
+    if _probe_times_out(api):
+        raise NoAgent(_stall_text(api, outcome))
+
+
+def download(api: Api, progress: Progress) -> Iterator[bytes]:
+    """Yield a snapshot of the cluster. Raises :class:`CliError`."""
+    require_agent(api, progress, NOT_SAVED)
+    progress.step = "Waiting for the leader to take the snapshot"
+    with _Watchdog(api) as watchdog:
+        try:
+            for chunk in api.read_stream("/v1/snapshot", on_connect=watchdog.watch):
+                watchdog.transferred += len(chunk)
+                progress.step = f"Receiving the snapshot: {_size(watchdog.transferred)}"
+                yield chunk
+        except CliError:
+            if not watchdog.has_stalled:
+                raise
+        if watchdog.has_stalled:
+            raise NoAgent(_stall_text(api, NOT_SAVED))
+    progress.step = "Verifying the snapshot"
+
+
+def upload(api: Api, progress: Progress, file: BinaryIO, *, foreign: bool) -> None:
+    """Restore a snapshot. Raises :class:`CliError`: :class:`OutcomeUnknown` if it may have been applied."""
+    size, is_sent = os.fstat(file.fileno()).st_size, False
+
+    def blocks() -> Iterator[bytes]:
+        nonlocal is_sent
+        while block := file.read(BLOCK_BYTES):
+            progress.step = f"Sending the snapshot: {_size(watchdog.transferred)} of {_size(size)}"
+            yield block
+            watchdog.transferred += len(block)
+        is_sent = True  # the body's last chunk follows, and the leader changes nothing without it
+        progress.step = f"Sent {_size(size)}; waiting for the servers to receive and apply the snapshot"
+
+    with _Watchdog(api) as watchdog:
+        try:
+            api.put_stream("/v1/snapshot" + ("?foreign=true" if foreign else ""), blocks(), on_connect=watchdog.watch)
+        except OutcomeUnknown as error:
+            if watchdog.has_stalled and is_sent:
+                outcome = (
+                    "The restore may have been applied, or may be applied when the agent resumes, so check the "
+                    "cluster's state first"
+                )
+                raise OutcomeUnknown(_stall_text(api, outcome)) from None
+            if watchdog.has_stalled:
+                raise NoAgent(_stall_text(api, NOT_RESTORED)) from None
+            if is_sent:
+                raise
+            raise CliError(
+                f"the upload to the agent at {api.address} ended after {_size(watchdog.transferred)} of "
+                f"{_size(size)}{f' ({error.__cause__})' if error.__cause__ else ''}. {NOT_RESTORED}. Check the "
+                "agent's log and lictor status, then run the command again"
+            ) from None
+
+
+class _Watchdog:
+    """A context manager that shuts down a transfer's connection if the transfer stalls."""
+
+    def __init__(self, api: Api) -> None:
+        self.transferred = 0
+        """The number of bytes so far, which the transfer updates."""
+        self.has_stalled = False
+        self._api = api
+        self._done = threading.Event()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        self._done.set()  # the thread ends after its current probe
+
+    def watch(self, connection: socket.socket) -> None:
+        """Start watching the transfer's connection."""
+        threading.Thread(target=self._run, args=(connection,), name="watchdog", daemon=True).start()
+
+    def _run(self, connection: socket.socket) -> None:
+        before = self.transferred
+        while not self._done.wait(PROBE_INTERVAL_S):
+            if self.transferred == before and _probe_times_out(self._api) and self.transferred == before:
+                self.has_stalled = True
+                with suppress(OSError):  # the transfer has just ended
+                    # SSLSocket.shutdown would also discard the TLS state, which the other thread is using.
+                    socket.socket.shutdown(connection, socket.SHUT_RDWR)
+                return
+            before = self.transferred
+
+
+def _stall_timeout_s(api: Api) -> float:
+    return max(STALL_S, api.wait_s)
+
+
+def _probe_times_out(api: Api) -> bool:
+    """Whether a probe gets no response. An early failure, such as a connection limit, does not indicate a stall."""
+    timeout_s, started = _stall_timeout_s(api), time.monotonic()
+    return not api.is_reachable(timeout_s) and time.monotonic() - started >= timeout_s
+
+
+def _stall_text(api: Api, outcome: str) -> str:
+    return (
+        f"the agent at {api.address} has not responded for {_stall_timeout_s(api):g} s; it may be frozen or "
+        f"overloaded. {outcome}. Resume or restart the agent, use another one with -http-addr, or allow more time "
+        "with -wait"
+    )
+
+
+def _size(count: int) -> str:
+    return f"{count / 1e6:.1f} MB" if count >= 1e6 else f"{count / 1e3:.1f} kB"
