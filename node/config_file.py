@@ -6,15 +6,13 @@ from __future__ import annotations
 import ipaddress
 import re
 import tomllib
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any
 
 from msgspec.structs import replace
 
-from node.auto_join.errors import AutoJoinError
-from node.auto_join.sources import is_source, parse_source
 from node.config import (
     ANY_ADDRESS,
     CLIENT,
@@ -248,11 +246,8 @@ def _check_cluster(config: ClusterConfig, problems: list[str]) -> None:
         problems.append('nodes: none has role = "server"; a cluster needs 1, 3 or 5')
     elif all(node.join for node in config.servers()):
         problems.append("nodes: every server has join = true; remove it from the servers that bootstrap the cluster")
-    for entry in filter(is_source, config.federation.retry_join):
-        try:
-            parse_source(entry)
-        except AutoJoinError as error:
-            problems.append(f"federation.retry_join: {error}")
+    if config.federation.retry_join:
+        problems.extend(_auto_join_problems(config.federation.retry_join))
     if config.federation.retry_join and not config.federation.enabled:
         problems.append("federation.retry_join: cannot be used while federation is disabled: remove one of the keys")
     if config.federation.open_on_loopback and not all(is_loopback(node.bind_address) for node in config.servers()):
@@ -286,3 +281,14 @@ def _check_cluster(config: ClusterConfig, problems: list[str]) -> None:
                 problems.append(
                     f"{key_path}: {host_port(address, port)} is already used by {other}: choose another port"
                 )
+
+
+def _auto_join_problems(entries: Iterable[str]) -> Iterator[str]:
+    from node.auto_join.errors import AutoJoinError  # imported late: most clusters have no links
+    from node.auto_join.sources import is_source, parse_source
+
+    for entry in filter(is_source, entries):
+        try:
+            parse_source(entry)
+        except AutoJoinError as error:
+            yield f"federation.retry_join: {error}"

@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from node.acl_tokens import AccessControl, AgentTokens, create_token_resolver
 from node.agent.agent import LocalAgent
@@ -24,7 +24,6 @@ from node.agent.options import AgentOptions
 from node.agent.renaming import Certificate
 from node.backend import Backend
 from node.config import ClusterConfig, DnsSettings, NodeConfig, is_loopback
-from node.consul_fallback.client import ConsulFallback
 from node.dns.answers import served_domains
 from node.dns.server import DnsServer
 from node.errors import NodeError
@@ -41,6 +40,9 @@ from node.tls.node_warnings import NodeWarnings
 from node.version import LICTOR_VERSION
 from node.xds.envoy_health_checks import HealthChecks
 from node.xds.lazy_listener import GrpcServer, LazyXdsListener
+
+if TYPE_CHECKING:
+    from node.consul_fallback.client import ConsulFallback
 
 log = logging.getLogger("lictor.node")
 
@@ -138,6 +140,8 @@ class HostServices:
             agent.certificate_expires_at = self._node_warnings.certificate_expires_at
             self._tasks.spawn(self._report_warnings(agent, self._node_warnings))
         if config.consul_fallback.address:
+            from node.consul_fallback.client import ConsulFallback
+
             self._fallback = ConsulFallback(config.consul_fallback, config.datacenter, acl_enabled=config.acl_enabled)
             self._cleanups.append(self._fallback.close)
         await self._serve_http(backend, agent, self.access)

@@ -13,7 +13,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from node.auto_join.sources import is_source
 from node.backend import Backend
 from node.config import ClusterConfig, NodeConfig
 from node.config_file import load_config
@@ -140,6 +139,8 @@ class NodeProcess:
         await self.member.start()
         backend: Backend = self.member.backend
         if self._consul is not None and (port := self._consul.join_port) is not None:
+            from node.auto_join.sources import is_source
+
             port.fetch_servers = partial(servers_of, backend)
             await self._open_join_port(port)
             joining = self._consul.agent.joining

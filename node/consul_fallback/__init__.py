@@ -3,3 +3,6 @@
 `client` talks to that agent. `node.http.consul_fallback` forwards API requests, and DNS and prepared queries read
 instances through it.
 """
+
+FORWARDED_HEADER = "X-Lictor-Consul-Fallback"
+"""Marks a forwarded request. A Lictor agent does not forward it again, so a wrong address cannot cause a loop."""

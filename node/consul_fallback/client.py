@@ -20,6 +20,7 @@ from yarl import URL
 from node.acl_tokens import ANONYMOUS_NAME
 from node.backend import ReadMode
 from node.config import ConsulFallbackSettings
+from node.consul_fallback import FORWARDED_HEADER
 from node.errors import NodeError, NoPath, PkiError, Refused, UnknownOutcome, reason_of
 from node.tasks import Tasks
 from raftstate.model.catalog import InstanceHealth, Node
@@ -28,8 +29,6 @@ from raftstate.model.wire import Wire
 log = logging.getLogger("lictor.federation")
 T = TypeVar("T")
 
-FORWARDED_HEADER = "X-Lictor-Consul-Fallback"
-"""Marks a forwarded request. A Lictor agent does not forward it again, so a wrong address cannot cause a loop."""
 CONNECT_TIMEOUT_S = 2.0
 LOOKUP_TIMEOUT_S = 3.0
 DATACENTERS_TTL_S = 5.0

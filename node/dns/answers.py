@@ -10,12 +10,12 @@ import ipaddress
 import itertools
 import re
 import struct
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING
 
 from dnslib import CLASS, QTYPE, RCODE, DNSLabel, DNSQuestion, DNSRecord
 
 from node.config import DnsSettings
-from node.dns.datacenters import OtherDatacenters
 from node.dns.directory import Directory, ViewDirectory
 from node.dns.edns import UDP_PLAIN_MAX
 from node.dns.instances import Instances, address_of
@@ -34,6 +34,9 @@ from node.errors import NoPath
 from raftstate.model.clusters import cluster_of, peer_of
 from raftstate.model.durations import parse_duration_s
 from raftstate.model.transparent import imported_name, ipv6_of
+
+if TYPE_CHECKING:
+    from node.dns.datacenters import OtherDatacenters
 
 REFRESH_S, RETRY_S, EXPIRE_S, NEGATIVE_TTL_S = 3600, 600, 86400, 0
 BUILTIN_DOMAINS = ("consul", "lictor")
@@ -65,7 +68,7 @@ class Zone:
         node: str = "",
         settings: DnsSettings | None = None,
         resolver: Recursors | None = None,
-        others: OtherDatacenters | None = None,
+        others: Callable[[], OtherDatacenters] | None = None,
     ) -> None:
         self._others = others
         self._directory, self._datacenter, self._node_name = directory, datacenter.lower(), node
@@ -204,8 +207,8 @@ class Zone:
         if self._others is None:
             raise NoPath.unknown(datacenter)
         if peer := peer_of(datacenter):
-            return await self._others.peer_directory(peer)
-        return await self._others.directory(datacenter)
+            return await self._others().peer_directory(peer)
+        return await self._others().directory(datacenter)
 
     async def _find_instances(
         self, directory: Directory, lookup_type: str, service: str, tag: str, *, may_be_protocol: bool

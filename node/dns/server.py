@@ -6,7 +6,8 @@ import asyncio
 import logging
 import struct
 from collections.abc import Callable
-from typing import Any
+from functools import cache, partial
+from typing import TYPE_CHECKING, Any
 
 from dnslib import QTYPE, RCODE, DNSError, DNSHeader, DNSRecord
 
@@ -14,9 +15,7 @@ from node.acl_tokens import AccessControl
 from node.agent.agent import LocalAgent
 from node.backend import Backend
 from node.config import DnsSettings
-from node.consul_fallback.client import ConsulFallback
 from node.dns.answers import Zone
-from node.dns.datacenters import OtherDatacenters
 from node.dns.directory import CLIENT_AUTHORIZER, ViewDirectory
 from node.dns.message import Reply
 from node.dns.recursion import Recursors
@@ -27,6 +26,10 @@ from node.tasks import Tasks
 from raftstate.acl import Authorizer
 from raftstate.loop_load import LOOP
 from raftstate.metrics import counter, timing
+
+if TYPE_CHECKING:
+    from node.consul_fallback.client import ConsulFallback
+    from node.dns.datacenters import OtherDatacenters
 
 log = logging.getLogger("lictor.dns")
 
@@ -67,7 +70,7 @@ class DnsServer:
             access,
         )
         self._directory.translate_wan_addrs = agent.options.translate_wan_addrs
-        self._others = OtherDatacenters(backend, agent.options, access, fallback)
+        self._access, self._fallback = access, fallback
         self.configure(settings or DnsSettings())
         self._tasks = Tasks("dns")
         self._udp: asyncio.DatagramTransport | None = None
@@ -79,8 +82,8 @@ class DnsServer:
         """Apply these settings to new queries."""
         self._settings, options = settings, self._agent.options
         self._response_cache = ResponseCache()
-        self._directory.only_passing = self._others.only_passing = settings.only_passing
-        self._directory.max_stale_s = self._others.max_stale_s = settings.max_stale_s
+        self._directory.only_passing = settings.only_passing
+        self._directory.max_stale_s = settings.max_stale_s
         self._zone = Zone(
             self._directory,
             options.datacenter,
@@ -88,8 +91,15 @@ class DnsServer:
             node=options.node,
             settings=settings,
             resolver=Recursors(settings.recursors, settings.recursor_timeout_s) if settings.recursors else None,
-            others=self._others,
+            others=cache(partial(self._other_datacenters, settings)),
         )
+
+    def _other_datacenters(self, settings: DnsSettings) -> OtherDatacenters:
+        from node.dns.datacenters import OtherDatacenters  # imported late: most clusters have no links
+
+        others = OtherDatacenters(self._backend, self._agent.options, self._access, self._fallback)
+        others.only_passing, others.max_stale_s = settings.only_passing, settings.max_stale_s
+        return others
 
     @property
     def port(self) -> int:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from aiohttp import web
 
@@ -14,7 +14,7 @@ from node.acl_tokens import AccessControl
 from node.agent.agent import LocalAgent
 from node.agent.local import LocalCheck, LocalService
 from node.backend import Backend, Reads
-from node.consul_fallback.client import FORWARDED_HEADER, ConsulFallback
+from node.consul_fallback import FORWARDED_HEADER
 from node.http.request_log import RequestLog
 from node.mesh.view import MeshView
 from node.reload import Changes
@@ -22,6 +22,9 @@ from node.version import LICTOR_VERSION
 from raftstate.acl import READ, WRITE
 from raftstate.model.catalog import Check
 from raftstate.model.link import Link
+
+if TYPE_CHECKING:
+    from node.consul_fallback.client import ConsulFallback
 
 LOCAL_NAMES = "*"
 """An entry in the allowed hosts that matches any name without a dot, such as a container's name."""

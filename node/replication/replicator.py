@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field
 from typing import Any
 
 from node.errors import BadRequest, Busy, NodeError, Refused
@@ -15,6 +14,7 @@ from node.replication.fetch import Update, fetch
 from node.replication.links import Links
 from node.replication.local import LocalDatacenter
 from node.replication.messages import CHANGES, ChangesRequest, Page
+from node.replication.progress import POLL_WAIT_S, Progress
 from node.replication.sealing import Sealing
 from raftstate.clock import utc_now
 from raftstate.errors import RaftError
@@ -25,29 +25,12 @@ from raftstate.state.replication_tables import DiscardedChanges
 
 log = logging.getLogger("lictor.replication")
 
-POLL_WAIT_S = 2.0
-"""How long the primary holds a request while nothing changes."""
 CALL_TIMEOUT_S = 5.0
 RETRY_S = 0.25
 REJECTED_RETRY_S = 5.0
 """The longer pause after a full sync is rejected, which only an operator can resolve."""
 BATCH_BYTES_MAX = 128 * 1024
 _KEYS_PER_YIELD = 2000
-
-
-@dataclass
-class Progress:
-    """What the leader knows about replication from the current primary."""
-
-    index: int = 0
-    """The primary's index that the objects correspond to. It is stored only when they change."""
-    last_success: str = ""
-    last_error: str = ""
-    error_message: str = ""
-    is_failing: bool = False
-    conflicts: list[str] = field(default_factory=list)
-    attempted: asyncio.Event = field(default_factory=asyncio.Event)
-    """Set once the first attempt has ended."""
 
 
 class _StateChanged(Exception):

@@ -1,4 +1,7 @@
-"""Assembles replication on a server, and runs the leader's part whenever this server is the leader."""
+"""Assembles replication on a server, and runs the leader's part whenever this server is the leader.
+
+The parts that call or serve other datacenters are loaded on first use, because most clusters do not replicate.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +9,8 @@ import asyncio
 import datetime
 import logging
 from collections.abc import Awaitable, Callable
+from functools import cached_property
+from typing import TYPE_CHECKING
 
 from node import replication_rpcs as rpcs
 from node.acl_tokens import TokenResolver
@@ -14,13 +19,10 @@ from node.errors import NodeError, Refused
 from node.operator_rpcs import call_operator
 from node.protocol import ApplyReply
 from node.replication import messages
-from node.replication.forwarding import WriteForwarder
 from node.replication.links import Links
 from node.replication.local import LocalDatacenter, ServerBackend
-from node.replication.promotion import Promotions
-from node.replication.replicator import POLL_WAIT_S, Progress, Replicator
+from node.replication.progress import POLL_WAIT_S, Progress
 from node.replication.sealing import Sealing
-from node.replication.source import Source
 from node.tasks import Tasks, wait_for_event
 from raftstate.clock import utc_now
 from raftstate.model.replication import ReplicationState
@@ -28,6 +30,12 @@ from raftstate.state.commands import Command
 from raftstate.state.replication import STATE
 from raftstate.state.replication_tables import DiscardedChanges, is_secondary
 from raftstate.state.store import Store
+
+if TYPE_CHECKING:
+    from node.replication.forwarding import WriteForwarder
+    from node.replication.promotion import Promotions
+    from node.replication.replicator import Replicator
+    from node.replication.source import Source
 
 log = logging.getLogger("lictor.replication")
 
@@ -51,24 +59,69 @@ class Replication:
         tokens: TokenResolver | None,
         write_as_leader: Callable[[Command], Awaitable[ApplyReply]],
     ) -> None:
-        self.local = local = LocalDatacenter(config, backend)
-        source = Source(local, sealing, tokens)
-        self._promotions = Promotions(local, links, source.require_trusted, self.status)
-        self._new_replicator: Callable[[bool], Replicator] = lambda replace: Replicator(
-            local, links, sealing, write_as_leader, command_bytes_max=config.limits.command_bytes_max, replace=replace
-        )
+        self.local = LocalDatacenter(config, backend)
+        self._links, self._sealing, self._tokens, self._write_as_leader = links, sealing, tokens, write_as_leader
+        self._command_bytes_max = config.limits.command_bytes_max
         self._progress = Progress()
         self._leader_tasks: list[asyncio.Task[None]] = []
         self._running_for: tuple[tuple[int, str], Store] | None = None
         """The primary's rank and the store that the leader's tasks were started for. A restore replaces the store."""
         self._tasks = Tasks("replication")
         self._wake = asyncio.Event()
-        self.forwarder = WriteForwarder(local, links, sealing)
         backend.replica.on_leader(lambda leader: self._wake.set())
         backend.replica.watches.listen((STATE,), self._wake.set)
-        links.serve(messages.CHANGES, source.changes)
-        links.serve(messages.WRITE, source.write)
-        links.serve(messages.ANNOUNCE, self._promotions.on_announcement)
+        links.serve(messages.CHANGES, self._serve_changes)
+        links.serve(messages.WRITE, self._serve_write)
+        links.serve(messages.ANNOUNCE, self._on_announcement)
+
+    # -- the parts that are loaded on first use ----------------------------------------------------------------------
+
+    @cached_property
+    def _source(self) -> Source:
+        from node.replication.source import Source
+
+        return Source(self.local, self._sealing, self._tokens)
+
+    @cached_property
+    def _promotions(self) -> Promotions:
+        from node.replication.promotion import Promotions
+
+        return Promotions(self.local, self._links, self._source.require_trusted, self.status)
+
+    @cached_property
+    def _forwarder(self) -> WriteForwarder:
+        from node.replication.forwarding import WriteForwarder
+
+        return WriteForwarder(self.local, self._links, self._sealing)
+
+    def _new_replicator(self, replace: bool) -> Replicator:
+        from node.replication.replicator import Replicator
+
+        return Replicator(
+            self.local,
+            self._links,
+            self._sealing,
+            self._write_as_leader,
+            command_bytes_max=self._command_bytes_max,
+            replace=replace,
+        )
+
+    async def _serve_changes(self, caller: str, body: bytes) -> bytes:
+        return await self._source.changes(caller, body)
+
+    async def _serve_write(self, caller: str, body: bytes) -> bytes:
+        return await self._source.write(caller, body)
+
+    async def _on_announcement(self, caller: str, body: bytes) -> bytes:
+        return await self._promotions.on_announcement(caller, body)
+
+    # -- for the rest of the server ----------------------------------------------------------------------------------
+
+    def forwarder_for(self, command_name: str) -> WriteForwarder | None:
+        """Return the forwarder that commands of this name must be offered to; None if they are applied here."""
+        if self.local.is_replication_enabled and self._forwarder.may_forward(command_name):
+            return self._forwarder
+        return None
 
     async def run(self) -> None:
         """Start and stop the leader's tasks as leadership and the primary change. Runs until cancelled."""

@@ -95,8 +95,8 @@ class ServerWrites:
         self.on_session_renewed: Any = lambda session: None
         self.level: FeatureLevel | None = None
         """The cluster's feature level."""
-        self.forwarder: WriteForwarder | None = None
-        """Sends a secondary datacenter's writes of global objects to the primary."""
+        self.forwarder_for: Callable[[str], WriteForwarder | None] = lambda command_name: None
+        """Returns the forwarder of a secondary datacenter, for commands that may write global objects."""
         self.newest_index = 0
         """The highest index of this server's own writes."""
         self.newest_grant_index = 0
@@ -139,17 +139,17 @@ class ServerWrites:
 
     async def _apply_in_primary(self, request: ApplyRequest, timeout_s: float) -> ApplyReply | None:
         """Apply a command in the primary datacenter, if it belongs there and this is a secondary."""
-        if self.forwarder is None or request.forwarded or not self.forwarder.may_forward(_name(request.command)):
+        if request.forwarded or (forwarder := self.forwarder_for(_name(request.command))) is None:
             return None
         request_id, token = request.request_id or self._new_request_id(), request.token or caller_token.get()
-        return await self.forwarder.forward(request.command, request_id, token, timeout_s)
+        return await forwarder.forward(request.command, request_id, token, timeout_s)
 
     def _needs_task(self, command: Command | msgspec.Raw) -> bool:
         """Whether a write must wait for something before it can be proposed."""
         name = _name(command)
         if self._missing_level(command) or needs_admission(name):
             return True
-        return self.forwarder is not None and self.forwarder.may_forward(name)
+        return self.forwarder_for(name) is not None
 
     def _record_index(self, command: Command, index: int) -> None:
         if index > self.newest_index:
