@@ -9,8 +9,7 @@ import re
 import socket
 from pathlib import Path
 
-from cli.commands.agent_consul import SUFFIXES, run_consul
-from cli.commands.agent_flags import CONSUL_FLAGS
+from cli.commands.agent_flags import CONSUL_FLAGS, SUFFIXES
 from cli.commands.files import read_text
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, whole_number
@@ -48,6 +47,8 @@ def run(args: Args) -> int:
         [] if args.given("config-format") else [item for item in args.texts("config") if _is_cluster(item)]
     )
     if not cluster_files and not _joins_with_token(args):
+        from cli.commands.agent_consul import run_consul  # imported late: it brings the CLI's API client
+
         return run_consul(args)
     from node.main import run_agent
     from node.state_ownership import load_config_of

@@ -11,7 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from cli.commands.agent_flags import list_settings, override_settings
+from cli.commands.agent_flags import SUFFIXES, list_settings, override_settings
 from cli.commands.agent_reload import auto_reload
 from cli.commands.agent_watches import Watchers, local_api_address, parse_watches
 from cli.commands.files import files_in, read_object, skipped_files
@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from node.consul_config.agent import ConsulAgent
 
 MEMORY = Path("/dev/shm")  # noqa: S108 - the directory created in it is private
-SUFFIXES = (".json", ".hcl")
 READY = "Consul agent running!"
 """The log line that programs wait for after starting ``consul agent``."""
 

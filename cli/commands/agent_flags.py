@@ -9,6 +9,8 @@ from typing import Any
 
 from cli.flags import Args, Flag, split_pairs
 
+SUFFIXES = (".json", ".hcl")
+"""The extensions of Consul configuration files."""
 _KEYS = """
     advertise=advertise_addr:str:IP advertise-wan=advertise_addr_wan:str:IP bind=bind_addr:str:IP
     bootstrap=bootstrap:bool bootstrap-expect=bootstrap_expect:int:N client=client_addr:str:IP

@@ -47,7 +47,6 @@ from node.server.feature_level import FeatureLevel
 from node.server.gateway_keys import GatewayKeys
 from node.server.known_nodes import KnownNodes
 from node.server.leader_duties import LeaderDuties
-from node.server.logins import Logins
 from node.server.mesh_traffic import MeshTraffic
 from node.server.node_certificates import NodeCertificates
 from node.server.operator_handlers import OperatorHandlers
@@ -122,6 +121,8 @@ def make_access(
     core: ServerCore, secrets: TokenSecrets, tokens: TokenResolver, is_secondary: Callable[[], bool]
 ) -> tuple[RpcAuthorizer, TokenRequirement]:
     """Add the RPCs for ACL writes and logins. Return the authorizer for agents' calls, and its token requirement."""
+    from node.server.logins import Logins  # imported late: JWT verification takes 1 MiB
+
     config, apply = core.config, core.backend.apply
     logins = Logins(core.backend, secrets, config.datacenter, is_secondary)
     writes = AclWrites(apply, tokens, secrets, core.node.data_dir, core.query_locally, logins.check)

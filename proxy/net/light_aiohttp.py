@@ -1,16 +1,20 @@
-"""Imports aiohttp without loading the system's CAs.
+"""Imports aiohttp without the data and libraries that Lictor never uses. Agents and sidecars import this first.
 
-aiohttp loads them twice on import, for TLS contexts that Lictor never uses, since each client gets its own. Loading
-them takes a tenth of the startup time of an agent or a sidecar, so both import this module first.
+- aiohttp loads the system's CAs twice on import, for default TLS contexts, but each client gets its own. Loading them
+  takes a tenth of the startup time of an agent or a sidecar.
+- The extension of frozenlist links to libstdc++, which takes 1 MiB. aiohttp uses it only for lists of callbacks.
+- ``aiohttp.web`` reads the system's table of media types, but Lictor sets every content type itself.
 """
 
 from __future__ import annotations
 
+import mimetypes
 import os
 
-_CA_VARIABLES = ("SSL_CERT_FILE", "SSL_CERT_DIR")
-_saved = {name: os.environ.get(name) for name in _CA_VARIABLES}
-os.environ.update(dict.fromkeys(_CA_VARIABLES, os.devnull))
+_VARIABLES = {"SSL_CERT_FILE": os.devnull, "SSL_CERT_DIR": os.devnull, "FROZENLIST_NO_EXTENSIONS": "1"}
+_saved = {name: os.environ.get(name) for name in _VARIABLES}
+mimetypes.knownfiles.clear()
+os.environ.update(_VARIABLES)
 try:
     import aiohttp
 finally:

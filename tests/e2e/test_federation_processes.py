@@ -118,13 +118,22 @@ from tests.support.federation import Federation
 async def run():
     alone = Federation(pathlib.Path(sys.argv[1]), None).add("dc1", clients=1, has_key=False)
     await alone.start()
-    print(sorted(name for name in sys.modules if name.startswith(("node.federation.", "node.http.datacenters"))))
+    print(sorted(name for name in sys.modules if name.startswith(tuple(sys.argv[2:]))))
     print([task for task in asyncio.all_tasks() if "node/federation" in repr(task)])
     await alone.stop()
 
 asyncio.run(run())
 """
-    command = [sys.executable, "-c", script, str(tmp_path)]
+    entry_points = {
+        "node.auto_join.": (),
+        "node.consul_fallback.": (),
+        "node.dns.datacenters": (),
+        "node.federation.": ("api", "local_cluster", "server"),
+        "node.http.datacenters": (),
+        "node.peering.": ("own_cluster", "port", "server", "token"),
+        "node.replication.": ("links", "local", "messages", "progress", "roles", "sealing", "service"),
+    }
+    command = [sys.executable, "-c", script, str(tmp_path), *entry_points]
     done = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=True)
-    modules = [f"node.federation.{name}" for name in ("api", "local_cluster", "server")]
+    modules = [prefix + name for prefix, names in entry_points.items() for name in names]
     assert done.stdout.splitlines() == [str(modules), "[]"]

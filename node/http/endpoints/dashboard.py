@@ -6,9 +6,9 @@ import contextlib
 
 from aiohttp import web
 
-from node.diagnosis.gateway_view import GatewayView, GatewayViews
+from node.diagnosis.gateway_view import GatewayViews
 from node.errors import BadRequest, NoLeader, Refused
-from node.http.context import FILTER, Context, Routes, requires_read
+from node.http.context import Context
 from node.http.endpoints.mesh_status import RESTRICTED, report_of
 from node.http.errors import HttpError
 from node.http.evidence import may_diagnose, route_traffic
@@ -23,13 +23,11 @@ from raftstate.chain.kinds.service_defaults import SERVICE_DEFAULTS
 from raftstate.model.catalog import ALL_GATEWAYS, KIND_TERMINATING_GATEWAY
 from raftstate.model.external import GatewayLink
 
-routes = Routes("dashboard", read=FILTER)
 EXTERNAL = "external"
 _UNKNOWN_RPC = (BadRequest, Refused)
 """What an older server returns for an unknown RPC: BadRequest if ACLs are disabled, and Refused otherwise."""
 
 
-@routes.add("GET", "/v1/mesh/history/{service:.*}", access=requires_read("service"), response=ServiceHistory)
 async def history(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Call rate, errors and latency of a service or an ingress gateway over the last hour."""
     params = {"service": path_part(request, "service", "service name")}
@@ -39,19 +37,16 @@ async def history(ctx: Context, request: web.Request) -> web.StreamResponse:
         return json_response(ServiceHistory())
 
 
-@routes.add("GET", "/v1/mesh/gateways", response=list[GatewayView])
 async def gateways(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All gateways, with the state and traffic of their listeners, routes and certificates."""
     return await _gateway_response(ctx, "")
 
 
-@routes.add("GET", "/v1/mesh/gateways/{gateway:.*}", access=requires_read("service", "gateway"), response=GatewayView)
 async def gateway(ctx: Context, request: web.Request) -> web.StreamResponse:
     """One gateway, with the state and traffic of its listeners, routes and certificates."""
     return await _gateway_response(ctx, path_part(request, "gateway", "gateway name"))
 
 
-@routes.add("GET", "/v1/internal/ui/service-kinds", response=dict[str, str])
 async def service_kinds(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Map each gateway's name to its kind, and each external service's name to ``external``."""
     entries = await entries_of(ctx.backend, mode="stale")

@@ -13,7 +13,7 @@ from node.diagnosis.gates import route_gates
 from node.diagnosis.objects import FAILING, ObjectState
 from node.diagnosis.paths import objects_on, problem_at
 from node.diagnosis.report import Report
-from node.http.context import BODY, Context, Routes
+from node.http.context import Context
 from node.http.endpoints.gateways import ingress_routes_to
 from node.http.endpoints.mesh_status import report_of
 from node.http.endpoints.why_calls import diagnose_calls
@@ -30,10 +30,7 @@ from raftstate.chain.gateway_status import Entries
 from raftstate.chain.ingress_paths import IngressPath
 from raftstate.model.wire import from_fields_of
 
-routes = Routes("outside", read=BODY)
 
-
-@routes.add("GET", "/v1/mesh/outside/{service}", response=list[IngressRouteStatus])
 async def outside(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The ingress routes to a service by gateway, listener and route, each with any problem that blocks it."""
     service = request.match_info["service"]

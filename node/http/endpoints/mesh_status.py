@@ -19,14 +19,13 @@ from node.diagnosis.report import Report, diagnose
 from node.diagnosis.shared_entries import with_shared_scope
 from node.errors import BadRequest, NodeError, NoLeader, NoPath
 from node.external.rpcs import NO_AGENT, ExternalNode, ListExternal
-from node.http.context import FILTER, Context, Routes
+from node.http.context import Context
 from node.http.datacenter_status import collect_datacenters
 from node.http.endpoints.intentions import peer_intentions
 from node.http.evidence import collect_evidence, may_diagnose
 from node.http.instances import CatalogInstances
 from node.http.peering_status import collect_peerings
 from node.http.respond import filtered_by_acls, json_response
-from node.http.responses.mesh import MeshStatus
 from node.mesh.problems import STOPPED, Mesh, worst_first
 from node.mesh.root_causes import find_problems
 from node.operator_rpcs import GetAutopilotHealth, call_operator
@@ -48,7 +47,6 @@ from raftstate.model.exposed_key import ExposedKey
 from raftstate.model.identity import Identity
 from raftstate.model.intention import Intention
 
-routes = Routes("mesh status", read=FILTER)
 Pairs = frozenset[tuple[str, str]]
 """Sources and destinations."""
 TIMEOUT_S = 1.5
@@ -64,7 +62,6 @@ FAILED_NODES_MAX = 100
 """Maximum number of unresponsive nodes whose services are examined."""
 
 
-@routes.add("GET", "/v1/mesh/status", response=MeshStatus)
 async def status(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Counts of servers, agents, services and sidecars, and current problems. Works without a leader.
 

@@ -7,7 +7,7 @@ from aiohttp import web
 from node.access.permissions import Permission, intention_permission
 from node.diagnosis.request import parse_url
 from node.errors import Refused
-from node.http.context import BODY, Context, Routes
+from node.http.context import Context
 from node.http.endpoints.intentions import resolve_reference
 from node.http.endpoints.mesh_status import RESTRICTED, report_of
 from node.http.endpoints.why_calls import diagnose_calls
@@ -26,11 +26,9 @@ from node.mesh.why import CAUSES, instance_problems
 from raftstate.acl import READ
 from raftstate.model.wire import from_fields_of
 
-routes = Routes("why", read=BODY)
 PARAMETERS = frozenset({"source", "destination", "method", "path", "url", "dc", "datacenter", "token"})
 
 
-@routes.add("GET", "/v1/mesh/why", response=Why)
 async def why(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Diagnose calls from one service or instance to another. The caller's agent sends probes."""
     query = request.query

@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 
 from cli.commands.agent import FLAGS, run
-from cli.commands.agent_consul import SUFFIXES, configuration, ignored_files
+from cli.commands.agent_consul import configuration, ignored_files
+from cli.commands.agent_flags import SUFFIXES
 from cli.commands.files import files_in
 from cli.flags import Args, Command, parse
 from cli.main import main
