@@ -11,6 +11,7 @@ from datetime import datetime
 
 from node.diagnosis.evidence import Evidence, ProxyState
 from node.diagnosis.objects import SERVICE, object_id
+from node.mesh.failover import DEPENDS_ON_FAILOVER, has_failover
 from node.mesh.problems import DEGRADED, INFO, STOPPED, Problem, join_names
 from raftstate.model.sidecar import PROBE_TARGETS_MAX
 
@@ -67,6 +68,8 @@ def unreachable(evidence: Evidence, known: Sequence[Problem]) -> Iterator[Proble
         )
         remedy = f"allow traffic from {first.caller.node} to {first.result.address}, and check that its host is up"
         level = STOPPED if len(callees) == len(evidence.proxies_of(service)) else DEGRADED
+        if level == STOPPED and has_failover(service, evidence.entries):
+            text += f". {DEPENDS_ON_FAILOVER}"
         yield Problem(
             "port", level, text, remedy, service, callers=tuple(callers), object=object_id(SERVICE, service)
         )

@@ -13,6 +13,7 @@ from typing import Any
 
 import msgspec
 
+from node.mesh.failover import failed_over
 from node.mesh.instance_status import remote_app_remedy
 from node.mesh.pairs import (
     errors_per_s,
@@ -88,7 +89,9 @@ class Attribution:
 
     def add(self, pair: Mapping[str, Any]) -> None:
         """Attribute a pair's failing calls to their cause."""
-        if self._is_rejected(pair):
+        if self._service(pair["Destination"]) is None and (problem := failed_over(pair, self.mesh)) is not None:
+            self.known["failover", pair["Source"], pair["Destination"]] = problem
+        elif self._is_rejected(pair):
             self._count(self._rejection_cause(pair), pair, refusals_per_s(pair))
         if errors_per_s(pair) >= ERRORS_MIN * pair["CallsPerSecond"] > 0 and not is_noise(pair, self.mesh.now):
             self._count(self._cause_of(pair, frozenset()), pair, errors_per_s(pair))

@@ -46,6 +46,14 @@ def refusals_per_s(pair: Mapping[str, Any]) -> float:
     return _current_rate(float(pair["RefusalsPerSecond"]), pair["LastRefusal"], pair["LastCall"])
 
 
+def seconds_since_refusals(pair: Mapping[str, Any], now: float) -> float | None:
+    """Return how long ago calls stopped being rejected; None if it is too early to say that they have."""
+    if not (rate := refusals_per_s(pair)) or not pair["LastRefusal"]:
+        return None
+    since_s = now - datetime.fromisoformat(pair["LastRefusal"]).timestamp()
+    return since_s if since_s > _recovery_s(rate) else None
+
+
 def rejected_share(pair: Mapping[str, Any]) -> float:
     """Return the share of rejected calls among those that are rejected or succeed; 1 if calls no longer succeed."""
     successes = pair["CallsPerSecond"] - pair["ErrorsPerSecond"]
@@ -83,4 +91,8 @@ def _current_rate(rate: float, failure: str, call: str) -> float:
     if not rate or not failure or not call:
         return rate
     since_s = (datetime.fromisoformat(call) - datetime.fromisoformat(failure)).total_seconds()
-    return 0.0 if since_s > min(max(RECOVERY_S, RECOVERY_INTERVALS / rate), RECOVERY_S_MAX) else rate
+    return 0.0 if since_s > _recovery_s(rate) else rate
+
+
+def _recovery_s(rate: float) -> float:
+    return min(max(RECOVERY_S, RECOVERY_INTERVALS / rate), RECOVERY_S_MAX)

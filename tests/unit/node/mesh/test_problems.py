@@ -24,6 +24,7 @@ from raftstate.model.catalog import (
     ServiceInstance,
     ServiceProxy,
 )
+from raftstate.model.clusters import cluster_of, qualified_name
 from raftstate.model.request_tests import MirrorCounts
 from raftstate.model.wire import to_json
 from tests.ui import meshes
@@ -301,6 +302,38 @@ def test_an_outage_is_total_only_if_no_call_succeeds(
     times = {"LastCall": meshes.time_text(last_call_age_s), "LastRefusal": meshes.time_text(0.0)}
     (one,) = found([unavailable("web", "api", 1.0) | times | {"CallsPerSecond": calls}])
     assert (one.level, one.text.partition(":")[0]) == (level, text)
+
+
+@pytest.mark.parametrize(
+    ("has_failover", "age_s", "is_failing"), [(True, 8.0, False), (True, 1.0, True), (False, 8.0, True)]
+)
+def test_calls_that_failed_before_a_failover_are_not_failing(
+    has_failover: bool, age_s: float, is_failing: bool
+) -> None:
+    """The failover target's calls do not count for this pair, and TCP calls to a peer are not reported at all."""
+    resolver = {"Name": "api", "Failover": {"*": {"Targets": [{"Peer": "eu"}]}} if has_failover else None}
+    times = {"LastCall": meshes.time_text(12.0), "LastRefusal": meshes.time_text(age_s)}
+    (one,) = found([unavailable("web", "api", 2.0) | times], entries={("service-resolver", "api"): resolver})
+    assert ("Calls from web are failing" in one.text) == is_failing
+    assert (one.level, "failover" in one.text) == ((STOPPED, False) if is_failing else (DEGRADED, True))
+
+
+@pytest.mark.parametrize(
+    ("target", "name"),
+    [({"Service": "backup"}, "backup"), ({"Peer": "eu"}, qualified_name("api", cluster_of("", "eu")))],
+)
+def test_a_failover_target_that_serves_calls_is_named(target: dict[str, str], name: str) -> None:
+    """Calls that were hanging when the failover began keep timing out for a while."""
+    entries = {("service-resolver", "api"): {"Name": "api", "Failover": {"*": {"Targets": [target]}}}}
+    failed = unavailable("web", "api", 2.0) | {
+        "LastCall": meshes.time_text(12.0),
+        "LastRefusal": meshes.time_text(0.0),
+    }
+    served = meshes.pair("web", name, 5.0, 3.0) | {"LastCall": meshes.time_text(0.0)}
+    (one,) = found([failed, served], entries=entries)
+    assert (one.level, one.text.rpartition(". ")[2]) == (DEGRADED, f"New calls fail over to {name}")
+    for change in ({"LastCall": meshes.time_text(6.0)}, {"Source": "cron"}, {"Destination": "db"}):
+        assert [item.level for item in found([failed, served | change], entries=entries)] == [STOPPED]
 
 
 def test_why_does_not_advise_itself() -> None:
