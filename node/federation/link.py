@@ -133,8 +133,14 @@ class OutgoingLink:
 
     def _best(self) -> _RemoteServer | None:
         """Return the server for calls: the leader, which need not forward them, or else one that knows a leader."""
-        candidates = (remote for remote in self._servers.values() if remote.is_up)
-        return max(candidates, key=lambda remote: (remote.pong.is_leader, remote.pong.known_leader), default=None)
+        best = None
+        for remote in self._servers.values():
+            if remote.is_up:
+                if remote.pong.is_leader:
+                    return remote
+                if best is None or remote.pong.known_leader > best.pong.known_leader:
+                    best = remote
+        return best
 
     async def _wait_for_best(self) -> _RemoteServer:
         while (best := self._best()) is None:

@@ -138,7 +138,8 @@ class Links:
         return cached[1]
 
     def _blocked(self, datacenter: str, server: str) -> bool:
-        return self._local.blocked(server) or self._local.blocked(peer_name("*", datacenter))
+        local = self._local
+        return local.config.fault_injection and (local.blocked(server) or local.blocked(peer_name("*", datacenter)))
 
     # -- outgoing --------------------------------------------------------------------------------------------------
 

@@ -52,6 +52,12 @@ class ReadResult:
         """Return the value as a model type."""
         return msgspec.convert(self.raw, kind, from_attributes=False)
 
+    def rows(self, kind: type[T]) -> list[T]:
+        """Return the value as a new list of model values."""
+        if self.raw and type(self.raw[0]) is kind:
+            return list(self.raw)
+        return self.decode(cast(Any, list)[kind])
+
     def optional(self, kind: type[T]) -> T | None:
         """Return the value as a model type, or None."""
         return None if self.raw is None else self.decode(kind)

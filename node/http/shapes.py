@@ -46,8 +46,9 @@ _NATIVE, _NOT_NATIVE = ConnectRow(native=True), ConnectRow()
 
 def _node_meta(meta: dict[str, str]) -> dict[str, str] | None:
     """Return a node's metadata without the agent's internal keys. As in Consul, an agent has ``consul-version``."""
-    visible = {name: value for name, value in meta.items() if name not in (VERSION_META, CAPABILITIES_META)}
-    if VERSION_META in meta:
+    visible = meta.copy()
+    visible.pop(CAPABILITIES_META, None)
+    if visible.pop(VERSION_META, None) is not None:
         visible["consul-version"] = CONSUL_VERSION
     return visible or None
 
@@ -116,7 +117,7 @@ def health_shape(row: InstanceHealth) -> HealthRow:
     return {
         "Node": node_shape(row.node),
         "Service": service_shape(row.service),
-        "Checks": [check_row(check) for check in row.checks],
+        "Checks": list(map(check_row, row.checks)),
     }
 
 

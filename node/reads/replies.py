@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import Any
 
 import msgspec
@@ -20,7 +21,12 @@ def as_applied(reply: ApplyReply) -> Applied:
 
 def as_result(reply: QueryReply, mode: ReadMode, name: str) -> QueryResult:
     """Return a query's result; rows are model types where `VALUE_TYPES` names one."""
-    return with_rows(reply, mode, msgspec.msgpack.decode(reply.value, type=VALUE_TYPES.get(name, object)))
+    return with_rows(reply, mode, _decoder_for(name).decode(reply.value))
+
+
+@lru_cache(maxsize=256)
+def _decoder_for(query: str) -> msgspec.msgpack.Decoder[Any]:
+    return msgspec.msgpack.Decoder(VALUE_TYPES.get(query, object))
 
 
 def with_rows(reply: QueryReply, mode: ReadMode, rows: Any) -> QueryResult:

@@ -117,9 +117,13 @@ class ClientConnection(FrameConnection):
         ``on_response`` must not raise. Raises Unreachable or BadRequest if nothing was sent.
         """
         call_id = self._open(method, body)
-        self._timers[call_id] = CallTimer(self._loop, timeout_s, partial(self._time_out, call_id, method, timeout_s))
         self._callbacks[call_id] = on_response
         self.send(Request(call_id, method, _millis(timeout_s), body))
+        if call_id in self._callbacks:  # unless sending has closed the connection
+            on_expiry = partial(self._time_out, call_id, method, timeout_s)
+            timer = self._timers[call_id] = CallTimer(self._loop, timeout_s, on_expiry)
+            if self.is_queued(call_id):
+                timer.pause()
 
     def _time_out(self, call_id: int, method: str, timeout_s: float) -> None:
         self.send(Cancel(call_id))

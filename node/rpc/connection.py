@@ -159,9 +159,13 @@ class FrameConnection(asyncio.Protocol):
                 self._discard_parts(frame.call)
         self._send_now(frame)
 
+    def is_queued(self, call_id: int) -> bool:
+        """Whether any of a call's frames is waiting for the window."""
+        return self._sender is not None and call_id in self._sender
+
     async def sent(self, call_id: int) -> None:
         """Wait until none of a call's frames is waiting for the window."""
-        if self._sender is not None and call_id in self._sender and not self.closed:
+        if self.is_queued(call_id) and not self.closed:
             await self._sent_waiters.setdefault(call_id, asyncio.Event()).wait()
 
     def _send_parts(self, sender: PartSender) -> None:
@@ -192,8 +196,10 @@ class FrameConnection(asyncio.Protocol):
             self._out.append(encode_frame(frame))
             return
         self._flushing = True
-        self._loop.call_soon(self._flush)
-        self._write(encode_frame(frame))
+        try:
+            self._write(encode_frame(frame))
+        finally:
+            self._loop.call_soon(self._flush)
 
     @property
     def is_uploading(self) -> bool:

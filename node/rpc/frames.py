@@ -6,7 +6,7 @@ Bodies are MessagePack too and are not decoded here. A frame's length is checked
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Annotated
 
 import msgspec
@@ -120,8 +120,13 @@ class FrameReader:
         self._bytes_max = bytes_max
         self._buffer = bytearray()
 
-    def feed(self, data: bytes) -> Iterator[Frame]:
-        """Yield the frames that `data` completes. Raises BadFrame."""
+    def feed(self, data: bytes) -> Iterable[Frame]:
+        """Return the frames that `data` completes. Raises BadFrame, possibly after yielding some."""
+        if not self._buffer and 0 < len(data) - 4 == _length.unpack_from(data)[0] <= self._bytes_max:
+            return (decode_frame(data[4:]),)  # the usual case: exactly one frame
+        return self._split(data)
+
+    def _split(self, data: bytes) -> Iterator[Frame]:
         buffer = self._buffer
         buffer += data
         start = 0

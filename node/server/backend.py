@@ -34,7 +34,6 @@ if TYPE_CHECKING:
     from node.ca.authority import MeshCa
     from node.server.operator_handlers import OperatorHandlers
     from raftstate.replica.replica import Replica
-    from raftstate.replica.types import ReadStamp
     from raftstate.state.commands import Command
 
 CATCH_UP_TIMEOUT_S = 2.0
@@ -135,18 +134,9 @@ class ServerBackend:
         return Contact(status.leader is not None, status.last_contact_ms)
 
     def query_now(self, name: str, params: Mapping[str, Any]) -> QueryResult | None:
-        """See Backend.query_now. A stale read barrier never awaits, so its coroutine is run synchronously."""
-        if self.replica.applied_index < self._min_read_index(name):
-            return None
-        barrier = self.replica.reads.barrier("stale")
-        try:
-            barrier.send(None)
-        except StopIteration as done:
-            stamp: ReadStamp = done.value
-        except RaftError:
-            return None
-        else:
-            barrier.close()
+        """See Backend.query_now."""
+        stamp = self.replica.reads.stale_stamp()
+        if stamp is None or stamp.index < self._min_read_index(name):
             return None
         result = self.reads.query(name, params)
         return QueryResult(

@@ -54,6 +54,15 @@ class ReadBarriers:
         """Whether a stale read has passed the barrier, so that later ones do not wait."""
         return self._caught_up
 
+    def stale_stamp(self) -> ReadStamp | None:
+        """Pass the `stale` barrier, or return None if it would wait or raise."""
+        try:
+            core = self._running_core()
+        except Stopped:
+            return None
+        self._caught_up = self._caught_up or core.caught_up or self._start_until <= self._clock()
+        return self._stamp(core) if self._caught_up else None
+
     def has_lease(self) -> bool:
         """Whether the `default` barrier would pass without waiting."""
         try:

@@ -212,7 +212,9 @@ def _with_health(store: Store, rows: list[ServiceInstance]) -> list[InstanceHeal
     nodes, node_level, by_instance = store.nodes.rows, store.checks.node_level, store.checks.by_instance
     instances = []
     for row in _with_tagged_addresses(store, rows):
-        checks = _without_warnings(_checks(node_level.get(row.node))) + _checks(by_instance.get((row.node, row.id)))
+        checks = _checks(by_instance.get((row.node, row.id)))
+        if node_checks := node_level.get(row.node):
+            checks = _without_warnings(_checks(node_checks)) + checks
         instances.append(InstanceHealth(nodes[row.node], row, checks))
     return instances
 

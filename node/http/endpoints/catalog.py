@@ -50,7 +50,7 @@ async def datacenters(ctx: Context, request: web.Request) -> web.StreamResponse:
 async def nodes(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All nodes by name."""
     result = await read(ctx, request, "catalog.nodes")
-    rows = with_meta(result.decode(list[Node]), result.options, lambda row: row.meta)
+    rows = with_meta(result.rows(Node), result.options, lambda row: row.meta)
     rows = nearest(rows, await near_location(ctx, result.options), location_of_node)
     return query_response(result, filtered([node_shape(row) for row in rows], result.options, NodeRow))
 
@@ -79,7 +79,7 @@ async def _instances(ctx: Context, request: web.Request, query: str, params: dic
     origin, central = await near_location(ctx, result.options), await central_config(ctx, request)
 
     def rows() -> list[CatalogService]:
-        instances = with_meta(result.decode(list[CatalogService]), result.options, lambda row: row.node_meta)
+        instances = with_meta(result.rows(CatalogService), result.options, lambda row: row.node_meta)
         return nearest(instances, origin, lambda row: location_of(row.node, row.node_meta, row.service_locality))
 
     return await rows_response(ctx, request, result, rows, catalog_service_shape, CatalogServiceRow, central)

@@ -41,7 +41,7 @@ async def _instances(ctx: Context, request: web.Request, query: str, params: dic
     origin, central = await near_location(ctx, result.options), await central_config(ctx, request)
 
     def rows() -> list[InstanceHealth]:
-        instances = result.decode(list[InstanceHealth])
+        instances = result.rows(InstanceHealth)
         if passing:
             instances = [row for row in instances if row.status() == PASSING]
         if result.options.cached:
@@ -66,7 +66,7 @@ async def connect(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 
 async def _checks(ctx: Context, result: ReadResult) -> web.Response:
-    rows, origin = result.decode(list[Check]), await near_location(ctx, result.options)
+    rows, origin = result.rows(Check), await near_location(ctx, result.options)
     if result.options.cached:
         rows.sort(key=lambda row: (row.node, row.check_id))
     if result.options.node_meta:

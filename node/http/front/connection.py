@@ -280,8 +280,8 @@ class Connection(asyncio.Protocol):
         try:
             response = await listener.handle(head, listener.request(head, body, self))
             encoded = encode(response, closing=listener.closing)
-            if listener.caches_reads:
-                repeats.store(head, body, cast(web.Response, response), acls_enabled=not listener.acls_disabled)
+            if listener.caches_reads and body.recorded_query is not None:  # once the response has been sent
+                listener.loop.call_soon(repeats.store, head, body, cast(Any, response), not listener.acls_disabled)
         except Parked:
             raise
         except web.HTTPException as error:

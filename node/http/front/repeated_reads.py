@@ -70,7 +70,7 @@ CACHED_HEADERS = (FILTERED_HEADER, RESTRICTED_HEADER, "X-Consul-Default-ACL-Poli
 """Headers that show how ACLs or compression changed a response."""
 
 
-def store(head: Head, body: Body, response: web.Response, *, acls_enabled: bool) -> None:
+def store(head: Head, body: Body, response: web.Response, acls_enabled: bool) -> None:
     """Cache a response whose handler recorded its query."""
     content = response.body
     if body.recorded_query is None or (acls_enabled and body.still_authorized is None):
