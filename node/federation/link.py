@@ -27,8 +27,6 @@ log = logging.getLogger("lictor.federation")
 PING_INTERVAL_S = 1.0
 PING_TIMEOUT_S = 2.0
 """A server is down once it has sent nothing at all for this long after a ping."""
-UPLOAD_SILENCE_S = 6.0
-"""The same while the ping is queued behind an upload, of which only every 32 KiB is acknowledged."""
 DIAL_TIMEOUT_S, OFFER_TIMEOUT_S = 3.0, 1.0
 RETRY_S_MIN, RETRY_S_MAX = 0.05, 2.0
 RTT_WEIGHT = 0.25
@@ -247,9 +245,8 @@ class OutgoingLink:
         try:
             pong = decode(await connection.call(PING, b"", PING_TIMEOUT_S), Pong)
         except TimedOut:
-            silence_max_s = UPLOAD_SILENCE_S if connection.is_uploading else PING_TIMEOUT_S / 2
-            if remote.connection is not None and loop.time() - connection.last_read_at < silence_max_s:
-                return  # the ping or its response is queued behind a large transfer
+            if remote.connection is not None and connection.is_busy_with_transfer(PING_TIMEOUT_S):
+                return
             raise
         if pong.cluster_id != self.row.cluster_id:
             raise OtherCluster(f"{connection.peer.node} at {remote.server.address} belongs to another cluster")

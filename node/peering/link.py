@@ -211,13 +211,13 @@ class PeerLink:
                 self._on_change()
 
     async def _send_heartbeat(self, connection: ClientConnection) -> None:
-        loop, previous = asyncio.get_running_loop(), self._replies.get(connection)
-        started_at, started_s, self._sent_at = loop.time(), time.perf_counter(), time.time()
+        previous = self._replies.get(connection)
+        started_s, self._sent_at = time.perf_counter(), time.time()
         try:
             body = await connection.call(HEARTBEAT, encode(Heartbeat(fingerprint(self._remote))), HEARTBEAT_TIMEOUT_S)
         except TimedOut:
-            if previous is not None and connection.last_read_at > started_at + HEARTBEAT_TIMEOUT_S / 2:
-                return  # the response is queued behind a large result
+            if previous is not None and connection.is_busy_with_transfer(HEARTBEAT_TIMEOUT_S):
+                return
             raise
         reply = self._replies[connection] = decode(body, HeartbeatReply)
         self._rtt_s += (time.perf_counter() - started_s - self._rtt_s) * (1.0 if previous is None else RTT_WEIGHT)

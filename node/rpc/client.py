@@ -36,6 +36,8 @@ BUSY_ALERT = "TLSV1_ALERT_INTERNAL_ERROR"
 OTHER_CLUSTER_ALERT = "TLSV1_UNRECOGNIZED_NAME"
 """OpenSSL's name for `proxy.net.hello.ALERT_OTHER_CLUSTER`."""
 UPLOAD_CHUNK_BYTES = 256 * 1024
+UPLOAD_SILENCE_S = 6.0
+"""How long a healthy peer may be silent during an upload, of which it acknowledges only every 32 KiB."""
 
 C = TypeVar("C", bound=FrameConnection)
 OnResponse = Callable[[bytes | NodeError], None]
@@ -81,6 +83,11 @@ class ClientConnection(FrameConnection):
             if stream.resumable:
                 stream.items.put_nowait(Unreachable(f"leaving {self.peer.node}"))
         self._close_if_drained()
+
+    def is_busy_with_transfer(self, timeout_s: float) -> bool:
+        """After a ping has timed out: whether the peer is alive, so that a large transfer has only delayed it."""
+        silence_max_s = UPLOAD_SILENCE_S if self.is_uploading else timeout_s / 2
+        return self._loop.time() - self.last_read_at < silence_max_s
 
     def _close_if_drained(self) -> None:
         if self._draining and not (self._waiting or self._callbacks or self._streams):
