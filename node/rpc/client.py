@@ -269,7 +269,7 @@ class ClientConnection(FrameConnection):
 
     def connection_ended(self, error: BaseException | None) -> None:
         """Fail all calls and streams with Unreachable."""
-        reason = f": {error}" if error else ""
+        reason = f": {_cause(error) if isinstance(error, OSError) else error}" if error else ""
         for future in self._waiting.values():
             if not future.done():
                 future.set_exception(Unreachable(f"the connection to {self.peer.node} broke{reason}"))

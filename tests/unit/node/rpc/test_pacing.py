@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 from collections.abc import AsyncIterator
 from contextlib import aclosing
 
 import pytest
 
-from node.errors import TimedOut
+from node.errors import TimedOut, Unreachable
 from node.rpc import call_timer
 from node.rpc.client import ClientConnection
 from node.rpc.frames import Credit, End, Item, Part, Response, encode_frame
@@ -162,6 +163,8 @@ async def test_the_timeout_does_not_include_queueing_or_transfer(link: Link) -> 
 
     calls = [link.call("zeros", b"20000", 1234) for _ in range(40)]
     calls += [asyncio.ensure_future(first_item()), link.call("echo", LARGE, 1234)]
+    calls.append(without_task := asyncio.get_running_loop().create_future())
+    link.client.start_call("echo", LARGE, 1234, without_task.set_result)
     now = asyncio.get_running_loop().time()
     while link.down.delivered < WINDOW_BYTES_MIN + 2 * PART_BYTES:
         await link.step()
@@ -170,6 +173,14 @@ async def test_the_timeout_does_not_include_queueing_or_transfer(link: Link) -> 
     assert min(waiting) > 1234 + call_timer.TRANSFER_S_MAX - 1
     await link.finish(asyncio.gather(*calls))
     assert not link.client._timers
+
+
+async def test_a_broken_connection_is_reported_without_an_error_number(link: Link) -> None:
+    call = link.call("hang")
+    await link.step()
+    link.client.connection_lost(TimeoutError(errno.ETIMEDOUT, "Connection timed out"))
+    with pytest.raises(Unreachable, match=r"^the connection to server broke: Connection timed out$"):
+        await call
 
 
 async def test_a_transfer_and_the_wait_after_it_are_limited(link: Link, monkeypatch: pytest.MonkeyPatch) -> None:
