@@ -277,8 +277,7 @@ class ServerConnection(FrameConnection):
         if len(self._calls) + len(self._direct) >= self._inflight_max:
             self._fail(request.call, Busy(f"{self._inflight_max} calls are in progress: try again in a moment"))
             return
-        now = asyncio.get_running_loop().time()
-        deadline = now + request.timeout_ms / 1000 if request.timeout_ms else float("inf")
+        deadline = self._loop.time() + request.timeout_ms / 1000 if request.timeout_ms else float("inf")
         call = Call(self.peer, request.body, deadline)
         if request.upload:
             call.chunks = self._uploads[request.call] = Upload(self.pause_reading, self.resume_reading)
