@@ -21,6 +21,7 @@ import os
 import shutil
 import signal
 import subprocess
+import sys
 import tempfile
 from pathlib import Path
 from typing import Any, Self
@@ -50,17 +51,18 @@ for space in $(spaces "$1"); do ip netns delete "$space"; done
 rm -rf "$2"
 """
 
+DELAY_LINE = str(Path(__file__).with_name("delay_line.py"))
+
 _numbers = itertools.count(1)
 
 
-def require_hosts(*, delay: bool = False) -> None:
+def require_hosts() -> None:
     """Skip the test if test hosts cannot be created. In CI, fail instead."""
-    programs = ("ip", "nft", *(("vde_switch", "wirefilter") if delay else ()))
-    missing = [program for program in programs if shutil.which(program) is None]
+    missing = [program for program in ("ip", "nft") if shutil.which(program) is None]
     if os.geteuid() != 0:
         reason = "test hosts are network namespaces: run the tests as root"
     elif missing:
-        reason = f"test hosts need {', '.join(missing)} (Debian: iproute2 nftables vde-switch vde-wirefilter)"
+        reason = f"test hosts need {', '.join(missing)} (Debian: iproute2 nftables)"
     else:
         tried = subprocess.run(["unshare", "--net", "true"], check=False, capture_output=True, text=True)
         if tried.returncode == 0:
@@ -164,7 +166,7 @@ class Network:
     """
 
     def __init__(self, prefix: str = IPV4, delay_ms: float = 0) -> None:
-        require_hosts(delay=delay_ms > 0)
+        require_hosts()
         self.prefix, self.delay_ms = prefix, delay_ms
         self.name = f"lictor-{os.getpid()}-{next(_numbers)}"
         self.directory = Path(tempfile.mkdtemp(prefix=f"{self.name}-"))
@@ -177,8 +179,6 @@ class Network:
         self._switch.ip(f"link add br0 {BRIDGE}")
         self._switch.ip("link set br0 up")
         self._switch.run("nft", "-f", "-", input=FAULTS)
-        if delay_ms:  # delayed packets pass through Unix sockets, whose default queue of 10 drops bursts
-            self._switch.run("sh", "-c", "echo 1000 > /proc/sys/net/unix/max_dgram_qlen", check=False)
 
     def __enter__(self) -> Self:
         return self
@@ -205,30 +205,24 @@ class Network:
         switch.ip(f"link set {host.port} up")
         if self.delay_ms:
             host.port = self._delay(host.port, number)
+            # Like Linux's default, CUBIC, Reno does not pace packets. BBR adds a delay that varies by connection.
+            host.run("sh", "-c", "echo reno > /proc/sys/net/ipv4/tcp_congestion_control")
         switch.ip(f"link set {host.port} master br0")
         host.ip("link set eth0 up")
         host.change_address()
         return host
 
     def _delay(self, port: str, number: int) -> str:
-        """Put a delay between a host's link and the bridge. Return the interface that joins the bridge instead.
-
-        Uses two Virtual Distributed Ethernet programs, since many kernels lack netem.
-        """
+        """Put a delay between a host's link and the bridge. Return the interface that joins the bridge instead."""
         switch, near, far = self._switch, f"near{number}", f"far{number}"
-        socket = self.directory / f"vde{number}"
+        line = switch.start(sys.executable, "-IS", DELAY_LINE, near, far, str(self.delay_ms), stdout=subprocess.PIPE)
+        assert line.stdout is not None
+        assert line.stdout.readline(), "the TAP interfaces cannot be created: is /dev/net/tun available?"
         switch.ip(f"link add br{number} {BRIDGE}")
-        for tap in (near, far):
-            switch.ip(f"tuntap add mode tap name {tap}")
         for member in (port, near):
             switch.ip(f"link set {member} master br{number}")
         for interface in (f"br{number}", near, far):
             switch.ip(f"link set {interface} up")
-        # Both programs end when their standard input does.
-        hub = switch.start("vde_switch", "--hub", "--tap", near, "--sock", str(socket), stdin=subprocess.PIPE)
-        while not (socket / "ctl").exists():
-            assert hub.poll() is None, "vde_switch has ended"
-        switch.start("wirefilter", "-v", f"{socket}:tap://{far}", "-d", str(self.delay_ms), stdin=subprocess.PIPE)
         return far
 
     def cut(self, host: Host, *others: Host) -> None:
