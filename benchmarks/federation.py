@@ -5,9 +5,11 @@
 Each product runs two federated servers from the same configuration files, in network namespaces, with and without
 ACLs. The client connects to the server of dc1 and reads the health of services of dc2, each with ten instances, in
 a seeded random order. It polls URLs that it has read before, and also requests new ones, for which nothing is cached.
-Reads alternate between the products in runs of ten, and with two probes of the network. One exchanges a single
-packet. The other exchanges as many bytes as a read does over a bare TCP connection, because the emulated link adds
-time for each packet. Reads and exchanges are timed from sending the request's bytes until the response arrives.
+It then requests new URLs from a client agent, which adds a round trip between that agent and its server.
+
+Reads alternate between the products in runs of ten, and with two probes of the network: one exchanges a single
+packet, and the other as many bytes as a read does, over a bare TCP connection. Reads and exchanges are timed from
+sending the request's bytes until the response arrives.
 
 Needs root, and what ``tests/hosts`` needs. Consul runs only if ``CONSUL_PROGRAM`` names its executable.
 """
@@ -34,7 +36,8 @@ import psutil
 from benchmarks.cpu_time import cpu_s
 from proxy.net.descriptors import raise_limit
 from tests.hosts.cluster import LICTOR, STARTS_S, wait_until
-from tests.hosts.datacenters import Datacenter, federation
+from tests.hosts.datacenters import AGENT_PORT, Datacenter, federation
+from tests.support.hosts import DELAY_LINE
 
 SERVICES = [f"web-{number:02}" for number in range(40)]
 INSTANCES = 10
@@ -94,6 +97,7 @@ class Pair:
         self.probes_ms: list[float] = []
         self.exchanges_ms: list[float] = []
         self._port = 8000
+        local.start_agent()
         for service in SERVICES:
             for number in range(INSTANCES):
                 self.register(service, number)
@@ -115,8 +119,8 @@ class Pair:
         self.remote.json("PUT", "catalog/register", body)
         return self._port
 
-    def connect(self) -> http.client.HTTPConnection:
-        connection = http.client.HTTPConnection("127.0.0.1", 8500, timeout=STARTS_S)
+    def connect(self, port: int = 8500) -> http.client.HTTPConnection:
+        connection = http.client.HTTPConnection("127.0.0.1", port, timeout=STARTS_S)
         with on_host_of(self.local):
             connection.connect()
         return connection
@@ -187,7 +191,7 @@ def prioritize_the_network() -> None:
     would wait for it instead.
     """
     for process in psutil.Process().children(recursive=True):
-        if process.name() in ("vde_switch", "wirefilter"):
+        if DELAY_LINE in process.cmdline():
             os.sched_setscheduler(process.pid, os.SCHED_FIFO, os.sched_param(1))
 
 
@@ -195,9 +199,14 @@ def measure_reads(pairs: list[Pair], count: int) -> None:
     """Print the time that a read takes beyond one round trip, and the CPU time of both servers."""
     cpu_ms, runs = dict.fromkeys(pairs, 0.0), max(1, count // READS_PER_RUN)
     connections = {pair: pair.connect() for pair in pairs}
+    agents = {pair: pair.connect(AGENT_PORT) for pair in pairs}
+    for pair in pairs:  # Lictor closes a connection that does not start a request within seconds
+        for connection in (connections[pair], agents[pair]):
+            pair.read(connection, path_of(SERVICES[0]))
     sizes = {pair: pair.response_bytes(connections[pair]) for pair in pairs}
     polled_ms: dict[Pair, list[float]] = {pair: [] for pair in pairs}
     new_ms: dict[Pair, list[float]] = {pair: [] for pair in pairs}
+    relayed_ms: dict[Pair, list[float]] = {pair: [] for pair in pairs}
     rng = random.Random(1)
     with contextlib.ExitStack() as stack:
         bare = {pair: stack.enter_context(bare_connection(pair, sizes[pair])) for pair in pairs}
@@ -211,13 +220,15 @@ def measure_reads(pairs: list[Pair], count: int) -> None:
                 polled_ms[pair] += [pair.read(connections[pair], path)[0] for path in paths]
                 new_ms[pair] += [pair.read(connections[pair], f"{path}&run={run_number}")[0] for path in paths]
                 cpu_ms[pair] += sum(pair.cpu_ms()) - before
-    print(f"{'':14}{'bytes':>7}{'packet':>8}{'bare TCP':>10}{'added: polled URL':>19}{'new URL':>9}{'CPU':>7}")
+                relayed_ms[pair] += [pair.read(agents[pair], f"{path}&run={run_number}")[0] for path in paths]
+    added = f"{'added: polled URL':>19}{'new URL':>9}{'via agent':>11}"
+    print(f"{'':14}{'bytes':>7}{'packet':>8}{'bare TCP':>10}{added}{'CPU':>7}")
     for pair in pairs:
-        samples = pair.probes_ms, pair.exchanges_ms, polled_ms[pair], new_ms[pair]
-        packet, bare_ms, polled, new = map(statistics.median, samples)
+        samples = pair.probes_ms, pair.exchanges_ms, polled_ms[pair], new_ms[pair], relayed_ms[pair]
+        packet, bare_ms, polled, new, relayed = map(statistics.median, samples)
         print(
             f"{pair.label:14}{sizes[pair]:7}{packet:8.2f}{bare_ms:10.2f}{polled - bare_ms:19.2f}{new - bare_ms:9.2f}"
-            f"{cpu_ms[pair] / (2 * runs * READS_PER_RUN):7.2f}",
+            f"{relayed - bare_ms:11.2f}{cpu_ms[pair] / (2 * runs * READS_PER_RUN):7.2f}",
             flush=True,
         )
 

@@ -29,6 +29,22 @@ performance { raft_multiplier = 1 }
 connect { enabled = true }
 limits { http_max_conns_per_client = 20000 }
 """
+AGENT_PORT = 8510
+AGENT_CONFIG = """
+datacenter         = "%(name)s"
+primary_datacenter = "dc1"
+node_name          = "client"
+data_dir           = "agent-data"
+bind_addr          = "%(address)s"
+encrypt            = "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s="
+retry_join         = ["%(address)s:8301"]
+disable_update_check = true
+ports {
+  http     = %(agent_port)d
+  dns      = 8610
+  serf_lan = 8311
+}
+"""
 ACL_CONFIG = """
 acl {
   enabled                  = true
@@ -50,25 +66,35 @@ class Datacenter:
         self.log = self.host.directory / "agent.log"
         values = {"name": name, "address": self.host.address, "primary": network.hosts["dc1"].address}
         values |= {"role": "master" if name == "dc1" else "replication", "token": ROOT_TOKEN}
-        (self.host.directory / "consul.hcl").write_text((CONFIG + ACL_CONFIG if acl else CONFIG) % values)
+        for file, config in (("consul.hcl", CONFIG), ("agent.hcl", AGENT_CONFIG)):
+            text = config + ACL_CONFIG if acl else config
+            (self.host.directory / file).write_text(text % {**values, "agent_port": AGENT_PORT})
         self.pid = 0
 
     def start(self) -> None:
+        self.pid = self._start("consul.hcl")
+
+    def start_agent(self) -> None:
+        """Start a client agent beside the server, and wait until it serves the API on `AGENT_PORT`."""
+        self._start("agent.hcl")
+        wait_until(lambda: self.request("GET", "catalog/nodes", port=AGENT_PORT)[0] == 200)
+
+    def _start(self, file: str) -> int:
         with self.log.open("ab") as log:
-            command = (*self._program, "agent", "-config-file", "consul.hcl")
-            self.pid = self.host.start(
-                *command, cwd=self.host.directory, env=environment(), stdout=log, stderr=log
-            ).pid
+            command = (*self._program, "agent", "-config-file", file)
+            return self.host.start(*command, cwd=self.host.directory, env=environment(), stdout=log, stderr=log).pid
 
     def print_log(self) -> None:
         print(f"--- {self.name}\n{self.log.read_text()[-3000:]}")
 
-    def request(self, method: str, path: str, body: Any = None, token: str = ROOT_TOKEN) -> tuple[int, str]:
+    def request(
+        self, method: str, path: str, body: Any = None, token: str = ROOT_TOKEN, *, port: int = 8500
+    ) -> tuple[int, str]:
         """Return the status, which is 0 without a response, and the body."""
         words = ["curl", "-s", "-m", str(STARTS_S), "-w", "%{http_code}", "-X", method]
         words += ["-H", f"X-Consul-Token: {token}"]
         words += [] if body is None else ["-d", body if isinstance(body, str) else json.dumps(body)]
-        output = self.host.run(*words, f"http://127.0.0.1:8500/v1/{path}", check=False).stdout
+        output = self.host.run(*words, f"http://127.0.0.1:{port}/v1/{path}", check=False).stdout
         return int(output[-3:]), output[:-3]
 
     def json(self, method: str, path: str, body: Any = None) -> Any:
