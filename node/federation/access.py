@@ -13,10 +13,12 @@ from node.access.agent_calls import COORDINATES, EVENTS, event_name, list_permis
 from node.access.permissions import Permission
 from node.access.readable import rule_of
 from node.access.reading import FilteredBackend, Reader
-from node.acl_tokens import Principal, TokenResolver, lookup_key
-from node.backend import Backend, QueryResult, ReadMode
+from node.acl_tokens import Principal, lookup_key
+from node.backend import QueryResult, ReadMode
 from node.errors import Refused
 from node.external.rpcs import AGENT_RPCS, ListExternal
+from node.federation.local_cluster import LocalCluster
+from node.federation.recent_tokens import RecentTokens
 from node.mesh import reports as mesh
 from node.protocol import OPERATOR_RPCS_SERVERS_ONLY, QUERIES_SERVERS_ONLY, QueryRequest
 from node.replication_rpcs import GetReplicationStatus
@@ -57,9 +59,10 @@ COMMON_QUERIES = frozenset({
 class RemoteAccess:
     """Authorizes remote reads and operator RPCs. `RpcAuthorizer` authorizes writes, as it does for client agents."""
 
-    def __init__(self, backend: Backend, tokens: TokenResolver | None, *, key_list_policy: bool) -> None:
-        """``key_list_policy``: this datacenter's `ClusterConfig.acl_key_list_policy`."""
-        self._backend, self._tokens, self._key_list_policy = backend, tokens, key_list_policy
+    def __init__(self, local: LocalCluster) -> None:
+        self._backend, self._tokens = local.backend, local.tokens
+        self._key_list_policy = local.config.acl_key_list_policy
+        self._recent_tokens = RecentTokens(local.store, self.principal_now)
 
     async def _reader(self, token: str) -> Reader:
         assert self._tokens is not None
@@ -88,7 +91,7 @@ class RemoteAccess:
             return False
         if self._tokens is None:
             return True
-        principal, rule = self.principal_now(request.token or ""), rule_of(request.name)
+        principal, rule = self._recent_tokens.principal(request.token or ""), rule_of(request.name)
         if principal is None or rule is None or rule.permission is not None:
             return False
         return rule.allows_all_results(principal.authorizer, request.params)

@@ -42,7 +42,7 @@ class RemoteCalls:
 
     def __init__(self, local: LocalCluster) -> None:
         self._local = local
-        self._access = RemoteAccess(local.backend, local.tokens, key_list_policy=local.config.acl_key_list_policy)
+        self._access = RemoteAccess(local)
 
     def _unwrap(self, call: Call) -> RemoteRequest:
         """Decode a call, and record its hops for the calls that the current task makes."""
