@@ -2,7 +2,7 @@
 
 A new connection often succeeds at once: through another mesh gateway, or because the old one was only congested.
 Otherwise the endpoint is *unresponsive*, and load balancers avoid it until a connection succeeds or its session
-receives data again.
+works again in both directions.
 """
 
 from __future__ import annotations

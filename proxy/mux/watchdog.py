@@ -24,7 +24,7 @@ CallLater = Callable[[float, Callable[[], None]], asyncio.TimerHandle]
 class StallWatchdog:
     """Watches one session, and runs no timer while that session is idle.
 
-    ``on_change`` is called with True when the session stalls, and with False when it receives data again. Time is
+    ``on_change`` is called with True when the session stalls, and with False when both directions work again. Time is
     counted in checks, so a pause of this process is not mistaken for the peer's silence.
     """
 
@@ -50,6 +50,8 @@ class StallWatchdog:
         self._reads = 0
         """The session's read count at the last check."""
         self._since_ping_s: float | None = None
+        self._ping_number = 0
+        """The session's ping count after this watchdog's last PING."""
         self._is_stalled = False
         session.on_next_send = self._schedule
 
@@ -76,20 +78,28 @@ class StallWatchdog:
         before, self._delivered = self._delivered, sample.delivered
         return sample.is_backlogged and sample.delivered != before
 
+    def _reaches_peer(self) -> bool:
+        """Whether the peer has responded to the PING, or is acknowledging the backlog that delays it.
+
+        Other data does not show this: the peer's keepalives still arrive if only the packets to it are dropped.
+        """
+        return self._session.core.pongs >= self._ping_number or self._sample_tcp()
+
     def _check(self) -> None:
         session, was_stalled = self._session, self._is_stalled
-        if session.reads != self._reads:
+        if session.reads != self._reads and (not was_stalled or self._reaches_peer()):
             self._since_ping_s, self._is_stalled = None, False
         elif self._since_ping_s is None:
             self._since_ping_s = 0.0
             self._sample_tcp()
             session.core.ping()
+            self._ping_number = session.core.pings
         else:
             is_congested = self._sample_tcp()
             self._since_ping_s = 0.0 if is_congested else self._since_ping_s + CHECK_INTERVAL_S
             timeout_s = max(PING_TIMEOUT_S, PING_TIMEOUT_ROUND_TRIPS * self.round_trip_s)
             self._is_stalled = was_stalled or self._since_ping_s >= timeout_s
-        if session.awaits_response or session.core.blocked:
+        if self._is_stalled or session.awaits_response or session.core.blocked:
             self._schedule()
         else:
             self._timer, session.on_next_send = None, self._schedule

@@ -65,13 +65,39 @@ class Watched:
 
 
 @pytest.mark.parametrize(("round_trip_s", "stalled_at"), [(0.01, 1.5), (1.0, 4.5)])
-async def test_silence_is_reported_once_and_ends_with_any_data(round_trip_s: float, stalled_at: float) -> None:
+async def test_silence_is_reported_once_and_ends_with_the_pong(round_trip_s: float, stalled_at: float) -> None:
     watched = Watched(round_trip_s)
     watched.advance(10)
     assert (watched.session.core.pings, watched.stream.closed) == (2, False)
-    watched.session.data_received(frames.window(1, 1))
-    watched.advance(10)
+    watched.session.data_received(PONG * 2)
+    watched.advance(0.5)
     assert watched.changes == [(stalled_at, True), (10.5, False)]
+
+
+@pytest.mark.parametrize(
+    "data",
+    [frames.frame(frames.PING, 0), frames.window(1, 1), frames.frame(frames.ACCEPT, 1), PONG],
+    ids=["keepalive", "window", "accept", "earlier-pong"],
+)
+async def test_a_stall_continues_while_only_the_return_path_works(data: bytes) -> None:
+    watched = Watched()
+    watched.advance(10)
+    watched.session.data_received(data)
+    watched.set_tcp(delivered=1)  # a mesh gateway acknowledges data even if it cannot forward it
+    watched.advance(10)
+    assert watched.changes == [(1.5, True)]
+    watched.session.data_received(PONG * 2)
+    watched.advance(0.5)
+    assert watched.changes == [(1.5, True), (20.5, False)]
+
+
+async def test_data_ends_a_stall_if_the_ping_is_queued_behind_a_moving_backlog() -> None:
+    watched = Watched()
+    watched.advance(10)
+    watched.session.data_received(frames.window(1, 1))
+    watched.set_tcp(unacked=3, unsent=9000, delivered=1)
+    watched.advance(10)
+    assert watched.changes == [(1.5, True), (10.5, False)]
 
 
 @pytest.mark.parametrize(("rtt_s", "stalled_at"), [(0.04, 1.5), (2.0, 8.5), (60.0, 10.5)])
