@@ -32,8 +32,9 @@ from raftstate.model.wire import to_msgpack
 REMOTE_ROLE = "remote"
 WATCH_PAUSE_S = 0.02
 """The shortest time between two results of a watch. Changes in between are sent together."""
-WATCH_CHECK_S = 1.0
-"""How often an idle watch checks its token and this server's contact with the leader."""
+WATCH_CHECK_S = 0.5
+"""How often an idle watch checks its token and this server's contact with the leader. With the transit time, a
+revocation must take less than a second."""
 WATCH_WAIT_S = 300.0
 
 
