@@ -8,11 +8,13 @@ from typing import Any
 from cli.client import Api
 from cli.commands.peering import styled_state
 from cli.errors import CliError
-from cli.output import Styled, echo, one_line, print_table
+from cli.member_versions import EARLY_RELEASES, UNKNOWN, by_version
+from cli.output import Styled, echo, name_list, one_line, print_table
 from node.mesh.causes import is_cluster_cause
 
 PROBLEMS_MAX = 8
-"""How many problems are printed, in addition to those of the cluster and its links, which are all printed."""
+"""How many problems are printed. Those of the cluster and its links are all printed, and so are this many problems
+with failing calls."""
 WARNING_LEVEL = 3
 """The severity level of warnings."""
 COLOURS = ("red", "red", "yellow", "yellow")
@@ -33,6 +35,24 @@ def is_healthy(status: dict[str, Any]) -> bool:
         status["Healthy"]
         if "Healthy" in status
         else all(problem["Level"] >= WARNING_LEVEL for problem in status["Troubles"])
+    )
+
+
+def older_agent_warning(api: Api, status: dict[str, Any]) -> str:
+    """Return a warning if the status is from an agent before 0.4.0, which omits ``Healthy``; otherwise empty."""
+    if "Healthy" in status:
+        return ""
+    try:
+        versions = by_version(api.get("/v1/agent/members").json())
+    except CliError:
+        versions = {}
+    upgraded = sorted(
+        name for version, names in versions.items() if version not in (EARLY_RELEASES, UNKNOWN) for name in names
+    )
+    hosts = f" ({name_list(upgraded)})" if upgraded else ""
+    return one_line(
+        "Warning: this agent runs a version older than 0.4.0, whose checks are less complete and can miss an outage. "
+        f"Run `lictor status -check` on a host with an upgraded agent{hosts}, or add -http-addr with its address."
     )
 
 
@@ -101,17 +121,20 @@ def print_datacenter_note(api: Api) -> None:
 
 def problem_lines(rows: Sequence[dict[str, Any]]) -> Iterator[tuple[str, str]]:
     """Yield (line, colour) pairs for each problem and its fix."""
-    others = 0
+    others = with_failing_calls = omitted = 0
     for row in rows:
         if not is_cluster_cause(row["Cause"]):
+            is_live = row["Level"] < WARNING_LEVEL and bool(row.get("FailingPerSecond"))
             others += 1
-            if others > PROBLEMS_MAX:
+            with_failing_calls += is_live
+            if (with_failing_calls if is_live else others) > PROBLEMS_MAX:
+                omitted += 1
                 continue
         yield f"- {one_line(row['Text'])}", COLOURS[min(row["Level"], len(COLOURS) - 1)]
         if row["Remedy"]:
             yield f"  To fix it: {one_line(row['Remedy'])}", ""
-    if others > PROBLEMS_MAX:
-        yield f"… and {others - PROBLEMS_MAX} more: lictor ui", ""
+    if omitted:
+        yield f"… and {omitted} more: lictor ui", ""
 
 
 def _counts(status: dict[str, Any]) -> Iterator[str]:

@@ -12,6 +12,7 @@ from cli.commands.files import read_text
 from cli.commands.overview import (
     is_healthy,
     mesh_status,
+    older_agent_warning,
     print_datacenter_note,
     print_datacenters,
     print_peerings,
@@ -126,6 +127,8 @@ def status(args: Args) -> int:
             print_peerings(mesh["Peerings"])
         if rows := [(item["ID"], item["State"], one_line(item["Text"]) or "-") for item in mesh.get("Objects", ())]:
             print_table(("Object", "State", "Details"), rows)
+    if wants_mesh and (warning := older_agent_warning(api, mesh)):
+        note(warning)
     if not leader:
         return EXIT_NO_LEADER
     return EXIT_FAILED if args.boolean("check") and not is_healthy(mesh) else 0

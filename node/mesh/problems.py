@@ -93,12 +93,13 @@ class Mesh:
 def worst_first(problems: Iterable[Problem]) -> list[Problem]:
     """Sort problems by severity. Within a level, those of the cluster come first, then those that fail most calls."""
 
-    def rank(item: Problem) -> tuple[int, bool, bool, float, str]:
+    def rank(item: Problem) -> tuple[int, bool, bool, float, bool, str]:
         return (
             item.level,
             item.cause != "quorum",
             not is_cluster_cause(item.cause),
             -item.failing_per_second,
+            not item.callers,  # calls that hang have no failure rate yet
             item.text,
         )
 

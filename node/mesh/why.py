@@ -132,12 +132,15 @@ def _unverified_ejection(facts: Facts) -> str:
 
 
 def _slow_failover(facts: Facts) -> Iterator[Reason]:
-    """Yield the instances for which the built-in sidecar's calls wait before they fail over."""
+    """Yield the unresponsive instances that the built-in sidecar's calls fail over from.
+
+    A sidecar does not report the ejection of a whole target, so an instance that is not listed may be ejected too.
+    """
     for callee, probe in () if facts.uses_envoy else _skipped_instances(facts):
         if probe.timed_out:
             reason = probe_reason(facts, callee, probe)
-            text = f"calls are delayed or time out before they fail over: {reason.text}"
-            yield Reason(reason.cause, text, reason.remedy)
+            delay = "and the instance is ejected" if callee.ejected else "with a delay unless the instance is ejected"
+            yield Reason(reason.cause, f"calls fail over, {delay}: {reason.text}", reason.remedy)
 
 
 def _skipped_instances(facts: Facts) -> Iterator[tuple[InstanceStatus, ProbeResult]]:

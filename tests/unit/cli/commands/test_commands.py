@@ -514,6 +514,19 @@ def test_status_lists_problems_by_severity(capsys: pytest.CaptureFixture[str]) -
         assert capsys.readouterr().out.splitlines()[3:] == ["All is well."]
 
 
+@pytest.mark.parametrize("flags", [(), ("-json",)])
+def test_status_warns_about_an_older_agent(flags: tuple[str, ...], capsys: pytest.CaptureFixture[str]) -> None:
+    found = {"Servers": 1, "Agents": 1, "Services": 0, "Sidecars": 0, "Troubles": []}
+    members = [{"Name": name, "Status": 1, "Tags": {"lictor": tag}} for name, tag in (("a", "0.1.0"), ("b", "0.4.0"))]
+    paths = {"/v1/status/leader": "10.0.0.1:8300", "/v1/status/peers": [], "/v1/agent/members": members}
+    with agent(answers(paths | {"/v1/mesh/status": found})) as fake:
+        assert run(fake, "status", "-check", *flags) == 0
+        assert "on a host with an upgraded agent (b)" in capsys.readouterr().err
+    with agent(answers(paths | {"/v1/mesh/status": found | {"Healthy": True}})) as fake:
+        assert run(fake, "status", "-check", *flags) == 0
+        assert not capsys.readouterr().err
+
+
 def test_a_service_is_shown_with_its_calls_and_problems(capsys: pytest.CaptureFixture[str]) -> None:
     row = {"ID": "db-1", "Service": "db", "Address": "", "Port": 5432}
     instance = {"Node": {"Node": "n1", "Address": "10.0.0.1"}, "Service": row, "Checks": []}

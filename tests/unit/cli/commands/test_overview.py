@@ -7,7 +7,7 @@ import json
 import pytest
 
 from cli.commands.overview import PROBLEMS_MAX, problem_lines
-from node.mesh.problems import DEGRADED, STOPPED, Problem, worst_first
+from node.mesh.problems import DEGRADED, REFUSED, STOPPED, Problem, worst_first
 from raftstate.model.wire import to_json
 
 
@@ -33,3 +33,10 @@ def test_cluster_problems_leave_room_for_the_others() -> None:
     links = [Problem("link-down", STOPPED, f"the link to dc{n}") for n in range(10)]
     printed = lines([*links, Problem("sidecar", STOPPED, "nobody can call db")])
     assert printed[len(links) :] == ["- nobody can call db"]
+
+
+def test_unused_routes_do_not_hide_failing_calls() -> None:
+    routes = [Problem("route", STOPPED, f"a broken route {n}") for n in range(25)]
+    denial = Problem("denied", REFUSED, "denied", failing_per_second=4)
+    printed = lines([*routes, denial, Problem("port", STOPPED, "calls hang", callers=("web",))])
+    assert (printed[0], *printed[PROBLEMS_MAX:]) == ("- calls hang", "- denied", "… and 18 more: lictor ui")
