@@ -372,11 +372,9 @@ class FederationStatus(TypedDict):
     Server: str
     Links: list[LinkStatus]
     JoinError: str
-    """Why ``retry_join_wan`` has not succeeded since this server started; otherwise empty."""
+    """Why ``retry_join_wan`` is failing; see `WanJoin.retry_error`."""
     Dialable: bool
     """Whether other clusters can connect to this one."""
-    ExpectsLink: bool
-    """Whether the configuration names another datacenter as the primary."""
 
 
 class GetFederation(OperatorRpc[FederationStatus], frozen=True):

@@ -42,6 +42,8 @@ class Datacenters:
     replication: Mapping[str, ReplicationStatus] = field(default_factory=dict)
     fallback_errors: Mapping[str, str] = field(default_factory=dict)
     """See `ConsulFallback.errors`."""
+    unverified: str = ""
+    """Why this datacenter's own replication status is missing."""
 
     def rows(self) -> list[DatacenterRow]:
         """Return this datacenter and then the others; nothing if there are no links."""
@@ -84,14 +86,20 @@ class Datacenters:
                 yield _link_down(own, link, is_primary=link["Datacenter"] == primary)
             elif any(server["State"] != UP for server in link["Servers"]):
                 yield _servers_down(own, link)
-        if self.federation["JoinError"] and not down:
+        # A secondary that has lost its links has more to fix than the join, and another way to fix it.
+        is_cut_off = not links and own in self.replication and _was_replicating(self.replication[own])
+        join_error = self.federation["JoinError"]
+        if join_error and not down and not is_cut_off:
             yield _not_joined(self.federation)
         linked = {link["Datacenter"].lower() for link in links}
         yield from (_fallback(*item) for item in self.fallback_errors.items() if item[0].lower() not in linked)
-        is_explained = primary in down or (bool(self.federation["JoinError"]) and not links)
+        is_explained = primary in down or (bool(join_error) and not links and not is_cut_off)
         for name, status in self.replication.items():
             if (name == own and not is_explained) or (name != own and status["PrimaryDatacenter"] == own):
-                yield from _replication(name, status, is_linked=name != own or primary.lower() in linked)
+                if name == own and status["State"] == FAILING and primary.lower() not in linked:
+                    yield _primary_not_linked(own, status, join_error)
+                else:
+                    yield from _replication(name, status)
 
 
 def duration_text(ms: int) -> str:
@@ -160,7 +168,35 @@ def _fallback(datacenter: str, error: str) -> Problem:
     )
 
 
-def _replication(name: str, status: ReplicationStatus, *, is_linked: bool) -> Iterator[Problem]:
+def _was_replicating(status: ReplicationStatus) -> bool:
+    return status["State"] == FAILING and status["LagMs"] is not None
+
+
+def _failing_text(name: str, status: ReplicationStatus) -> str:
+    lag_ms = status["LagMs"]
+    age = "has never succeeded" if lag_ms is None else f"last succeeded {duration_text(lag_ms)} ago"
+    subject = f"replication from {status['PrimaryDatacenter']} to datacenter {name}"
+    return f"{subject} is failing, and {age}: {status['LastErrorMessage']}"
+
+
+def _primary_not_linked(name: str, status: ReplicationStatus, join_error: str) -> Problem:
+    primary = status["PrimaryDatacenter"]
+    text = f"{_failing_text(name, status)}. Writes of ACLs, entries and intentions fail too"
+    if join_error:
+        text += f". retry_join_wan is failing: {join_error}"
+    remedy = f"{name} has no link to {primary}: it never joined, or one of them was removed with force-leave. "
+    if not status["Epoch"]:  # after a promotion, the setting is ignored
+        remedy += "Check primary_datacenter. "
+    remedy += f"To link them, run on a server of {name}: lictor join -wan ADDRESS"
+    if _was_replicating(status):
+        remedy += (
+            f"; or, to continue without {primary}, make {name} a primary: lictor operator federation promote "
+            f"-datacenter {shlex.quote(name)}"
+        )
+    return Problem("replication-failing", DEGRADED, text, remedy)
+
+
+def _replication(name: str, status: ReplicationStatus) -> Iterator[Problem]:
     primary, lag_ms, flags = status["PrimaryDatacenter"], status["LagMs"], f"-datacenter {shlex.quote(name)}"
     subject = f"replication from {primary} to datacenter {name}"
     if status["State"] == BLOCKED:
@@ -173,16 +209,12 @@ def _replication(name: str, status: ReplicationStatus, *, is_linked: bool) -> It
             f"overwrite the rest: lictor operator federation replicate -replace {flags}",
         )
     elif status["State"] == FAILING:
-        age = "has never succeeded" if lag_ms is None else f"last succeeded {duration_text(lag_ms)} ago"
         yield Problem(
             "replication-failing",
             DEGRADED,
-            f"{subject} is failing, and {age}: {status['LastErrorMessage']}",
+            _failing_text(name, status),
             f"correct that error; replication is retried automatically. To check: lictor operator federation status "
-            f"{flags}"
-            if is_linked
-            else f"{name} has no link to {primary}: it never joined, or was removed with force-leave. Check "
-            f"primary_datacenter, and run on a server of {name}: lictor join -wan ADDRESS",
+            f"{flags}",
         )
     elif lag_ms is None or lag_ms > LAG_MS_MAX:
         progress = "has not finished its initial sync" if lag_ms is None else f"is {duration_text(lag_ms)} behind"

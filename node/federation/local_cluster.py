@@ -51,6 +51,10 @@ class LocalCluster:
         """Return the links table, including tombstones."""
         return self.store().of(Links).rows
 
+    def has_links(self) -> bool:
+        """Whether any other datacenter is federated with this one."""
+        return any(not row.removed for row in self.rows().values())
+
     def describe(self) -> Link:
         """Return this datacenter as the others store it. Raises NoLeader while the cluster is still forming."""
         if not (self.replica.started and self.replica.cluster_id and (members := self.replica.members())):

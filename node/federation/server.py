@@ -97,7 +97,9 @@ class Federation:
         if self._is_stopped or not (rows or self._started_links):
             return
         self._links.sync()
-        if not self._is_linked and any(not row.removed for row in rows.values()):
+        if "_joins" in vars(self):
+            self._joins.on_links_changed()
+        if not self._is_linked and self.local.has_links():
             self._is_linked = True
             for callback in self._on_linked:
                 callback()
@@ -208,9 +210,8 @@ class Federation:
             "Datacenter": config.datacenter,
             "Server": self.local.node.name,
             "Links": links,
-            "JoinError": self._joins.retry_error if config.federation.retry_join else "",
+            "JoinError": self._joins.retry_error() if config.federation.retry_join else "",
             "Dialable": config.federation.dialable,
-            "ExpectsLink": config.primary_datacenter.lower() not in ("", config.datacenter.lower()),
         }
 
     async def join(self, request: JoinWan) -> str:

@@ -19,7 +19,7 @@ from node.auto_join.resolver import JoinAddresses
 from node.config import is_loopback
 from node.errors import NodeError, PkiError, Refused, Unreachable
 from node.federation.local_cluster import LocalCluster
-from node.federation.membership import after_join
+from node.federation.membership import after_join, removed_error
 from node.federation.messages import SAME_CLUSTER, JoinOffer, LinkJoin, Membership
 from node.join_port.port import split_address
 from node.join_port.secret import PUBLIC_JOIN_KEY, SharedSecret
@@ -28,10 +28,12 @@ from node.operator_rpcs import RaiseFeatureLevel, call_operator
 from node.protocol import LINK_HELLO, LINK_JOIN, JoinHello, decode, encode
 from node.rpc.join import TIMEOUT_S, authenticated_connection
 from node.rpc.server import Call
+from node.tasks import wait_for_event
 from node.tls.contexts import require_private_file
 from node.tls.join_tokens import DATACENTER, JoinToken, create_token, derive_token, parse_token
 from raftstate.model.levels import RequiredLevel
 from raftstate.state.commands import SetLink
+from raftstate.state.replication_tables import replication_state
 
 log = logging.getLogger("lictor.federation")
 
@@ -73,8 +75,8 @@ class WanJoin:
 
     def __init__(self, local: LocalCluster, membership: Callable[[], Membership]) -> None:
         self._local, self._membership, self._key = local, membership, shared_key(local)
-        self.retry_error = ""
-        """The last error of `retry_join`; empty once it has succeeded."""
+        self._retry_error, self._has_joined = "", False
+        self._had_links, self._retry_now = local.has_links(), asyncio.Event()
 
     def _require_enabled(self) -> None:
         if not self._local.config.federation.enabled:
@@ -185,27 +187,49 @@ class WanJoin:
         await self._add(other, explicit=explicit)
         return other.own.name
 
+    def on_links_changed(self) -> None:
+        """Retry at once when the first link appears or the last one disappears, so that `retry_error` is current."""
+        if self._had_links != (has_links := self._local.has_links()):
+            self._had_links = has_links
+            self._retry_now.set()
+
+    def retry_error(self) -> str:
+        """Return why `retry_join` is failing; empty if it has produced a link, or if no link is expected.
+
+        No link is expected after an operator has promoted this datacenter, or has removed all the others from here.
+        Without links, the result does not depend on whether this server has restarted.
+        """
+        local, name = self._local, self._local.config.datacenter
+        if local.has_links():
+            return "" if self._has_joined else self._retry_error
+        state = replication_state(local.store())
+        is_promoted = state is not None and state.primary.epoch > 0 and state.primary.datacenter == name.lower()
+        has_removed_others = bool(local.rows()) and str(removed_error(name)) not in self._retry_error
+        return "" if is_promoted or has_removed_others else self._retry_error
+
     async def retry_join(self, all_links_up: Callable[[], bool]) -> None:
         """Join the configured addresses. Rejoin while a link is down or missing."""
         settings = self._local.config.federation
         loop = asyncio.get_running_loop()
         addresses = JoinAddresses(settings.retry_join, settings.retry_interval_s)
-        started_at, delay_s, has_joined, reported = loop.time(), RETRY_S_MIN, False, ""
+        started_at, delay_s, reported = loop.time(), RETRY_S_MIN, ""
         while True:
-            if not has_joined or not all_links_up():
+            self._retry_now.clear()
+            if not self._has_joined or not all_links_up():
                 candidates = await addresses.resolve()
                 succeeded, problems = await self._join_all(candidates)
-                has_joined = has_joined or succeeded
+                self._has_joined |= succeeded
                 if problems and not succeeded and problems != reported:
                     log.warning("federation: cannot join yet, and will keep trying: %s", problems)
                 reported = problems
-                self.retry_error = "" if has_joined else problems if candidates else "no address was found"
-            if not has_joined and 0 < settings.retry_max * settings.retry_interval_s < loop.time() - started_at:
+                self._retry_error = "" if succeeded else problems if candidates else "no address was found"
+            is_overdue = 0 < settings.retry_max * settings.retry_interval_s < loop.time() - started_at
+            if is_overdue and not self._has_joined:
                 log.error("federation: giving up after %d attempts to join: %s", settings.retry_max, reported)
-                if self.retry_error:
-                    self.retry_error += " (retry_max_wan was reached: restart this server to try again)"
+                if self._retry_error:
+                    self._retry_error += " (retry_max_wan was reached: restart this server to try again)"
                 return
-            await asyncio.sleep(settings.retry_interval_s if has_joined else delay_s)
+            await wait_for_event(self._retry_now, settings.retry_interval_s if self._has_joined else delay_s)
             delay_s = min(settings.retry_interval_s, delay_s * 1.5)
 
     async def _join_all(self, addresses: Sequence[str]) -> tuple[bool, str]:

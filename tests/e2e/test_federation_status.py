@@ -9,6 +9,7 @@ from contextlib import redirect_stderr, redirect_stdout
 from pathlib import Path
 from typing import Any
 
+import pytest
 from msgspec.structs import replace
 
 from cli.main import main
@@ -20,7 +21,8 @@ from tests.support.promises import PATIENCE_S
 REPAIRS = {
     Advice("datacenters._link_down", "force-leave"),
     Advice("datacenters._link_down", "operator federation promote"),
-    Advice("datacenters._replication", "join"),
+    Advice("datacenters._primary_not_linked", "join"),
+    Advice("datacenters._primary_not_linked", "operator federation promote"),
     Advice("datacenters._replication", "operator federation replicate"),
 }
 INSPECTIONS = {"operator federation status", "status"}
@@ -97,15 +99,82 @@ async def test_a_link_that_goes_down_is_reported_until_it_is_removed(tmp_path: P
         assert await gauges(dc2) == {}
 
 
-async def test_a_removed_secondary_is_told_to_join_again(tmp_path: Path) -> None:
-    async with federation(tmp_path, settings={"dc2": PRIMARY_IS_DC1}) as fed:
-        dc1, dc2 = fed["dc1"], fed["dc2"]
-        await problems(dc2)
-        await lictor(dc1, "force-leave", "-wan", "dc2")
-        (problem,) = await problems(dc2, "replication-failing")
-        address = dc1.config.servers()[0].rpc_endpoint
-        await lictor(dc2, *(address if word == "ADDRESS" else word for word in advised(problem, "join")))
-        await problems(dc2)
+FAILING = "replication-failing"
+HISTORIES = {
+    # The primary_datacenter of both, ACLs, and steps: where, what, and the resulting problem of dc1 and of dc2.
+    # Only dc2 has retry_join_wan.
+    "a removed secondary": ("dc1", False, [
+        ("dc1", "remove", "", FAILING),
+        ("dc2", "join", "", ""),
+        ("dc1", "remove", "", FAILING),
+        ("dc2", "advised promote", "", ""),
+        ("dc2", "restart", "", ""),
+    ]),
+    "a removed former primary": ("dc1", True, [
+        ("dc2", "promote", "", ""),
+        ("dc2", "remove", FAILING, ""),
+        ("dc1", "restart", FAILING, ""),
+        ("dc1", "join", "", ""),
+        ("dc1", "remove", FAILING, ""),
+        ("dc1", "advised promote", "", ""),
+    ]),
+    "a secondary by its stored state alone": ("dc1", False, [
+        ("dc2", "unset primary", "", ""),
+        ("dc2", "remove", "", FAILING),
+        ("dc2", "join", "", ""),
+    ]),
+    "no primary": ("", False, [
+        ("dc1", "remove", "", "wan-join"),
+        ("dc2", "restart", "", "wan-join"),
+        ("dc2", "join", "", ""),
+        ("dc2", "remove", "", ""),
+        ("dc2", "restart", "", ""),
+    ]),
+}  # fmt: skip
+
+
+async def take_step(own: Datacenter, other: Datacenter, step: str, problem: dict[str, Any]) -> None:
+    """Run a step of `HISTORIES`. Repairs are taken from the remedy of the current problem."""
+    token = ("-token", own.token) if own.token else ()
+    if step == "remove":
+        await lictor(own, "force-leave", *token, "-wan", other.name)
+        await own.wait_for_links({})
+        await other.wait_for_links({})
+    elif step == "promote":
+        await lictor(own, "operator", "federation", "promote", *token)
+    elif step == "advised promote":
+        await lictor(own, *advised(problem, "operator federation promote"), *token)
+    elif step == "join":
+        words = advised({"Remedy": problem["Remedy" if problem["Cause"] == FAILING else "Text"]}, "join")
+        address = other.config.servers()[0].rpc_endpoint
+        await lictor(own, *(address if word == "ADDRESS" else word for word in words), *token)
+        await own.wait_for_links({other.name: "up"})
+    else:
+        await own.stop()
+        if step == "unset primary":
+            own.config = replace(own.config, primary_datacenter="")
+        await own.start()
+
+
+@pytest.mark.parametrize("history", HISTORIES)
+async def test_the_verdict_follows_the_role_and_the_links(tmp_path: Path, history: str) -> None:
+    primary, acl, steps = HISTORIES[history]
+    settings = dict.fromkeys(("dc1", "dc2"), f'primary_datacenter = "{primary}"' if primary else "")
+    entry = {"Kind": "service-defaults", "Name": "web", "Protocol": "http"}
+    async with federation(tmp_path, acl=acl, settings=settings) as fed:
+        await problems(fed["dc2"])
+        fed["dc2"].token = fed["dc1"].token
+        found: dict[str, list[dict[str, Any]]] = {"dc1": [], "dc2": []}
+        for name, step, *causes in steps:
+            other = fed["dc2" if name == "dc1" else "dc1"]
+            await take_step(fed[name], other, step, next(iter(found[name]), {}))
+            for datacenter, cause in zip(fed.datacenters.values(), causes, strict=True):
+                found[datacenter.name] = await problems(datacenter, *filter(None, [cause]))
+                token = ("-token", datacenter.token) if acl else ()
+                text = await lictor(datacenter, "status", "-check", *token, code=int(bool(cause)))
+                assert ("All is well." in text) == (not cause), (name, step, text)
+                write = await datacenter.request("PUT", "/v1/config", entry)
+                assert write.status == (503 if cause == FAILING else 200), (name, step, write.text)
 
 
 async def test_a_join_that_fails_and_then_replication_that_is_blocked(tmp_path: Path) -> None:
@@ -157,6 +226,7 @@ async def test_links_are_hidden_from_a_token_that_may_not_read_them(tmp_path: Pa
     async with federation(tmp_path, acl=True) as fed:
         anonymous = await fed["dc1"].get("/v1/mesh/status", token="")
         assert (anonymous["Datacenters"], anonymous["Healthy"]) == ([], False)
+        assert "links and replication were not checked" in anonymous["Unverified"]
         remote = await fed["dc1"].get("/v1/mesh/status?dc=dc2", token=fed["dc2"].token)
         assert [(row["Name"], row["Replication"]) for row in remote["Datacenters"]] == [
             ("dc2", "primary"),

@@ -162,7 +162,6 @@ class LocalBackend:
                 "Links": [],
                 "JoinError": "",
                 "Dialable": True,
-                "ExpectsLink": False,
             }
         if rpc_name == "acl.write":
             asked = rpcs.decode_rpc(rpcs.WriteAcl, params or {})

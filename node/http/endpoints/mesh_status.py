@@ -58,6 +58,7 @@ LAST_CONTACT_MAX_S = 3.0
 SIDECAR_SUFFIX = "-sidecar-proxy"
 NO_SERVER = "the servers have no leader, or this agent cannot reach them"
 RESTRICTED = "access control hides part of the mesh from this token: it needs to read all services, nodes and mesh"
+LINKS_RESTRICTED = "federation links and replication were not checked either, which operator:read would allow"
 FAILED_NODES_MAX = 100
 """Maximum number of unresponsive nodes whose services are examined."""
 
@@ -105,7 +106,8 @@ async def _status(ctx: Context, request: web.Request, no_quorum: str) -> web.Str
         Report(find_problems(mesh)) if unverified else diagnose(await collect_evidence(ctx, mesh, probe=wants_fresh))
     )
     datacenters, unverified_links = await _datacenters(ctx, no_quorum)
-    unverified = unverified or report.unverified or unverified_links
+    if not no_quorum:
+        unverified = "; ".join(filter(None, (unverified or report.unverified, unverified_links)))
     if datacenters is not None:
         problems = [with_shared_scope(problem, datacenters.sharing()) for problem in report.problems]
         report = replace(report, problems=worst_first([*problems, *datacenters.problems()]))
@@ -131,12 +133,13 @@ async def _status(ctx: Context, request: web.Request, no_quorum: str) -> web.Str
 async def _datacenters(ctx: Context, no_quorum: str) -> tuple[Datacenters | None, str]:
     """Return the state of links and replication, or else why it could not be read."""
     if not (may_diagnose(ctx) or ctx.may_read("operator", "")):
-        return None, RESTRICTED
+        return None, LINKS_RESTRICTED
     try:
         async with asyncio.timeout(TIMEOUT_S if no_quorum else None):
-            return await collect_datacenters(ctx, has_leader=not no_quorum), ""
+            datacenters = await collect_datacenters(ctx, has_leader=not no_quorum)
     except (NodeError, TimeoutError) as error:
         return None, f"the links to other datacenters cannot be read: {error}"
+    return datacenters, "" if datacenters is None else datacenters.unverified
 
 
 async def _peerings(ctx: Context, no_quorum: str) -> tuple[Peerings, str]:

@@ -198,12 +198,12 @@ events.addEventListener("state", ({ detail }) => {
 // Mesh status
 
 let remedy = "";
-onStatus(({ Troubles, UnverifiedCalls }) => {
+onStatus(({ Troubles, Unverified, UnverifiedCalls }) => {
   const lost = Troubles.find(({ Cause }) => Cause === "quorum");
   remedy = lost?.Remedy ?? "";
   setQuorumLost(lost?.Text ?? "");
   const problemCount = Troubles.filter(({ Level }) => Level < 2).length;
-  const verdict = UnverifiedCalls?.length ? "No problem found" : "All is well";
+  const verdict = Unverified || UnverifiedCalls?.length ? "No problem found" : "All is well";
   const text = problemCount ? plural(problemCount, "problem") : Troubles.length ? plural(Troubles.length, "warning") : access.cut ? "" : verdict;
   const more = problemCount && Troubles.length > problemCount ? `, ${plural(Troubles.length - problemCount, "warning")}` : "";
   if (statusLink.textContent !== text + more) fill(statusLink, text && icon(Troubles.length ? "warning" : "check"), text && h("span", {}, text, h("span", { class: "wide" }, more)));
