@@ -81,7 +81,7 @@ READ_FLAGS = (Flag("json", "print the API response as JSON", switch=True), *QUER
 
 @dataclass(frozen=True)
 class Response:
-    """A successful response: its status (200, or 404 if the caller allows it), headers and body."""
+    """A response: its status (200, unless the caller allows others), headers and body."""
 
     status: int
     headers: http.client.HTTPMessage
@@ -230,27 +230,32 @@ class Api:
         """Stream the body of a GET, such as a snapshot. ``idle_timeout_s=None`` disables the idle timeout."""
         request = Request("GET", path, params)
         try:
-            with self._exchange(request, timeout_s=60.0, on_connect=on_connect) as (connection, response):
+            with self._exchange(request, timeout_s=idle_timeout_s or 60.0, on_connect=on_connect) as (
+                connection,
+                response,
+            ):
                 if idle_timeout_s is None and connection.sock is not None:
                     connection.sock.settimeout(None)
                 if response.status != 200:
-                    raise _error_for(response.status, response.read())
+                    raise error_for(response.status, response.read())
                 while chunk := response.read1(65536):
                     yield chunk
         except _ConnectionLost as error:
             raise CliError(f"the response was cut short: {error}; nothing usable was received") from None
 
-    def put_stream(self, path: str, blocks: Iterator[bytes], *, on_connect: OnConnect = None) -> Response:
-        """PUT a body in chunks, without retries."""
+    def put_stream(
+        self, path: str, blocks: Iterator[bytes], *, idle_timeout_s: float = 120.0, on_connect: OnConnect = None
+    ) -> Response:
+        """PUT a body in chunks, without retries. Return the response even if it is an error; see :func:`error_for`.
+
+        Raises :class:`OutcomeUnknown`, with the reason as its cause, if the connection is lost.
+        """
         request = Request("PUT", path, body=blocks)
         try:
-            with self._exchange(request, timeout_s=120.0, on_connect=on_connect) as (_, response):
-                body = response.read()
+            with self._exchange(request, timeout_s=idle_timeout_s, on_connect=on_connect) as (_, response):
+                return Response(response.status, response.headers, response.read())
         except _ConnectionLost as error:
             raise self._connection_lost_error("PUT", str(error)) from error
-        if response.status != 200:
-            raise _error_for(response.status, body)
-        return Response(200, response.headers, body)
 
     def _request_with_retries(
         self, request: Request, accepted: tuple[int, ...], *, once: bool = False, blocking_wait_s: float = 0.0
@@ -274,7 +279,7 @@ class Api:
             else:
                 if response.status in accepted:
                     return Response(response.status, response.headers, content)
-                problem = _error_for(response.status, content, response.getheader(REASON_HEADER))
+                problem = error_for(response.status, content, response.getheader(REASON_HEADER))
                 if isinstance(problem, _TimedOut) and is_write:
                     problem = OutcomeUnknown(f"{problem}; the write may or may not have been applied")
                 if not isinstance(problem, NoLeader | OutcomeUnknown | _Busy):
@@ -363,7 +368,12 @@ class Api:
             kind = "json" if isinstance(request.body, bytes) else "octet-stream"
             headers["Content-Type"] = f"application/{kind}"
         try:
-            connection.request(request.method, target, request.body, headers, encode_chunked=False)
+            try:
+                connection.request(request.method, target, request.body, headers, encode_chunked=False)
+            except (ConnectionError, ssl.SSLEOFError):
+                if not isinstance(request.body, Iterator):
+                    raise
+                # The agent may have rejected the upload and closed the connection; its response has the reason.
             response = connection.getresponse()
             if response.headers.get_content_type() == "text/html":  # the API never returns HTML
                 raise NoAgent(
@@ -425,7 +435,7 @@ def _describe(error: BaseException) -> str:
     return str(error) or type(error).__name__
 
 
-def _error_for(status: int, body: bytes, reason: str | None = None) -> CliError:
+def error_for(status: int, body: bytes, reason: str | None = None) -> CliError:
     """Convert an error response. Consul's API uses status 500 for many errors, so the text has to identify them."""
     text = body.decode("utf-8", "replace").strip() or http.client.responses.get(status, str(status))
     lower_text = text.lower()

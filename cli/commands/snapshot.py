@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from cli.client import API_FLAGS, Api
 from cli.commands.snapshot_consul import Contents, print_consul_snapshot
 from cli.commands.snapshot_federation import replication_source, warn_after_restore
-from cli.commands.snapshot_transfer import NOT_RESTORED, download, require_agent, upload
+from cli.commands.snapshot_transfer import NOT_RESTORED, download, require_agent, stating_outcome, upload
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, duration, whole_number
 from cli.output import called_as_consul, echo, note, print_json, print_table
@@ -136,13 +136,14 @@ def restore(args: Args) -> None:
 
     path, tables = Path(args.positional[0]), set()
     with Progress(f"Verifying {path}") as progress:
-        summary = _read(path, lambda chunk: tables.add(rows_in(chunk)[0]))
-        api = Api.of(args)
-        require_agent(api, progress, NOT_RESTORED)
-        progress.step = "Checking whether this datacenter replicates from another"
-        source = replication_source(api)
-        with path.open("rb") as file:
-            upload(api, progress, file, foreign=args.boolean("foreign"))
+        with stating_outcome():
+            summary = _read(path, lambda chunk: tables.add(rows_in(chunk)[0]))
+            api = Api.of(args)
+            require_agent(api, progress, NOT_RESTORED)
+            progress.step = "Checking whether this datacenter replicates from another"
+            source = replication_source(api)
+            with path.open("rb") as file:
+                upload(api, progress, file, foreign=args.boolean("foreign"))
         progress.step = "Checking replication and links after the restore"
         echo(f"Restored snapshot of index {summary.header.index}")
         warn_after_restore(api, source, has_links=Links.name in tables)

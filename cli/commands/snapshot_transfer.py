@@ -1,29 +1,39 @@
 """Transfers a snapshot to or from the agent, with progress messages and stall detection.
 
 A transfer can be idle for a long time while the servers work, or while the agent forwards it over a slow link. It has
-stalled only if no data moves and the agent does not respond to a probe on another connection either.
+stalled only if no data moves and the agent does not respond to a probe on another connection either. The agent
+reports a stall further along the path, and enforces the overall time limit.
 """
 
 from __future__ import annotations
 
 import os
+import re
 import socket
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from typing import BinaryIO, Self
 
-from cli.client import Api
-from cli.errors import CliError, NoAgent, OutcomeUnknown
+from cli.client import Api, Response, error_for
+from cli.errors import CliError, NoAgent, NoLeader, OutcomeUnknown
+from cli.output import note
 from cli.progress import Progress
+from raftstate.model.reason_codes import REASON_HEADER
+from raftstate.model.transfer_limit import TRANSFER_LIMIT_S
 
 STALL_S = 15.0
 """The timeout of a probe, unless ``-wait`` is longer."""
 PROBE_INTERVAL_S = 2.0
+IDLE_TIMEOUT_S = TRANSFER_LIMIT_S + 30.0
+"""Only expires with an older agent, which may not enforce the limit itself."""
 BLOCK_BYTES = 8192
 NOT_SAVED = "The snapshot was not saved"
 NOT_RESTORED = "The restore was not applied"
+MAYBE_RESTORED = "The restore may have been applied, or may still be applied, so check the cluster's state first"
+_REQUEST_ID_ADVICE = re.compile(r"(:|\. A) retry with the same .*")
+"""Older agents add this advice, which does not apply to a restore."""
 
 
 def require_agent(api: Api, progress: Progress, outcome: str) -> None:
@@ -36,10 +46,10 @@ def require_agent(api: Api, progress: Progress, outcome: str) -> None:
 def download(api: Api, progress: Progress) -> Iterator[bytes]:
     """Yield a snapshot of the cluster. Raises :class:`CliError`."""
     require_agent(api, progress, NOT_SAVED)
-    progress.step = "Waiting for the leader to take the snapshot"
+    progress.step = f"Waiting for the agent to fetch the snapshot from {api.datacenter or 'the leader'}"
     with _Watchdog(api) as watchdog:
         try:
-            for chunk in api.read_stream("/v1/snapshot", on_connect=watchdog.watch):
+            for chunk in api.read_stream("/v1/snapshot", idle_timeout_s=IDLE_TIMEOUT_S, on_connect=watchdog.watch):
                 watchdog.transferred += len(chunk)
                 progress.step = f"Receiving the snapshot: {_size(watchdog.transferred)}"
                 yield chunk
@@ -49,6 +59,20 @@ def download(api: Api, progress: Progress) -> Iterator[bytes]:
         if watchdog.has_stalled:
             raise NoAgent(_stall_text(api, NOT_SAVED))
     progress.step = "Verifying the snapshot"
+
+
+@contextmanager
+def stating_outcome() -> Iterator[None]:
+    """Add to any failure of a restore, except :class:`OutcomeUnknown`, that it was not applied."""
+    try:
+        yield
+    except KeyboardInterrupt:
+        note(f"Interrupted. {NOT_RESTORED}")
+        raise
+    except CliError as error:
+        if not isinstance(error, OutcomeUnknown) and NOT_RESTORED not in str(error):
+            error.args = (f"{str(error).rstrip('.')}. {NOT_RESTORED}",)
+        raise
 
 
 def upload(api: Api, progress: Progress, file: BinaryIO, *, foreign: bool) -> None:
@@ -64,9 +88,14 @@ def upload(api: Api, progress: Progress, file: BinaryIO, *, foreign: bool) -> No
         is_sent = True  # the body's last chunk follows, and the leader changes nothing without it
         progress.step = f"Sent {_size(size)}; waiting for the servers to receive and apply the snapshot"
 
+    path = "/v1/snapshot" + ("?foreign=true" if foreign else "")
     with _Watchdog(api) as watchdog:
         try:
-            api.put_stream("/v1/snapshot" + ("?foreign=true" if foreign else ""), blocks(), on_connect=watchdog.watch)
+            response = api.put_stream(path, blocks(), idle_timeout_s=IDLE_TIMEOUT_S, on_connect=watchdog.watch)
+        except KeyboardInterrupt:
+            if is_sent:
+                raise OutcomeUnknown(f"interrupted after the snapshot was sent. {MAYBE_RESTORED}") from None
+            raise
         except OutcomeUnknown as error:
             if watchdog.has_stalled and is_sent:
                 outcome = (
@@ -77,12 +106,26 @@ def upload(api: Api, progress: Progress, file: BinaryIO, *, foreign: bool) -> No
             if watchdog.has_stalled:
                 raise NoAgent(_stall_text(api, NOT_RESTORED)) from None
             if is_sent:
-                raise
+                cause = f"the agent at {api.address} did not confirm the restore ({error.__cause__})"
+                raise OutcomeUnknown(f"{cause}. {MAYBE_RESTORED}") from None
             raise CliError(
                 f"the upload to the agent at {api.address} ended after {_size(watchdog.transferred)} of "
                 f"{_size(size)}{f' ({error.__cause__})' if error.__cause__ else ''}. {NOT_RESTORED}. Check the "
                 "agent's log and lictor status, then run the command again"
             ) from None
+    if response.status != 200:
+        raise _restore_error(response, is_sent=is_sent)
+
+
+def _restore_error(response: Response, *, is_sent: bool) -> CliError:
+    """Convert an error response. It has no outcome if it is from an older agent, or precedes the handler."""
+    outcome, reason = response.headers.get("X-Lictor-Outcome"), response.headers.get(REASON_HEADER)
+    error = error_for(response.status, response.body, reason)
+    text = _REQUEST_ID_ADVICE.sub("", response.text)
+    is_rejected = response.status < 500 or bool(reason) or type(error) is NoLeader or text.startswith("No path to")
+    if is_sent and (outcome == "unknown" or not (outcome or is_rejected)):
+        return OutcomeUnknown(f"{text}. {MAYBE_RESTORED}")
+    return CliError(text) if isinstance(error, OutcomeUnknown) else error
 
 
 class _Watchdog:

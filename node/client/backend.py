@@ -59,6 +59,7 @@ from node.protocol import (
 )
 from node.reads.replies import SIGN_TIMEOUT_S, as_applied, as_result
 from node.reads.views import Rows, as_delta, merge
+from node.rpc import transfer
 from node.rpc.client import ClientConnection
 from node.simulated_partitions import FaultFilter
 from raftstate.model.levels import RequiredLevel
@@ -72,7 +73,6 @@ if TYPE_CHECKING:
 log = logging.getLogger("lictor.rpc")
 
 OPERATOR_TIMEOUT_S = 35.0
-SNAPSHOT_TIMEOUT_S = 600.0
 QUORUM_LOST_AFTER_S = 3.0
 """If no server has known a leader for this long, the quorum is assumed to be lost."""
 RETRY_S_MIN, RETRY_S_MAX = 0.02, 0.25
@@ -365,14 +365,14 @@ class RpcBackend:
     async def snapshot_save(self) -> AsyncIterator[bytes]:
         """See Backend.snapshot_save."""
         connection = await self.link.connection(QUERY_TIMEOUT_S)
-        async for chunk in connection.stream(protocol.SNAPSHOT_SAVE, encode(SaveRequest(self._token()))):
+        async for chunk in transfer.download(connection, protocol.SNAPSHOT_SAVE, encode(SaveRequest(self._token()))):
             yield chunk
 
     async def snapshot_restore(self, chunks: AsyncIterator[bytes], *, foreign: bool = False) -> None:
         """See Backend.snapshot_restore."""
         connection = await self.link.connection(QUERY_TIMEOUT_S)
         request = encode(RestoreRequest(foreign, self._token()))
-        await connection.upload(protocol.SNAPSHOT_RESTORE, request, chunks, SNAPSHOT_TIMEOUT_S)
+        await transfer.upload(connection, protocol.SNAPSHOT_RESTORE, request, chunks)
 
 
 def _cache_token(query: str) -> str:

@@ -32,6 +32,7 @@ class ThroughServer:
         """See Route.bulk_connection. The server pauses it while the link is busy, so it carries no heartbeats."""
         connection = await self._link.extra_connection(QUERY_TIMEOUT_S)
         try:
+            connection.allow_long_pauses()
             yield connection
         finally:
             connection.close()

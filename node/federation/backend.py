@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, aclosing, suppress
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol, cast
+from typing import TYPE_CHECKING, Any, Protocol
 from weakref import WeakValueDictionary
 
 import msgspec
@@ -52,6 +52,7 @@ from node.protocol import (
 )
 from node.reads.replies import as_applied, as_result
 from node.reads.views import ROW_KEYS, VALUE_TYPES, Rows, difference, rows_of
+from node.rpc import transfer
 from node.rpc.client import ClientConnection
 from node.tasks import Tasks
 from raftstate.model.clusters import cluster_of, peer_of
@@ -63,7 +64,6 @@ if TYPE_CHECKING:
     from raftstate.state.commands import Command
 
 OPERATOR_TIMEOUT_S = 35.0
-SNAPSHOT_TIMEOUT_S = 600.0
 TRANSIT_S = 2.0
 """Added to the other datacenter's own timeout for a read, so that its error arrives before the call times out."""
 READ_TIMEOUT_S = QUERY_TIMEOUT_S + TRANSIT_S
@@ -242,7 +242,7 @@ class RemoteBackend:
         body = self._wrap(protocol.SNAPSHOT_SAVE, SaveRequest(caller_token.get()))
         async with (
             self._route.bulk_connection(self.datacenter) as connection,
-            aclosing(cast(Any, connection.stream(protocol.REMOTE_STREAM, body))) as chunks,
+            aclosing(transfer.download(connection, protocol.REMOTE_STREAM, body)) as chunks,
         ):
             async for chunk in chunks:
                 yield chunk
@@ -251,7 +251,7 @@ class RemoteBackend:
         """See Backend.snapshot_restore."""
         body = self._wrap(protocol.SNAPSHOT_RESTORE, RestoreRequest(foreign, caller_token.get()))
         async with self._route.bulk_connection(self.datacenter) as connection:
-            await connection.upload(protocol.REMOTE, body, chunks, SNAPSHOT_TIMEOUT_S)
+            await transfer.upload(connection, protocol.REMOTE, body, chunks)
 
     # -- reads -----------------------------------------------------------------------------------------------------
 

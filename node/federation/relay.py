@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
-from typing import Any, cast
 
 from node import protocol
-from node.federation.backend import SNAPSHOT_TIMEOUT_S, RemoteBackends, Route
+from node.errors import NoPath, Unreachable
+from node.federation.backend import RemoteBackends, Route
 from node.federation.messages import WATCH, RemoteRequest
 from node.protocol import QueryRequest, decode, encode
+from node.rpc import transfer
 from node.rpc.server import Call
+
+CALL_TIMEOUT_S_MAX = 600.0
 
 
 class Relay:
@@ -24,12 +27,22 @@ class Relay:
         request = decode(call.body, RemoteRequest)
         if request.method == protocol.QUERY:
             return encode(await self._backends.of(request.datacenter).fetch(decode(request.body, QueryRequest)))
-        timeout_s = min(request.timeout_s or call.remaining_s(), SNAPSHOT_TIMEOUT_S)
         if call.chunks is not None:
-            async with self._route.bulk_connection(request.datacenter) as connection:
-                return await connection.upload(protocol.REMOTE, call.body, call.upload(), timeout_s)
+            return await self._upload(request.datacenter, call)
+        timeout_s = min(request.timeout_s or call.remaining_s(), CALL_TIMEOUT_S_MAX)
         remote = await self._route.connection(request.datacenter, timeout_s)
         return await remote.call(protocol.REMOTE, call.body, timeout_s)
+
+    async def _upload(self, datacenter: str, call: Call) -> bytes:
+        """Relay a restore. Raises NoPath only if it was certainly not applied, which the agent cannot tell."""
+        chunks = transfer.Outgoing(call.upload())
+        async with self._route.bulk_connection(datacenter) as connection:
+            try:
+                return await transfer.upload(connection, protocol.REMOTE, call.body, chunks)
+            except Unreachable as error:
+                if chunks.has_ended:
+                    raise
+                raise NoPath(f"No path to datacenter {datacenter!r}: {error}") from None
 
     async def stream(self, call: Call) -> AsyncGenerator[bytes, None]:
         """Relay a watch or a snapshot."""
@@ -44,7 +57,7 @@ class Relay:
                     yield encode(watch.latest())
         async with (
             self._route.bulk_connection(request.datacenter) as connection,
-            aclosing(cast(Any, connection.stream(protocol.REMOTE_STREAM, call.body))) as chunks,
+            aclosing(transfer.download(connection, protocol.REMOTE_STREAM, call.body)) as chunks,
         ):
             async for chunk in chunks:
                 yield chunk

@@ -47,8 +47,8 @@ OnResponse = Callable[[bytes | NodeError], None]
 class _Stream:
     """The buffered items of a stream; None or an exception ends it."""
 
-    def __init__(self, *, resumable: bool) -> None:
-        self.resumable = resumable
+    def __init__(self, *, resumable: bool, items_max: int) -> None:
+        self.resumable, self.items_max = resumable, items_max
         self.items: asyncio.Queue[bytes | BaseException | None] = asyncio.Queue()
 
 
@@ -146,15 +146,16 @@ class ClientConnection(FrameConnection):
             timer.cancel()
 
     async def stream(
-        self, method: str, body: bytes, *, resumable: bool = False, timeout_s: float = 0.0
+        self, method: str, body: bytes, *, resumable: bool = False, timeout_s: float = 0.0, items_max: int = 0
     ) -> AsyncIterator[bytes]:
         """Yield the items of a stream; closing the generator cancels the call.
 
         ``resumable``: the reader resumes it on another connection if this one ends.
         ``timeout_s``: if set, the timeout for the first item, as in `call`.
+        ``items_max``: if set, replaces `STREAM_ITEMS_MAX`.
         """
         call_id = self._open(method, body)
-        stream = self._streams[call_id] = _Stream(resumable=resumable)
+        stream = self._streams[call_id] = _Stream(resumable=resumable, items_max=items_max or STREAM_ITEMS_MAX)
         if timeout_s:
             self._timers[call_id] = CallTimer(
                 self._loop, timeout_s, partial(self._time_out, call_id, method, timeout_s)
@@ -260,7 +261,7 @@ class ClientConnection(FrameConnection):
         if stream is None:
             return
         self._stop_timer(frame.call)
-        if stream.items.qsize() >= STREAM_ITEMS_MAX:
+        if stream.items.qsize() >= stream.items_max:
             del self._streams[frame.call]
             self.send(Cancel(frame.call))
             stream.items.put_nowait(Unreachable("the reader of a stream fell too far behind: subscribe again"))

@@ -234,6 +234,12 @@ class FrameConnection(asyncio.Protocol):
         finally:
             self._pings.pop(ping_id, None)
 
+    def allow_long_pauses(self) -> None:
+        """Stop the kernel from closing the connection when the peer does not read. The caller must detect stalls."""
+        sock = self._transport.get_extra_info("socket") if self._transport is not None else None
+        if sock is not None and hasattr(socket, "TCP_USER_TIMEOUT"):
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 0)
+
     def pause_reading(self) -> None:
         """Stop reading, so that TCP flow control stops the peer."""
         if self._transport is not None and not self.closed:

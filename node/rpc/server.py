@@ -20,6 +20,7 @@ from node.rpc.frames import (
     Failure,
     Frame,
     Item,
+    Pong,
     Request,
     Response,
 )
@@ -34,6 +35,7 @@ log = logging.getLogger("lictor.rpc")
 UPLOAD_BYTES_HIGH, UPLOAD_BYTES_LOW = 8 * 1024 * 1024, 7 * 1024 * 1024
 """Watermarks for an upload's buffer: reading pauses above the first and resumes below the second. They are close,
 because the sender's kernel closes a connection that is paused for 15 s."""
+UPLOAD_KEEPALIVE_S = 2.0
 CHUNK_OVERHEAD_BYTES = 128
 FAILURE_TEXT_MAX = 4096
 SUBSCRIPTIONS_FACTOR = 4
@@ -281,6 +283,7 @@ class ServerConnection(FrameConnection):
         call = Call(self.peer, request.body, deadline)
         if request.upload:
             call.chunks = self._uploads[request.call] = Upload(self.pause_reading, self.resume_reading)
+            self._loop.call_later(UPLOAD_KEEPALIVE_S, self._keep_upload_alive, request.call)
         direct = None if request.upload else self._methods.direct.get(request.method)
         if direct is not None and self._start_direct(direct, call, request):
             return
@@ -294,6 +297,12 @@ class ServerConnection(FrameConnection):
             self._fail(request.call, BadRequest(f"unknown method {request.method!r}: upgrade this server"))
             return
         self._calls[request.call] = self._tasks.spawn(self._guard(request.call, work))
+
+    def _keep_upload_alive(self, call_id: int) -> None:
+        """Show the sender that this server is alive: its pings are queued behind the upload, which may be paused."""
+        if call_id in self._uploads and not self.closed:
+            self.send(Pong(0))
+            self._loop.call_later(UPLOAD_KEEPALIVE_S, self._keep_upload_alive, call_id)
 
     def _is_subscription(self, call_id: int) -> bool:
         return call_id in self._queued or call_id in self._feeds or call_id in self._subscription_tasks

@@ -12,6 +12,7 @@ from node import protocol
 from node.ca.sealing import SealError
 from node.errors import BadRequest, NoLeader, Refused, TimedOut, UnknownOutcome, Unreachable
 from node.protocol import OperatorRequest, RestoreRequest, encode
+from node.rpc import transfer
 from node.rpc.client import ClientConnection
 from node.server.leader_route import LeaderRoute
 from node.server.raft_errors import translate
@@ -31,7 +32,6 @@ if TYPE_CHECKING:
 
 OPERATOR_TIMEOUT_S = 30.0
 ADD_TIMEOUT_S = 60.0
-SNAPSHOT_TIMEOUT_S = 600.0
 READ_ONLY_RPCS = frozenset(
     {rpcs.GetRaftConfiguration.rpc_name, rpcs.GetAutopilotHealth.rpc_name, rpcs.GetAutopilotSettings.rpc_name}
 )
@@ -252,7 +252,7 @@ class OperatorHandlers:
                 raise translate(error) from error
             return
         connection = await self._leader_connection(forwarded)
-        async for chunk in connection.stream(protocol.SNAPSHOT_SAVE, encode(True)):
+        async for chunk in transfer.download(connection, protocol.SNAPSHOT_SAVE, encode(True)):
             yield chunk
 
     async def snapshot_restore(self, chunks: AsyncIterator[bytes], *, forwarded: bool, foreign: bool = False) -> None:
@@ -284,9 +284,7 @@ class OperatorHandlers:
                 raise translate(error) from error
             return
         connection = await self._leader_connection(forwarded)
-        await connection.upload(
-            protocol.SNAPSHOT_RESTORE, encode(RestoreRequest(foreign)), chunks, SNAPSHOT_TIMEOUT_S
-        )
+        await transfer.upload(connection, protocol.SNAPSHOT_RESTORE, encode(RestoreRequest(foreign)), chunks)
 
     def _reject_foreign_snapshot(self, store: Store) -> None:
         """Raise Refused for another cluster's state: its roots would invalidate every sidecar's certificate."""

@@ -3,20 +3,31 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import tempfile
 from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 
 from aiohttp import web
 
+from node.errors import NodeError, Stopped, TimedOut, UnknownOutcome, Unreachable
 from node.http.context import ACL_WRITE, CONTEXT, Context, Routes
 from node.http.errors import BadRequest, HttpError
+from node.http.middleware import node_error, plain_text
 from node.http.respond import empty, query_headers
 from node.http.writing import body_timeout
+from node.rpc.transfer import Outgoing
 from raftstate.errors import SnapshotDamaged
+from raftstate.model.transfer_limit import TRANSFER_LIMIT_S
+
+log = logging.getLogger("lictor.http")
 
 routes = Routes("snapshot", read=ACL_WRITE, write=ACL_WRITE)
 SPOOL_BYTES = 4 * 1024 * 1024
 """A snapshot up to this size is kept in memory until it is sent, a larger one in an unnamed temporary file."""
+OUTCOME_HEADER = "X-Lictor-Outcome"
+_INTERRUPTIONS = (Unreachable, TimedOut, Stopped)
+"""The errors that end a transfer without a result from the leader."""
 
 
 @routes.add("GET", "/v1/snapshot", response=bytes, streams=True)
@@ -27,8 +38,13 @@ async def save(ctx: Context, request: web.Request) -> web.StreamResponse:
     with tempfile.SpooledTemporaryFile(SPOOL_BYTES) as spool:
         archive = ArchiveWriter(spool)
         try:
-            async for data_chunk in ctx.unfiltered.snapshot_save():
-                archive.add(data_chunk)
+            async with _time_limit():
+                async for data_chunk in ctx.unfiltered.snapshot_save():
+                    if request.transport is None or request.transport.is_closing():
+                        raise BadRequest("the client disconnected before the snapshot was ready")
+                    archive.add(data_chunk)
+        except _INTERRUPTIONS as error:
+            raise type(error)(f"the snapshot transfer from datacenter {ctx.datacenter} failed: {error}") from None
         except OSError as error:
             raise HttpError(
                 500,
@@ -37,11 +53,14 @@ async def save(ctx: Context, request: web.Request) -> web.StreamResponse:
         response = web.StreamResponse(
             headers={"Content-Type": "application/x-gzip", **query_headers(archive.index, True, 0, "default")}
         )
-        await response.prepare(request)
-        for data in archive.packed():
-            await response.write(data)
-            await asyncio.sleep(0)  # writes to a fast client never yield, and Raft must send heartbeats
-        await response.write_eof()
+        try:
+            await response.prepare(request)
+            for data in archive.packed():
+                await response.write(data)
+                await asyncio.sleep(0)  # writes to a fast client never yield, and Raft must send heartbeats
+            await response.write_eof()
+        except ConnectionError:
+            log.info("GET /v1/snapshot: the client disconnected during the download")
     return response
 
 
@@ -51,8 +70,39 @@ async def restore(ctx: Context, request: web.Request) -> web.StreamResponse:
     foreign = request.query.get("foreign")
     if foreign not in (None, "", "true", "false"):
         raise BadRequest(f"foreign must be true or false, not {foreign!r}")
-    await ctx.unfiltered.snapshot_restore(_unpacked(request), foreign=foreign in ("", "true"))
+    chunks = Outgoing(_unpacked(request))
+    try:
+        async with _time_limit():
+            await ctx.unfiltered.snapshot_restore(chunks, foreign=foreign in ("", "true"))
+    except NodeError as error:
+        return _restore_error(error, ctx.datacenter, is_sent=chunks.has_ended)
     return empty()
+
+
+def _restore_error(error: NodeError, datacenter: str, *, is_sent: bool) -> web.Response:
+    """Return the response to a failed restore, with its outcome. ``is_sent``: whether all of it was passed on."""
+    is_inconclusive = isinstance(error, (UnknownOutcome, *_INTERRUPTIONS)) or type(error) is NodeError
+    if is_sent and is_inconclusive:
+        cause = str(error).removesuffix(": retry with the same request id")  # a restore has none
+        text = f"the outcome of the restore in datacenter {datacenter} is unknown: {cause}"
+        return plain_text(500, text, {OUTCOME_HEADER: "unknown"})
+    if isinstance(error, _INTERRUPTIONS):
+        error = type(error)(f"the snapshot transfer to datacenter {datacenter} failed: {error}")
+    response = node_error(error)
+    response.headers[OUTCOME_HEADER] = "not-applied"
+    return response
+
+
+@asynccontextmanager
+async def _time_limit() -> AsyncIterator[None]:
+    try:
+        async with asyncio.timeout(TRANSFER_LIMIT_S):
+            yield
+    except TimeoutError:
+        raise TimedOut(
+            f"it exceeded the limit of {TRANSFER_LIMIT_S / 60:g} minutes; use an agent with a faster connection to "
+            "that datacenter's servers"
+        ) from None
 
 
 async def _unpacked(request: web.Request) -> AsyncIterator[bytes]:
@@ -74,3 +124,5 @@ async def _chunk(request: web.Request) -> bytes:
         return await asyncio.wait_for(request.content.read(256 * 1024), request.app[CONTEXT].options.body_timeout_s)
     except TimeoutError:
         raise body_timeout() from None
+    except ConnectionError:
+        raise BadRequest("the client disconnected during the upload; the restore was not applied") from None

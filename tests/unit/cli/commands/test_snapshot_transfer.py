@@ -9,10 +9,13 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from http.client import HTTPMessage
+from itertools import repeat
 from pathlib import Path
 
 import pytest
 
+from cli.client import Api, Response
 from cli.errors import EXIT_NO_AGENT, EXIT_UNKNOWN
 from cli.main import main
 from raftstate.state.machine import StateMachine
@@ -129,3 +132,59 @@ def test_a_slow_transfer_succeeds(command: str, freezes: bool, file: Path, capsy
     with agent(freezes=freezes, is_slow=True) as address:
         assert run(command, address, file) == 0
     assert " s)" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("status", "outcome", "text", "code"),
+    [
+        (500, "unknown", "no quorum: retry with the same request id. A retry with the same X header is safe", 5),
+        (503, "", "the connection to s1 broke", 5),
+        (503, "not-applied", "the connection to s1 broke", 1),
+        (500, "", "No cluster leader", 4),
+        (409, "", "this is a snapshot of another cluster", 1),
+    ],
+)
+def test_a_failed_restore_states_its_outcome(
+    status: int, outcome: str, text: str, code: int, file: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def put_stream(_api: Api, _path: str, blocks: Iterator[bytes], **_: object) -> Response:
+        list(blocks)
+        headers = HTTPMessage()
+        if outcome:
+            headers["X-Lictor-Outcome"] = outcome
+        return Response(status, headers, text.encode())
+
+    monkeypatch.setattr(Api, "put_stream", put_stream)
+    with agent(freezes=False) as address:
+        assert run("restore", address, file) == code
+    errors = capsys.readouterr().err
+    assert ("may have been applied" in errors, "was not applied" in errors) == (code == 5, code != 5)
+    assert "the same" not in errors
+
+
+@pytest.mark.parametrize(("is_sent", "code", "text"), [(False, 130, "was not applied"), (True, 5, "may have been")])
+def test_an_interrupted_restore_states_its_outcome(
+    is_sent: bool, code: int, text: str, file: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def put_stream(_api: Api, _path: str, blocks: Iterator[bytes], **_: object) -> Response:
+        list(blocks if is_sent else ())
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(Api, "put_stream", put_stream)
+    with agent(freezes=False) as address:
+        assert run("restore", address, file) == code
+    assert text in capsys.readouterr().err
+
+
+def test_an_early_rejection_is_not_reported_as_a_broken_pipe() -> None:
+    def reject() -> None:
+        with listener.accept()[0] as connection:
+            connection.recv(1024)
+            connection.sendall(b"HTTP/1.1 403 Forbidden\r\nContent-Length: 13\r\n\r\nACL not found")
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        thread = threading.Thread(target=reject)
+        thread.start()
+        response = Api(f"127.0.0.1:{listener.getsockname()[1]}").put_stream("/v1/snapshot", repeat(b"x" * 8192))
+        thread.join()
+    assert (response.status, response.text) == (403, "ACL not found")
