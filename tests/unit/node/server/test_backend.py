@@ -21,12 +21,8 @@ class FarAhead:
 
 
 async def test_only_writes_that_may_change_permissions_delay_a_token_check() -> None:
-    async def barrier(_: str) -> ReadStamp:
-        return ReadStamp(5, True, 0)
-
-    replica = SimpleNamespace(
-        machine=StateMachine(), watches=Watches(), applied_index=5, reads=SimpleNamespace(barrier=barrier)
-    )
+    reads = SimpleNamespace(stale_stamp=lambda: ReadStamp(replica.applied_index, True, 0))
+    replica = SimpleNamespace(machine=StateMachine(), watches=Watches(), applied_index=5, reads=reads)
     backend = ServerBackend(cast(Any, replica), cast(Any, FarAhead()), node="s1", datacenter="dc1")
     await backend.apply(c.KVSet("a", b""))
     assert backend.query_now("kv.get", {"key": "a"}) is None, "older than the key that was written here"
