@@ -123,6 +123,14 @@ HISTORIES = {
         ("dc2", "remove", "", FAILING),
         ("dc2", "join", "", ""),
     ]),
+    "a snapshot of an earlier role": ("dc1", False, [
+        ("dc1", "remove", "", FAILING),
+        ("dc2", "save", "", FAILING),
+        ("dc2", "advised promote", "", ""),
+        ("dc2", "restore", "", ""),
+        ("dc2", "restart", "", ""),
+        ("dc2", "join", "", ""),
+    ]),
     "no primary": ("", False, [
         ("dc1", "remove", "", "wan-join"),
         ("dc2", "restart", "", "wan-join"),
@@ -133,7 +141,7 @@ HISTORIES = {
 }  # fmt: skip
 
 
-async def take_step(own: Datacenter, other: Datacenter, step: str, problem: dict[str, Any]) -> None:
+async def take_step(own: Datacenter, other: Datacenter, step: str, problem: dict[str, Any], snapshot: Path) -> None:
     """Run a step of `HISTORIES`. Repairs are taken from the remedy of the current problem."""
     token = ("-token", own.token) if own.token else ()
     if step == "remove":
@@ -144,8 +152,12 @@ async def take_step(own: Datacenter, other: Datacenter, step: str, problem: dict
         await lictor(own, "operator", "federation", "promote", *token)
     elif step == "advised promote":
         await lictor(own, *advised(problem, "operator federation promote"), *token)
+    elif step in ("save", "restore"):
+        await lictor(own, "snapshot", step, *token, str(snapshot))
     elif step == "join":
-        words = advised({"Remedy": problem["Remedy" if problem["Cause"] == FAILING else "Text"]}, "join")
+        words = ["join", "-wan", "ADDRESS"]
+        if problem:
+            words = advised({"Remedy": problem["Remedy" if problem["Cause"] == FAILING else "Text"]}, "join")
         address = other.config.servers()[0].rpc_endpoint
         await lictor(own, *(address if word == "ADDRESS" else word for word in words), *token)
         await own.wait_for_links({other.name: "up"})
@@ -167,7 +179,7 @@ async def test_the_verdict_follows_the_role_and_the_links(tmp_path: Path, histor
         found: dict[str, list[dict[str, Any]]] = {"dc1": [], "dc2": []}
         for name, step, *causes in steps:
             other = fed["dc2" if name == "dc1" else "dc1"]
-            await take_step(fed[name], other, step, next(iter(found[name]), {}))
+            await take_step(fed[name], other, step, next(iter(found[name]), {}), tmp_path / "backup.snap")
             for datacenter, cause in zip(fed.datacenters.values(), causes, strict=True):
                 found[datacenter.name] = await problems(datacenter, *filter(None, [cause]))
                 token = ("-token", datacenter.token) if acl else ()
