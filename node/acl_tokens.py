@@ -21,7 +21,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -132,6 +132,14 @@ class Principal:
     """When the token expires, in seconds since the epoch; None if it never does."""
 
 
+class _Cached(NamedTuple):
+    """A query result, and the principal compiled from it."""
+
+    raw: Any
+    result_index: int
+    principal: Principal
+
+
 class TokenResolver:
     """Resolves secrets to principals."""
 
@@ -150,8 +158,7 @@ class TokenResolver:
         self.default = WRITE if default_allow else DENY
         self._management_hash = hash_secret(management_secret) if management_secret else ""
         self._management_principal = Principal("", ALLOW_ALL)
-        self._cache: OrderedDict[str, tuple[Any, Principal | None]] = OrderedDict()
-        """By hash: the query result, and the principal compiled from it."""
+        self._cache: OrderedDict[str, _Cached] = OrderedDict()
         self.saved_grants: Callable[[str], Grants | None] = lambda secret_hash: None
         """Returns what is cached on disk for a hash; used only while no server responds."""
         self._failed_at = -math.inf
@@ -201,7 +208,8 @@ class TokenResolver:
         try:
             async with asyncio.timeout(CACHED_TIMEOUT_S if cached is not None else UNCACHED_TIMEOUT_S):
                 result = await self._backend.query("acl.resolve", params, mode="stale")
-                if result.raw is None and cached is None:
+                is_behind = cached is None or max(result.index, result.applied_index) < cached.result_index
+                if result.raw is None and is_behind:
                     # The token may be new, and not known on this node yet: ask the leader.
                     result = await self._backend.query("acl.resolve", params)
         except (NodeError, TimeoutError) as error:
@@ -216,20 +224,20 @@ class TokenResolver:
     def last_known(self, secret_hash: str) -> Principal | None:
         """Return the principal as it was last resolved, or as it was saved for a sidecar."""
         if (cached := self._cache.get(secret_hash)) is not None:
-            return cached[1]
+            return cached.principal
         grants = self.saved_grants(secret_hash)
         return principal_of(grants, self.default) if grants is not None else None
 
     def _principal(self, secret_hash: str, result: QueryResult) -> Principal | None:
         cached = self._cache.get(secret_hash)
-        if cached is not None and (cached[0] is result.raw or cached[0] == result.raw):
+        if cached is not None and (cached.raw is result.raw or cached.raw == result.raw):
             self._cache.move_to_end(secret_hash)
-            return cached[1]
+            return cached.principal
         if result.raw is None:
             self._cache.pop(secret_hash, None)
             return None
         principal = principal_of(result.decode(Grants), self.default)
-        self._cache[secret_hash] = result.raw, principal
+        self._cache[secret_hash] = _Cached(result.raw, result.index, principal)
         if len(self._cache) > CACHE_SIZE:
             self._cache.popitem(last=False)
         return principal
