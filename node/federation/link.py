@@ -29,6 +29,8 @@ PING_TIMEOUT_S = 2.0
 """A server is down once it has sent nothing at all for this long after a ping."""
 DIAL_TIMEOUT_S, OFFER_TIMEOUT_S = 3.0, 1.0
 RETRY_S_MIN, RETRY_S_MAX = 0.05, 2.0
+NEW_LINK_GRACE_S = 1.0
+"""How long calls wait for a new link. The joining datacenter stores it last, and rejects connections until then."""
 RTT_WEIGHT = 0.25
 """The weight of a new sample in the moving average of the round-trip time."""
 
@@ -63,6 +65,7 @@ class OutgoingLink:
         self._servers: dict[LinkServer, _RemoteServer] = {}
         self._changed = asyncio.Event()
         self._up_at = asyncio.get_running_loop().time()
+        self._grace_ends_at = self._up_at + NEW_LINK_GRACE_S
         self._logged_up = False
         self._error, self._error_time = "", ""
         self.was_removed = False
@@ -142,10 +145,11 @@ class OutgoingLink:
 
     async def _wait_for_best(self) -> _RemoteServer:
         while (best := self._best()) is None:
-            if all(remote.has_failed for remote in self._servers.values()):
+            grace_s = self._grace_ends_at - asyncio.get_running_loop().time()
+            if grace_s <= 0 and all(remote.has_failed for remote in self._servers.values()):
                 raise NoPath.unreachable(self.row.name, self._error or "it has no servers")
             self._changed.clear()
-            await self._changed.wait()
+            await wait_for_event(self._changed, grace_s if grace_s > 0 else None)
         return best
 
     async def connection(self) -> ClientConnection:
@@ -268,7 +272,7 @@ class OutgoingLink:
         """Wake the calls that wait for a connection, and log a change of the link's state."""
         self._changed.set()
         if self.is_up and not self._logged_up:
-            self._logged_up = True
+            self._logged_up, self._grace_ends_at = True, 0.0
             log.info("federation: the link to datacenter %s is up", self.row.name)
         elif self._logged_up and all(remote.has_failed for remote in self._servers.values()):
             self._logged_up = False

@@ -9,10 +9,16 @@ import sys
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from node.config_file import parse_config
+from node.federation.local_cluster import LocalCluster
+from node.operator_rpcs import GetFederation
 from node.version import LICTOR_VERSION
+from raftstate.model.link import Link
 from tests.support.federation import Datacenter, federation
 from tests.support.ports import free_ports
+from tests.support.promises import PATIENCE_S
 from tests.support.rpc import eventually
 
 
@@ -120,3 +126,27 @@ async def test_links_follow_a_new_leader_a_new_address_and_a_new_node_ca(tmp_pat
         await dc1.start()  # new connections in both directions
         await fed.wait_for_mesh()
         assert json.loads((await dc2.request("GET", "/v1/status/leader?dc=dc1")).body) == address_of(dc1)
+
+
+async def test_a_call_waits_until_the_joining_datacenter_has_stored_the_link(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("node.federation.link.NEW_LINK_GRACE_S", PATIENCE_S)
+    write, may_store = LocalCluster.write, asyncio.Event()
+
+    async def delayed_write(local: LocalCluster, link: Link, replaced: Link | None) -> bool:
+        if local.config.datacenter == "dc2":
+            await may_store.wait()
+        return await write(local, link, replaced)
+
+    monkeypatch.setattr(LocalCluster, "write", delayed_write)
+    async with federation(tmp_path, datacenters=1) as fed:
+        await fed.add("dc2", join="dc1").start()
+        server = (await fed["dc1"].leader()).federation
+        async with asyncio.timeout(PATIENCE_S):
+            while True:
+                if any(link["LastError"] for link in (await server.status(GetFederation()))["Links"]):
+                    break
+                await asyncio.sleep(0.01)
+        asyncio.get_running_loop().call_soon(may_store.set)
+        assert not (await server.connection("dc2")).closed
