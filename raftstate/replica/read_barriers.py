@@ -82,9 +82,7 @@ class ReadBarriers:
         """
         core = self._running_core()
         if mode == "stale":
-            if not self._caught_up:
-                await self._catch_up(core)
-            return self._stamp(core)
+            return self.stale_stamp() or await self._catch_up(core)
         if not core.is_leader:
             raise NotLeader(core.leader)
         await self._confirm(core, lease=mode == "default", timeout_s=timeout_s)
@@ -110,12 +108,10 @@ class ReadBarriers:
         if result.result() is None:
             raise NotLeader(core.leader)
 
-    async def _catch_up(self, core: RaftCore) -> None:
+    async def _catch_up(self, core: RaftCore) -> ReadStamp:
         """Wait until the state is as new as before the restart. Without a leader, give up after START_WAIT_S."""
-        remaining_s = self._start_until - self._clock()
         try:
-            if remaining_s > 0:
-                await self._conditions.until(lambda: core.caught_up, remaining_s)
+            await self._conditions.until(lambda: core.caught_up, self._start_until - self._clock())
         except NoQuorum:
             member = core.members.get(core.id)
             if member is None or not member.voter:
@@ -128,6 +124,7 @@ class ReadBarriers:
                 START_WAIT_S,
             )
         self._caught_up = True
+        return self._stamp(core)
 
     async def wait_applied(self, index: int, timeout_s: float = 5.0) -> None:
         """Wait until this server has applied `index` (from `Applied`), so that a client never sees an older state.
