@@ -29,7 +29,7 @@ class ThroughServer:
 
     @asynccontextmanager
     async def bulk_connection(self, datacenter: str) -> AsyncIterator[ClientConnection]:
-        """See Route.bulk_connection. The server pauses it while the link is busy, so it carries no heartbeats."""
+        """See Route.bulk_connection. It carries no heartbeats, so a transfer cannot delay them."""
         connection = await self._link.extra_connection(QUERY_TIMEOUT_S)
         try:
             connection.allow_long_pauses()

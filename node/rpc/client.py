@@ -7,18 +7,21 @@ import os
 import socket
 import ssl
 from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
 from node.config import SERVER
 from node.errors import BadRequest, NodeError, OtherCluster, Overloaded, PkiError, TimedOut, Unreachable, from_wire
 from node.rpc.call_timer import CallTimer
+from node.rpc.call_window import CallWindow
 from node.rpc.connection import FrameConnection
 from node.rpc.frames import (
     REQUEST_BYTES_MAX,
     RESPONSE_BYTES_MAX,
     BadFrame,
     Cancel,
+    Credit,
     End,
     Failure,
     Frame,
@@ -47,8 +50,10 @@ OnResponse = Callable[[bytes | NodeError], None]
 class _Stream:
     """The buffered items of a stream; None or an exception ends it."""
 
-    def __init__(self, *, resumable: bool, items_max: int) -> None:
-        self.resumable, self.items_max = resumable, items_max
+    def __init__(self, *, resumable: bool, windowed: bool) -> None:
+        self.resumable, self.windowed = resumable, windowed
+        self.sends_credit = False
+        """Whether the server has confirmed flow control."""
         self.items: asyncio.Queue[bytes | BaseException | None] = asyncio.Queue()
 
 
@@ -71,6 +76,7 @@ class ClientConnection(FrameConnection):
         self._callbacks: dict[int, OnResponse] = {}
         self._timers: dict[int, CallTimer] = {}
         self._streams: dict[int, _Stream] = {}
+        self._upload_windows: dict[int, CallWindow] = {}
         self._draining = False
 
     def drain(self) -> None:
@@ -146,23 +152,24 @@ class ClientConnection(FrameConnection):
             timer.cancel()
 
     async def stream(
-        self, method: str, body: bytes, *, resumable: bool = False, timeout_s: float = 0.0, items_max: int = 0
+        self, method: str, body: bytes, *, resumable: bool = False, timeout_s: float = 0.0, windowed: bool = False
     ) -> AsyncIterator[bytes]:
         """Yield the items of a stream; closing the generator cancels the call.
 
         ``resumable``: the reader resumes it on another connection if this one ends.
         ``timeout_s``: if set, the timeout for the first item, as in `call`.
-        ``items_max``: if set, replaces `STREAM_ITEMS_MAX`.
+        ``windowed``: a slow reader slows the server instead of losing the stream. An older server is not slowed, so
+        all of its items may be buffered.
         """
         call_id = self._open(method, body)
-        stream = self._streams[call_id] = _Stream(resumable=resumable, items_max=items_max or STREAM_ITEMS_MAX)
+        stream = self._streams[call_id] = _Stream(resumable=resumable, windowed=windowed)
         if timeout_s:
             self._timers[call_id] = CallTimer(
                 self._loop, timeout_s, partial(self._time_out, call_id, method, timeout_s)
             )
         has_ended = False
         try:
-            self.send(Request(call_id, method, 0, body))
+            self.send(Request(call_id, method, 0, body, windowed=windowed))
             while True:
                 item = await stream.items.get()
                 if not isinstance(item, bytes):
@@ -170,6 +177,8 @@ class ClientConnection(FrameConnection):
                     if item is None:
                         return
                     raise item
+                if stream.sends_credit:
+                    self.send(Credit(call_id, len(item)))
                 yield item
         finally:
             self._streams.pop(call_id, None)
@@ -183,15 +192,22 @@ class ClientConnection(FrameConnection):
         call_id = self._open(method, body)
         future: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         self._waiting[call_id] = future
+        window = self._upload_windows[call_id] = CallWindow(is_enforced=False)
+        future.add_done_callback(lambda _: window.release())
         try:
             async with asyncio.timeout(timeout_s):
-                self.send(Request(call_id, method, _millis(timeout_s), body, True))
+                self.send(Request(call_id, method, _millis(timeout_s), body, upload=True, windowed=True))
+                if not self.closed:
+                    with suppress(ConnectionResetError):  # `future` has the error
+                        await self.ping()  # a server that supports flow control confirms it before the Pong
                 async for chunk in chunks:
                     for start in range(0, len(chunk), UPLOAD_CHUNK_BYTES):
+                        item = Item(call_id, chunk[start : start + UPLOAD_CHUNK_BYTES])
+                        await window.reserve(len(item.body))
                         await self.writable()
                         if future.done():
                             return await future
-                        self.send(Item(call_id, chunk[start : start + UPLOAD_CHUNK_BYTES]))
+                        self.send(item)
                         await self.sent(call_id)
                 self.send(End(call_id))
                 return await future
@@ -202,6 +218,7 @@ class ClientConnection(FrameConnection):
             self.send(Cancel(call_id))
             raise
         finally:
+            del self._upload_windows[call_id]
             self._waiting.pop(call_id, None)
             self._close_if_drained()
 
@@ -224,6 +241,8 @@ class ClientConnection(FrameConnection):
         elif isinstance(frame, End):
             if (stream := self._streams.get(frame.call)) is not None:
                 stream.items.put_nowait(None)
+        elif isinstance(frame, Credit):
+            self._on_credit(frame)
         else:
             raise BadFrame(f"a server may not send {type(frame).__name__}")
 
@@ -256,12 +275,18 @@ class ClientConnection(FrameConnection):
         else:
             future.set_exception(error)
 
+    def _on_credit(self, frame: Credit) -> None:
+        if (stream := self._streams.get(frame.call)) is not None:
+            stream.sends_credit = stream.windowed
+        elif frame.call in self._upload_windows and not self._waiting[frame.call].done():
+            self._upload_windows[frame.call].acknowledge(frame.size)
+
     def _on_item(self, frame: Item) -> None:
         stream = self._streams.get(frame.call)
         if stream is None:
             return
         self._stop_timer(frame.call)
-        if stream.items.qsize() >= stream.items_max:
+        if not stream.windowed and stream.items.qsize() >= STREAM_ITEMS_MAX:
             del self._streams[frame.call]
             self.send(Cancel(frame.call))
             stream.items.put_nowait(Unreachable("the reader of a stream fell too far behind: subscribe again"))

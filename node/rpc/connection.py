@@ -119,7 +119,7 @@ class FrameConnection(asyncio.Protocol):
             self.abort(error)
 
     def _paced_frame_received(self, frame: Frame, sender: PartSender, receiver: PartReceiver) -> None:
-        if isinstance(frame, Credit):
+        if isinstance(frame, Credit) and not frame.call:
             sender.acknowledge(frame.size, self.last_read_at)
             self._send_parts(sender)
         elif isinstance(frame, Part):

@@ -40,6 +40,8 @@ class Request(_Frame, frozen=True, tag=1):
     timeout_ms: Millis
     body: bytes
     upload: bool = False
+    windowed: bool = False
+    """Requests flow control for the items; see `node.rpc.call_window`."""
 
 
 class Response(_Frame, frozen=True, tag=2):
@@ -90,7 +92,7 @@ class Part(_Frame, frozen=True, tag=9):
 
 
 class Credit(_Frame, frozen=True, tag=10):
-    """Acknowledges the bodies of frames, of any calls."""
+    """Acknowledges the consumed items of a call or, with call id 0, the bodies received on a paced connection."""
 
     size: Annotated[int, msgspec.Meta(ge=0)]
 

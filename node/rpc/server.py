@@ -11,11 +11,13 @@ from functools import partial
 from typing import Any
 
 from node.errors import BadRequest, Busy, NodeError, TimedOut, to_wire
+from node.rpc.call_window import CallWindow
 from node.rpc.connection import FrameConnection
 from node.rpc.frames import (
     REQUEST_BYTES_MAX,
     BadFrame,
     Cancel,
+    Credit,
     End,
     Failure,
     Frame,
@@ -29,12 +31,13 @@ from node.tasks import Tasks
 from node.tls.contexts import Peer
 from raftstate.loop_load import LOOP
 from raftstate.metrics import counter
+from raftstate.model.transfer_limit import TRANSFER_LIMIT_S
 
 log = logging.getLogger("lictor.rpc")
 
 UPLOAD_BYTES_HIGH, UPLOAD_BYTES_LOW = 8 * 1024 * 1024, 7 * 1024 * 1024
 """Watermarks for an upload's buffer: reading pauses above the first and resumes below the second. They are close,
-because the sender's kernel closes a connection that is paused for 15 s."""
+because the sender's kernel closes a connection that is paused for 15 s. An upload with flow control stays below."""
 UPLOAD_KEEPALIVE_S = 2.0
 CHUNK_OVERHEAD_BYTES = 128
 FAILURE_TEXT_MAX = 4096
@@ -60,6 +63,7 @@ class Upload:
         self._bytes = 0
         self._pause, self._resume = pause, resume
         self._paused = False
+        self.on_consumed: Callable[[int], None] = lambda size: None
 
     def put(self, chunk: bytes | None) -> None:
         """Add the next chunk; None ends the upload."""
@@ -76,6 +80,7 @@ class Upload:
             self._bytes -= _buffered_size(chunk)
             if self._paused and self._bytes < UPLOAD_BYTES_LOW:
                 self.release()
+            self.on_consumed(len(chunk))
             yield chunk
 
     def release(self) -> None:
@@ -224,6 +229,7 @@ class ServerConnection(FrameConnection):
         self._methods, self._tasks, self._inflight_max, self._on_end = methods, tasks, inflight_max, on_end
         self._calls: dict[int, asyncio.Task[Any]] = {}
         self._uploads: dict[int, Upload] = {}
+        self._stream_windows: dict[int, CallWindow] = {}
         self._feeds: dict[int, Feed] = {}
         self._direct: set[int] = set()
         """Calls without a task that have no response yet."""
@@ -241,7 +247,7 @@ class ServerConnection(FrameConnection):
         return len(self._queued) + len(self._feeds) + len(self._subscription_tasks)
 
     def frame_received(self, frame: Frame) -> None:
-        """Start or cancel a call, or add a chunk to its upload."""
+        """Start or cancel a call, add a chunk to its upload, or open the window of its stream."""
         LOOP.requests += 1
         if isinstance(frame, Request):
             self._start_call(frame)
@@ -255,6 +261,9 @@ class ServerConnection(FrameConnection):
                 self._direct.discard(frame.call)  # its work continues; the response is dropped
         elif isinstance(frame, (Item, End)):
             self._on_chunk(frame)
+        elif isinstance(frame, Credit):
+            if (window := self._stream_windows.get(frame.call)) is not None:
+                window.acknowledge(frame.size)
         else:
             raise BadFrame(f"a client may not send {type(frame).__name__}")
 
@@ -284,6 +293,9 @@ class ServerConnection(FrameConnection):
         if request.upload:
             call.chunks = self._uploads[request.call] = Upload(self.pause_reading, self.resume_reading)
             self._loop.call_later(UPLOAD_KEEPALIVE_S, self._keep_upload_alive, request.call)
+            if request.windowed:
+                call.chunks.on_consumed = lambda size: self.send(Credit(call_id, size))
+                self.send(Credit(call_id, 0))
         direct = None if request.upload else self._methods.direct.get(request.method)
         if direct is not None and self._start_direct(direct, call, request):
             return
@@ -291,7 +303,7 @@ class ServerConnection(FrameConnection):
         if (unary := self._methods.unary.get(request.method)) is not None:
             work = partial(self._respond, request.call, unary, call)
         elif (streaming := self._methods.streaming.get(request.method)) is not None:
-            work = partial(self._stream, request.call, streaming, call)
+            work = partial(self._windowed_stream if request.windowed else self._stream, request.call, streaming, call)
         else:
             self._uploads.pop(request.call, None)
             self._fail(request.call, BadRequest(f"unknown method {request.method!r}: upgrade this server"))
@@ -416,9 +428,20 @@ class ServerConnection(FrameConnection):
                 body = await method(call)
         self.send(Response(call_id, body))
 
-    async def _stream(self, call_id: int, method: Streaming, call: Call) -> None:
+    async def _windowed_stream(self, call_id: int, method: Streaming, call: Call) -> None:
+        window = self._stream_windows[call_id] = CallWindow(is_enforced=True)
+        try:
+            self.send(Credit(call_id, 0))
+            async with asyncio.timeout(TRANSFER_LIMIT_S):  # a frozen reader must not keep a snapshot open forever
+                await self._stream(call_id, method, call, window)
+        finally:
+            del self._stream_windows[call_id]
+
+    async def _stream(self, call_id: int, method: Streaming, call: Call, window: CallWindow | None = None) -> None:
         async with aclosing(method(call)) as items:
             async for body in items:
+                if window is not None:
+                    await window.reserve(len(body))
                 await self.writable()
                 self.send(Item(call_id, body))
                 await self.sent(call_id)  # a watch then skips the results that a slow link could not carry

@@ -17,8 +17,6 @@ from raftstate.model.transfer_limit import TRANSFER_LIMIT_S
 
 STALL_S = 30.0
 PINGS_PER_STALL = 15
-ITEMS_MAX = 1 << 20
-"""A server that forwards a snapshot may receive all of it before a slow link has carried the first chunks."""
 
 
 class Outgoing:
@@ -40,9 +38,9 @@ class Outgoing:
 
 
 async def download(connection: ClientConnection, method: str, body: bytes) -> AsyncGenerator[bytes, None]:
-    """Like `ClientConnection.stream`, but raise Unreachable if the peer stalls."""
+    """Like `ClientConnection.stream` with flow control, but raise Unreachable if the peer stalls."""
     with _watching(connection):
-        async with aclosing(cast(Any, connection.stream(method, body, items_max=ITEMS_MAX))) as chunks:
+        async with aclosing(cast(Any, connection.stream(method, body, windowed=True))) as chunks:
             async for chunk in chunks:
                 yield chunk
 
