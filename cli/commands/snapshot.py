@@ -137,6 +137,11 @@ def restore(args: Args) -> None:
     path, tables = Path(args.positional[0]), set()
     with Progress(f"Verifying {path}") as progress:
         with stating_outcome():
+            if os.path.exists(path) and not os.path.isfile(path):  # unlike Path's methods, these never raise
+                raise UsageError(
+                    f"{path} is not a regular file. A snapshot is read twice, to verify it and to send it, so it "
+                    "cannot come from a pipe: write it to a file first"
+                )
             summary = _read(path, lambda chunk: tables.add(rows_in(chunk)[0]))
             api = Api.of(args)
             require_agent(api, progress, NOT_RESTORED)

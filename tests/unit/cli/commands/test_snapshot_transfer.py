@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from cli.client import Api, Response
-from cli.errors import EXIT_NO_AGENT, EXIT_UNKNOWN
+from cli.errors import EXIT_NO_AGENT, EXIT_UNKNOWN, UsageError
 from cli.main import main
 from raftstate.state.machine import StateMachine
 from raftstate.storage.snapshot_format import SnapshotEncoder, SnapshotHeader
@@ -174,6 +174,15 @@ def test_an_interrupted_restore_states_its_outcome(
     with agent(freezes=False) as address:
         assert run("restore", address, file) == code
     assert text in capsys.readouterr().err
+
+
+def test_a_restore_from_a_pipe_is_rejected(capsys: Capture) -> None:
+    reader, writer = os.pipe()
+    os.write(writer, snapshot())
+    os.close(writer)
+    with os.fdopen(reader), agent(freezes=False) as address:
+        assert run("restore", address, Path(f"/dev/fd/{reader}")) == UsageError.exit_code
+    assert "write it to a file first. The restore was not applied" in capsys.readouterr().err
 
 
 def test_an_early_rejection_is_not_reported_as_a_broken_pipe() -> None:
