@@ -20,7 +20,7 @@ from cli.client import Api, Response, error_for
 from cli.errors import CliError, NoAgent, NoLeader, OutcomeUnknown
 from cli.output import note
 from cli.progress import Progress
-from raftstate.model.reason_codes import REASON_HEADER
+from raftstate.model.reason_codes import OUTCOME_HEADER, REASON_HEADER
 from raftstate.model.transfer_limit import TRANSFER_LIMIT_S
 
 STALL_S = 15.0
@@ -33,7 +33,7 @@ NOT_SAVED = "The snapshot was not saved"
 NOT_RESTORED = "The restore was not applied"
 MAYBE_RESTORED = "The restore may have been applied, or may still be applied, so check the cluster's state first"
 _REQUEST_ID_ADVICE = re.compile(r"(:|\. A) retry with the same .*")
-"""Older agents add this advice, which does not apply to a restore."""
+"""Nodes before 0.4.0 add this advice, which does not apply to a restore. Their texts no longer change."""
 
 
 def require_agent(api: Api, progress: Progress, outcome: str) -> None:
@@ -119,7 +119,7 @@ def upload(api: Api, progress: Progress, file: BinaryIO, *, foreign: bool) -> No
 
 def _restore_error(response: Response, *, is_sent: bool) -> CliError:
     """Convert an error response. It has no outcome if it is from an older agent, or precedes the handler."""
-    outcome, reason = response.headers.get("X-Lictor-Outcome"), response.headers.get(REASON_HEADER)
+    outcome, reason = response.headers.get(OUTCOME_HEADER), response.headers.get(REASON_HEADER)
     error = error_for(response.status, response.body, reason)
     text = _REQUEST_ID_ADVICE.sub("", response.text)
     is_rejected = response.status < 500 or bool(reason) or type(error) is NoLeader or text.startswith("No path to")

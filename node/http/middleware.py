@@ -32,7 +32,7 @@ from node.http.response_formats import apply_format
 from node.http.writing import REQUEST_ID_HEADER
 from raftstate.model.filter import load_parser
 from raftstate.model.input_warnings import WARNING_HEADER, WarningsTo
-from raftstate.model.reason_codes import CODES, REASON_HEADER
+from raftstate.model.reason_codes import CODES, OUTCOME_HEADER, REASON_HEADER
 
 log = logging.getLogger("lictor.http")
 
@@ -167,7 +167,7 @@ def node_error(error: NodeError) -> web.Response:
     text = str(error)
     if isinstance(error, UnknownOutcome):
         advice = f"A retry with the same {REQUEST_ID_HEADER} header is safe"
-        return plain_text(500, f"{text}. {advice}", {"X-Lictor-Outcome": "unknown"})
+        return plain_text(500, f"{text}. {advice}", {OUTCOME_HEADER: "unknown"})
     if isinstance(error, NoLeader):
         return plain_text(500, text if text.startswith("No cluster leader") else f"No cluster leader: {text}")
     if isinstance(error, Busy):

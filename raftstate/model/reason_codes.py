@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 REASON_HEADER = "X-Lictor-Reason"
+OUTCOME_HEADER = "X-Lictor-Outcome"
+"""Whether a failed write was applied: ``unknown`` or, for a restore, ``not-applied``."""
 
 TOKEN_UNVERIFIED = "token-unverified"  # noqa: S105 - not a secret
 """403: no server is reachable to verify the ACL token, which may well be valid."""

@@ -109,10 +109,7 @@ class Replication(FollowerReplication):
         for read in lost_reads:
             read(None)
         for done in self._take_all_waiting():
-            done(
-                None,
-                UnknownOutcome("leadership was lost while the write was in flight: retry with the same request id"),
-            )
+            done(None, UnknownOutcome("leadership was lost while the write was in flight"))
 
     # -- leader: sending -------------------------------------------------------------------------------------------
 

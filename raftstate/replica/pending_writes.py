@@ -65,7 +65,7 @@ class PendingWrites:
         now = self._clock()
         for write, (deadline, timeout_s) in self._deadlines.items():
             if deadline <= now and not write.done():
-                text = f"no quorum confirmed the write within {timeout_s:g} s: retry with the same request id"
+                text = f"no quorum confirmed the write within {timeout_s:g} s"
                 write.set_exception(UnknownOutcome(text))
         if self._deadlines:
             self._timer = asyncio.get_running_loop().call_later(EXPIRY_INTERVAL_S, self._expire)

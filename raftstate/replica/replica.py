@@ -355,7 +355,7 @@ class Replica:
 
     def _fail_waiters(self, error: RaftError) -> None:
         self._conditions.fail(error)
-        self._writes.fail_all("this server stopped while the write was in flight: retry with the same request id")
+        self._writes.fail_all("this server stopped while the write was in flight")
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.get_running_loop().create_task(work)

@@ -18,6 +18,7 @@ from node.http.respond import empty, query_headers
 from node.http.writing import body_timeout
 from node.rpc.transfer import Outgoing
 from raftstate.errors import SnapshotDamaged
+from raftstate.model.reason_codes import OUTCOME_HEADER
 from raftstate.model.transfer_limit import TRANSFER_LIMIT_S
 
 log = logging.getLogger("lictor.http")
@@ -25,7 +26,6 @@ log = logging.getLogger("lictor.http")
 routes = Routes("snapshot", read=ACL_WRITE, write=ACL_WRITE)
 SPOOL_BYTES = 4 * 1024 * 1024
 """A snapshot up to this size is kept in memory until it is sent, a larger one in an unnamed temporary file."""
-OUTCOME_HEADER = "X-Lictor-Outcome"
 _INTERRUPTIONS = (Unreachable, TimedOut, Stopped)
 """The errors that end a transfer without a result from the leader."""
 
@@ -83,8 +83,7 @@ def _restore_error(error: NodeError, datacenter: str, *, is_sent: bool) -> web.R
     """Return the response to a failed restore, with its outcome. ``is_sent``: whether all of it was passed on."""
     is_inconclusive = isinstance(error, (UnknownOutcome, *_INTERRUPTIONS)) or type(error) is NodeError
     if is_sent and is_inconclusive:
-        cause = str(error).removesuffix(": retry with the same request id")  # a restore has none
-        text = f"the outcome of the restore in datacenter {datacenter} is unknown: {cause}"
+        text = f"the outcome of the restore in datacenter {datacenter} is unknown: {error}"
         return plain_text(500, text, {OUTCOME_HEADER: "unknown"})
     if isinstance(error, _INTERRUPTIONS):
         error = type(error)(f"the snapshot transfer to datacenter {datacenter} failed: {error}")

@@ -20,7 +20,7 @@ from tests.support.rpc import eventually
     [
         (Unreachable("broke"), False, "not-applied", "transfer to datacenter dc1 failed: broke"),
         (Unreachable("broke"), True, "unknown", "in datacenter dc1 is unknown: broke"),
-        (UnknownOutcome("no quorum: retry with the same request id"), True, "unknown", "is unknown: no quorum"),
+        (UnknownOutcome("no quorum"), True, "unknown", "is unknown: no quorum"),
         (NoLeader(), True, "not-applied", "an election has ended"),
     ],
 )

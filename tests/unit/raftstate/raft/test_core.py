@@ -189,7 +189,7 @@ def test_a_leader_without_a_quorum_steps_down_within_one_election_timeout() -> N
         node.now += 0.05
         node.core.tick()
     assert node.now - heard <= CONFIG.election_timeout_max_s + 0.1
-    assert "retry with the same request id" in str(lost[0])
+    assert "leadership was lost" in str(lost[0])
     with pytest.raises(NotLeader):
         node.core.propose(b"w", lambda _value, _error: None)
 
