@@ -78,7 +78,7 @@ def diagnose(evidence: Evidence) -> Report:
         for problem in without_symptoms(find_problems(evidence.mesh), list(hung_applications(evidence)))
         if problem.cause != "missing-entry" and not _is_obsolete(problem, evidence, routing)
     ]
-    known_problems += tuple(unreachable(evidence, known_problems))
+    known_problems = _with_unreachable(known_problems, evidence)
     access = Access(evidence)
     declared = _declared(evidence, access, known_problems)
     exhausted = list(exhausted_proxies(evidence))
@@ -114,6 +114,23 @@ def diagnose(evidence: Evidence) -> Report:
     unverified = evidence.unverified or unverified_redirection(evidence.proxies)
     unreported = unreported_calls(evidence.proxies)[:NOTES_MAX]
     return Report(worst_first(problems), states_of(declared.values()), notes[:NOTES_MAX], unverified, unreported)
+
+
+def _with_unreachable(known: Sequence[Problem], evidence: Evidence) -> list[Problem]:
+    """Add the sidecars that probes did not reach. They replace the problems of calls that reach no instance."""
+
+    def is_symptom(problem: Problem) -> bool:
+        is_about_caller = problem.service in problem.callers  # such as a revoked identity
+        return problem.cause in _SYMPTOMS and problem.level == STOPPED and not is_about_caller
+
+    causes = {item.service: item for item in unreachable(evidence, [item for item in known if not is_symptom(item)])}
+    others = []
+    for problem in known:
+        if is_symptom(problem) and problem.service in causes:
+            causes[problem.service] = _with_callers(causes[problem.service], problem)
+        else:
+            others.append(problem)
+    return [*others, *causes.values()]
 
 
 def _callers(problem: Problem) -> Sequence[str]:

@@ -56,6 +56,9 @@ class Instance:
         self.ejected_until = 0.0
         self.avoid_until = 0.0
         self.unresponsive = False
+        self.silent_since = 0.0
+        self.silent_until = 0.0
+        """The last period in which it did not respond, if that made it unresponsive. No end while it still is."""
         self.current_weight = 0.0
         """Running weight for smooth weighted round robin."""
 

@@ -57,6 +57,7 @@ class Cluster:
         self.retries = RetryBudget()
         self._ejection_reasons: dict[Key, tuple[str, str]] = {}
         """The text and the cause of each instance's last ejection."""
+        self._unresponsive: list[Instance] = []
         self._log = LimitedLog(log)
 
     # Connections
@@ -71,6 +72,10 @@ class Cluster:
         Raises :class:`~proxy.errors.ConnectFailed`.
         """
         raise NotImplementedError
+
+    def silent_since(self, instance: Instance) -> float:
+        """Return since when an unresponsive instance has not responded, in monotonic seconds."""
+        return 0.0
 
     def authority(self, instance: Instance) -> bytes:
         """Return the ``Host`` that requests to the instance must have; empty to keep the client's."""
@@ -105,8 +110,13 @@ class Cluster:
         """Avoid the instances with these keys, and no others, while another instance is usable."""
         balancers, now = list(self.balancers.values()), monotonic()
         added = [instance for balancer in balancers for instance in balancer.set_unresponsive(keys)]
+        for instance in self._unresponsive:
+            if instance.key not in keys:
+                instance.silent_until = now
+        self._unresponsive = [instance for instance in self._unresponsive if instance.key in keys] + added
         for instance in added:
             key = instance.key
+            instance.silent_since, instance.silent_until = self.silent_since(instance), float("inf")
             self._ejection_reasons[key] = (UNRESPONSIVE_REASON, UNRESPONSIVE)
             if any(balancer.has_responsive_instance(now) for balancer in balancers):
                 self._log_ejection(key, UNRESPONSIVE_REASON)

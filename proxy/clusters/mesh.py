@@ -127,6 +127,9 @@ class MeshCluster(Cluster):
     def ready_session(self, instance: Instance) -> MuxSession | None:
         return self.sessions.ready(instance.key)
 
+    def silent_since(self, instance: Instance) -> float:
+        return self.sessions.reconnector.silent_since.get(instance.key, monotonic())
+
     async def connect(self, instance: Instance, *, http2: bool = False) -> MuxSession | NonMuxChannel:
         key, options = instance.key, instance.owner.options
         if options is not LOCAL_APP_OPTIONS:

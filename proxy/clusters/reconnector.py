@@ -33,6 +33,8 @@ class Reconnector:
         self._tasks, self._reconnect = tasks, reconnect
         self._grace_timers: dict[Key, asyncio.TimerHandle] = {}
         """Has an entry for as long as an endpoint is being reconnected to."""
+        self.silent_since: dict[Key, float] = {}
+        """For the same endpoints: since when they have not responded, in monotonic seconds."""
         self.unresponsive: set[Key] = set()
         self.on_change: Callable[[], None] = lambda: None
         """Called after :attr:`unresponsive` has changed."""
@@ -42,9 +44,10 @@ class Reconnector:
         """The endpoints that are being reconnected to."""
         return self._grace_timers.keys()
 
-    def start(self, key: Key, connect_timeout_s: float, round_trip_s: float = 0.0) -> None:
+    def start(self, key: Key, silent_since: float, connect_timeout_s: float, round_trip_s: float = 0.0) -> None:
         """Reconnect to an endpoint until :meth:`stop` is called. Idempotent."""
         if key not in self._grace_timers:
+            self.silent_since[key] = silent_since
             loop, handshake_s = asyncio.get_running_loop(), HANDSHAKE_ROUND_TRIPS * round_trip_s
             timer = self._grace_timers[key] = loop.call_later(max(GRACE_S, handshake_s), self._mark, key)
             self._tasks.spawn(self._run(key, timer, connect_timeout_s, handshake_s))
@@ -53,6 +56,7 @@ class Reconnector:
         """Stop reconnecting to an endpoint, and stop avoiding it. An attempt in progress finishes."""
         if (timer := self._grace_timers.pop(key, None)) is not None:
             timer.cancel()
+            del self.silent_since[key]
         if key in self.unresponsive:
             self.unresponsive.remove(key)
             self.on_change()

@@ -226,7 +226,8 @@ class SessionPool:
         log.info("session with %s%s does not respond; opening another", session.name, through)
         if dial.via is not None:
             self._gateways.suspect(dial.address)
-        self.reconnector.start(dial.key, peer.connect_timeout_s, self._watchdogs[session].round_trip_s)
+        watchdog = self._watchdogs[session]
+        self.reconnector.start(dial.key, watchdog.silent_since, peer.connect_timeout_s, watchdog.round_trip_s)
 
     async def _reconnect(self, key: Key, timeout_s: float) -> None:
         """Try to replace the sessions to an endpoint that does not respond. Their calls continue."""
@@ -326,7 +327,7 @@ class SessionPool:
         except ConnectFailed:
             peer, is_slow = self._peers.get(key), time.monotonic() - started >= SLOW_FAILURE_S
             if is_slow and not is_reconnecting and peer is not None and not peer.sessions:
-                self.reconnector.start(key, peer.connect_timeout_s)
+                self.reconnector.start(key, started, peer.connect_timeout_s)
             raise
         self.reconnector.stop(key)
         return result

@@ -73,6 +73,8 @@ class Exchange(RequestView):
         self.trace: RequestTrace | None = None
         self.instance = ""
         """The instance of the last attempt."""
+        self.undelivered = False
+        """Whether the request was lost on the way to an unresponsive instance, and is counted as rejected."""
         self.verified_request: Request | None = None
         """The request as checked by intentions or a route's JWT requirement, including its token and claims."""
         self.cluster = ""

@@ -223,7 +223,7 @@ def _counts_as_call(exchange: Exchange) -> bool:
     """
     reply = exchange.local_reply
     if reply is not None:
-        return reply.reason is not UPSTREAM_UNAVAILABLE
+        return reply.reason is not UPSTREAM_UNAVAILABLE and not exchange.undelivered
     return exchange.status != 0 and exchange.status != 403
 
 

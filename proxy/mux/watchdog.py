@@ -7,6 +7,7 @@ watchdog therefore reports it and ends nothing. Only the session's keepalive clo
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Callable
 
 from proxy.mux.congestion import HostRoundTrip, parse_tcp_info
@@ -43,6 +44,9 @@ class StallWatchdog:
         self._host = host or HostRoundTrip()
         self.round_trip_s = 0.0
         """The round-trip time, including queueing, when the session was last silent."""
+        self.silent_since = 0.0
+        """The start of the last interval in which the peer responded, in monotonic seconds."""
+        self._scheduled_at = 0.0
         self._delivered = 0
         self._session, self._handshake_s = session, handshake_s
         self._on_change, self._call_later = on_change, call_later
@@ -63,7 +67,7 @@ class StallWatchdog:
             self._timer = None
 
     def _schedule(self) -> None:
-        self._reads = self._session.reads
+        self._reads, self._scheduled_at = self._session.reads, time.monotonic()
         self._timer = self._call_later(CHECK_INTERVAL_S, self._check)
 
     def _sample_tcp(self) -> bool:
@@ -89,6 +93,7 @@ class StallWatchdog:
         session, was_stalled = self._session, self._is_stalled
         if session.reads != self._reads and (not was_stalled or self._reaches_peer()):
             self._since_ping_s, self._is_stalled = None, False
+            self.silent_since = self._scheduled_at
         elif self._since_ping_s is None:
             self._since_ping_s = 0.0
             self._sample_tcp()

@@ -18,11 +18,11 @@ from typing import Final
 
 from proxy.clusters.balancer import Instance, Key
 from proxy.clusters.circuit_breaker import CircuitBreaker, QueuedRequest
-from proxy.clusters.cluster import INSTANCE_FAILURE_CODES
+from proxy.clusters.cluster import INSTANCE_FAILURE_CODES, UNRESPONSIVE_REASON
 from proxy.errors import ConnectFailed, StreamRefused
 from proxy.http import timeouts
 from proxy.http.exchange import Exchange
-from proxy.message.local_reply import INTENTION_DENIED, UPSTREAM_FAILED, LocalReply
+from proxy.message.local_reply import IDLE_TIMEOUT, INTENTION_DENIED, UPSTREAM_FAILED, UPSTREAM_TIMEOUT, LocalReply
 from proxy.mux import frames
 from proxy.router.route import InstancePicker, PlanRoute
 from proxy.router.router import Router
@@ -56,7 +56,13 @@ class Attempts:
         self.number = 0
         """Identifies the current attempt."""
         self.was_sent = False
-        """Whether the request was ever sent to an instance."""
+        """Whether the request was ever sent to an instance, not counting attempts that were lost on the way."""
+        self._delivered = False
+        """Whether an attempt that has ended may have reached its instance."""
+        self._started = 0.0
+        """When the current attempt started."""
+        self._unresponsive: Key | None = None
+        """The last instance that an attempt did not reach because it is unresponsive."""
         self.queued: QueuedRequest | None = None
         """Set while the request waits for a connection slot."""
         self._attempts_used = 0
@@ -137,7 +143,7 @@ class Attempts:
 
         If the result is None, :meth:`no_instance` provides the reply.
         """
-        now = monotonic()
+        now = self._started = monotonic()
         instance = self._picker.pick(now, self._tried, self._hash)
         if instance is None and self._may_repeat_instance:
             self._tried = _NONE_TRIED
@@ -146,6 +152,7 @@ class Attempts:
 
     def pick_same(self, key: Key) -> Instance | None:
         """Start an attempt at this instance; None if the request may not go there."""
+        self._started = monotonic()
         return self._start(self._picker.find(key))
 
     def _start(self, instance: Instance | None) -> Instance | None:
@@ -210,6 +217,7 @@ class Attempts:
         if not self._may_retry(replayable) or not self._acquire_retry():
             return False
         self.responded(status, grpc_status)
+        self._delivered = True
         status_text = f"gRPC status {grpc_status.decode()}" if grpc_status else str(status)
         self._fail(f"it responded with {status_text}", may_repeat_instance=True)
         return True
@@ -247,6 +255,7 @@ class Attempts:
         """Handle a stream that the instance's sidecar refused."""
         instance, cause = self.instance, frames.CODE_NAMES.get(refusal.code, "other")
         assert instance is not None
+        self._delivered = self.was_sent
         self._cluster.count("lictor_refusals_received_total", cause)
         if refusal.code in INSTANCE_FAILURE_CODES:
             self._cluster.report_unreachable(instance, str(refusal))
@@ -278,6 +287,29 @@ class Attempts:
         repeat = may_repeat_instance or (route is not None and (route.counts_resets or route.retry_resets))
         return self._retry(failure, replayable=True, budget_exempt=False, may_repeat_instance=repeat)
 
+    def count_if_undelivered(self, exchange: Exchange, reply: LocalReply | None) -> None:
+        """Count a request that was lost on the way to an unresponsive instance, because no other proxy can.
+
+        ``reply`` ends the request; None if it is aborted. The router counts the requests that get its own replies.
+        """
+        reason = reply.reason if reply is not None else UPSTREAM_FAILED
+        if exchange.status or not (reason is UPSTREAM_FAILED or reason is UPSTREAM_TIMEOUT or reason is IDLE_TIMEOUT):
+            return
+        self._check_delivery()
+        key = self._unresponsive
+        if key is not None and not self.was_sent and not exchange.undelivered:
+            exchange.undelivered = True
+            self._router.telemetry.not_forwarded(f"{key.instance} {UNRESPONSIVE_REASON}", exchange.service_name(""))
+
+    def _check_delivery(self) -> None:
+        """Decide whether the current attempt, which is ending, was lost on the way to its instance."""
+        instance = self.instance
+        if instance is None or self._delivered:
+            return
+        if instance.silent_since <= self._started < instance.silent_until:
+            self.was_sent, self._unresponsive = False, instance.key
+        self._delivered = self.was_sent
+
     @property
     def repeatable(self) -> bool:
         """Whether the request may be sent again although an app may have processed it."""
@@ -302,6 +334,7 @@ class Attempts:
 
     def _fail(self, failure: str, *, may_repeat_instance: bool) -> None:
         """End the current attempt; the next one prefers other instances."""
+        self._check_delivery()
         self._failure, self._may_repeat_instance = failure, may_repeat_instance
         if self._timeouts is not None:
             self._timeouts.end_attempt()

@@ -199,6 +199,19 @@ class RoutedHttp1Connection(Http1Connection):
             if not server.lost:
                 self._source.put_idle(instance, server)
 
+    def _reply(self, reply: LocalReply, *, close: bool = False) -> None:
+        self._count_if_undelivered(reply)
+        super()._reply(reply, close=close)
+
+    def _record_end(self, status: int, origin: str) -> None:
+        self._count_if_undelivered(None)
+        super()._record_end(status, origin)
+
+    def _count_if_undelivered(self, reply: LocalReply | None) -> None:
+        attempts, exchange = self._attempts, self._exchange
+        if attempts is not None and exchange is not None and self._active is not None:
+            attempts.count_if_undelivered(exchange, reply)
+
     def _close_exchange(self) -> None:
         super()._close_exchange()
         attempts, self._attempts = self._attempts, None

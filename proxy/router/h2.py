@@ -20,7 +20,7 @@ from proxy.http.h2.errors import StreamError
 from proxy.http.h2.exchange import ReplayBuffer, StreamExchange, Upstream
 from proxy.http.h2.fields import FieldList
 from proxy.http.manager import ConnectionManager
-from proxy.message.local_reply import APP, RESPONSE_INTERRUPTED, LocalReply
+from proxy.message.local_reply import ABORTED, APP, RESPONSE_INTERRUPTED, LocalReply
 from proxy.router.attempts import REPLAY_BYTES, Attempts
 from proxy.router.router import Router
 
@@ -215,6 +215,16 @@ class RoutedHttp2Connection(Http2Connection):
         failure = str(error) if isinstance(error, StreamError) else "the connection to the instance was lost"
         service = exchange.service_name(self._options.service)
         self._end_early(exchange, LocalReply(503, RESPONSE_INTERRUPTED, f"{service!r}: {failure}"))
+
+    def _reply(self, exchange: StreamExchange, reply: LocalReply) -> None:
+        if isinstance(exchange, RoutedExchange) and exchange.attempts is not None:
+            exchange.attempts.count_if_undelivered(exchange, reply)
+        super()._reply(exchange, reply)
+
+    def _record_abort(self, exchange: StreamExchange, origin: str = ABORTED, status: int = 0) -> None:
+        if isinstance(exchange, RoutedExchange) and exchange.attempts is not None:
+            exchange.attempts.count_if_undelivered(exchange, None)
+        super()._record_abort(exchange, origin, status)
 
     def _exchange_ended(self, exchange: StreamExchange) -> None:
         assert isinstance(exchange, RoutedExchange)

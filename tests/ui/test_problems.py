@@ -32,6 +32,15 @@ async def test_without_a_quorum_the_ui_shows_failed_servers_and_the_last_known_s
     await expect(told).to_be_hidden()
 
 
+async def test_calls_that_reach_no_instance_count_toward_the_error_rate(shop: Node, page: Page) -> None:
+    lost = meshes.refused("web", "api", 3.0)
+    lost["RefusedBy"] = {**lost["RefusedBy"], "Reason": "unavailable"}
+    pairs = [lost, meshes.pair("web", "cart", 1.0, 5.0), meshes.refused("web", "billing", 8.0)]
+    backend_of(shop).traffic = meshes.traffic(pairs)
+    await page.goto("/ui/mesh")
+    await expect(page.locator("dt:text-is('Errors') + dd")).to_have_text(re.compile(r"75\s%"))
+
+
 async def test_a_later_loss_of_quorum_is_reported(shop: Node, page: Page) -> None:
     await page.goto("/ui/mesh")
     await expect(page.get_by_role("button", name="Fit")).to_be_visible()

@@ -186,6 +186,18 @@ def test_a_sidecar_that_a_probe_does_not_reach_fails_its_service(cause: str, is_
     )
 
 
+def test_a_failed_probe_explains_the_calls_that_reach_no_instance() -> None:
+    reason = {"Reason": "unavailable", "IntentionID": "", "Text": "The call was sent to no instance."}
+    pair = meshes.refused("edge", "shop", 4.0) | {"RefusedBy": reason, "RefusalCause": {"Detail": "timed out"}}
+    traffic = {"Pairs": [pair], "Sidecars": [meshes.sidecar(name, "n1") for name in ("edge", "shop")], "Silent": []}
+    edge, shop = (ProxyState(name, f"{name}-1", "n1", ready=True) for name in ("edge", "shop"))
+    probe = PathProbe(edge, shop, ProbeResult("timeout", "no response", "10.0.0.1:20000"))
+    (symptom,) = diagnose(Evidence(Mesh(traffic))).problems
+    (cause,) = diagnose(Evidence(Mesh(traffic), path_probes=[probe])).problems
+    assert (symptom.cause, cause.cause, cause.failing_per_second) == ("unclear", "port", 4.0)
+    assert cause.remedy.startswith("allow traffic from n1 to 10.0.0.1:20000")
+
+
 @pytest.mark.parametrize(("idle_s", "is_probed"), [(1, False), (10, True), (600, False)])
 def test_only_a_path_whose_calls_have_just_stopped_is_probed(idle_s: int, is_probed: bool) -> None:
     pair = {"Source": "web", "Destination": "shop", "LastCall": time_text(1000.0)}

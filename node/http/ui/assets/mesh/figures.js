@@ -11,11 +11,14 @@ export function total(pairs) {
   const maximum = (name) => Math.max(0, ...pairs.map((pair) => pair[name]));
   const [calls, errors, refusals] = ["CallsPerSecond", "ErrorsPerSecond", "RefusalsPerSecond"].map(sum);
   const measuredCalls = pairs.filter(isMeasured).reduce((found, pair) => found + pair.CallsPerSecond, 0);
+  const undelivered = pairs.filter(isUndelivered).reduce((found, pair) => found + pair.RefusalsPerSecond, 0);
+  const attempts = measuredCalls + undelivered;
   return {
     calls,
     refusals,
     errorShare: measuredCalls ? errors / measuredCalls : 0,
-    measured: measuredCalls > 0 || !calls,
+    failureShare: attempts ? (errors + undelivered) / attempts : 0,
+    measured: attempts > 0 || !calls,
     active: sum("Active"),
     totalCalls: sum("Calls"),
     p50: maximum("P50Ms"),
@@ -26,11 +29,14 @@ export function total(pairs) {
   };
 }
 
-/** Whether the error rate is known. For TCP, the only visible errors are connections that the app does not accept. */
-const isMeasured = (pair) => pair.Protocol !== "tcp" || pair.ErrorsPerSecond > 0;
+/** Whether a pair's calls are rejected because they reach no instance, rather than by policy. */
+const isUndelivered = (pair) => pair.RefusalsPerSecond > 0 && pair.RefusedBy.Reason === "unavailable";
 
-/** Format the error rate. */
-export const formatErrorRate = (figures) => (figures.measured ? share(figures.errorShare) : "not measured");
+/** Whether the error rate is known. For TCP, the only visible errors are connections that no app accepts. */
+const isMeasured = (pair) => pair.Protocol !== "tcp" || pair.ErrorsPerSecond > 0 || isUndelivered(pair);
+
+/** Format the error rate, including the calls that reach no instance. */
+export const formatErrorRate = (figures) => (figures.measured ? share(figures.failureShare) : "not measured");
 
 /** Return the services that have a sidecar which does not report the calls that it allows. */
 export const unreportedServices = (traffic) => new Set((traffic?.Sidecars ?? []).filter((one) => one.ReportsCalls === false).map((one) => one.Service));

@@ -53,7 +53,7 @@ export async function show(page) {
     columns: [
       { title: "From and to", cell: (row) => [pairName(row), row.kinds.map(kindLabel)], sort: (row) => row.Source },
       { title: "Calls/s", cell: (row) => rate(row.CallsPerSecond), sort: (row) => -row.CallsPerSecond, end: true },
-      { title: "Errors", cell: (row) => formatErrorRate(total([row])), sort: (row) => -total([row]).errorShare, end: true },
+      { title: "Errors", cell: (row) => formatErrorRate(total([row])), sort: (row) => -total([row]).failureShare, end: true },
       { title: "Rejected/s", cell: (row) => h("span", { class: isRejected(row) ? "bad-text" : null }, rate(row.RefusalsPerSecond)), sort: (row) => -row.RefusalsPerSecond, end: true },
       { title: "p50", cell: (row) => (row.P50Ms ? ms(row.P50Ms) : "–"), sort: (row) => -row.P50Ms, end: true, wide: true },
       { title: "p99", cell: (row) => (row.P99Ms ? ms(row.P99Ms) : "–"), sort: (row) => -row.P99Ms, end: true, wide: true },
@@ -166,7 +166,7 @@ export async function show(page) {
     fill(
       totals,
       figure("Calls", `${rate(sum.calls)}/s`),
-      figure("Errors", formatErrorRate(sum), sum.errorShare >= 0.01 ? "warn" : null),
+      figure("Errors", formatErrorRate(sum), sum.failureShare >= 0.01 ? "warn" : null),
       figure("Rejected", `${rate(sum.refusals)}/s`, sum.refusals ? "bad" : null),
       figure("Active", count(sum.active)),
       figure("Services", count(shown.all.length)),
