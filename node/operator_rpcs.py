@@ -401,6 +401,10 @@ class JoinWan(OperatorRpc[str], frozen=True):
     address: Text
     token: str = ""
     """A join token of that datacenter; if empty, the shared key is used."""
+    readmit: bool = False
+    """Keep the datacenters that only one side has removed."""
+    primary: str = ""
+    """If each side has its own primary: the one to keep."""
 
 
 class Removal(TypedDict):

@@ -257,9 +257,11 @@ def _datacenter_of(headers: Message) -> str:
 def _join_wan(args: Args) -> None:
     """Join each address. As in Consul, it is an error only if none succeeds."""
     path = args.text("join-token-file")
-    api, body, failures = Api.of(args), {"JoinToken": read_text(path).strip()} if path else None, []
-    if body is not None and not body["JoinToken"]:
+    token = read_text(path).strip() if path else ""
+    if path and not token:
         raise UsageError(f"lictor join: the -join-token-file {path} is empty")
+    body = {"JoinToken": token, "Readmit": args.boolean("readmit"), "Primary": args.text("primary")}
+    api, failures = Api.of(args), []
     for address in args.positional:
         try:
             response = api.put(f"/v1/agent/join/{quote(address)}", body, params={"wan": "1"})
@@ -278,6 +280,8 @@ def _join_wan(args: Args) -> None:
     "join",
     Flag("wan", "federate this server's datacenter with that of the server at ADDRESS", switch=True),
     Flag("join-token-file", "with -wan: the other datacenter's join token, if the two share no key", "FILE"),
+    Flag("readmit", "with -wan: keep the datacenters that only one side has removed", switch=True),
+    Flag("primary", "with -wan: the primary datacenter to keep, if each side has its own", "NAME"),
     *API_FLAGS,
     arguments="ADDRESS…",
     example="10.0.0.11",
@@ -292,6 +296,8 @@ def join(args: Args) -> None:
     if args.boolean("wan"):
         _join_wan(args)
         return
+    if args.given("readmit") or args.given("primary"):
+        raise UsageError("-readmit and -primary need -wan")
     if args.given("join-token-file"):
         raise UsageError(
             "-join-token-file needs -wan. A host joins with: lictor agent -join HOST:PORT -token-file FILE"

@@ -20,7 +20,7 @@ from node.errors import BadRequest, NodeError, NoPath, PkiError, Refused
 from node.federation.api import UP
 from node.federation.link import OutgoingLink
 from node.federation.local_cluster import LocalCluster
-from node.federation.membership import after_removal, after_update, removed_error, without_indexes
+from node.federation.membership import after_removal, after_update, is_behind, removed_error, without_indexes
 from node.federation.messages import PING, UPDATE, Membership, Pong, peer_name
 from node.federation.reverse import ReverseConnections
 from node.federation.serving import RemoteCalls
@@ -51,6 +51,8 @@ log = logging.getLogger("lictor.federation")
 UPDATE_CHECK_S = 0.5
 UPDATE_REPEAT_S = 30.0
 """An unchanged view is sent again after this long, in case the other datacenter has not stored it."""
+UPDATE_RESEND_S = 1.0
+"""It is sent again this soon if the other datacenter's own view is behind it."""
 UPDATE_TIMEOUT_S = 10.0
 CALLS_MAX = 32768
 """Calls and watches in progress on one incoming connection."""
@@ -67,7 +69,7 @@ class Links:
         self._contexts: dict[tuple[str, bool, bool], tuple[tuple[str, str], ssl.SSLContext]] = {}
         """By link and direction: the TLS context, with the CAs and the cluster ID that it was built from."""
         self._sent: dict[str, tuple[Membership, float]] = {}
-        """By link: the last view that the datacenter acknowledged, and when (event loop time)."""
+        """By link: the last view that the datacenter acknowledged, and when to repeat it (event loop time)."""
         self._sending: set[str] = set()
         self._wake = asyncio.Event()
         self._is_closed = False
@@ -243,8 +245,13 @@ class Links:
             raise BadRequest(f"{call.peer.node} may only describe its own datacenter")
         rows = dict(await self._local.current_rows())
         for link in after_update(self._local.describe(), rows, update):
-            if not await self._local.write(link, rows.get(link.key)):
+            old = rows.get(link.key)
+            if not await self._local.write(link, old):
                 raise Refused(f"the link to {link.name} was changed concurrently: try again", http_status=409)
+            if link.removed and old is not None and not old.removed:
+                log.warning("federation: %s reports that datacenter %s was removed", update.own.name, link.name)
+        if (sent := self._sent.get(update.own.key)) is not None and is_behind(update, sent[0]):
+            self._sent[update.own.key] = sent[0], asyncio.get_running_loop().time() + UPDATE_RESEND_S
         return b""
 
     async def remove(self, name: str) -> Removal:
@@ -280,8 +287,8 @@ class Links:
             except (NodeError, RaftError):
                 continue
             for key, link in self._outgoing.items():
-                sent, sent_at = self._sent.get(key, (None, 0.0))
-                is_due = link.is_up and (sent != view or loop.time() > sent_at + UPDATE_REPEAT_S)
+                sent, repeat_at = self._sent.get(key, (None, 0.0))
+                is_due = link.is_up and (sent != view or loop.time() > repeat_at)
                 if (is_due or link.was_removed) and key not in self._sending:
                     self._sending.add(key)
                     self._tasks.spawn(self._send_update(link, view))
@@ -294,7 +301,7 @@ class Links:
                 log.warning("federation: %s reports that this datacenter was removed", link.row.name)
                 return
             await (await link.connection()).call(UPDATE, encode(view), UPDATE_TIMEOUT_S)
-            self._sent[link.row.key] = view, asyncio.get_running_loop().time()
+            self._sent[link.row.key] = view, asyncio.get_running_loop().time() + UPDATE_REPEAT_S
         except NodeError as error:
             log.debug("federation: cannot update datacenter %s yet: %s", link.row.name, error)
         finally:

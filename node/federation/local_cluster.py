@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Protocol
 
 from node.acl_tokens import TokenResolver
 from node.backend import Backend, QueryResult
@@ -13,11 +13,22 @@ from node.errors import NoLeader
 from node.rpc.server import Methods
 from raftstate.model.address import host_port
 from raftstate.model.link import Link, LinkServer
+from raftstate.model.replication import Primary
 from raftstate.replica.replica import Replica
 from raftstate.state.commands import SetLink
 from raftstate.state.links import Links
 from raftstate.state.store import Store
 from raftstate.transport.link import server_address
+
+
+class PrimaryRole(Protocol):
+    """What a join needs from replication."""
+
+    def primary(self) -> Primary:
+        """Return the primary that this datacenter follows, which may be itself."""
+
+    async def outrank(self, other: Primary) -> None:
+        """Give this primary a higher epoch than another one. Raises NodeError."""
 
 
 @dataclass(frozen=True)

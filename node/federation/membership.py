@@ -64,6 +64,11 @@ def after_update(own: Link, rows: Rows, update: Membership) -> list[Link]:
     return [link for link in changes if not link_problem(link)]
 
 
+def is_behind(other: Membership, own: Membership) -> bool:
+    """Whether a datacenter lacks a change, or has dropped a link because a rejoin was still spreading."""
+    return bool(after_update(other.own, {link.key: link for link in other.links}, own))
+
+
 def after_removal(own: str, rows: Rows, name: str, reachable: Collection[str]) -> Link:
     """Return the row that ``force-leave -wan NAME`` changes. Raises Refused.
 

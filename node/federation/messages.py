@@ -9,6 +9,7 @@ import msgspec
 
 from node.protocol import QueryReply
 from raftstate.model.link import Link
+from raftstate.model.replication import Primary
 
 WATCH = "watch"
 """Within `protocol.REMOTE_STREAM`: streams a `RemoteResult` for each change of a query."""
@@ -80,8 +81,22 @@ class LinkJoin(_Body, frozen=True):
     proof: bytes
 
 
-class JoinOffer(_Body, frozen=True):
-    """The joining datacenter. ``explicit``: an operator asked for this join, so it may undo a removal."""
+class JoinSide(_Body, frozen=True):
+    """One of the two datacenters in a join, and the primary that it follows. It is also the response to a join."""
 
     membership: Membership
-    explicit: bool = False
+    primary: Primary
+
+
+class JoinChoices(_Body, frozen=True):
+    """An operator's decisions for a join; see `node.federation.rejoin`."""
+
+    readmit: bool = False
+    primary: str = ""
+
+
+class JoinOffer(_Body, frozen=True):
+    """The joining datacenter. It has ``choices`` if an operator asked for this join, which may undo a removal."""
+
+    side: JoinSide
+    choices: JoinChoices | None = None

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from node import protocol
 from node.backend import Backend
 from node.errors import NoPath, PkiError
-from node.federation.local_cluster import LocalCluster
+from node.federation.local_cluster import LocalCluster, PrimaryRole
 from node.operator_rpcs import FederationStatus, GetFederation, JoinWan, Removal, RemoveDatacenter
 from node.rpc.client import ClientConnection
 from node.rpc.listener import LinkEndpoint
@@ -54,6 +54,9 @@ class _ServerRoute:
 
 class Federation:
     """Federation on one server."""
+
+    role: PrimaryRole
+    """Set before `start`. Replication is built on the links, so it is created later."""
 
     def __init__(self, local: LocalCluster, joining: Methods, to_peer: PeerRoute) -> None:
         """``joining``: the methods for callers without a certificate."""
@@ -130,7 +133,7 @@ class Federation:
     def _joins(self) -> WanJoin:
         from node.federation.wan_join import WanJoin
 
-        return WanJoin(self.local, self._links.membership)
+        return WanJoin(self.local, self._links.membership, self.role)
 
     async def _hello(self, call: Call) -> bytes:
         return await self._joins.hello(call)
@@ -216,7 +219,7 @@ class Federation:
 
     async def join(self, request: JoinWan) -> str:
         """Federate with another datacenter; return its name."""
-        name = await self._joins.join_now(request.address, request.token)
+        name = await self._joins.join_now(request)
         await self.local.current_rows()
         self._sync()  # so that the caller's next request finds the link
         return name

@@ -18,13 +18,14 @@ from msgspec.structs import replace
 from node.auto_join.resolver import JoinAddresses
 from node.config import is_loopback
 from node.errors import NodeError, PkiError, Refused, Unreachable
-from node.federation.local_cluster import LocalCluster
+from node.federation import rejoin
+from node.federation.local_cluster import LocalCluster, PrimaryRole
 from node.federation.membership import after_join, removed_error
-from node.federation.messages import SAME_CLUSTER, JoinOffer, LinkJoin, Membership
+from node.federation.messages import SAME_CLUSTER, JoinChoices, JoinOffer, JoinSide, LinkJoin, Membership
 from node.join_port.port import split_address
 from node.join_port.secret import PUBLIC_JOIN_KEY, SharedSecret
 from node.levels import check_leader
-from node.operator_rpcs import RaiseFeatureLevel, call_operator
+from node.operator_rpcs import JoinWan, RaiseFeatureLevel, call_operator
 from node.protocol import LINK_HELLO, LINK_JOIN, JoinHello, decode, encode
 from node.rpc.join import TIMEOUT_S, authenticated_connection
 from node.rpc.server import Call
@@ -73,8 +74,8 @@ def shared_key(local: LocalCluster) -> bytes:
 class WanJoin:
     """Both sides of a join. Raises PkiError if the key file is unusable."""
 
-    def __init__(self, local: LocalCluster, membership: Callable[[], Membership]) -> None:
-        self._local, self._membership, self._key = local, membership, shared_key(local)
+    def __init__(self, local: LocalCluster, membership: Callable[[], Membership], role: PrimaryRole) -> None:
+        self._local, self._membership, self._role, self._key = local, membership, role, shared_key(local)
         self._retry_error, self._has_joined = "", False
         self._had_links, self._retry_now = local.has_links(), asyncio.Event()
 
@@ -92,6 +93,10 @@ class WanJoin:
         check_leader(
             needed, await call_operator(self._local.backend, RaiseFeatureLevel(needed.level, needed.feature))
         )
+
+    async def _side(self) -> JoinSide:
+        await self._local.current_rows()
+        return JoinSide(self._membership(), self._role.primary())
 
     # -- the accepting side ----------------------------------------------------------------------------------------
 
@@ -119,25 +124,37 @@ class WanJoin:
             raise Refused("the join token is invalid", http_status=403)
         offer = decode(request.offer, JoinOffer)
         await self._require_level()
-        await self._add(offer.membership, explicit=offer.explicit)
-        return encode(self._membership())
+        return encode(await self._add(offer.side, offer.choices))
 
-    async def _add(self, other: Membership, *, explicit: bool) -> None:
+    async def _add(self, side: JoinSide, choices: JoinChoices | None) -> JoinSide:
+        """Apply the operator's choices, and then store the link, over which the other side's view arrives.
+
+        Return this side as it was before, so that the other one checks the same two views.
+        """
+        local, other = self._local, side.membership
         for _ in range(WRITE_ATTEMPTS):
-            rows = await self._local.current_rows()
-            old = rows.get(other.own.key)
-            if await self._local.write(after_join(self._local.describe(), rows, other, explicit=explicit), old):
-                if old is None or old.removed:
+            own, rows = await self._side(), dict(local.rows())
+            links = [after_join(own.membership.own, rows, other, explicit=choices is not None)]
+            rejoin.check_choices(own, side, choices)
+            if choices is not None:
+                links[:0] = rejoin.readmitted(own.membership, other)
+                if rejoin.must_outrank(own, side, choices):
+                    await self._role.outrank(side.primary)
+            for link in links:
+                if not await local.write(link, rows.get(link.key)):
+                    break
+            else:
+                if (old := rows.get(other.own.key)) is None or old.removed:
                     log.warning("federation: now federated with datacenter %s", other.own.name)
-                return
+                return own
         raise Refused(f"the link to {other.own.name} was changed concurrently: try again", http_status=409)
 
     # -- the joining side ------------------------------------------------------------------------------------------
 
-    async def join_now(self, address: str, token_text: str) -> str:
+    async def join_now(self, request: JoinWan) -> str:
         """Join because an operator asks for it. As in Consul, the address may be that of a local server."""
         try:
-            return await self.join(address, token_text, explicit=True)
+            return await self.join(request.address, request.token, JoinChoices(request.readmit, request.primary))
         except PkiError as error:
             raise Refused(str(error), http_status=403) from None
         except Refused as error:
@@ -145,7 +162,7 @@ class WanJoin:
                 raise
             return self._local.config.datacenter
 
-    async def join(self, address: str, token_text: str = "", *, explicit: bool) -> str:
+    async def join(self, address: str, token_text: str = "", choices: JoinChoices | None = None) -> str:
         """Federate with the datacenter of the server at ``HOST[:PORT]``; return its name. Raises NodeError."""
         self._require_enabled()
         node = self._local.node
@@ -159,7 +176,7 @@ class WanJoin:
         failures: list[NodeError] = []
         for candidate in dict.fromkeys(ports):
             try:
-                return await self._join_at((host, candidate), token, explicit=explicit)
+                return await self._join_at((host, candidate), token, choices)
             except (Unreachable, Refused) as error:
                 if isinstance(error, Refused) and (error.reason != SAME_CLUSTER or not failures):
                     raise
@@ -176,16 +193,16 @@ class WanJoin:
             raise Refused(NEEDS_KEY)
         return create_token(self._key, DATACENTER, int(time.time()) + TOKEN_TTL_S, shared=True)
 
-    async def _join_at(self, address: tuple[str, int], token: JoinToken, *, explicit: bool) -> str:
-        membership = self._membership()
-        names_only = tuple(replace(link, servers=(), node_ca="") for link in membership.links)  # to save space
-        offer = encode(JoinOffer(Membership(membership.own, names_only), explicit))
+    async def _join_at(self, address: tuple[str, int], token: JoinToken, choices: JoinChoices | None) -> str:
+        own = await self._side()
+        names_only = tuple(replace(link, servers=(), node_ca="") for link in own.membership.links)  # to save space
+        offer = encode(JoinOffer(JoinSide(Membership(own.membership.own, names_only), own.primary), choices))
         async with authenticated_connection(address, token, LINK_HELLO) as server:
             proof = token.host_proof(server.certificate_hash, LINK_JOIN, hashlib.sha256(offer).hexdigest())
             request = LinkJoin(token.public_part, offer, proof)
-            other = decode(await server.connection.call(LINK_JOIN, encode(request), TIMEOUT_S), Membership)
-        await self._add(other, explicit=explicit)
-        return other.own.name
+            other = decode(await server.connection.call(LINK_JOIN, encode(request), TIMEOUT_S), JoinSide)
+        await self._add(other, choices)
+        return other.membership.own.name
 
     def on_links_changed(self) -> None:
         """Retry at once when the first link appears or the last one disappears, so that `retry_error` is current."""
@@ -237,7 +254,7 @@ class WanJoin:
 
         async def attempt(address: str) -> str | None:
             try:
-                await self.join(address, explicit=False)
+                await self.join(address)
             except NodeError as error:
                 return "" if error.reason == SAME_CLUSTER else f"{address}: {error}"
             return None

@@ -18,6 +18,11 @@ class Links:
         """Return the names of the linked datacenters."""
         return [name for name, link in self._federation.local.rows().items() if not link.removed]
 
+    def was_removed(self, datacenter: str) -> bool:
+        """Whether a datacenter was removed from the federation."""
+        link = self._federation.local.rows().get(datacenter)
+        return link is not None and link.removed
+
     def serve(self, method: str, handler: Callable[[str, bytes], Awaitable[bytes]]) -> None:
         """Handle a method. ``handler`` receives the caller's verified datacenter and the request."""
         self._federation.add_method(method, lambda call: handler(call.peer.datacenter.lower(), call.body))

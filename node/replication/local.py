@@ -7,9 +7,10 @@ from typing import Protocol
 
 from node.backend import Backend
 from node.config import ClusterConfig
+from node.errors import BadRequest, Refused
 from node.reads.store_reads import StoreReads
 from node.replication import roles
-from raftstate.model.replication import ReplicationState
+from raftstate.model.replication import Primary, ReplicationState
 from raftstate.replica.replica import Replica
 from raftstate.state.commands import SetReplicationState
 from raftstate.state.replication import STATE
@@ -59,7 +60,13 @@ class LocalDatacenter:
 
     async def catch_up(self) -> None:
         """Wait until this server has applied all that the leader has. Raises NodeError."""
-        await self.backend.catch_up((await self.backend.query("replication.state")).applied_index)
+        try:
+            result = await self.backend.query("replication.state")
+        except BadRequest:
+            raise Refused(
+                f"the leader of {self.name} runs a release without replication: upgrade all servers", http_status=503
+            ) from None
+        await self.backend.catch_up(result.applied_index)
 
     async def update(self, change: Callable[[ReplicationState], ReplicationState | None]) -> None:
         """Write the state that ``change`` derives from the current one, unless it returns None. Raises NodeError."""
@@ -72,6 +79,14 @@ class LocalDatacenter:
             if applied.unwrap():
                 await self.backend.catch_up(applied.index)
                 return
+
+    def primary(self) -> Primary:
+        """See PrimaryRole.primary."""
+        return self.state.primary
+
+    async def outrank(self, other: Primary) -> None:
+        """See PrimaryRole.outrank."""
+        await self.update(lambda state: roles.outranking(state, other, self.cluster_id, self.store.index))
 
     async def wait_until(self, condition: Callable[[ReplicationState], bool], timeout_s: float) -> bool:
         """Wait for the state to meet a condition; return whether it does."""

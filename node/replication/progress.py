@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass, field
 
+from raftstate.clock import utc_now
+
 POLL_WAIT_S = 2.0
 """How long the primary holds a request while nothing changes."""
 
@@ -22,3 +24,8 @@ class Progress:
     conflicts: list[str] = field(default_factory=list)
     attempted: asyncio.Event = field(default_factory=asyncio.Event)
     """Set once the first attempt has ended."""
+
+
+def timestamp() -> str:
+    """Return the current time in RFC 3339."""
+    return utc_now().isoformat().replace("+00:00", "Z")

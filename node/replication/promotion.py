@@ -14,6 +14,7 @@ from node.replication import roles
 from node.replication.links import Links
 from node.replication.local import LocalDatacenter
 from node.replication.messages import ANNOUNCE, Announcement
+from node.replication.progress import timestamp
 from node.replication_rpcs import Promotion, ReplicationStatus
 from raftstate.model.replication import Primary, ReplicationState
 
@@ -129,12 +130,14 @@ class Promotions:
     def _should_follow(self, state: ReplicationState, primary: Primary) -> bool:
         """Whether to follow a primary. An announcement never promotes this datacenter, which may be missing
         changes."""
-        is_related = primary.origin == state.primary.origin and primary.datacenter != self._local.name
-        return is_related and roles.supersedes(primary, state.primary)
+        name = primary.datacenter
+        is_related = primary.origin == state.primary.origin and name != self._local.name
+        return is_related and roles.supersedes(primary, state.primary) and not self._links.was_removed(name)
 
     async def _follow(self, primary: Primary) -> None:
+        now = timestamp()
         await self._local.update(
-            lambda state: roles.following(state, primary) if self._should_follow(state, primary) else None
+            lambda state: roles.following(state, primary, now) if self._should_follow(state, primary) else None
         )
 
 

@@ -14,9 +14,8 @@ from node.replication.fetch import Update, fetch
 from node.replication.links import Links
 from node.replication.local import LocalDatacenter
 from node.replication.messages import CHANGES, ChangesRequest, Page
-from node.replication.progress import POLL_WAIT_S, Progress
+from node.replication.progress import POLL_WAIT_S, Progress, timestamp
 from node.replication.sealing import Sealing
-from raftstate.clock import utc_now
 from raftstate.errors import RaftError
 from raftstate.model.replication import ObjectChange, ObjectKey, ReplicationState
 from raftstate.state import global_objects
@@ -88,7 +87,8 @@ class Replicator:
         is_newer = roles.supersedes(update.primary, state.primary)
         is_handover = is_newer and update.primary.datacenter == local.name
         if is_newer and not is_handover:
-            await self._apply(SetReplicationState(roles.following(state, update.primary), state.modify_index))
+            following = roles.following(state, update.primary, timestamp())
+            await self._apply(SetReplicationState(following, state.modify_index))
             return
         if roles.supersedes(state.primary, update.primary):
             raise Busy(f"{source} has not completed its promotion; if this persists, run the promotion there again")
@@ -102,7 +102,7 @@ class Replicator:
         if progress.is_failing or not progress.last_success:
             log.info("replication: up to date with the primary datacenter %s", source)
         progress.index = update.index
-        progress.last_success, progress.is_failing, progress.conflicts = _now(), False, []
+        progress.last_success, progress.is_failing, progress.conflicts = timestamp(), False, []
         if is_handover:
             promoted = roles.promoted(local.state, local.name, update.primary.epoch, update.index)
             await self._apply(SetReplicationState(promoted, local.state.modify_index))
@@ -183,8 +183,4 @@ class Replicator:
         progress = self.progress
         if not progress.is_failing or message != progress.error_message:
             log.warning("replication: cannot replicate from %s: %s", self._local.state.primary.datacenter, message)
-        progress.last_error, progress.error_message, progress.is_failing = _now(), message, True
-
-
-def _now() -> str:
-    return utc_now().isoformat().replace("+00:00", "Z")
+        progress.last_error, progress.error_message, progress.is_failing = timestamp(), message, True

@@ -29,19 +29,28 @@ def supersedes(announced: Primary, current: Primary) -> bool:
     return announced.epoch > 0 and announced.rank > current.rank
 
 
-def following(state: ReplicationState, primary: Primary) -> ReplicationState:
+def following(state: ReplicationState, primary: Primary, now: str) -> ReplicationState:
     """Return the state of a datacenter that has learned of another one's promotion.
 
     If it was already the primary or a replica, its global objects may be overwritten without confirmation.
     """
     was_in_replication = not state.is_secondary or state.is_switching or bool(state.source_cluster)
-    has_copy = state.has_copy or not state.is_secondary
-    return replace(state, primary=primary, is_secondary=True, is_switching=was_in_replication, has_copy=has_copy)
+    if not state.is_secondary:
+        state = replace(state, has_copy=True, synced_at=now)
+    return replace(state, primary=primary, is_secondary=True, is_switching=was_in_replication)
 
 
 def promoted(state: ReplicationState, datacenter: str, epoch: int, replicated_index: int) -> ReplicationState:
     """Return the state of a secondary that becomes the primary, having replicated up to an index."""
     primary = Primary(datacenter, epoch, state.primary.origin, state.source_cluster, replicated_index)
+    return ReplicationState(primary, has_copy=True)
+
+
+def outranking(state: ReplicationState, other: Primary, own_cluster: str, index: int) -> ReplicationState | None:
+    """Return the state in which a primary supersedes ``other``, without its secondaries discarding anything."""
+    if state.is_secondary or state.primary.rank > other.rank:
+        return None
+    primary = replace(state.primary, epoch=other.epoch + 1, previous_cluster=own_cluster, previous_index=index)
     return ReplicationState(primary, has_copy=True)
 
 

@@ -95,9 +95,12 @@ class Source:
         command = global_writes.decode_write(request.command)
         await local.catch_up()
         if local.state.is_secondary or request.cluster != local.cluster_id:
+            cause = "is no longer the primary datacenter"
+            if not local.state.is_secondary:
+                cause = f"is a new or rebuilt primary datacenter, which {caller} has not replicated from yet"
             raise Refused(
-                f"nothing was written, because {local.name} is not the primary datacenter that {caller} has "
-                f"replicated from: retry, and see `lictor operator federation status` in {caller}",
+                f"nothing was written, because {local.name} {cause}: retry once `lictor operator federation status` "
+                f"in {caller} shows that it is replicating",
                 http_status=503,
             )
         await self._authorize(command, request.token)

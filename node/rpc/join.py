@@ -30,6 +30,7 @@ from node.tls.certificates import create_csr, install, require_node
 from node.tls.contexts import ALPN_JOIN, Peer, TlsFiles
 from node.tls.join_tokens import DATACENTER, JoinToken
 from node.toml_text import toml_of
+from raftstate.model.address import host_port
 from raftstate.model.levels import LEVEL
 
 log = logging.getLogger("lictor.join")
@@ -62,7 +63,7 @@ async def authenticated_connection(
     address: tuple[str, int], token: JoinToken, hello_method: str
 ) -> AsyncIterator[AuthenticatedServer]:
     """Connect to a server, and have it prove that it knows the token. Raises Unreachable, PkiError, Refused."""
-    endpoint = f"{address[0]}:{address[1]}"
+    endpoint = host_port(*address)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # the token proof replaces these checks
@@ -88,7 +89,7 @@ async def authenticated_connection(
         proof = await connection.call(hello_method, encode(JoinHello(token.public_part, nonce)), TIMEOUT_S)
         if not hmac.compare_digest(proof, token.server_proof(certificate, nonce)):
             raise PkiError(
-                f"the server at {endpoint} has a different `encrypt` key: use the same one on both sides"
+                f"the server at {endpoint} has a different `encrypt` key: use the same one, or a join token"
                 if token.shared
                 else f"the server at {endpoint} does not recognize this join token: it belongs to another cluster"
             )

@@ -206,6 +206,7 @@ def make_replication(
     """Return the replication from the primary datacenter, and forward writes to it."""
     links = Links(federation)
     replication = Replication(core.config, core.backend, links, sealing, tokens, duties.write)
+    federation.role = replication.local
     core.backend.writes.forwarder_for = replication.forwarder_for
     core.handlers.add(GetReplicationStatus, replication.get_status)
     core.handlers.add(GetLeaderReplicationStatus, replication.get_leader_status, on_leader=True)

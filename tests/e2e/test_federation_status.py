@@ -155,7 +155,7 @@ async def take_step(own: Datacenter, other: Datacenter, step: str, problem: dict
     elif step in ("save", "restore"):
         await lictor(own, "snapshot", step, *token, str(snapshot))
     elif step == "join":
-        words = ["join", "-wan", "ADDRESS"]
+        words = ["join", "-wan", "-primary", own.name, "ADDRESS"]
         if problem:
             words = advised({"Remedy": problem["Remedy" if problem["Cause"] == FAILING else "Text"]}, "join")
         address = other.config.servers()[0].rpc_endpoint

@@ -295,6 +295,8 @@ class JoinBody(Wire, frozen=True):
     """``PUT /v1/agent/join/:address?wan=1``. Without a token, both datacenters must share a key."""
 
     join_token: str = ""
+    readmit: bool = False
+    primary: str = ""
 
 
 def _is_wan(request: web.Request) -> bool:
@@ -313,12 +315,15 @@ async def join(ctx: Context, request: web.Request) -> web.StreamResponse:
     if not _is_wan(request):
         if body.join_token:
             raise HttpError(400, "JoinToken needs ?wan=1: a host joins with its token when its agent starts")
+        if body.readmit or body.primary:
+            raise HttpError(400, "Readmit and Primary need ?wan=1")
         return empty()
     if not ctx.agent.options.is_server:
         raise HttpError(500, "Must be a server to join WAN cluster: point -http-addr at a server")
-    if body.join_token:  # any cluster could have issued the token, and joining it grants that cluster full trust
+    if body != JoinBody():  # each field decides which clusters are trusted, or whose ACLs apply
         require_permissions(request, Permission("operator", WRITE))
-    return empty({"X-Lictor-Datacenter": await call_operator(ctx.unfiltered, JoinWan(address, body.join_token))})
+    rpc = JoinWan(address, body.join_token, body.readmit, body.primary)
+    return empty({"X-Lictor-Datacenter": await call_operator(ctx.unfiltered, rpc)})
 
 
 @routes.add("PUT", "/v1/agent/force-leave/{node:.*}", access=OPERATOR_WRITE)

@@ -68,6 +68,7 @@ _MESSAGES: dict[str, Any] = {
     "link membership": link_messages.Membership,
     "link join request": link_messages.LinkJoin,
     "link join offer": link_messages.JoinOffer,
+    "link join reply": link_messages.JoinSide,
     "peering exchange": peering_messages.Exchange,
     "peering heartbeat": peering_messages.Heartbeat,
     "peering heartbeat reply": peering_messages.HeartbeatReply,

@@ -8,6 +8,7 @@ from node.replication import roles
 from raftstate.model.replication import Primary
 from tests.unit.node.replication.pair import FOLLOWING
 
+NOW = "2026-03-02T09:14:07Z"
 PROMOTED = Primary("dc2", 1, "dc1", previous_cluster="one", previous_index=50)
 
 
@@ -17,7 +18,7 @@ def test_the_setting_applies_until_the_first_promotion() -> None:
     assert roles.effective_state(FOLLOWING, "dc3", "") is FOLLOWING, "a server that lacks the setting"
     assert not roles.effective_state(FOLLOWING, "dc3", "dc3").is_secondary
     assert roles.effective_state(FOLLOWING, "dc3", "dc2").source_cluster == ""
-    assert roles.effective_state(roles.following(FOLLOWING, PROMOTED), "dc3", "dc1").primary == PROMOTED
+    assert roles.effective_state(roles.following(FOLLOWING, PROMOTED, NOW), "dc3", "dc1").primary == PROMOTED
 
 
 def test_exactly_one_of_two_concurrent_promotions_wins() -> None:
@@ -28,15 +29,20 @@ def test_exactly_one_of_two_concurrent_promotions_wins() -> None:
 
 
 def test_a_promotion_does_not_overwrite_a_secondary_that_never_replicated() -> None:
-    assert not roles.following(roles.effective_state(None, "dc3", "dc1"), PROMOTED).is_switching
-    assert roles.following(roles.effective_state(None, "dc1", "dc1"), PROMOTED).is_switching
+    assert not roles.following(roles.effective_state(None, "dc3", "dc1"), PROMOTED, NOW).is_switching
+    assert roles.following(roles.effective_state(None, "dc1", "dc1"), PROMOTED, NOW).is_switching
 
 
 def test_which_changes_may_be_unknown_to_a_new_primary() -> None:
     def unreplicated(own_cluster: str, source_index: int) -> tuple[int, int]:
-        state = roles.following(replace(FOLLOWING, source_index=source_index), PROMOTED)
+        state = roles.following(replace(FOLLOWING, source_index=source_index), PROMOTED, NOW)
         return roles.starting(state, PROMOTED, "two", own_cluster, 90).unreplicated
 
     assert unreplicated("one", 0) == (50, 90), "the previous primary"
     assert unreplicated("three", 50) == (90, 90), "a secondary that was not ahead of the new primary"
     assert unreplicated("three", 51) == (0, 90)
+
+
+def test_a_former_primary_was_current_until_it_stepped_down() -> None:
+    assert roles.following(roles.effective_state(None, "dc1", "dc1"), PROMOTED, NOW).synced_at == NOW
+    assert roles.following(FOLLOWING, PROMOTED, NOW).synced_at == FOLLOWING.synced_at

@@ -1,0 +1,105 @@
+"""Joins between two sides that a removal has separated. Pure.
+
+While they were apart, each side may have removed datacenters that the other still has, or promoted its own primary.
+Neither side's history outranks the other's, so such a join is rejected until the operator has decided.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from node.errors import Refused
+from node.federation.messages import JoinChoices, JoinSide, Membership
+from raftstate.model.link import Link
+from raftstate.model.replication import Primary
+
+
+def check_choices(first: JoinSide, second: JoinSide, choices: JoinChoices | None) -> None:
+    """Raise Refused (409) unless the choices settle all that the two sides disagree on.
+
+    An automatic join has no choices. Removals spread through it, because its addresses may be out of date.
+    """
+    is_settled = choices is None or choices.readmit
+    problems = [] if is_settled else [*_disputes(first, second), *_disputes(second, first)]
+    if problem := _primary_problem(first, second, "" if choices is None else choices.primary.lower()):
+        problems.append(problem)
+    if problems:
+        raise Refused(". ".join(problems), http_status=409)
+
+
+def readmitted(own: Membership, other: Membership) -> list[Link]:
+    """Return the rows that ``own`` must write first, so that the other side's removals do not spread to it."""
+    return [replace(link, generation=tombstone.generation + 1) for link, tombstone in _threatened(own, other)]
+
+
+def must_outrank(own: JoinSide, other: JoinSide, choices: JoinChoices) -> bool:
+    """Whether ``own`` was chosen as the primary, and needs a higher epoch to remain so."""
+    is_chosen = choices.primary.lower() == own.primary.datacenter == own.membership.own.key
+    return is_chosen and _outranks(other.primary, own.primary)
+
+
+def _members(side: Membership) -> dict[str, str]:
+    """Return the cluster ID of each datacenter on one side."""
+    return {link.key: link.cluster_id for link in (side.own, *side.links) if not link.removed}
+
+
+def _are_linked(first: Membership, second: Membership) -> bool:
+    """Whether the sides are one federation already, whose views only differ until the next update."""
+    return second.own.key in _members(first) and first.own.key in _members(second)
+
+
+def _threatened(own: Membership, other: Membership) -> Iterator[tuple[Link, Link]]:
+    """Yield each link of ``own`` that a tombstone of ``other`` would replace, with that tombstone."""
+    tombstones = {link.key: link for link in other.links if link.removed}
+    for link in () if _are_linked(own, other) else own.links:
+        tombstone = tombstones.get(link.key)
+        if tombstone is not None and not link.removed and tombstone.generation > link.generation:
+            yield link, tombstone
+
+
+def _disputes(own: JoinSide, other: JoinSide) -> Iterator[str]:
+    keeper, remover = own.membership.own.name, other.membership.own.name
+    for link, tombstone in _threatened(own.membership, other.membership):
+        if link.cluster_id == tombstone.cluster_id:
+            yield (
+                f"{remover} has removed {link.name}, which {keeper} is still federated with. To keep {link.name}, "
+                f"repeat the join with -readmit; to remove it, first run in {keeper}: lictor force-leave -wan "
+                f"{link.name}"
+            )
+
+
+def _were_separated(first: Membership, second: Membership) -> bool:
+    """Whether either side has removed a member of the other."""
+    return not _are_linked(first, second) and any(
+        link.removed and _members(other).get(link.key) == link.cluster_id
+        for own, other in ((first, second), (second, first))
+        for link in own.links
+    )
+
+
+def _outranks(first: Primary, second: Primary) -> bool:
+    return first.origin == second.origin and first.datacenter != second.datacenter and first.rank > second.rank
+
+
+def _primary_problem(first: JoinSide, second: JoinSide, chosen: str) -> str:
+    low, high = sorted((first, second), key=lambda side: side.primary.rank)
+    demoted, promoted = low.primary.datacenter, high.primary.datacenter
+    if not _outranks(high.primary, low.primary):
+        if chosen and not chosen == demoted == promoted:
+            return (
+                f"-primary {chosen[:64]} does not apply: it only chooses between two primaries after a promotion. "
+                "Join without it; to change the primary, see `lictor operator federation promote`"
+            )
+        return ""
+    if chosen == promoted or chosen == demoted == low.membership.own.key:
+        return ""
+    if not chosen and not (_were_separated(low.membership, high.membership) and demoted in _members(low.membership)):
+        return ""  # a rebuilt cluster, or a secondary without its primary: neither has accepted writes since
+    where = "" if demoted == low.membership.own.key else f" (from a server of {demoted}, or to the address of one)"
+    return (
+        f"{promoted} and {demoted} have each been a primary since they were separated, and the join overwrites one "
+        f"side's ACLs, configuration entries and intentions. Choose those to keep: run `lictor join -wan` with "
+        f"-primary {promoted}, or with -primary {demoted}{where}"
+    )

@@ -1,0 +1,71 @@
+"""Joins between datacenters that a removal has separated, after each side has changed the federation."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.e2e.test_replication import FEDERATION, SETTINGS, defaults, lictor, reaches, responds
+from tests.support.federation import Datacenter, Federation, federation
+
+ENTRIES = "/v1/config/service-defaults"
+
+
+def join(other: Datacenter, flags: str = "") -> str:
+    return f"join -wan {flags} {other.config.servers()[0].rpc_endpoint}"
+
+
+async def leave(fed: Federation) -> None:
+    """Let dc3 remove the other two during a partition."""
+    await fed.partition("dc3")
+    await lictor(fed["dc3"], "force-leave -wan dc1")
+    await lictor(fed["dc3"], "force-leave -wan dc2")
+    await fed["dc3"].wait_for_links({})
+    fed["dc3"].servers["server-1"].faults.block(())
+    await fed["dc1"].wait_for_links({"dc2": "up"})
+    await fed["dc2"].wait_for_links({"dc1": "up"})
+
+
+@pytest.mark.parametrize(("joining", "accepting"), [("dc3", "dc1"), ("dc2", "dc3")])
+async def test_a_join_does_not_spread_the_removal_of_a_member(tmp_path: Path, joining: str, accepting: str) -> None:
+    (third,) = {"dc1", "dc2", "dc3"} - {joining, accepting}
+    async with federation(tmp_path, datacenters=3, settings=SETTINGS) as fed:
+        await leave(fed)
+        error = await lictor(fed[joining], join(fed[accepting]), fails=True)
+        assert f"dc3 has removed {third}" in error
+        assert f"lictor force-leave -wan {third}" in error
+        await fed["dc3"].wait_for_links({})
+
+        await lictor(fed[joining], join(fed[accepting], "-readmit"))
+        await fed.wait_for_mesh()
+        await fed["dc3"].put("/v1/config", defaults("web"))
+        await responds(fed["dc2"], f"{ENTRIES}/web", 200)
+
+
+@pytest.mark.parametrize(("joining", "accepting", "kept"), [("dc3", "dc1", "dc1"), ("dc2", "dc3", "dc3")])
+async def test_the_operator_chooses_between_two_primaries(
+    tmp_path: Path, joining: str, accepting: str, kept: str
+) -> None:
+    (demoted,) = {"dc1", "dc3"} - {kept}
+    async with federation(tmp_path, datacenters=3, settings=SETTINGS) as fed:
+        await reaches(fed["dc3"], "replicating")
+        await lictor(fed["dc1"], "force-leave -wan dc3")
+        await fed["dc3"].wait_for_links({})
+        await lictor(fed["dc3"], "operator federation promote")
+        for name in ("dc1", "dc3"):
+            await fed[name].put("/v1/config", defaults(f"from-{name}"))
+
+        error = await lictor(fed[joining], join(fed[accepting]), fails=True)
+        assert "-primary dc1" in error
+        assert "-primary dc3" in error
+        await fed["dc3"].wait_for_links({})
+
+        await lictor(fed[joining], join(fed[accepting], f"-primary {kept.upper()}"))
+        await fed.wait_for_mesh()
+        for name in ("dc2", demoted):
+            await reaches(fed[name], "replicating", kept)
+            assert [row["Name"] for row in await fed[name].get(ENTRIES)] == [f"from-{kept}"]
+        discarded = [row["Object"] for row in await fed[demoted].get(f"{FEDERATION}/discarded")]
+        assert f"service-defaults from-{demoted}" in discarded
+        assert await fed[kept].get(f"{FEDERATION}/discarded") == []
