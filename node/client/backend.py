@@ -364,15 +364,19 @@ class RpcBackend:
 
     async def snapshot_save(self) -> AsyncIterator[bytes]:
         """See Backend.snapshot_save."""
-        connection = await self.link.connection(QUERY_TIMEOUT_S)
-        async for chunk in transfer.download(connection, protocol.SNAPSHOT_SAVE, encode(SaveRequest(self._token()))):
-            yield chunk
+        request = encode(SaveRequest(self._token()))
+        async with (
+            self.link.bulk_connection() as connection,
+            aclosing(transfer.download(connection, protocol.SNAPSHOT_SAVE, request)) as chunks,
+        ):
+            async for chunk in chunks:
+                yield chunk
 
     async def snapshot_restore(self, chunks: AsyncIterator[bytes], *, foreign: bool = False) -> None:
         """See Backend.snapshot_restore."""
-        connection = await self.link.connection(QUERY_TIMEOUT_S)
         request = encode(RestoreRequest(foreign, self._token()))
-        await transfer.upload(connection, protocol.SNAPSHOT_RESTORE, request, chunks)
+        async with self.link.bulk_connection() as connection:
+            await transfer.upload(connection, protocol.SNAPSHOT_RESTORE, request, chunks)
 
 
 def _cache_token(query: str) -> str:

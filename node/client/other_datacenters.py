@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager
 
-from node.backend import QUERY_TIMEOUT_S
 from node.client.server_link import ServerLink
 from node.rpc.call_timer import TRANSFER_S_MAX
 from node.rpc.client import ClientConnection
@@ -27,12 +25,6 @@ class ThroughServer:
         """See Route.open_connection."""
         return self._link.open_connection()
 
-    @asynccontextmanager
-    async def bulk_connection(self, datacenter: str) -> AsyncIterator[ClientConnection]:
-        """See Route.bulk_connection. It carries no heartbeats, so a transfer cannot delay them."""
-        connection = await self._link.extra_connection(QUERY_TIMEOUT_S)
-        try:
-            connection.allow_long_pauses()
-            yield connection
-        finally:
-            connection.close()
+    def bulk_connection(self, datacenter: str) -> AbstractAsyncContextManager[ClientConnection]:
+        """See Route.bulk_connection."""
+        return self._link.bulk_connection()

@@ -7,15 +7,17 @@ import logging
 import random
 import ssl
 import time
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 
+from node.backend import QUERY_TIMEOUT_S
 from node.client.known_servers import KnownServers
 from node.config import Liveness
-from node.errors import NodeError, OtherCluster, Overloaded, Unreachable
+from node.errors import NodeError, OtherCluster, Overloaded, TimedOut, Unreachable
 from node.protocol import HEARTBEAT, Heartbeat, HeartbeatReply, decode, encode
 from node.rpc.client import ClientConnection, dial
 from node.tasks import Tasks
-from node.tls.contexts import ALPN_RPC, offer_protocols
+from node.tls.contexts import ALPN_RPC, ALPN_RPC_PACED, offer_protocols
 from raftstate.transport.link import server_address
 
 log = logging.getLogger("lictor.rpc")
@@ -34,7 +36,7 @@ BACKOFF_S_MIN, BACKOFF_S_MAX = 0.05, 1.0
 OVERLOADED_S_MIN, OVERLOADED_S_MAX = 1.0, 4.0
 """The backoff after servers report that they are overloaded."""
 HEARTBEAT_TIMEOUT_S = 1.0
-"""A server that does not respond to a heartbeat in this time is replaced."""
+"""A server that sends nothing for this long after a heartbeat is replaced."""
 HEARTBEAT_INTERVAL_S_MAX = 60.0
 REJECTED_BACKOFF_S_MAX = 30.0
 """The maximum backoff while the servers close connections without responding."""
@@ -66,12 +68,14 @@ class ServerLink:
         """The most recently dialled server that belongs to another cluster."""
         self._failures: list[str] = []
         """Why there is no connection: each server's last dial error, or why the previous connection ended."""
-        self._context, self._datacenter, self._liveness = context, datacenter, liveness
+        self._datacenter, self._liveness = datacenter, liveness
+        self.set_tls_context(context)
         self._node_id = node_id
         self._blocked = blocked
         self._connection: ClientConnection | None = None
         self._draining: list[ClientConnection] = []
         """Connections to previous servers that still have calls in flight."""
+        self._bulk_connections: set[ClientConnection] = set()
         self._connected = asyncio.Event()
         self._lost = asyncio.Event()
         self._tasks = Tasks("server link")
@@ -137,13 +141,24 @@ class ServerLink:
             reason = f"no server can be reached: {self._failures[0]}" if self._failures else ""
             raise Unreachable(reason) from None
 
-    async def extra_connection(self, timeout_s: float) -> ClientConnection:
-        """Open another connection to the current server, which the caller must close. Raises Unreachable."""
-        current = await self.connection(timeout_s)
-        return await dial(
+    @asynccontextmanager
+    async def bulk_connection(self) -> AsyncIterator[ClientConnection]:
+        """Open a dedicated connection to the current server for a snapshot. Raises Unreachable.
+
+        It carries no heartbeats, so a brief stall of the server or the network does not abort the transfer.
+        """
+        current = await self.connection(QUERY_TIMEOUT_S)
+        connection = await dial(
             current.peer_address, self._context, self._datacenter,
-            expect_node=current.peer.node, timeout_s=timeout_s, blocked=self._blocked,
+            expect_node=current.peer.node, timeout_s=QUERY_TIMEOUT_S, blocked=self._blocked,
         )  # fmt: skip
+        self._bulk_connections.add(connection)
+        try:
+            connection.allow_long_pauses()
+            yield connection
+        finally:
+            self._bulk_connections.discard(connection)
+            connection.close()
 
     def set_tls_context(self, context: ssl.SSLContext) -> None:
         """Use this TLS context for new connections."""
@@ -152,7 +167,7 @@ class ServerLink:
 
     def _set_cluster_id(self, cluster_id: str) -> None:
         self._cluster_id = cluster_id
-        offer_protocols(self._context, (ALPN_RPC,), cluster_id)
+        offer_protocols(self._context, (ALPN_RPC_PACED, ALPN_RPC), cluster_id)
 
     def replace(self, connection: ClientConnection, reason: str) -> None:
         """Close a connection whose server is slow, partitioned or stopping, and connect to another."""
@@ -314,9 +329,12 @@ class ServerLink:
         leaderless_beats = 0
         move_at = asyncio.get_running_loop().time() + REBALANCE_S * random.uniform(0.75, 1.25)
         while not connection.closed:
+            sent_at = asyncio.get_running_loop().time()
             try:
                 reply = await self._heartbeat(connection)
             except NodeError as error:
+                if isinstance(error, TimedOut) and self._last_read_at(connection) > sent_at:
+                    continue  # a transfer has delayed the response; the server needs the next heartbeat anyway
                 self.replace(connection, str(error))
                 return
             if reply.cluster_id != self._cluster_id:
@@ -337,10 +355,24 @@ class ServerLink:
                 self.move(connection, "rebalancing")
                 return
 
+    def _last_read_at(self, connection: ClientConnection) -> float:
+        """Return when this connection's server last sent data. It also acknowledges the data that it receives."""
+        return max(
+            item.last_read_at for item in (connection, *self._bulk_connections) if item.peer == connection.peer
+        )
+
     async def _heartbeat(self, connection: ClientConnection) -> HeartbeatReply:
         sent_s = time.time()
         heartbeat = Heartbeat(self.sends_tokens(), self._node_id, self.trust())
-        reply = decode(await connection.call(HEARTBEAT, encode(heartbeat), HEARTBEAT_TIMEOUT_S), HeartbeatReply)
+        try:
+            async with asyncio.timeout(
+                HEARTBEAT_TIMEOUT_S
+            ):  # the call's own timeout pauses if the response is queued
+                body = await connection.call(HEARTBEAT, encode(heartbeat), HEARTBEAT_TIMEOUT_S)
+        except TimeoutError:
+            node = connection.peer.node
+            raise TimedOut(f"{node} did not respond to {HEARTBEAT} within {HEARTBEAT_TIMEOUT_S:g} s") from None
+        reply = decode(body, HeartbeatReply)
         self._responded = True
         self.on_reply(reply, sent_s, time.time())
         return reply

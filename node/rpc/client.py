@@ -29,7 +29,7 @@ from node.rpc.frames import (
     Request,
     Response,
 )
-from node.tls.contexts import ALPN_LINK, ALPN_RPC, Peer, peer_of
+from node.tls.contexts import ALPN_LINK, ALPN_RPC, ALPN_RPC_PACED, Peer, peer_of
 from raftstate.model.address import host_port
 
 STREAM_ITEMS_MAX = 1024
@@ -345,7 +345,8 @@ async def dial(
         address, context, datacenter, expect_node=expect_node, timeout_s=timeout_s, blocked=blocked,
         on_reached=on_reached, protocol=protocol,
     )  # fmt: skip
-    return tls.attach(ClientConnection(tls.peer, blocked=blocked, on_end=on_end, paced=protocol == ALPN_LINK))
+    paced = tls.transport.get_extra_info("ssl_object").selected_alpn_protocol() in (ALPN_LINK, ALPN_RPC_PACED)
+    return tls.attach(ClientConnection(tls.peer, blocked=blocked, on_end=on_end, paced=paced))
 
 
 async def handshake(
@@ -402,7 +403,8 @@ async def handshake(
             raise PkiError(f"it is {peer.node}, a {peer.role}")
         if expect_node is not None and peer.node != expect_node:
             raise PkiError(f"it is {peer.node}")
-        if ssl_object.selected_alpn_protocol() != protocol:
+        accepted = (ALPN_RPC, ALPN_RPC_PACED) if protocol == ALPN_RPC else (protocol,)
+        if ssl_object.selected_alpn_protocol() not in accepted:
             raise PkiError(f"it does not support {protocol}")
     except PkiError as error:
         transport.abort()

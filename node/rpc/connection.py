@@ -24,7 +24,7 @@ from node.rpc.frames import (
     Response,
     encode_frame,
 )
-from node.rpc.pacing import PartReceiver, PartSender
+from node.rpc.pacing import PartReceiver, PartSender, is_exempt
 from node.tls.contexts import Peer
 from proxy.logs.limited_log import BurstLog
 
@@ -106,7 +106,9 @@ class FrameConnection(asyncio.Protocol):
         self.last_read_at = self._loop.time()
         try:
             for frame in self._reader.feed(data):
-                if isinstance(frame, Ping):
+                if is_exempt(frame):
+                    self.frame_received(frame)
+                elif isinstance(frame, Ping):
                     self.send(Pong(frame.call))
                 elif isinstance(frame, Pong):
                     self._pong(frame.call)
@@ -148,7 +150,7 @@ class FrameConnection(asyncio.Protocol):
 
     def send(self, frame: Frame) -> None:
         """Send a frame, or queue it until the window has room."""
-        if self._sender is not None:
+        if self._sender is not None and not is_exempt(frame):
             if self._sender.offer(frame):
                 self.transfer_pending(frame.call)
                 self._send_parts(self._sender)

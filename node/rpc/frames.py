@@ -84,7 +84,7 @@ class Pong(_Frame, frozen=True, tag=8):
 class Part(_Frame, frozen=True, tag=9):
     """A piece of another frame of this call. An empty one announces that the frame is queued.
 
-    Only used between clusters; see `node.rpc.pacing`.
+    Only used on paced connections; see `node.rpc.pacing`.
     """
 
     body: bytes

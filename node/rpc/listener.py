@@ -20,7 +20,17 @@ from node.rpc.client import EarlyData
 from node.rpc.mass_disconnects import ConnectionLosses
 from node.rpc.server import Methods, ServerConnection
 from node.tasks import Tasks
-from node.tls.contexts import ALPN_JOIN, ALPN_PEER, ALPN_RAFT, ALPN_RPC, Peer, cluster_offered, link_origin, peer_of
+from node.tls.contexts import (
+    ALPN_JOIN,
+    ALPN_PEER,
+    ALPN_RAFT,
+    ALPN_RPC,
+    ALPN_RPC_PACED,
+    Peer,
+    cluster_offered,
+    link_origin,
+    peer_of,
+)
 from proxy.logs.limited_log import BurstLog, LimitedLog
 from proxy.net.hello import ALERT_BUSY, ALERT_OTHER_CLUSTER, HELLO_BYTES_MAX, alpn_offered, bytes_needed
 from raftstate.model.levels import RAFT_PROTOCOLS
@@ -423,11 +433,12 @@ class Listener:
 
     def _serve(self, peer: Peer, transport: Any, early: EarlyData) -> None:
         protocol = transport.get_extra_info("ssl_object").selected_alpn_protocol()
+        is_rpc = protocol in (ALPN_RPC, ALPN_RPC_PACED)
         if self._blocked(peer.node):
             transport.abort()
-        elif protocol == ALPN_RPC and peer.role != SERVER and (reason := self._limit_reached()):
+        elif is_rpc and peer.role != SERVER and (reason := self._limit_reached()):
             raise PkiError(reason)
-        elif protocol == ALPN_RPC:
+        elif is_rpc:
             connection = ServerConnection(
                 peer,
                 self._methods,
@@ -435,6 +446,7 @@ class Listener:
                 inflight_max=self._limits.rpc_inflight_max,
                 blocked=self._blocked,
                 on_end=self._on_connection_end,
+                paced=protocol == ALPN_RPC_PACED,
             )
             self._connections.add(connection)
             early.hand_over(transport, connection)

@@ -1,8 +1,8 @@
-"""Flow control for connections between clusters, so that large transfers do not delay small calls. Sans I/O.
+"""Flow control for links and client agents' connections, so that large transfers do not delay small calls. Sans I/O.
 
 Only a window of body bytes may be unacknowledged. Frames that are large, or for which the window has no room, are
 queued and sent as `Part` frames. Size classes take turns, as do the calls within a class. The smallest requests and
-responses are never queued, so they wait behind at most one window of data in the network.
+responses are neither counted nor queued, so they wait behind at most one window of data in the network.
 """
 
 from __future__ import annotations
@@ -29,6 +29,11 @@ UNQUEUED_BYTES_MAX = 1024
 WINDOW_BYTES_MIN, WINDOW_BYTES_MAX = 128 * 1024, 1024 * 1024
 QUEUE_DELAY_S = 0.4
 """The window is the amount that the link delivers in this time. It grows on a link with a shorter round trip."""
+
+
+def is_exempt(frame: Frame) -> bool:
+    """Whether a frame bypasses flow control at both ends. No other frame of its call can be queued before it."""
+    return (type(frame) is Request or type(frame) is Response) and len(frame.body) <= UNQUEUED_BYTES_MAX
 
 
 def _body_size(frame: Frame) -> int:
@@ -63,7 +68,7 @@ class PartSender:
         size = _body_size(frame)
         if frame.call not in self._queues:
             has_room = size <= PART_BYTES and self._in_flight < self._window
-            if has_room or (size <= UNQUEUED_BYTES_MAX and not isinstance(frame, Item)):
+            if has_room or isinstance(frame, (Failure, End)):
                 self._in_flight += size
                 return False
             self._queues[frame.call] = deque()

@@ -130,8 +130,8 @@ class Feed:
 
     @property
     def writable(self) -> bool:
-        """Whether the write buffer has room; if not, send nothing now."""
-        return self._connection.can_write
+        """Whether the write buffer has room and no earlier item is queued; if not, send nothing now."""
+        return self._connection.can_write and not self._connection.is_queued(self._call_id)
 
     def send(self, body: bytes) -> None:
         """Send one item."""
@@ -400,6 +400,15 @@ class ServerConnection(FrameConnection):
         for feed in tuple(self._feeds.values()):
             if not self.can_write:
                 break  # one stream has filled the buffer again; the others follow when it has room
+            feed.on_writable()
+
+    def transfer_sent(self, call_id: int) -> None:
+        """Resume the source of a pushed stream, after the parts that are being sent now."""
+        if call_id in self._feeds:
+            self._loop.call_soon(self._resume_feed, call_id)
+
+    def _resume_feed(self, call_id: int) -> None:
+        if (feed := self._feeds.get(call_id)) is not None:
             feed.on_writable()
 
     def _on_chunk(self, frame: Item | End) -> None:

@@ -18,6 +18,9 @@ from node.tls.pem_files import read_key_pair, trust_file
 from raftstate.model.levels import RAFT_PROTOCOLS
 
 ALPN_RAFT, ALPN_RPC = "lictor-raft/1", "lictor-rpc/1"
+ALPN_RPC_PACED = "lictor-rpc/2"
+"""RPC with flow control (`node.rpc.pacing`). Client agents offer it beside `ALPN_RPC`, which servers before 0.4.0
+select."""
 ALPN_PEER = "lictor-peer/1"
 """An extra ALPN value that servers offer. It is never selected, but puts them in the servers' handshake queue."""
 ALPN_CLUSTER = "lictor-cluster/"
@@ -116,7 +119,7 @@ def _context(purpose: int, files: TlsFiles, node: str, alpn: list[str], trusted:
 
 def server_context(files: TlsFiles, node: str) -> ssl.SSLContext:
     """TLS 1.3, client certificate required; offers raft and RPC."""
-    context = _context(ssl.PROTOCOL_TLS_SERVER, files, node, [*RAFT_PROTOCOLS, ALPN_RPC])
+    context = _context(ssl.PROTOCOL_TLS_SERVER, files, node, [*RAFT_PROTOCOLS, ALPN_RPC_PACED, ALPN_RPC])
     context.num_tickets = 0  # no resumption: every connection must present its certificate
     return context
 
