@@ -365,9 +365,8 @@ class ServerLink:
         sent_s = time.time()
         heartbeat = Heartbeat(self.sends_tokens(), self._node_id, self.trust())
         try:
-            async with asyncio.timeout(
-                HEARTBEAT_TIMEOUT_S
-            ):  # the call's own timeout pauses if the response is queued
+            # The call's own timeout pauses while its response is queued.
+            async with asyncio.timeout(HEARTBEAT_TIMEOUT_S):
                 body = await connection.call(HEARTBEAT, encode(heartbeat), HEARTBEAT_TIMEOUT_S)
         except TimeoutError:
             node = connection.peer.node
