@@ -71,6 +71,9 @@ class Links:
         self._sent: dict[str, tuple[Membership, float]] = {}
         """By link: the last view that the datacenter acknowledged, and when to repeat it (event loop time)."""
         self._sending: set[str] = set()
+        self._updating = asyncio.Lock()
+        """Held while an update is stored. Half of one must not be passed on: it might remove a datacenter from a
+        side that the other half removes too."""
         self._wake = asyncio.Event()
         self._is_closed = False
         self._reverse = ReverseConnections(
@@ -243,6 +246,13 @@ class Links:
         update = decode(call.body, Membership)
         if update.own.name != call.peer.datacenter:
             raise BadRequest(f"{call.peer.node} may only describe its own datacenter")
+        async with self._updating:
+            await self._store_update(update)
+        if (sent := self._sent.get(update.own.key)) is not None and is_behind(update, sent[0]):
+            self._sent[update.own.key] = sent[0], asyncio.get_running_loop().time() + UPDATE_RESEND_S
+        return b""
+
+    async def _store_update(self, update: Membership) -> None:
         rows = dict(await self._local.current_rows())
         for link in after_update(self._local.describe(), rows, update):
             old = rows.get(link.key)
@@ -250,9 +260,6 @@ class Links:
                 raise Refused(f"the link to {link.name} was changed concurrently: try again", http_status=409)
             if link.removed and old is not None and not old.removed:
                 log.warning("federation: %s reports that datacenter %s was removed", update.own.name, link.name)
-        if (sent := self._sent.get(update.own.key)) is not None and is_behind(update, sent[0]):
-            self._sent[update.own.key] = sent[0], asyncio.get_running_loop().time() + UPDATE_RESEND_S
-        return b""
 
     async def remove(self, name: str) -> Removal:
         """Remove a datacenter, or ``SERVER.DATACENTER`` of one that is down. Raises Refused."""
@@ -283,10 +290,14 @@ class Links:
                 self._sent.clear()
                 continue
             try:
-                view = self.membership()
+                async with self._updating:
+                    view = self.membership()
             except (NodeError, RaftError):
                 continue
+            rows = self._local.rows()
             for key, link in self._outgoing.items():
+                if key not in rows or rows[key].removed:
+                    continue  # `sync` is about to close it
                 sent, repeat_at = self._sent.get(key, (None, 0.0))
                 is_due = link.is_up and (sent != view or loop.time() > repeat_at)
                 if (is_due or link.was_removed) and key not in self._sending:

@@ -35,9 +35,12 @@ def readmitted(own: Membership, other: Membership) -> list[Link]:
 
 
 def must_outrank(own: JoinSide, other: JoinSide, choices: JoinChoices) -> bool:
-    """Whether ``own`` was chosen as the primary, and needs a higher epoch to remain so."""
-    is_chosen = choices.primary.lower() == own.primary.datacenter == own.membership.own.key
-    return is_chosen and _outranks(other.primary, own.primary)
+    """Whether ``own`` was chosen as the primary, and must make the other side follow it."""
+    return _is_chosen(own, choices.primary.lower()) and _are_rivals(own.primary, other.primary)
+
+
+def _is_chosen(side: JoinSide, chosen: str) -> bool:
+    return chosen == side.primary.datacenter == side.membership.own.key
 
 
 def _members(side: Membership) -> dict[str, str]:
@@ -71,35 +74,46 @@ def _disputes(own: JoinSide, other: JoinSide) -> Iterator[str]:
 
 
 def _were_separated(first: Membership, second: Membership) -> bool:
-    """Whether either side has removed a member of the other."""
-    return not _are_linked(first, second) and any(
+    """Whether the sides have no member in common, or one has removed a member of the other."""
+    has_removed = any(
         link.removed and _members(other).get(link.key) == link.cluster_id
         for own, other in ((first, second), (second, first))
         for link in own.links
     )
+    is_disjoint = _members(first).items().isdisjoint(_members(second).items())
+    return not _are_linked(first, second) and (has_removed or is_disjoint)
 
 
-def _outranks(first: Primary, second: Primary) -> bool:
-    return first.origin == second.origin and first.datacenter != second.datacenter and first.rank > second.rank
+def _is_replacement(own: Membership, other: Membership) -> bool:
+    """Whether ``own`` is a single, rebuilt datacenter, whose previous cluster ``other`` has removed."""
+    previous = (link for link in other.links if link.removed and link.key == own.own.key)
+    return len(_members(own)) == 1 and any(link.cluster_id != own.own.cluster_id for link in previous)
+
+
+def _are_rivals(first: Primary, second: Primary) -> bool:
+    return first.origin == second.origin and first.datacenter != second.datacenter
+
+
+def _would_be_overwritten(low: JoinSide, high: JoinSide) -> bool:
+    """Whether the side with the older primary may have writes that the operator wants to keep."""
+    own, other = low.membership, high.membership
+    return low.primary.datacenter in _members(own) and _were_separated(own, other) and not _is_replacement(own, other)
 
 
 def _primary_problem(first: JoinSide, second: JoinSide, chosen: str) -> str:
     low, high = sorted((first, second), key=lambda side: side.primary.rank)
-    demoted, promoted = low.primary.datacenter, high.primary.datacenter
-    if not _outranks(high.primary, low.primary):
-        if chosen and not chosen == demoted == promoted:
-            return (
-                f"-primary {chosen[:64]} does not apply: it only chooses between two primaries after a promotion. "
-                "Join without it; to change the primary, see `lictor operator federation promote`"
-            )
+    older, newer = low.primary.datacenter, high.primary.datacenter
+    if not _are_rivals(low.primary, high.primary):
+        if not chosen or chosen == older == newer:
+            return ""
+        return (
+            f"-primary {chosen[:64]} does not apply: it only chooses between two primaries after a promotion. "
+            "Join without it; to change the primary, see `lictor operator federation promote`"
+        )
+    if _is_chosen(low, chosen) or _is_chosen(high, chosen) or not (chosen or _would_be_overwritten(low, high)):
         return ""
-    if chosen == promoted or chosen == demoted == low.membership.own.key:
-        return ""
-    if not chosen and not (_were_separated(low.membership, high.membership) and demoted in _members(low.membership)):
-        return ""  # a rebuilt cluster, or a secondary without its primary: neither has accepted writes since
-    where = "" if demoted == low.membership.own.key else f" (from a server of {demoted}, or to the address of one)"
     return (
-        f"{promoted} and {demoted} have each been a primary since they were separated, and the join overwrites one "
+        f"{newer} and {older} have each been a primary since they were separated, and the join overwrites one "
         f"side's ACLs, configuration entries and intentions. Choose those to keep: run `lictor join -wan` with "
-        f"-primary {promoted}, or with -primary {demoted}{where}"
+        f"-primary {newer} or -primary {older}, either on a server of that datacenter or with the address of one"
     )

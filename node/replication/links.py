@@ -14,9 +14,9 @@ class Links:
     def __init__(self, federation: Federation) -> None:
         self._federation = federation
 
-    def datacenters(self) -> list[str]:
-        """Return the names of the linked datacenters."""
-        return [name for name, link in self._federation.local.rows().items() if not link.removed]
+    def datacenters(self) -> dict[str, str]:
+        """Return the cluster IDs of the linked datacenters, by name."""
+        return {name: link.cluster_id for name, link in self._federation.local.rows().items() if not link.removed}
 
     def was_removed(self, datacenter: str) -> bool:
         """Whether a datacenter was removed from the federation."""

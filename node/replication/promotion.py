@@ -6,8 +6,6 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
-from msgspec.structs import replace
-
 from node.errors import NodeError, Refused
 from node.protocol import decode, encode
 from node.replication import roles
@@ -93,7 +91,7 @@ class Promotions:
         # An earlier, interrupted promotion of this datacenter may have used the next epoch.
         origin = before.primary.origin
         epoch = 1 + max(item.epoch for item in (before.primary, *known.values()) if item.origin == origin)
-        successor = replace(before.primary, datacenter=local.name, epoch=epoch)
+        successor = roles.successor(before, local.name, epoch, self._members())
         response = await self._send(previous, successor) if previous in known else None
         has_stepped_down = response is not None and response.rank == successor.rank
         # The replicator completes a handover, once it has read the last changes.
@@ -103,7 +101,7 @@ class Promotions:
         def take_over(state: ReplicationState) -> ReplicationState | None:
             if state.primary != before.primary:
                 return None
-            return roles.promoted(state, local.name, epoch, self._status()["ReplicatedIndex"])
+            return roles.promoted(state, successor, self._status()["ReplicatedIndex"])
 
         await local.update(take_over)
         return False
@@ -112,9 +110,11 @@ class Promotions:
         """Exchange announcements with all datacenters; return their responses, None where there was none."""
         names, current = self._links.datacenters(), self._local.state.primary
         responses = await asyncio.gather(*(self._send(name, current) for name in names))
-        for primary in responses:
+        for name, primary in zip(names, responses, strict=True):
             if primary is not None and self._should_follow(self._local.state, primary):
                 await self._follow(primary)
+            elif primary is not None and primary.datacenter == name:
+                await self._return_to(primary)
         return dict(zip(names, responses, strict=True))
 
     async def _send(self, datacenter: str, primary: Primary) -> Primary | None:
@@ -130,9 +130,21 @@ class Promotions:
     def _should_follow(self, state: ReplicationState, primary: Primary) -> bool:
         """Whether to follow a primary. An announcement never promotes this datacenter, which may be missing
         changes."""
-        name = primary.datacenter
-        is_related = primary.origin == state.primary.origin and name != self._local.name
-        return is_related and roles.supersedes(primary, state.primary) and not self._links.was_removed(name)
+        is_eligible = primary.datacenter != self._local.name and not self._links.was_removed(primary.datacenter)
+        return is_eligible and roles.should_follow(state.primary, primary, self._members())
+
+    def _members(self) -> dict[str, str]:
+        return {**self._links.datacenters(), self._local.name: self._local.cluster_id}
+
+    async def _return_to(self, primary: Primary) -> None:
+        """Follow a primary that is still active, if the current one was removed."""
+
+        def change(state: ReplicationState) -> ReplicationState | None:
+            is_orphaned = state.is_secondary and self._links.was_removed(state.primary.datacenter)
+            return roles.returning(state, primary) if is_orphaned and primary.origin == state.primary.origin else None
+
+        if change(self._local.state) is not None:
+            await self._local.update(change)
 
     async def _follow(self, primary: Primary) -> None:
         now = timestamp()

@@ -104,7 +104,7 @@ class Replicator:
         progress.index = update.index
         progress.last_success, progress.is_failing, progress.conflicts = timestamp(), False, []
         if is_handover:
-            promoted = roles.promoted(local.state, local.name, update.primary.epoch, update.index)
+            promoted = roles.promoted(local.state, update.primary, update.index)
             await self._apply(SetReplicationState(promoted, local.state.modify_index))
 
     async def _fetch(self, state: ReplicationState) -> Update:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from msgspec.structs import replace
 
 from raftstate.model.replication import Primary, ReplicationState
@@ -29,6 +31,12 @@ def supersedes(announced: Primary, current: Primary) -> bool:
     return announced.epoch > 0 and announced.rank > current.rank
 
 
+def should_follow(current: Primary, announced: Primary, members: Mapping[str, str]) -> bool:
+    """Whether to follow an announced primary. ``members``: the cluster IDs of the federation, by datacenter."""
+    is_from_other_side = announced.separated_from in members.values() and current.datacenter in members
+    return announced.origin == current.origin and supersedes(announced, current) and not is_from_other_side
+
+
 def following(state: ReplicationState, primary: Primary, now: str) -> ReplicationState:
     """Return the state of a datacenter that has learned of another one's promotion.
 
@@ -40,18 +48,35 @@ def following(state: ReplicationState, primary: Primary, now: str) -> Replicatio
     return replace(state, primary=primary, is_secondary=True, is_switching=was_in_replication)
 
 
-def promoted(state: ReplicationState, datacenter: str, epoch: int, replicated_index: int) -> ReplicationState:
+def returning(state: ReplicationState, primary: Primary) -> ReplicationState:
+    """Return the state of a secondary that replaces its removed primary with an older one.
+
+    Its copy may be newer than that one's, so replication is blocked if it would overwrite anything.
+    """
+    return replace(state, primary=primary, is_switching=False)
+
+
+def successor(state: ReplicationState, datacenter: str, epoch: int, members: Mapping[str, str]) -> Primary:
+    """Return the primary that a promotion of this secondary announces. ``members``: see `should_follow`."""
+    current = state.primary
+    left = current.separated_from if current.datacenter in members else state.source_cluster
+    separated_from = "" if left in members.values() else left
+    return replace(current, datacenter=datacenter, epoch=epoch, separated_from=separated_from)
+
+
+def promoted(state: ReplicationState, primary: Primary, replicated_index: int) -> ReplicationState:
     """Return the state of a secondary that becomes the primary, having replicated up to an index."""
-    primary = Primary(datacenter, epoch, state.primary.origin, state.source_cluster, replicated_index)
+    primary = replace(primary, previous_cluster=state.source_cluster, previous_index=replicated_index)
     return ReplicationState(primary, has_copy=True)
 
 
 def outranking(state: ReplicationState, other: Primary, own_cluster: str, index: int) -> ReplicationState | None:
     """Return the state in which a primary supersedes ``other``, without its secondaries discarding anything."""
-    if state.is_secondary or state.primary.rank > other.rank:
+    own = state.primary
+    if state.is_secondary or (own.rank > other.rank and not own.separated_from):
         return None
-    primary = replace(state.primary, epoch=other.epoch + 1, previous_cluster=own_cluster, previous_index=index)
-    return ReplicationState(primary, has_copy=True)
+    epoch = max(own.epoch, other.epoch) + 1
+    return ReplicationState(Primary(own.datacenter, epoch, own.origin, own_cluster, index), has_copy=True)
 
 
 def is_new_source(state: ReplicationState, source_cluster: str) -> bool:

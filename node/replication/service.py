@@ -174,6 +174,8 @@ class Replication:
     def status(self) -> rpcs.ReplicationStatus:
         """Return the status as this server knows it; only the leader knows the progress."""
         state, progress = self.local.state, self._progress
+        if self._running_for is not None and self._running_for[0] != state.primary.rank:
+            progress = Progress()  # that of the previous primary, whose tasks are about to be replaced
         last_success = progress.last_success or state.synced_at
         phase, age_ms = _phase(state, progress), _age_ms(last_success)
         is_current = phase == rpcs.REPLICATING and (age_ms or 0) < OVERDUE_S * 1000

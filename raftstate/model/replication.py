@@ -26,6 +26,9 @@ class Primary(Wire, frozen=True):
     """The cluster ID of the primary before the last promotion."""
     previous_index: int = 0
     """The index in that cluster's log up to which the promoted datacenter had replicated."""
+    separated_from: str = ""
+    """The cluster ID of a previous primary that was no longer federated at the time of a promotion. The datacenters
+    that stayed with that cluster do not follow this primary."""
 
     @property
     def rank(self) -> tuple[int, str]:

@@ -69,3 +69,39 @@ async def test_the_operator_chooses_between_two_primaries(
         discarded = [row["Object"] for row in await fed[demoted].get(f"{FEDERATION}/discarded")]
         assert f"service-defaults from-{demoted}" in discarded
         assert await fed[kept].get(f"{FEDERATION}/discarded") == []
+
+
+async def test_a_secondary_that_missed_a_removal_does_not_follow_the_removed_one(tmp_path: Path) -> None:
+    async with federation(tmp_path, datacenters=3, settings=SETTINGS) as fed:
+        await reaches(fed["dc3"], "replicating")
+        await fed["dc2"].stop()
+        await lictor(fed["dc1"], "force-leave -wan dc3")
+        await fed["dc3"].wait_for_links({"dc2": "down"})
+        await lictor(fed["dc3"], "operator federation promote")
+        await fed["dc3"].put("/v1/config", defaults("from-dc3"))
+        await fed["dc1"].stop()
+        await fed["dc2"].start()
+        await fed["dc3"].wait_for_links({"dc2": "up"})
+        await lictor(fed["dc3"], "operator federation promote")  # announces the primary, and waits for the responses
+        assert (await fed["dc2"].get(FEDERATION))["Replication"]["PrimaryDatacenter"] == "dc1"
+        await fed["dc1"].start()
+        await fed["dc2"].wait_for_links({"dc1": "up"})
+        await reaches(fed["dc2"], "replicating")
+        assert await fed["dc2"].get(ENTRIES) == []
+
+
+async def test_a_secondary_of_a_removed_primary_returns_to_the_remaining_one(tmp_path: Path) -> None:
+    async with federation(tmp_path, datacenters=3, settings=SETTINGS) as fed:
+        dc1, dc2, dc3 = fed.datacenters.values()
+        await reaches(dc3, "replicating")
+        await fed.partition("dc1")
+        await lictor(dc1, "force-leave -wan dc3")
+        await lictor(dc3, "operator federation promote")
+        await dc3.put("/v1/config", defaults("from-dc3"))
+        await responds(dc2, f"{ENTRIES}/from-dc3", 200)
+        dc1.servers["server-1"].faults.block(())
+
+        assert (await reaches(dc2, "blocked"))["Conflicts"] == ["service-defaults from-dc3"]
+        assert "replicate -replace" in await lictor(dc1, "status -check", fails=True)
+        await lictor(dc2, "operator federation replicate -replace")
+        await reaches(dc2, "replicating")

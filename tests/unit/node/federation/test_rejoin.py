@@ -33,11 +33,13 @@ CASES = {
     "a removal that is still spreading": (side(DC1, removed(DC2), DC3), side(DC3, DC1, DC2), NO_FLAGS, ""),
     "a rebuilt primary": (side(DC3, removed(DC1), primary=PROMOTED), side(Link("dc1", "new")), NO_FLAGS, ""),
     "a secondary of the old primary": (side(DC3, removed(DC2), primary=PROMOTED), side(DC2), NO_FLAGS, ""),
-    "two primaries": (side(DC1, removed(DC3)), INDEPENDENT, NO_FLAGS, "-primary dc3, or with -primary dc1$"),
+    "two primaries": (side(DC1, removed(DC3)), INDEPENDENT, NO_FLAGS, "-primary dc3 or -primary dc1"),
     "an automatic join between them": (side(DC1, removed(DC3)), side(DC4, DC3, primary=PROMOTED), None, "-primary"),
+    "a rebuilt rival": (side(DC1, removed(DC3)), side(Link("dc3", "new"), primary=PROMOTED), None, "-primary"),
+    "a new secondary that has not followed yet": (side(DC3, DC1, primary=PROMOTED), side(DC4, DC1), None, ""),
     "a third name": (side(DC1, removed(DC3)), INDEPENDENT, JoinChoices(primary="dc2"), "Choose"),
     "the older primary takes no part": (
-        side(DC2, DC1, removed(DC3)), INDEPENDENT, JoinChoices(primary="dc1"), "from a server of dc1"
+        side(DC2, DC1, removed(DC3)), INDEPENDENT, JoinChoices(primary="dc1"), "with the address of one"
     ),
     "nothing to choose": (side(DC1), side(DC2), JoinChoices(primary="dc2"), "does not apply"),
     "a repeated choice": (side(DC1, DC2), side(DC2, DC1), JoinChoices(primary="dc1"), ""),

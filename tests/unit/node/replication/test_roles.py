@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from node.replication import roles
-from raftstate.model.replication import Primary
+from raftstate.model.replication import Primary, ReplicationState
 from tests.unit.node.replication.pair import FOLLOWING
 
 NOW = "2026-03-02T09:14:07Z"
@@ -46,3 +46,15 @@ def test_which_changes_may_be_unknown_to_a_new_primary() -> None:
 def test_a_former_primary_was_current_until_it_stepped_down() -> None:
     assert roles.following(roles.effective_state(None, "dc1", "dc1"), PROMOTED, NOW).synced_at == NOW
     assert roles.following(FOLLOWING, PROMOTED, NOW).synced_at == FOLLOWING.synced_at
+
+
+def test_those_who_stayed_with_a_primary_do_not_follow_one_that_left_it() -> None:
+    state = ReplicationState(Primary("dc1", 0, "dc1"), is_secondary=True, source_cluster="id-1")
+    left = roles.successor(state, "dc3", 1, {"dc3": "id-3", "dc4": "id-4"})
+    later = roles.successor(replace(state, primary=left), "dc4", 2, {"dc3": "id-3", "dc4": "id-4"})
+    for announced in (left, later):
+        assert not roles.should_follow(state.primary, announced, {"dc1": "id-1", "dc2": "id-2"})
+        assert roles.should_follow(state.primary, announced, {"dc2": "id-2"})
+        assert roles.should_follow(state.primary, announced, {"dc1": "rebuilt"})
+    reunited = {"dc1": "id-1", "dc3": "id-3"}
+    assert roles.should_follow(left, roles.successor(replace(state, primary=left), "dc1", 2, reunited), reunited)
