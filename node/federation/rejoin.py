@@ -112,8 +112,10 @@ def _primary_problem(first: JoinSide, second: JoinSide, chosen: str) -> str:
         )
     if _is_chosen(low, chosen) or _is_chosen(high, chosen) or not (chosen or _would_be_overwritten(low, high)):
         return ""
+    wrong_choice = f"-primary {chosen[:64]} cannot be chosen in this join. " if chosen else ""
     return (
-        f"{newer} and {older} have each been a primary since they were separated, and the join overwrites one "
-        f"side's ACLs, configuration entries and intentions. Choose those to keep: run `lictor join -wan` with "
-        f"-primary {newer} or -primary {older}, either on a server of that datacenter or with the address of one"
+        f"{wrong_choice}{newer} and {older} have each been a primary since they were separated, and the join "
+        "overwrites one side's ACLs, configuration entries and intentions. Choose those to keep: run "
+        f"`lictor join -wan` with -primary {newer} or -primary {older}, either on a server of that datacenter or "
+        "with the address of one"
     )

@@ -37,7 +37,7 @@ CASES = {
     "an automatic join between them": (side(DC1, removed(DC3)), side(DC4, DC3, primary=PROMOTED), None, "-primary"),
     "a rebuilt rival": (side(DC1, removed(DC3)), side(Link("dc3", "new"), primary=PROMOTED), None, "-primary"),
     "a new secondary that has not followed yet": (side(DC3, DC1, primary=PROMOTED), side(DC4, DC1), None, ""),
-    "a third name": (side(DC1, removed(DC3)), INDEPENDENT, JoinChoices(primary="dc2"), "Choose"),
+    "a third name": (side(DC1, removed(DC3)), INDEPENDENT, JoinChoices(primary="dc2"), "dc2 cannot be chosen"),
     "the older primary takes no part": (
         side(DC2, DC1, removed(DC3)), INDEPENDENT, JoinChoices(primary="dc1"), "with the address of one"
     ),
