@@ -40,12 +40,15 @@ def should_follow(current: Primary, announced: Primary, members: Mapping[str, st
 def following(state: ReplicationState, primary: Primary, now: str) -> ReplicationState:
     """Return the state of a datacenter that has learned of another one's promotion.
 
-    If it was already the primary or a replica, its global objects may be overwritten without confirmation.
+    If it was already the primary or a replica, its global objects may be overwritten without confirmation. The
+    exception is a copy that is newer than that of a primary which has left the federation, perhaps long ago.
     """
     was_in_replication = not state.is_secondary or state.is_switching or bool(state.source_cluster)
+    is_ahead = primary.previous_cluster == state.source_cluster and state.source_index > primary.previous_index
+    is_switching = was_in_replication and not (is_ahead and primary.separated_from)
     if not state.is_secondary:
         state = replace(state, has_copy=True, synced_at=now)
-    return replace(state, primary=primary, is_secondary=True, is_switching=was_in_replication)
+    return replace(state, primary=primary, is_secondary=True, is_switching=is_switching)
 
 
 def returning(state: ReplicationState, primary: Primary) -> ReplicationState:

@@ -58,3 +58,10 @@ def test_those_who_stayed_with_a_primary_do_not_follow_one_that_left_it() -> Non
         assert roles.should_follow(state.primary, announced, {"dc1": "rebuilt"})
     reunited = {"dc1": "id-1", "dc3": "id-3"}
     assert roles.should_follow(left, roles.successor(replace(state, primary=left), "dc1", 2, reunited), reunited)
+
+
+def test_a_primary_that_left_does_not_overwrite_a_newer_copy_unasked() -> None:
+    left = replace(PROMOTED, separated_from="one")
+    behind, ahead = (replace(FOLLOWING, source_index=index) for index in (50, 51))
+    assert roles.following(behind, left, NOW).is_switching
+    assert not roles.following(ahead, left, NOW).is_switching
