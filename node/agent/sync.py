@@ -220,7 +220,7 @@ class AntiEntropy:
             rejection = error if isinstance(error, Refused) else Refused(str(error))
             self._record_rejection(item, rejection)
         except NodeError as error:
-            log.info("cannot sync %s %s to the catalog: %s; retrying", *item, error)
+            log.info("cannot sync %s %s to the catalog: %s; retrying", item[0], item[1] or name, error)
             self._dirty[item] = None
             self._retry_later()
             return
@@ -240,7 +240,7 @@ class AntiEntropy:
         """Record a rejection. The item is not pushed again until it changes."""
         if self._rejections.get(item) != str(error):
             self._rejections[item] = str(error)
-            log.warning("the catalog rejected %s %s: %s", *item, error)
+            log.warning("the catalog rejected %s %s: %s", item[0], item[1] or self._local.node, error)
         check = self._local.checks.get(item[1]) if item[0] == "check" else None
         if check is not None and check.row.service_id in self._local.services:
             self.mark(("service", check.row.service_id))
@@ -339,21 +339,25 @@ class AntiEntropy:
         if self._renaming.is_due:
             self._renaming.start(self._resume)
             return
-        if catalog.index >= self._pushed_index and (other := self._other_host(catalog)) is not None:
+        if (other := self._other_host(catalog)) is not None:
             self._owns_name = False
             self._renaming.start(self._resume)  # keep the rows under this host's old name current
-            self._wait_for_name(other, health)
+            # A rejected write changes no row, so the view may never reach its index.
+            if catalog.index >= self._pushed_index or self._is_settled():
+                self._wait_for_name(other, health)
+            else:
+                self._recompare_later()
             return
         if not self._adopted:
             self._adopt(health)
         if not self._owns_name:
             self._owns_name, self.conflicting_host_id = True, ""
+            self._rejections.clear()  # the other host may have caused them
             self._start_pushes()
         # Skip a view that does not show our own writes yet, because comparing it would undo or repeat them.
         current_views = {view for view in (catalog, health) if is_settled or view.index >= self._pushed_index}
-        if len(current_views) < 2 and self._recompare_timer is None:
-            # Compare again later: after a write that changed no row, no event would trigger a comparison.
-            self._recompare_timer = asyncio.get_running_loop().call_later(SETTLE_S, self._recompare)
+        if len(current_views) < 2:
+            self._recompare_later()
         stale_items = self._services_that_differ(catalog) if catalog in current_views else []
         if health in current_views:
             stale_items += self._checks_that_differ(health, with_output=is_settled)
@@ -401,6 +405,11 @@ class AntiEntropy:
 
     def _is_settled(self) -> bool:
         return asyncio.get_running_loop().time() >= self._pushed_at + SETTLE_S
+
+    def _recompare_later(self) -> None:
+        """Schedule a comparison: after a write that changed no row, no event would trigger one."""
+        if self._recompare_timer is None:
+            self._recompare_timer = asyncio.get_running_loop().call_later(SETTLE_S, self._recompare)
 
     def _recompare(self) -> None:
         self._recompare_timer = None

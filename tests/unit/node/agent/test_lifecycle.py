@@ -459,6 +459,51 @@ async def test_a_host_with_a_live_nodes_name_waits_until_that_node_fails(tmp_pat
     await made.close()
 
 
+@pytest.mark.parametrize("periodic_comparison", [False, True])
+async def test_a_host_whose_first_push_was_rejected_waits_until_the_other_host_fails(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, periodic_comparison: bool
+) -> None:
+    """The agent's first view does not show the other host yet, as on a server that is still replaying the log."""
+    monkeypatch.setattr("node.agent.sync.SETTLE_S", 0.05)
+    made = await backend()
+    apply, released = made.apply, asyncio.Event()
+    other = Node(node="n1", address="192.0.2.1", id="11111111-1111-1111-1111-111111111111")
+
+    async def other_is(status: str) -> None:
+        check = Check(node="n1", check_id="serfHealth", name="Serf Health Status", status=status)
+        service = ServiceInstance(node="n1", id="db", service="db")
+        (await apply(commands.CatalogRegister(node=other, service=service, checks=(check,)))).unwrap()
+
+    async def delayed(command: Any, **options: Any) -> Any:
+        await released.wait()
+        return await apply(command, **options)
+
+    monkeypatch.setattr(made, "apply", delayed)
+    async with serving(tmp_path, backend=made) as node:
+        sync = node.agent.sync
+        await eventually(lambda: sync.pending)
+        await other_is("passing")
+        await eventually(lambda: sync.conflicting_host_id and sync._renaming.done)
+        released.set()
+        await eventually(lambda: "the catalog rejected node" in caplog.text)
+
+        made.applied.clear()
+        node.agent.options.register_wait_s = 0.0
+        if periodic_comparison:
+            await eventually(sync._is_settled)
+            sync.compare_now()
+        await node.put("/v1/agent/service/register", {"Name": "web", "Port": 1})
+        assert (sync.conflicting_host_id, made.applied) == (other.id, [])
+        await other_is("critical")
+
+        async def replaced() -> bool:
+            return set(await services_of(made)) == {"web"} and await statuses(made) == {"serfHealth": "passing"}
+
+        await until(replaced)
+        assert "the catalog rejected node n1: " in caplog.text
+    await made.close()
+
+
 async def test_a_leaving_node_is_out_of_the_catalog_before_the_response(tmp_path: Path) -> None:
     made = await backend()
     async with serving(tmp_path, backend=made, http_options=HttpOptions(on_leave=lambda: None)) as node:
