@@ -360,6 +360,8 @@ class LinkStatus(TypedDict):
     Servers: list[LinkServerStatus]
     KnownLeader: bool
     """Whether any server that responds knows a leader."""
+    Dialable: bool
+    """Whether this datacenter can connect to it. If not, its servers open the connections."""
     LastError: str
     """The last error of any of its connections; it is kept after a recovery."""
     LastErrorTime: str

@@ -114,8 +114,12 @@ def _link_down(own: str, link: LinkStatus, *, is_primary: bool) -> Problem:
         f"the link from {own} to datacenter {name} has been down for {duration_text(link['DownForMs'])}: "
         f"{link['LastError'] or 'no server has responded yet'}. Requests for {name} fail"
     )
-    addresses = join_names([server["Address"] for server in link["Servers"]]) if link["Servers"] else "them"
-    remedy = f"check that the servers of {name} are running, and the network between those of {own} and {addresses}. "
+    remedy = f"check that the servers of {name} are running, and "
+    if link["Dialable"]:
+        addresses = join_names([server["Address"] for server in link["Servers"]]) if link["Servers"] else "them"
+        remedy += f"the network between those of {own} and {addresses}. "
+    else:
+        remedy += f"that they can reach those of {own}: {name} has dialable = false, so it opens the connections. "
     if is_primary:
         text += ". Because it is the primary, replication and writes of ACLs, entries and intentions fail too"
         remedy += f"If it will not come back, make {own} the primary: lictor operator federation promote {flags}"

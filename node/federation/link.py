@@ -191,6 +191,7 @@ class OutgoingLink:
             "DownForMs": int((now - self._up_at) * 1000) if best is None else 0,
             "Servers": servers,
             "KnownLeader": best is not None and (best.pong.is_leader or best.pong.known_leader),
+            "Dialable": self.row.dialable,
             "LastError": self._error,
             "LastErrorTime": self._error_time,
         }

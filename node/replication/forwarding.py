@@ -49,7 +49,7 @@ class WriteForwarder:
                 http_status=403,
             )
         if not _has_started(state):
-            raise _unavailable(primary, "replication has not started yet")
+            raise _not_written(primary, ", and replication from it is blocked or has not started yet")
         command = global_writes.with_resolved_instances(local.store, command)
         fingerprints = global_writes.fingerprints_of(local.store, command)
         unsealed = encode(global_writes.map_changes(command, self._sealing.unseal))
@@ -94,9 +94,13 @@ def _has_started(state: ReplicationState) -> bool:
 
 
 def _unavailable(primary: str, why: str) -> Refused:
+    return _not_written(primary, f" and is unavailable ({why})")
+
+
+def _not_written(primary: str, detail: str) -> Refused:
     return Refused(
-        f"nothing was written, because the primary datacenter {primary} stores this object and is unavailable "
-        f"({why}): see `lictor operator federation status`",
+        f"nothing was written, because the primary datacenter {primary} stores this object{detail}: "
+        "see `lictor operator federation status`",
         reason=PRIMARY_UNAVAILABLE,
         http_status=503,
     )

@@ -36,3 +36,13 @@ def test_unreachable_servers_are_a_problem_once_the_quorum_is_lost(down: int, kn
     link = {"Datacenter": "dc2", "State": "up", "Servers": servers, "KnownLeader": known_leader}
     federation: Any = {"Datacenter": "dc1", "Links": [link], "JoinError": ""}
     assert [problem.level for problem in Datacenters(federation).problems()] == [level]
+
+
+@pytest.mark.parametrize("dialable", [True, False])
+def test_the_advice_for_a_link_that_is_down_depends_on_who_connects(dialable: bool) -> None:
+    servers = [{"Name": "s1", "Address": "192.0.2.1:8300", "State": "down"}]
+    link = {"Datacenter": "dc2", "State": "down", "Servers": servers, "DownForMs": 0, "LastError": ""}
+    federation: Any = {"Datacenter": "dc1", "Links": [link | {"Dialable": dialable}], "JoinError": ""}
+    (problem,) = Datacenters(federation).problems()
+    assert ("192.0.2.1:8300" in problem.remedy) == dialable
+    assert ("dc2 has dialable = false, so it opens the connections" in problem.remedy) != dialable
