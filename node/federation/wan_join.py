@@ -126,28 +126,32 @@ class WanJoin:
         await self._require_level()
         return encode(await self._add(offer.side, offer.choices))
 
-    async def _add(self, side: JoinSide, choices: JoinChoices | None) -> JoinSide:
-        """Apply the operator's choices, and then store the link, over which the other side's view arrives.
-
-        Return this side as it was before, so that the other one checks the same two views.
-        """
-        local, other = self._local, side.membership
+    async def _add(self, other: JoinSide, choices: JoinChoices | None) -> JoinSide:
+        """Store the link. Return this side as it was before, so that the other one checks the same two views."""
         for _ in range(WRITE_ATTEMPTS):
-            own, rows = await self._side(), dict(local.rows())
-            links = [after_join(own.membership.own, rows, other, explicit=choices is not None)]
-            rejoin.check_choices(own, side, choices)
-            if choices is not None:
-                links[:0] = rejoin.readmitted(own.membership, other)
-                if rejoin.must_outrank(own, side, choices):
-                    await self._role.outrank(side.primary)
-            for link in links:
-                if not await local.write(link, rows.get(link.key)):
-                    break
-            else:
-                if (old := rows.get(other.own.key)) is None or old.removed:
-                    log.warning("federation: now federated with datacenter %s", other.own.name)
+            own = await self._side()
+            if await self._try_add(own, other, choices):
                 return own
-        raise Refused(f"the link to {other.own.name} was changed concurrently: try again", http_status=409)
+        name = other.membership.own.name
+        raise Refused(f"the link to {name} was changed concurrently: try again", http_status=409)
+
+    async def _try_add(self, own: JoinSide, other: JoinSide, choices: JoinChoices | None) -> bool:
+        """Apply the operator's choices first, because the other side's view arrives as soon as the link is stored.
+
+        Return False if a row was changed concurrently.
+        """
+        local, rows = self._local, dict(self._local.rows())
+        link = after_join(own.membership.own, rows, other.membership, explicit=choices is not None)
+        rejoin.check_choices(own, other, choices)
+        if choices is not None and rejoin.must_outrank(own, other, choices):
+            await self._role.outrank(other.primary)
+        readmitted = [] if choices is None else rejoin.readmitted(own.membership, other.membership)
+        for row in (*readmitted, link):
+            if not await local.write(row, rows.get(row.key)):
+                return False
+        if (old := rows.get(link.key)) is None or old.removed:
+            log.warning("federation: now federated with datacenter %s", link.name)
+        return True
 
     # -- the joining side ------------------------------------------------------------------------------------------
 
