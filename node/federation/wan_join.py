@@ -126,23 +126,24 @@ class WanJoin:
         await self._require_level()
         return encode(await self._add(offer.side, offer.choices))
 
-    async def _add(self, other: JoinSide, choices: JoinChoices | None) -> JoinSide:
+    async def _add(self, other: JoinSide, choices: JoinChoices | None, *, is_settled: bool = False) -> JoinSide:
         """Store the link. Return this side as it was before, so that the other one checks the same two views."""
         for _ in range(WRITE_ATTEMPTS):
             own = await self._side()
-            if await self._try_add(own, other, choices):
+            if await self._try_add(own, other, choices, is_settled):
                 return own
         name = other.membership.own.name
         raise Refused(f"the link to {name} was changed concurrently: try again", http_status=409)
 
-    async def _try_add(self, own: JoinSide, other: JoinSide, choices: JoinChoices | None) -> bool:
+    async def _try_add(self, own: JoinSide, other: JoinSide, choices: JoinChoices | None, is_settled: bool) -> bool:
         """Apply the operator's choices first, because the other side's view arrives as soon as the link is stored.
 
         Return False if a row was changed concurrently.
         """
         local, rows = self._local, dict(self._local.rows())
         link = after_join(own.membership.own, rows, other.membership, explicit=choices is not None)
-        rejoin.check_choices(own, other, choices)
+        if not is_settled:
+            rejoin.check_choices(own, other, choices)
         if choices is not None and rejoin.must_outrank(own, other, choices):
             await self._role.outrank(other.primary)
         readmitted = [] if choices is None else rejoin.readmitted(own.membership, other.membership)
@@ -198,14 +199,14 @@ class WanJoin:
         return create_token(self._key, DATACENTER, int(time.time()) + TOKEN_TTL_S, shared=True)
 
     async def _join_at(self, address: tuple[str, int], token: JoinToken, choices: JoinChoices | None) -> str:
-        own = await self._side()
-        names_only = tuple(replace(link, servers=(), node_ca="") for link in own.membership.links)  # to save space
-        offer = encode(JoinOffer(JoinSide(Membership(own.membership.own, names_only), own.primary), choices))
         async with authenticated_connection(address, token, LINK_HELLO) as server:
+            offer = encode(JoinOffer(_names_only(await self._side()), choices))
             proof = token.host_proof(server.certificate_hash, LINK_JOIN, hashlib.sha256(offer).hexdigest())
             request = LinkJoin(token.public_part, offer, proof)
             other = decode(await server.connection.call(LINK_JOIN, encode(request), TIMEOUT_S), JoinSide)
-        await self._add(other, choices)
+        # The other end has stored the link. If this side has changed since its offer, an operator can repeat the
+        # join with new choices, but a rejected automatic join would leave that link down.
+        await self._add(other, choices, is_settled=choices is None)
         return other.membership.own.name
 
     def on_links_changed(self) -> None:
@@ -240,8 +241,9 @@ class WanJoin:
                 candidates = await addresses.resolve()
                 succeeded, problems = await self._join_all(candidates)
                 self._has_joined |= succeeded
-                if problems and not succeeded and problems != reported:
-                    log.warning("federation: cannot join yet, and will keep trying: %s", problems)
+                if problems and problems != reported:
+                    outcome = "skipped some join addresses" if succeeded else "cannot join yet, and will keep trying"
+                    log.warning("federation: %s: %s", outcome, problems)
                 reported = problems
                 self._retry_error = "" if succeeded else problems if candidates else "no address was found"
             is_overdue = 0 < settings.retry_max * settings.retry_interval_s < loop.time() - started_at
@@ -265,6 +267,12 @@ class WanJoin:
 
         outcomes = await asyncio.gather(*map(attempt, addresses))
         return None in outcomes, "; ".join(filter(None, outcomes))
+
+
+def _names_only(side: JoinSide) -> JoinSide:
+    """Omit the servers and CAs of the linked datacenters, to save space."""
+    links = tuple(replace(link, servers=(), node_ca="") for link in side.membership.links)
+    return JoinSide(Membership(side.membership.own, links), side.primary)
 
 
 def _wrong_role(token: JoinToken) -> Refused:

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
 
-from tests.e2e.test_replication import FEDERATION, SETTINGS, defaults, lictor, reaches, responds
+from node.federation import wan_join
+from tests.e2e.test_replication import FEDERATION, PRIMARY_IS_DC1, SETTINGS, defaults, lictor, reaches, responds
 from tests.support.federation import Datacenter, Federation, federation
+from tests.support.promises import PATIENCE_S
 
 ENTRIES = "/v1/config/service-defaults"
 
@@ -105,3 +109,33 @@ async def test_a_secondary_of_a_removed_primary_returns_to_the_remaining_one(tmp
         assert "replicate -replace" in await lictor(dc1, "status -check", fails=True)
         await lictor(dc2, "operator federation replicate -replace")
         await reaches(dc2, "replicating")
+
+
+async def test_an_automatic_join_is_stored_by_both_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """dc4 starts to follow dc3 while the response of dc1, which has stored the link, is in flight."""
+    connect, is_accepted, deliver = wan_join.authenticated_connection, asyncio.Event(), asyncio.Event()
+
+    @asynccontextmanager
+    async def delay_first_response(*arguments):
+        async with connect(*arguments) as server:
+            yield server
+        if not is_accepted.is_set():
+            is_accepted.set()
+            await deliver.wait()
+
+    async with federation(tmp_path, datacenters=3, settings=SETTINGS) as fed:
+        await reaches(fed["dc3"], "replicating")
+        await lictor(fed["dc1"], "force-leave -wan dc3")
+        await fed["dc3"].wait_for_links({})
+        await lictor(fed["dc3"], "operator federation promote")
+
+        monkeypatch.setattr(wan_join, "authenticated_connection", delay_first_response)
+        dc4 = fed.add("dc4", settings=PRIMARY_IS_DC1, join="dc1")
+        await dc4.start()
+        await asyncio.wait_for(is_accepted.wait(), PATIENCE_S)
+        await lictor(dc4, join(fed["dc3"]))
+        await reaches(dc4, "replicating", "dc3")
+        deliver.set()
+
+        await fed["dc1"].wait_for_links({"dc2": "up", "dc4": "up"})
+        await reaches(dc4, "replicating", "dc1")
