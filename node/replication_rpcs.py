@@ -68,6 +68,8 @@ class Promotion(TypedDict):
     """Whether the previous primary stepped down and sent all of its changes."""
     LastSuccess: str
     """When replication from the previous primary last succeeded."""
+    ConflictCount: int
+    """If replication was blocked: the number of objects that now overwrite those of the previous primary."""
     Unreachable: list[str]
     """The datacenters that have not learned of the promotion yet."""
 

@@ -72,6 +72,12 @@ def promote(args: Args) -> None:
     echo(f"{name} is {'now' if previous else 'already'} the primary datacenter (epoch {result['Epoch']}).")
     if result["HandedOver"]:
         echo(f"{previous} handed over all of its changes, and is now a secondary.")
+    elif count := result["ConflictCount"]:
+        echo(
+            f"Replication was blocked, because {count} global object(s) of {previous} differ. This datacenter's copy "
+            f"overwrites all of {previous}'s; to list the changes: lictor operator federation discarded -datacenter "
+            f"{previous}"
+        )
     elif previous:
         since = f" after {result['LastSuccess']}" if result["LastSuccess"] else ""
         echo(f"{previous} did not hand over. Changes that it accepted{since} may be missing.")

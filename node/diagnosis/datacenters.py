@@ -204,13 +204,18 @@ def _replication(name: str, status: ReplicationStatus) -> Iterator[Problem]:
     primary, lag_ms, flags = status["PrimaryDatacenter"], status["LagMs"], f"-datacenter {shlex.quote(name)}"
     subject = f"replication from {primary} to datacenter {name}"
     if status["State"] == BLOCKED:
+        alternative = (
+            f". Or, if {primary} was rebuilt or is out of date, overwrite its objects with those of {name}: lictor "
+            f"operator federation promote {flags}"
+        )
         yield Problem(
             "replication-blocked",
             DEGRADED,
             f"{subject} is blocked: it would overwrite {status['ConflictCount']} object(s) of {name} that are "
             f"missing or different in {primary}",
             f"list them: lictor operator federation status {flags}; copy those that you need to {primary}, then "
-            f"overwrite the rest: lictor operator federation replicate -replace {flags}",
+            f"overwrite the rest: lictor operator federation replicate -replace {flags}"
+            + (alternative if status["LastSuccess"] else ""),
         )
     elif status["State"] == FAILING:
         yield Problem(

@@ -60,9 +60,9 @@ class Promotions:
             await local.catch_up()
             before = local.state
             previous = before.primary.datacenter if before.is_secondary else ""
-            handed_over, last_success = False, self._status()["LastSuccess"]
+            handed_over, status = False, self._status()
             if previous:
-                handed_over = await self._take_over(before)
+                handed_over = await self._take_over(before, is_blocked=status["ConflictCount"] > 0)
                 log.warning("replication: this datacenter is now the primary instead of %s", previous)
             responses = await self._announce()
             if local.state.is_secondary:
@@ -72,12 +72,13 @@ class Promotions:
                 "Epoch": local.state.primary.epoch,
                 "PreviousPrimary": previous,
                 "HandedOver": handed_over,
-                "LastSuccess": last_success,
+                "LastSuccess": status["LastSuccess"],
+                "ConflictCount": 0 if handed_over else status["ConflictCount"],
                 "Unreachable": sorted(name for name, primary in responses.items() if primary is None),
             }
 
-    async def _take_over(self, before: ReplicationState) -> bool:
-        """Become the primary; return whether the previous one handed over."""
+    async def _take_over(self, before: ReplicationState, *, is_blocked: bool) -> bool:
+        """Become the primary; return whether the previous one handed over. A blocked secondary keeps its copy."""
         local, previous = self._local, before.primary.datacenter
         if not before.has_copy:
             raise Refused(
@@ -93,9 +94,9 @@ class Promotions:
         epoch = 1 + max(item.epoch for item in (before.primary, *known.values()) if item.origin == origin)
         successor = roles.successor(before, local.name, epoch, self._members())
         response = await self._send(previous, successor) if previous in known else None
-        has_stepped_down = response is not None and response.rank == successor.rank
+        is_handing_over = not is_blocked and response is not None and response.rank == successor.rank
         # The replicator completes a handover, once it has read the last changes.
-        if has_stepped_down and await local.wait_until(lambda state: not state.is_secondary, HANDOVER_TIMEOUT_S):
+        if is_handing_over and await local.wait_until(lambda state: not state.is_secondary, HANDOVER_TIMEOUT_S):
             return True
 
         def take_over(state: ReplicationState) -> ReplicationState | None:

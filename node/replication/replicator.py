@@ -86,7 +86,7 @@ class Replicator:
         self._has_read_all = update.is_full
         is_newer = roles.supersedes(update.primary, state.primary)
         is_handover = is_newer and update.primary.datacenter == local.name
-        if is_newer and not is_handover:
+        if is_newer and not is_handover:  # the source has stepped down, so there is nobody else to follow
             following = roles.following(state, update.primary, timestamp())
             await self._apply(SetReplicationState(following, state.modify_index))
             return
