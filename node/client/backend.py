@@ -212,7 +212,7 @@ class RpcBackend:
             cached = self.cache.get(name, params, _cache_token(name), follow=True)
             if cached is None:
                 return (await self._query_server(name, params, mode, min_index, remaining_s))[0]
-            await cached.newer_than(min_index, remaining_s)
+            await cached.wait(min_index, remaining_s)
 
     async def wait_for_change(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
         """See Backend.wait_for_change."""
@@ -220,7 +220,7 @@ class RpcBackend:
         if cached is None:
             await self._query_server(name, params, "stale", min_index, wait_s)
         else:
-            await cached.newer_than(min_index, wait_s)
+            await cached.wait(min_index, wait_s)
 
     async def _read(self, name: str, params: Mapping[str, Any], mode: ReadMode) -> QueryResult:
         if mode == "stale" and (cached := self.cache.get(name, params, _cache_token(name))) is not None:

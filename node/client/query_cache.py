@@ -58,12 +58,12 @@ class CachedQuery:
         changed, self._changed = self._changed, asyncio.get_running_loop().create_future()
         changed.set_result(None)
 
-    async def newer_than(self, min_index: int, timeout_s: float) -> None:
-        """Return once the result's index exceeds `min_index`, or on timeout."""
+    async def wait(self, min_index: int, timeout_s: float) -> None:
+        """Return once the result ends a blocking query for `min_index`, or on timeout."""
         self.waiters += 1
         try:
             async with asyncio.timeout(timeout_s):
-                while self.failure is None and (self.result is None or self.result.index <= min_index):
+                while self.failure is None and (self.result is None or not self.result.ends_wait(min_index)):
                     await asyncio.shield(self._changed)
         except TimeoutError:
             pass

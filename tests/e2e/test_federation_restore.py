@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from pathlib import Path
 
 import pytest
@@ -123,3 +124,21 @@ async def test_the_primary_stays_the_primary_with_the_snapshot_of_a_secondary(tm
             return (await rebuilt.request("PUT", "/v1/config", defaults("new"))).status == 200
 
         await until(accepts_writes)
+
+
+async def test_a_restore_ends_blocking_queries_on_a_client_agent(tmp_path: Path) -> None:
+    async with federation(tmp_path, datacenters=1, clients=1) as fed:
+        dc1 = fed["dc1"]
+        await dc1.put("/v1/kv/key", b"old")
+        backup = (await dc1.request("GET", "/v1/snapshot")).body
+        await dc1.put("/v1/kv/key", b"new")
+        index = (await dc1.request("GET", "/v1/kv/key")).headers["X-Consul-Index"]
+        blocked = asyncio.create_task(dc1.request("GET", f"/v1/kv/key?raw&index={index}", node="client-1"))
+
+        async def is_waiting() -> bool:
+            cached = dc1.backend("client-1").cache.peek("kv.get", {"key": "key"})
+            return cached is not None and cached.waiters > 0 and cached.result is not None
+
+        await until(is_waiting)
+        await dc1.put("/v1/snapshot", backup)
+        assert (await blocked).text == "old"
