@@ -82,7 +82,7 @@ def promote(args: Args) -> None:
         since = f" after {result['LastSuccess']}" if result["LastSuccess"] else ""
         echo(f"{previous} did not hand over. Changes that it accepted{since} may be missing.")
     if result["Unreachable"]:
-        echo(f"These datacenters will follow once they are reachable: {', '.join(result['Unreachable'])}")
+        echo(f"These datacenters could not be notified yet: {', '.join(result['Unreachable'])}")
 
 
 @commands.add(

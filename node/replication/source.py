@@ -37,15 +37,16 @@ class Source:
         """Reject a datacenter that is linked, but that this one has not agreed to share its tokens with."""
         if self._tokens is None or self._local.is_replication_enabled:
             return
+        name = self._local.name
+        cause = ", whose replication token lacks acl:write" if token else ""
         try:
             if token and (await self._tokens.resolve(token)).authorizer.allows("acl", "", WRITE):
                 return
         except Refused:
-            pass  # an unknown token: the advice is the same
-        name = self._local.name
+            cause = f", whose replication token does not exist in {name}"
         raise Refused(
-            f'{name} does not share its ACLs with {caller}: set primary_datacenter = "{name}" on the servers of '
-            f"{name}, or give the servers of {caller} a replication token that has acl:write in {name}",
+            f'{name} does not share its ACLs with {caller}{cause}: set primary_datacenter = "{name}" on the servers '
+            f"of {name}, or give the servers of {caller} a replication token that has acl:write in {name}",
             http_status=403,
         )
 

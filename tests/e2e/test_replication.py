@@ -311,10 +311,12 @@ async def test_a_primary_shares_its_acls_only_by_agreement(tmp_path: Path) -> No
     async with federation(tmp_path, acl=True, settings={"dc2": PRIMARY_IS_DC1}) as fed:
         await responds(fed["dc1"], "/v1/acl/tokens", 200)
 
-        async def is_rejected() -> bool:
-            return "does not share its ACLs" in (await fed["dc2"].get("/v1/acl/replication"))["LastErrorMessage"]
+        async def fails_with(text: str) -> bool:
+            return text in (await fed["dc2"].get("/v1/acl/replication"))["LastErrorMessage"]
 
-        await until(is_rejected)
+        await until(lambda: fails_with("does not share its ACLs"))
+        await fed["dc2"].put("/v1/agent/token/replication", {"Token": "deleted"})
+        await until(lambda: fails_with("replication token does not exist in dc1"))
         await fed["dc2"].put("/v1/agent/token/replication", {"Token": fed["dc1"].token})
         await responds(fed["dc2"], "/v1/acl/tokens", 200, token=fed["dc1"].token)
         without_acls = fed.add("dc3", settings=PRIMARY_IS_DC1, join="dc1")
