@@ -262,9 +262,10 @@ class Api:
     ) -> Response:
         is_write = request.method != "GET"
         deadline = time.monotonic() + self.wait_s
-        backoff_s, maybe_applied, has_warned = 0.05, False, False
+        backoff_s, attempt_s_min, maybe_applied, has_warned = 0.05, 0.5, False, False
         while True:
-            remaining_s = max(deadline - time.monotonic(), 0.5)
+            started_at = time.monotonic()
+            remaining_s = max(deadline - started_at, attempt_s_min)
             problem: CliError
             try:
                 with self._exchange(request, timeout_s=remaining_s + blocking_wait_s + GRACE_S) as (_, response):
@@ -284,6 +285,8 @@ class Api:
                     problem = OutcomeUnknown(f"{problem}; the write may or may not have been applied")
                 if not isinstance(problem, NoLeader | OutcomeUnknown | _Busy):
                     raise problem
+                if isinstance(problem, _Busy):  # a shorter retry would turn this error into a timeout
+                    attempt_s_min = max(attempt_s_min, time.monotonic() - started_at)
                 if not has_warned and SERVERS_DOWN in str(problem):
                     has_warned = True
                     note(f"{problem}. Retrying until -wait expires")

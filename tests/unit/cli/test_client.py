@@ -119,6 +119,17 @@ def test_a_request_to_a_busy_agent_is_retried() -> None:
         assert Api(fake.address).get("/v1/x").json() == 1
 
 
+def test_a_slow_rejection_is_not_reported_as_an_unknown_outcome(monkeypatch: pytest.MonkeyPatch) -> None:
+    def script(n: int, path: str) -> Reply:
+        time.sleep(1.2)
+        return 503, b"nothing was written"
+
+    monkeypatch.setattr("cli.client.GRACE_S", 0.5)
+    monkeypatch.setattr("cli.client.Api.is_reachable", lambda api: True)
+    with agent(script) as fake, pytest.raises(CliError, match=r"^nothing was written$"):
+        Api(fake.address, wait_s=1.6).put("/v1/kv/a", b"1")
+
+
 def test_a_refusal_is_final() -> None:
     with agent(lambda n, _: (400, b"Missing service name")) as fake:
         with pytest.raises(Rejected, match="Missing service name") as error:
