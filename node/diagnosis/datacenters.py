@@ -152,7 +152,8 @@ def _not_joined(federation: FederationStatus) -> Problem:
         f"{federation['JoinError']}",
         "if the error names a fix, apply it; the join is retried automatically. Otherwise, check the addresses in "
         "retry_join_wan (federation.retry_join), that those servers are running and reachable, and that both "
-        "datacenters have the same encrypt key (federation.key_file)",
+        "datacenters have the same encrypt key (federation.key_file). Consul's servers cannot be joined: see "
+        "docs/getting-started/migrate-from-consul.md",
     )
 
 
@@ -190,7 +191,7 @@ def _primary_not_linked(name: str, status: ReplicationStatus, join_error: str) -
         text += f". retry_join_wan is failing: {join_error}"
     remedy = f"{name} has no link to {primary}: it never joined, or one of them was removed with force-leave. "
     if not status["Epoch"]:  # after a promotion, the setting is ignored
-        remedy += "Check primary_datacenter. "
+        remedy += "Check primary_datacenter, which cannot name a datacenter that still runs Consul. "
     remedy += f"To link them, run on a server of {name}: lictor join -wan ADDRESS"
     if _was_replicating(status):
         remedy += (

@@ -48,6 +48,8 @@ class WriteForwarder:
                 "the bootstrap there",
                 http_status=403,
             )
+        if primary not in self._links.datacenters():
+            raise _not_written(primary, ", and is not federated with this one")
         if not _has_started(state):
             raise _not_written(primary, ", and replication from it is blocked or has not started yet")
         command = global_writes.with_resolved_instances(local.store, command)
@@ -100,7 +102,7 @@ def _unavailable(primary: str, why: str) -> Refused:
 def _not_written(primary: str, detail: str) -> Refused:
     return Refused(
         f"nothing was written, because the primary datacenter {primary} stores this object{detail}: "
-        "see `lictor operator federation status`",
+        "see `lictor status`",
         reason=PRIMARY_UNAVAILABLE,
         http_status=503,
     )

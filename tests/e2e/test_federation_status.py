@@ -213,6 +213,8 @@ async def test_a_secondary_without_a_link_is_not_healthy(tmp_path: Path) -> None
     async with federation(tmp_path, datacenters=1, settings={"dc1": 'primary_datacenter = "main"'}) as fed:
         (problem,) = await problems(fed["dc1"], "replication-failing")
         assert "replication from main to datacenter dc1 is failing, and has never succeeded" in problem["Text"]
+        response = await fed["dc1"].request("PUT", "/v1/config", {"Kind": "service-defaults", "Name": "web"})
+        assert (response.status, "is not federated with this one" in response.text) == (503, True)
 
 
 async def test_why_top_and_status_of_another_datacenter(tmp_path: Path) -> None:
