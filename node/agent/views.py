@@ -66,6 +66,9 @@ class View(Observable):
         """See ``ViewEvent.is_link_down``."""
         self.rows: Rows = {}
         self.index = 0
+        """The highest index seen. It never decreases."""
+        self.rows_index = 0
+        """The index for blocking queries. It decreases if a snapshot restore changes the rows."""
         self.connected = False
         self.refcount = 0
         self._memos: dict[Any, tuple[int, Any]] = {}
@@ -96,8 +99,8 @@ class View(Observable):
         return await self.until(lambda: self.is_loaded, timeout_s)
 
     async def wait(self, min_index: int, timeout_s: float) -> None:
-        """Return once the index exceeds ``min_index`` or the time has passed."""
-        await self.until(lambda: self.index > min_index, timeout_s)
+        """Return once ``rows_index`` differs from ``min_index`` or the time has passed."""
+        await self.until(lambda: self.rows_index != min_index, timeout_s)
 
     def typed(self, kind: type[T]) -> tuple[T, ...]:
         """Return the rows as model values in the query's order, converted once for each change."""
@@ -140,6 +143,7 @@ class View(Observable):
         self.rows, self.is_unknown, self.is_link_down = rows, is_unknown, event.is_link_down
         # The index never decreases, even after switching to a server that is behind.
         self.index = max(self.index, event.index, 1)
+        self.rows_index = max(event.index, 1 if changed else self.rows_index)
         if changed:
             self._revision += 1
             self._memos.clear()

@@ -194,7 +194,7 @@ async def _read_view(ctx: Context, name: str, params: dict[str, Any] | None, opt
         was_cached = view.is_loaded
         if not await view.ready(CACHED_WAIT_S):
             raise NodeError("No cluster leader: this agent has no cached result yet; retry in a moment")
-        if options.min_index and view.index == options.min_index:
+        if options.min_index:
             await view.wait(options.min_index, options.wait_s)
         contact = ctx.backend.contact()
         age_s = contact.last_contact_ms / 1000
@@ -204,13 +204,13 @@ async def _read_view(ctx: Context, name: str, params: dict[str, Any] | None, opt
             except NodeError:
                 if options.stale_if_error_s is None or age_s > options.stale_if_error_s:
                     raise
-        headers = query_headers(view.index, contact.known_leader, contact.last_contact_ms, "stale")
+        headers = query_headers(view.rows_index, contact.known_leader, contact.last_contact_ms, "stale")
         headers |= {"X-Cache": "HIT" if was_cached else "MISS", "Age": str(int(age_s))}
         rows, hidden = list(view.rows.values()), False
         if ctx.reader is not None:
             await ctx.reader.refresh()  # the token may have changed during a wait
             rows, hidden = await ctx.reader.filter_result(name, params or {}, rows)
-        return ReadResult(rows, view.index, headers | filtered_by_acls(hidden), options)
+        return ReadResult(rows, view.rows_index, headers | filtered_by_acls(hidden), options)
     finally:
         ctx.agent.views.release(view)
 

@@ -142,3 +142,18 @@ async def test_a_restore_ends_blocking_queries_on_a_client_agent(tmp_path: Path)
         await until(is_waiting)
         await dc1.put("/v1/snapshot", backup)
         assert (await blocked).text == "old"
+
+
+async def test_a_restore_ends_cached_blocking_queries(tmp_path: Path) -> None:
+    async with federation(tmp_path, datacenters=1, clients=1) as fed:
+        dc1, path = fed["dc1"], "/v1/health/service/db?cached"
+        instance = {"Node": "host", "Service": {"Service": "db"}}
+        await dc1.put("/v1/catalog/register", instance | {"Address": "192.0.2.1"})
+        backup = (await dc1.request("GET", "/v1/snapshot")).body
+        await dc1.put("/v1/catalog/register", instance | {"Address": "192.0.2.2"})
+        index = (await dc1.request("GET", path, node="client-1")).headers["X-Consul-Index"]
+        blocked = asyncio.create_task(dc1.request("GET", f"{path}&index={index}&wait=3s", node="client-1"))
+        await dc1.put("/v1/snapshot", backup)
+        response = await blocked
+        assert response.json()[0]["Node"]["Address"] == "192.0.2.1"
+        assert int(response.headers["X-Consul-Index"]) < int(index)

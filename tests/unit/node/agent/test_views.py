@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from node.agent.views import Views
+from node.agent.views import View, Views
 from node.backend import ViewEvent
 from node.errors import NodeError, Unreachable
 from raftstate.model.catalog import Node
@@ -76,6 +76,18 @@ async def test_changes_wake_readers_and_a_lost_stream_keeps_cached_rows() -> Non
     assert (view.index, calls) == (7, [5, 7])
     stop()
     await views.close()
+
+
+async def test_a_lower_index_ends_a_wait_only_if_the_rows_change() -> None:
+    view = View("catalog.nodes", {})
+    view.apply(event(7, "new", reset=True))
+    waiting = asyncio.create_task(view.wait(7, 60.0))
+    await asyncio.sleep(0)
+    view.apply(event(6, "new", reset=True))
+    assert view.rows_index == 7
+    view.apply(event(5, "old", gone=("new",)))
+    await asyncio.wait_for(waiting, 2.0)
+    assert (view.index, view.rows_index, list(view.rows)) == (7, 5, ["old"])
 
 
 async def test_unchanged_rows_are_not_rebuilt() -> None:
