@@ -138,6 +138,7 @@ class HostServices:
             self._tasks.spawn(self._report_token_warnings(agent, self.access))
         if self._node_warnings is not None:
             agent.certificate_expires_at = self._node_warnings.certificate_expires_at
+            agent.certificate_error = self._node_warnings.wrong_datacenter
             self._tasks.spawn(self._report_warnings(agent, self._node_warnings))
         if config.consul_fallback.address:
             from node.consul_fallback.client import ConsulFallback

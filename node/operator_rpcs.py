@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Mapping
-from typing import Annotated, Any, ClassVar, Generic, TypedDict, TypeVar
+from typing import Annotated, Any, ClassVar, Generic, NotRequired, TypedDict, TypeVar
 
 import msgspec
 
@@ -365,6 +365,8 @@ class LinkStatus(TypedDict):
     LastError: str
     """The last error of any of its connections; it is kept after a recovery."""
     LastErrorTime: str
+    Remedy: NotRequired[str]
+    """How to fix a link that is down, if the cause is known."""
 
 
 class FederationStatus(TypedDict):

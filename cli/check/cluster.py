@@ -62,7 +62,7 @@ def warnings(checks: Rows) -> Iterator[Finding]:
         hint = _HINTS.get(row["CheckID"].removeprefix(NODE_WARNING), f"see the log of {row['Node']}")
         yield Finding("nodes", status, f"{row['Node']}: {row['Output']}", hint)
     if not node_warnings:
-        yield Finding("nodes", OK, "clocks, certificates and disks of all agents are healthy")
+        yield Finding("nodes", OK, "no agent warns about its clock, its disk or certificate expiry")
 
 
 _HINTS = {

@@ -109,6 +109,9 @@ def _run_checks(api: Api, config: ClusterConfig | None, node: NodeConfig | None)
         yield from _check_node(config, node, agent_self)
     if agent_self is not None:
         yield cluster.agent(agent_self, LICTOR_VERSION)
+        if certificate_error := agent_self["DebugConfig"].get("CertificateError"):
+            text, _, hint = certificate_error.partition(": ")
+            yield Finding("agent", WARNING, text, hint)
         yield from _check_cluster(api, agent_self, is_local=is_local)
         if is_local and (port := agent_self["DebugConfig"]["DNSPort"]):
             address = node.dns_address if node is not None else LOOPBACK

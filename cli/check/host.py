@@ -184,9 +184,10 @@ def certificates(config: ClusterConfig, node: NodeConfig, now: datetime.datetime
 
     from node.errors import PkiError
     from node.tls.contexts import TlsFiles, require_private_file
+    from node.tls.expiry import datacenter_error
 
     files = TlsFiles(config.tls_dir)
-    create_command = f"lictor tls cert create -node {node.name} -role {node.role}"
+    create_command = f"lictor tls cert create -node {node.name} -role {node.role} -dc {config.datacenter}"
     try:
         certificate = x509.load_pem_x509_certificate(files.cert(node.name).read_bytes())
         ca = x509.load_pem_x509_certificate(files.ca.read_bytes())
@@ -209,7 +210,10 @@ def certificates(config: ClusterConfig, node: NodeConfig, now: datetime.datetime
     except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm) as error:
         text = f"{files.cert(node.name)} cannot be verified with {files.ca}: {error or type(error).__name__}"
         return Finding("certificate", FAILED, text, create_command)
-    return _validity(certificate, "certificate", f"the certificate of {node.name}", create_command, now)
+    validity = _validity(certificate, "certificate", f"the certificate of {node.name}", create_command, now)
+    if validity.status != FAILED and (mismatch := datacenter_error(files, node.name, config.datacenter)):
+        return Finding("certificate", WARNING, mismatch.cause, mismatch.remedy)
+    return validity
 
 
 def https_certificate(node: NodeConfig, now: datetime.datetime) -> Finding:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import tomllib
+from contextlib import suppress
 from pathlib import Path
 
 from cli.client import API_FLAGS, READ_FLAGS, Api
@@ -78,7 +80,7 @@ def create_https_cert(args: Args) -> None:
     Flag("additional-ipaddress", "with -https: an additional IP address", "ADDRESS", many=True),
     Flag("server", "the same as -role server", switch=True),
     Flag("client", "the same as -role client", switch=True),
-    Flag("dc", "the datacenter (default dc1)", "DC"),
+    Flag("dc", "the datacenter (default: that of cluster.toml next to -dir or in this directory, else dc1)", "DC"),
     _DIR,
     example="-node web-17 -role client",
 )
@@ -100,5 +102,17 @@ def create_cert(args: Args) -> None:
             raise UsageError("lictor tls cert create: the role is given twice; give one of -server, -client, -role")
         role = given_flags[0]
     directory = Path(args.text("dir", DEFAULT_DIR))
-    cert, key = issue_node_cert(directory, args.text("node"), role or "client", args.text("dc", "dc1"))
+    datacenter, source = (args.text("dc", "dc1"), "-dc") if args.given("dc") else _default_datacenter(directory)
+    cert, key = issue_node_cert(directory, args.text("node"), role or "client", datacenter)
     echo(f"Created {cert} and {key}: copy them, with ca.pem, into the node's tls_dir")
+    echo(f"The certificate is only valid in datacenter {datacenter} (from {source})")
+
+
+def _default_datacenter(directory: Path) -> tuple[str, str]:
+    """Return the datacenter and where it comes from. The file may be incomplete, so only this key is read."""
+    for path in (directory.absolute().parent / "cluster.toml", Path("cluster.toml")):
+        with suppress(OSError, ValueError, KeyError, AttributeError):
+            datacenter = tomllib.loads(path.read_text())["cluster"].get("datacenter", "dc1")
+            if isinstance(datacenter, str):
+                return datacenter, str(path)
+    return "dc1", "the default; use -dc for another"

@@ -80,6 +80,8 @@ class LocalAgent:
         self.started_at = time.time()
         self.certificate_expires_at: Callable[[], float] | None = None
         """Returns when the node's certificate expires, in seconds since the epoch."""
+        self.certificate_error: Callable[[], Exception | None] = lambda: None
+        """Returns why other nodes reject the node's certificate, if they do."""
         self.node_id = ""
         self._tasks = Tasks("agent")
 

@@ -50,6 +50,7 @@ class ClientNode:
             self.certificate.name,
             self._request_certificate,
             self._use_renewed_certificate,
+            datacenter=config.datacenter,
             spread_s=config.liveness.node_ttl_s,
         )
         self.node_warnings = NodeWarnings(self.renewal, self.clock)

@@ -127,7 +127,7 @@ def _link_down(own: str, link: LinkStatus, *, is_primary: bool) -> Problem:
         remedy += (
             f"If it was rebuilt or will not come back, run in {own}: lictor force-leave -wan {shlex.quote(name)}"
         )
-    return Problem("link-down", STOPPED, text, remedy)
+    return Problem("link-down", STOPPED, text, link.get("Remedy") or remedy)
 
 
 def _servers_down(own: str, link: LinkStatus) -> Problem:

@@ -18,6 +18,7 @@ from node.protocol import decode
 from node.rpc.client import ClientConnection, dial
 from node.tasks import Tasks, wait_for_event
 from node.tls.contexts import ALPN_LINK, Peer
+from node.tls.wrong_datacenter import WrongDatacenter
 from raftstate.clock import utc_now
 from raftstate.model.link import Link, LinkServer
 from raftstate.transport.link import server_address
@@ -58,16 +59,26 @@ class _RemoteServer:
 class OutgoingLink:
     """This server's connections to one other datacenter."""
 
-    def __init__(self, row: Link, context: ssl.SSLContext, blocked: Callable[[str], bool], tasks: Tasks) -> None:
-        """``blocked``: whether a simulated partition cuts off the server with this `peer_name`."""
+    def __init__(
+        self,
+        row: Link,
+        context: ssl.SSLContext,
+        blocked: Callable[[str], bool],
+        own_error: Callable[[], WrongDatacenter | None],
+        tasks: Tasks,
+    ) -> None:
+        """``blocked``: whether a simulated partition cuts off the server with this `peer_name`.
+
+        ``own_error`` returns what is wrong with this server's certificate. The other side just closes the connection.
+        """
         self.row, self.context = row, context
-        self._blocked, self._tasks = blocked, tasks
+        self._blocked, self._own_error, self._tasks = blocked, own_error, tasks
         self._servers: dict[LinkServer, _RemoteServer] = {}
         self._changed = asyncio.Event()
         self._up_at = asyncio.get_running_loop().time()
         self._grace_ends_at = self._up_at + NEW_LINK_GRACE_S
         self._logged_up = False
-        self._error, self._error_time = "", ""
+        self._error, self._error_time, self._remedy = "", "", ""
         self.was_removed = False
         """Whether the other datacenter reports that this one was removed from the federation."""
         self.update(row, context)
@@ -194,6 +205,7 @@ class OutgoingLink:
             "Dialable": self.row.dialable,
             "LastError": self._error,
             "LastErrorTime": self._error_time,
+            "Remedy": self._remedy if best is None else "",
         }
 
     # -- staying connected -----------------------------------------------------------------------------------------
@@ -265,7 +277,13 @@ class OutgoingLink:
 
     def _record_error(self, remote: _RemoteServer, error: NodeError) -> None:
         self.was_removed = self.was_removed or (isinstance(error, Refused) and error.reason == REMOVED)
-        self._error = str(error)
+        cause = self._own_error()
+        if isinstance(error.__cause__, WrongDatacenter) and error.__cause__.node == remote.server.name:
+            cause = cause or error.__cause__
+        if cause is not None:
+            self._error, self._remedy = cause.cause, cause.remedy
+        else:
+            self._error, self._remedy = str(error), ""
         self._error_time = utc_now().strftime("%Y-%m-%dT%H:%M:%SZ")
         log.debug("federation: %s: %s", peer_name(remote.server.name, self.row.name), error)
 

@@ -118,7 +118,9 @@ class Links:
             if key in self._outgoing:
                 self._outgoing[key].update(row, context)
             else:
-                self._outgoing[key] = OutgoingLink(row, context, partial(self._blocked, row.name), self._tasks)
+                self._outgoing[key] = OutgoingLink(
+                    row, context, partial(self._blocked, row.name), self._local.wrong_datacenter, self._tasks
+                )
         if not self._local.config.federation.dialable:
             self._reverse.update(link.row for link in self._outgoing.values() if link.row.dialable)
         self._wake.set()

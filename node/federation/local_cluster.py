@@ -11,6 +11,7 @@ from node.backend import Backend, QueryResult
 from node.config import ClusterConfig, NodeConfig
 from node.errors import NoLeader
 from node.rpc.server import Methods
+from node.tls.wrong_datacenter import WrongDatacenter
 from raftstate.model.address import host_port
 from raftstate.model.link import Link, LinkServer
 from raftstate.model.replication import Primary
@@ -52,6 +53,8 @@ class LocalCluster:
     """Returns the servers' node names by Raft ID."""
     certificate_hash: Callable[[], bytes]
     """Returns the SHA-256 of this server's certificate."""
+    wrong_datacenter: Callable[[], WrongDatacenter | None]
+    """Returns the error if this server's certificate is for another datacenter."""
     cluster_key: bytes
     shared_key: bytes
     """The key that is derived from ``encrypt``; empty if there is none."""

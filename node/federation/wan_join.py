@@ -87,6 +87,10 @@ class WanJoin:
                 http_status=403,
             )
 
+    def _require_valid_certificate(self) -> None:
+        if error := self._local.wrong_datacenter():
+            raise Refused(str(error), http_status=409)
+
     async def _require_level(self) -> None:
         """Raise NodeError unless this cluster has a leader, and all its servers can store a link."""
         needed = RequiredLevel(SetLink.since_level, f"WAN federation in datacenter {self._local.config.datacenter}")
@@ -123,6 +127,7 @@ class WanJoin:
         if not token.verify_host_proof(self._local.certificate_hash(), LINK_JOIN, digest, request.proof):
             raise Refused("the join token is invalid", http_status=403)
         offer = decode(request.offer, JoinOffer)
+        self._require_valid_certificate()
         await self._require_level()
         return encode(await self._add(offer.side, offer.choices))
 
@@ -175,6 +180,7 @@ class WanJoin:
         if not (host and 0 < port < 65536):
             raise Refused(f"{address[:300]!r} is not an address: use HOST or HOST:PORT")
         token = self._own_token(host, token_text)
+        self._require_valid_certificate()
         await self._require_level()  # otherwise only the other side would store the link
         # A server without federation settings does not open the WAN port, but accepts joins on its RPC port.
         ports = (port, node.rpc_port, RPC_PORT) if port in (WAN_PORT, node.wan_port) else (port,)

@@ -408,7 +408,7 @@ async def handshake(
             raise PkiError(f"it does not support {protocol}")
     except PkiError as error:
         transport.abort()
-        raise Unreachable(f"{server_label} is not the expected server: {error}") from None
+        raise Unreachable(f"{server_label} is not the expected server: {error}") from error.__cause__
     return Handshake(peer, transport, early)
 
 

@@ -183,7 +183,12 @@ class ServerNode:
         handlers.add(RenewAcmeCertificate, orders.renew, on_leader=True)
         self.certificates = components.make_certificates(core, cluster_key, self._shared_key)
         self.renewal = CertificateRenewal(
-            files, id, self._renew, self._use_renewed_certificate, spread_s=config.liveness.node_ttl_s
+            files,
+            id,
+            self._renew,
+            self._use_renewed_certificate,
+            datacenter=config.datacenter,
+            spread_s=config.liveness.node_ttl_s,
         )
         self.reports = AgentReports(
             QUIET_TTLS * max(config.liveness.node_ttl_s, REPORT_INTERVAL_S), self.certificates.trust
@@ -341,6 +346,7 @@ class ServerNode:
             self.backend,
             store=lambda: self.nodes.store,
             query_under_lease=self.backend.query_under_lease,
+            wrong_datacenter=lambda: self.renewal.wrong_datacenter,
             tokens=tokens,
             methods=self.rpc.methods,
             node_ca=self.certificates.trusted_pem,

@@ -15,6 +15,7 @@ from typing import Any
 from node.config import ROLES, name_problem
 from node.errors import PkiError
 from node.tls.pem_files import read_key_pair, trust_file
+from node.tls.wrong_datacenter import wrong_datacenter
 from raftstate.model.levels import RAFT_PROTOCOLS
 
 ALPN_RAFT, ALPN_RPC = "lictor-raft/1", "lictor-rpc/1"
@@ -177,4 +178,7 @@ def peer_of(ssl_object: Any, datacenter: str) -> Peer:
             if len(names) != 2:
                 break
             return Peer(nodes[0], role, datacenter)
-    raise PkiError(f"peer certificate is for {names or 'nobody'}, not for a single node of datacenter {datacenter!r}")
+    # The message does not advise a new certificate: the connection may have reached the wrong datacenter.
+    raise PkiError(
+        f"peer certificate is for {names or 'nobody'}, not for a single node of datacenter {datacenter!r}"
+    ) from wrong_datacenter(names, datacenter)

@@ -1,4 +1,4 @@
-"""Reads a certificate's validity period and issuer, and the version of a CA bundle.
+"""Reads a certificate's validity period, issuer and DNS names, and the version of a CA bundle.
 
 It does not use the cryptography package, which would cost an agent 7 MiB.
 """
@@ -9,14 +9,17 @@ import datetime
 import hashlib
 import re
 import ssl
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
 from node.errors import PkiError
 from node.tls.contexts import TlsFiles
+from node.tls.wrong_datacenter import WrongDatacenter, wrong_datacenter
 
 WARN_DAYS = 30
 _SEQUENCE, _UTC_TIME, _GENERALIZED_TIME, _VERSION = 0x30, 0x17, 0x18, 0xA0
+_EXTENSIONS, _DNS_NAME, _SUBJECT_ALT_NAME = 0xA3, 0x82, bytes((0x55, 0x1D, 0x11))
 _PEM = re.compile(r"-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", re.DOTALL)
 
 
@@ -28,6 +31,7 @@ class Summary:
     subject: bytes
     not_before: datetime.datetime
     not_after: datetime.datetime
+    dns_names: tuple[str, ...]
 
 
 def read_certificates(path: Path) -> list[bytes]:
@@ -59,10 +63,29 @@ def parse(der: bytes) -> Summary:
         _, fields = _element(fields)
     issuer, fields = _element(fields, _SEQUENCE)
     period, fields = _element(fields, _SEQUENCE)
-    subject, _ = _element(fields, _SEQUENCE)
+    subject, fields = _element(fields, _SEQUENCE)
     not_before, rest = _element(period)
     not_after, _ = _element(rest)
-    return Summary(issuer, subject, _time(period[0], not_before), _time(rest[0], not_after))
+    return Summary(
+        issuer, subject, _time(period[0], not_before), _time(rest[0], not_after), tuple(_dns_names(fields))
+    )
+
+
+def _dns_names(fields: bytes) -> Iterator[str]:
+    """Yield the DNS names among the subject alternative names. ``fields``: those that follow the subject."""
+    for extensions in (content for tag, content in _elements(fields) if tag == _EXTENSIONS):
+        for _, extension in _elements(_element(extensions, _SEQUENCE)[0]):
+            identifier, *_critical, value = (content for _, content in _elements(extension))
+            if identifier == _SUBJECT_ALT_NAME:
+                names = _elements(_element(value, _SEQUENCE)[0])
+                yield from (name.decode("ascii", "replace") for tag, name in names if tag == _DNS_NAME)
+
+
+def _elements(data: bytes) -> Iterator[tuple[int, bytes]]:
+    """Yield the tag and the content of each DER element."""
+    while data:
+        tag, (content, data) = data[0], _element(data)
+        yield tag, content
 
 
 def _element(data: bytes, tag: int | None = None) -> tuple[bytes, bytes]:
@@ -96,6 +119,14 @@ def adopted_trust_version(files: TlsFiles, node: str) -> str:
     """Return the version of the trusted CAs if the first of them signed the node's certificate; otherwise ""."""
     trusted = read_certificates(files.ca)
     return trust_version(trusted) if parse(trusted[0]).subject == summary_of(files.cert(node)).issuer else ""
+
+
+def datacenter_error(files: TlsFiles, node: str, datacenter: str) -> WrongDatacenter | None:
+    """Return the error if a node's certificate file is for another datacenter; None if it is unreadable."""
+    try:
+        return wrong_datacenter(summary_of(files.cert(node)).dns_names, datacenter)
+    except PkiError:
+        return None
 
 
 def expiry_warning(not_after: datetime.datetime, now: datetime.datetime) -> str:

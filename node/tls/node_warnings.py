@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from node.tls.clock import HostClock
 from node.tls.renewal import CertificateRenewal
+from node.tls.wrong_datacenter import WrongDatacenter
 
 
 class NodeWarnings:
@@ -15,6 +16,13 @@ class NodeWarnings:
     def warnings(self) -> dict[str, str]:
         """Return the text of each possible warning by name; a text is empty if that warning does not apply."""
         return {"certificate": self._renewal.warning, "clock": self._clock.warning}
+
+    def wrong_datacenter(self) -> WrongDatacenter | None:
+        """Return the error if the certificate is for another datacenter.
+
+        It is not among the `warnings`, whose health checks remove the node's services from ``?passing`` queries.
+        """
+        return self._renewal.wrong_datacenter
 
     def certificate_expires_at(self) -> float:
         """Return when the node's certificate expires, in seconds since the epoch."""

@@ -17,7 +17,8 @@ from node.errors import NodeError, PkiError
 from node.protocol import CertificateReply
 from node.tasks import wait_for_event
 from node.tls.contexts import TlsFiles
-from node.tls.expiry import adopted_trust_version, expiry_warning, summary_of
+from node.tls.expiry import adopted_trust_version, datacenter_error, expiry_warning, summary_of
+from node.tls.wrong_datacenter import WrongDatacenter
 from raftstate.clock import utc_now
 
 log = logging.getLogger("lictor.certificates")
@@ -37,18 +38,23 @@ class CertificateRenewal:
         sign_csr: Callable[[str], Awaitable[CertificateReply]],
         on_renewed: Callable[[], None],
         *,
+        datacenter: str,
         spread_s: float,
     ) -> None:
         """``on_renewed`` is called when the new files are in place. ``spread_s``: the period over which nodes spread
         their renewals after a CA change."""
         self._files, self._node, self._sign_csr, self._on_renewed = files, node, sign_csr, on_renewed
-        self._spread_s = spread_s
+        self._datacenter, self._spread_s = datacenter, spread_s
         self._wake = asyncio.Event()
         self._announced = ""
         self.version = adopted_trust_version(files, node)
         """Version of the trusted CAs that this node uses."""
         self.warning = ""
         self._warned_on: datetime.date | None = None
+        self.wrong_datacenter: WrongDatacenter | None = datacenter_error(files, node, datacenter)
+        """Set if the certificate in use is for another datacenter."""
+        if self.wrong_datacenter is not None:
+            log.warning("other nodes and datacenters will reject this node, because %s", self.wrong_datacenter)
 
     def set_node_name(self, node: str) -> None:
         """Switch to the certificate that was issued for another node name."""
@@ -100,6 +106,7 @@ class CertificateRenewal:
         reply = await self._sign_csr(csr)
         await asyncio.to_thread(certificates.install, self._files, self._node, key, reply.certificate, reply.trusted)
         self.version = adopted_trust_version(self._files, self._node)
+        self.wrong_datacenter = datacenter_error(self._files, self._node, self._datacenter)
         self._on_renewed()
         log.info("renewed the node's certificate; it expires at %s", f"{self.expires_at:%Y-%m-%d %H:%M} UTC")
 

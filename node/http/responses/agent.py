@@ -95,6 +95,8 @@ class AgentDebugConfig(TypedDict):
     SerfAdvertiseAddrLAN: str
     """The address at which other nodes join this one. Clients pass it to ``/v1/agent/join``."""
     OpenFilesMax: int
+    CertificateError: str
+    """Set if the node's certificate is for another datacenter."""
 
 
 class XdsPorts(TypedDict):
