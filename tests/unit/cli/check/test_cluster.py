@@ -58,7 +58,7 @@ THREE = [_server("a", leader=True), _server("b"), _server("c")]
         (cluster.members([_member("a"), _member("b", lictor="0.9")]), WARNING, "0.9 on b; 1.0 on a"),
         (cluster.warnings([_warning("clock", CLOCK)]), FAILED, "b: the clock of b is 900 s behind"),
         (cluster.warnings([_warning("disk", "400 MiB left")]), WARNING, "b: 400 MiB left"),
-        (cluster.warnings([{"CheckID": "service:web-1", "Output": ""}]), OK, "of all agents are healthy"),
+        (cluster.warnings([{"CheckID": "service:web-1", "Output": ""}]), OK, "no agent warns about"),
         (cluster.raft({"Servers": THREE, "FailureTolerance": 1}), OK, "a leads 3 servers; failure tolerance 1"),
         (
             cluster.raft({"Servers": THREE[:1], "FailureTolerance": 0}),
