@@ -85,10 +85,15 @@ def remote_instances(
 
 
 def _at_wan_address(row: InstanceHealth) -> InstanceHealth:
-    """Return an instance with its WAN address. The node keeps its LAN address, so that the SRV target encodes the WAN
-    address (``HEX.addr``), as in Consul."""
+    """Return an instance with its WAN address.
+
+    The node's name resolves to the node's WAN address. So, as in Consul, the SRV target encodes the address
+    (``HEX.addr``) if the instance has its own, or if the node's was translated.
+    """
     translated, node = translate_instance(row), row.node
-    if node.address == node.tagged_addresses.get("wan"):  # a Consul agent may have translated it already
+    if translated.service.address:
+        node = replace(node, address="")
+    elif node.address == node.tagged_addresses.get("wan"):  # a Consul agent may have translated it already
         node = replace(node, address=node.tagged_addresses.get("lan", ""))
     return replace(row, node=node, service=replace(translated.service, address=translated.dial_address()))
 

@@ -68,6 +68,13 @@ async def populate(dc1: Agent, dc2: Agent) -> None:
             "Check": {"CheckID": "up", "Name": "up", "ServiceID": "web", "Status": status},
         }
         assert await dc2.call("PUT", "/v1/catalog/register", registration) is True
+    at_lan_address = {
+        "Node": "d",
+        "Address": "10.2.0.4",
+        "TaggedAddresses": {"wan": "192.0.2.4"},
+        "Service": {"Service": "db", "Address": "10.2.0.4", "Port": 80},
+    }
+    assert await dc2.call("PUT", "/v1/catalog/register", at_lan_address) is True
     queries = [(dc1, name, {"Service": "web", "Tags": ["v1"], "Failover": rule}) for name, rule in FAILOVERS.items()]
     queries += [
         (dc1, "empty", {"Service": "none", "Failover": {"NearestN": 1}}),
@@ -88,6 +95,7 @@ ANSWERS: dict[str, list[str] | str] = {
     "web.service.dc2.consul AAAA": [],
     "web.service.dc2.consul SRV": ["1 1 443 c0000216.addr.dc2.consul.", *A_SRV, "192.0.2.22"],
     "_web._v1.service.dc2.consul SRV": A_SRV,
+    "db.service.dc2.consul SRV": ["1 1 80 0a020004.addr.dc2.consul.", "10.2.0.4"],
     "c0000201.addr.dc2.consul A": ["192.0.2.1"],
     "c0000201.addr.unknown.consul A": ["192.0.2.1"],
     "a.node.dc2.consul A": ["192.0.2.1"],
