@@ -74,8 +74,10 @@ async def try_operator(ctx: Context, rpc: OperatorRpc[A]) -> A | None:
     return None
 
 
-def _member(ctx: Context, node: Node, status: int, server_address: str, warning: str) -> MemberRow:
+def _member(ctx: Context, node: Node, status: int, server_address: str, warning: str, *, wan: bool) -> MemberRow:
     host, _, port = server_address.rpartition(":")
+    if wan and (wan_address := node.tagged_addresses.get("wan", node.address)) != node.address:
+        host = wan_address
     tags = {
         "role": "consul" if server_address else "node",
         "dc": node.datacenter,
@@ -112,8 +114,8 @@ async def _by_node(ctx: Context, servers: dict[str, str]) -> dict[str, str]:
     return {names[id]: address for id, address in servers.items()}
 
 
-async def members(ctx: Context) -> list[MemberRow]:
-    """Return every readable node that runs an agent. This node is always included."""
+async def members(ctx: Context, *, wan: bool = False) -> list[MemberRow]:
+    """Return every readable node that runs an agent. This node is always included. ``wan``: use WAN addresses."""
     local_view = await try_operator(ctx, GetKnownServers())  # works without a leader or a token
     servers = {server["Node"]: server["Address"] for server in local_view["Servers"]} if local_view else {}
     local_node = ctx.agent.node_row()
@@ -140,6 +142,7 @@ async def members(ctx: Context) -> list[MemberRow]:
             FAILED if name in failed and name != local_node.node else ALIVE,
             servers.get(name, ""),
             "; ".join(warnings.get(name, ())),
+            wan=wan,
         )
         for name, node in sorted(nodes.items())
     ]
@@ -248,12 +251,13 @@ async def version(ctx: Context, request: web.Request) -> web.StreamResponse:
 async def members_(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Every node with an agent; with ``?wan=1`` the servers of all datacenters, as ``NODE.DATACENTER``."""
     options = read_options(request.query, request.headers)
-    visible_members = [member for member in await members(ctx) if ctx.may_read("node", member.name)]
+    wan = bool(request.query.get("wan"))
+    visible_members = [member for member in await members(ctx, wan=wan) if ctx.may_read("node", member.name)]
     hidden = False
     with suppress(NodeError, TimeoutError):
         async with asyncio.timeout(LOOKUP_TIMEOUT_S):
             hidden = (await ctx.backend.query("health.agents", {}, mode="stale")).filtered
-    if request.query.get("wan"):
+    if wan:
         servers = (item for item in visible_members if item.tags["role"] == "consul")
         visible_members = [
             replace(server, name=f"{server.name}.{ctx.agent.options.datacenter}") for server in servers

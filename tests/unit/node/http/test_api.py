@@ -303,6 +303,16 @@ async def test_members_without_a_leader_keep_their_roles_and_say_so(tmp_path: Pa
         assert [one["Name"] for one in await node.get("/v1/agent/members?wan=1")] == ["n1.dc1"]
 
 
+async def test_wan_members_have_their_wan_address(tmp_path: Path) -> None:
+    async with serving(tmp_path, backend=Leaderless()) as node:
+        (lan,) = await node.get("/v1/agent/members")
+        assert (await node.get("/v1/agent/members?wan=1"))[0]["Addr"] == lan["Addr"]
+        node.agent.options.wan_address = "192.0.2.2"
+        (wan,) = await node.get("/v1/agent/members?wan=1")
+        assert (wan["Addr"], wan["Port"]) == ("192.0.2.2", 8300)
+        assert await node.get("/v1/agent/members") == [lan]
+
+
 async def test_maintenance_and_hash_blocking(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         await node.put("/v1/agent/service/register", {"Name": "web", "Port": 80})
