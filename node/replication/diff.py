@@ -8,7 +8,7 @@ from typing import Any
 from raftstate.model.acl import Bootstrap
 from raftstate.model.replication import ObjectChange, ObjectKey
 from raftstate.model.wire import to_msgpack
-from raftstate.state.global_objects import TABLES, global_row, name_of
+from raftstate.state.global_objects import TABLES, global_row, is_equivalent, name_of, row_key, table_of
 from raftstate.state.store import Store
 
 Objects = Mapping[ObjectKey, Any]
@@ -22,8 +22,12 @@ def differences(store: Store, primary: Objects, keys: Iterable[ObjectKey]) -> di
 
 
 def conflicts(store: Store, changes: Objects) -> list[str]:
-    """Return the names of the stored objects that the changes would overwrite or delete."""
-    rows = (global_row(store, key) for key in changes)
+    """Return the names of the stored objects that the changes would delete, or overwrite with different content.
+
+    That includes a local token whose accessor ID belongs to a global token in the primary.
+    """
+    pairs = ((table_of(store, key[0]).rows.get(row_key(key)), new) for key, new in changes.items())
+    rows = (old for old, new in pairs if not is_equivalent(old, new))
     return sorted(name_of(row) for row in rows if row is not None and not isinstance(row, Bootstrap))
 
 

@@ -83,6 +83,20 @@ def without_indexes(row: Any) -> Any:
     return row if isinstance(row, EntryJwt) else replace(row, create_index=0, modify_index=0)
 
 
+def is_equivalent(row: Any, other: Any) -> bool:
+    """Whether two versions of an object differ only in bookkeeping, as separately imported copies do."""
+    return bool(_without_bookkeeping(row) == _without_bookkeeping(other))
+
+
+def _without_bookkeeping(row: Any) -> Any:
+    """Clear the fields that a cluster assigns when it stores an object. None of them affects access."""
+    if isinstance(row, Token):
+        row = replace(row, create_time="")
+    elif isinstance(row, Intention):
+        row = replace(row, id="", position=0, created_at="", updated_at="")
+    return None if row is None else without_indexes(row)
+
+
 def watch_key(row: Any) -> WatchKey:
     """Return the watch key that records when an object was last written or deleted."""
     match row:

@@ -172,7 +172,7 @@ def _record_if_unreplicated(step: Step, state: ReplicationState, key: ObjectKey,
         return
     old = table_of(step.store, key[0]).rows.get(row_key(key))
     row = old if is_global(old) else new
-    if row is None or isinstance(row, Bootstrap):
+    if row is None or isinstance(row, Bootstrap) or global_objects.is_equivalent(old, new):
         return
     changed_at = getattr(old, "modify_index", 0) or step.store.changed_at(global_objects.watch_key(row))
     restored_at = step.store.changed_at(RESTORED) if row is old else 0  # restored rows keep their old indexes

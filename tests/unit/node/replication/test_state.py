@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from node.acl_tokens import hash_secret
 from node.replication import diff
-from raftstate.model.acl import Role, Token
+from raftstate.model.acl import NodeIdentity, Role, ServiceIdentity, TemplatedPolicy, Token
 from raftstate.model.auth_method import AuthMethod
 from raftstate.model.intention import Intention
 from raftstate.model.replication import ObjectChange
@@ -191,6 +191,59 @@ def test_a_former_primary_reports_only_the_changes_that_were_never_replicated() 
     assert '"Rules":"old"' in rows["policy edited"].definition
     assert "Secret" not in rows["token lost"].definition
     assert old.do(c.ClearDiscardedChanges()) == 3
+
+
+def first_sync(own: c.Command, primarys: c.Command) -> tuple[list[str], list[str]]:
+    """Write to two clusters at different times, then replicate. Return the conflicts and the discarded changes."""
+    primary, secondary = Log(), Log()
+    secondary.second += 60
+    for log, command in ((primary, primarys), (secondary, own)):
+        log.do(policy("p"))
+        log.do(c.UpsertRole(Role("r", "r")))
+        log.do(command)
+    changes = changes_for(secondary, primary)
+    assert changes
+    conflicts = diff.conflicts(secondary.machine.store, changes)
+    secondary.do(c.SetReplicationState(replace(FOLLOWING, unreplicated=(0, secondary.index))))
+    replicate(secondary, primary)
+    assert objects_of(secondary) == objects_of(primary)
+    return conflicts, [row.name for row in secondary.ask("replication.discarded").value]
+
+
+def intention(id: str, action: str = "allow", position: int = 0) -> c.UpsertIntention:
+    return c.UpsertIntention(Intention("web", "api", id, action=action, position=position))
+
+
+def test_separately_imported_copies_are_overwritten_without_a_conflict() -> None:
+    assert first_sync(token("a", policies=("p",)), token("a", policies=("p",))) == ([], [])
+    assert first_sync(intention("one", position=1), intention("two")) == ([], [])
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"secret_hash": hash_secret("other")},
+        {"policies": ("p",)},
+        {"roles": ("r",)},
+        {"service_identities": (ServiceIdentity("web"),)},
+        {"node_identities": (NodeIdentity("n1", "dc1"),)},
+        {"templated_policies": (TemplatedPolicy("builtin/dns"),)},
+        {"expiration_time": "2030-01-01T00:00:00Z"},
+        {"local": True},
+        {"description": "edited"},
+    ],
+    ids=lambda fields: next(iter(fields)),
+)
+def test_a_token_with_any_other_difference_is_a_conflict(fields: dict[str, Any]) -> None:
+    changed = c.UpsertToken(replace(token("a").token, **fields))
+    assert first_sync(token("a"), changed) == (["token a"], ["token a"])
+    conflicts, discarded = first_sync(changed, token("a"))
+    assert (len(conflicts), conflicts) == (1, discarded)
+
+
+def test_an_intention_with_another_action_is_a_conflict() -> None:
+    conflicts, discarded = first_sync(intention("one", "deny"), intention("one"))
+    assert (len(conflicts), conflicts) == (1, discarded)
 
 
 def test_batches_are_bounded_and_start_with_deletions() -> None:
