@@ -158,6 +158,8 @@ class _View:
         """Return the deltas after an index, or None when they are not all known."""
         if not self.history_start <= index <= self.index:
             return None
+        if self.history_start < index < (self.history[0].index if self.history else self.index):
+            return None  # the index may be from before a restore, if this view was opened after it
         return [event for event in self.history if event.index > index]
 
     def after(self, step: int) -> Iterable[ViewEvent] | None:

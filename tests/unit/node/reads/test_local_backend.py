@@ -219,3 +219,21 @@ async def test_a_snapshot_carries_the_whole_state() -> None:
         assert set(merge({}, await step(events))) == {"n1"}
     await register(other, "db")
     await other.close()
+
+
+async def test_a_subscriber_that_missed_a_restore_gets_the_whole_view() -> None:
+    backend = LocalBackend()
+    await register(backend, "web", "n0")
+    backup = list(backend.machine.snapshot())
+    await register(backend, "web", "discarded")
+    held = backend.machine.store.index
+    backend.machine.restore(backup)
+    backend.machine.store.offset += 10  # as after a restore through Raft, new writes have higher indexes
+    async with follow(backend, "catalog.nodes") as opened_after_restore:
+        await step(opened_after_restore)
+        await register(backend, "web", "n1")
+        await step(opened_after_restore)
+        async with await resume(backend.reads.hub, held) as events:
+            event = await step(events)
+            assert (event.reset, set(event.upserts)) == (True, {"n0", "n1"})
+    await backend.close()
