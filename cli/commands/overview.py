@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from cli.client import Api
+from cli.client import FILTERED_HEADER, RESTRICTED_HEADER, Api, Params, Response
 from cli.commands.peering import styled_state
 from cli.errors import CliError
 from cli.member_versions import EARLY_RELEASES, UNKNOWN, by_version
@@ -19,12 +19,30 @@ WARNING_LEVEL = 3
 """The severity level of warnings."""
 COLOURS = ("red", "red", "yellow", "yellow")
 """Indexed by a problem's severity level."""
+REMOTE_DIAGNOSIS_S = 30.0
+"""Extra time for a diagnosis of another datacenter, which takes about 20 round trips to it."""
+NO_SIDECARS = "No service has a sidecar yet. See: lictor connect -help"
+HIDDEN_SIDECARS = (
+    "ACLs may hide sidecars and calls: to see them, pass a token with service:read and node:read "
+    "(-token-file FILE, or LICTOR_HTTP_TOKEN)"
+)
+
+
+def get_diagnosis(api: Api, path: str, params: Params = ()) -> Response:
+    """Read an endpoint that diagnoses the mesh, with a longer timeout if ``-datacenter`` is set."""
+    return api.get(path, params, blocking_wait_s=REMOTE_DIAGNOSIS_S if api.datacenter else 0.0)
+
+
+def is_filtered(response: Response) -> bool:
+    """Whether ACLs may have removed results from a response."""
+    return response.headers.get(FILTERED_HEADER, "").lower() == "true" or RESTRICTED_HEADER in response.headers
 
 
 def mesh_status(api: Api, *, objects: bool = False) -> dict[str, Any]:
     """Return the response of ``/v1/mesh/status``, or only ``Error`` if it is unavailable."""
     try:
-        return dict(api.get("/v1/mesh/status", {"fresh": ""} | ({"objects": ""} if objects else {})).json())
+        params = {"fresh": ""} | ({"objects": ""} if objects else {})
+        return dict(get_diagnosis(api, "/v1/mesh/status", params).json())
     except CliError as error:
         return {"Error": str(error), "Healthy": False}
 

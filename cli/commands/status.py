@@ -10,6 +10,9 @@ from typing import Any
 from cli.client import API_FLAGS, READ_FLAGS, Api, quote
 from cli.commands.files import read_text
 from cli.commands.overview import (
+    HIDDEN_SIDECARS,
+    NO_SIDECARS,
+    is_filtered,
     is_healthy,
     mesh_status,
     older_agent_warning,
@@ -175,10 +178,13 @@ def sidecars(args: Args) -> None:
     The Configuration column shows whether the sidecar has applied the latest changes.
     """
     api = Api.of(args)
-    rows: list[dict[str, Any]] = api.get("/v1/mesh/traffic").json()["Sidecars"]
+    response = api.get("/v1/mesh/traffic")
+    rows: list[dict[str, Any]] = response.json()["Sidecars"]
     _mark_older_agents(api, rows)
     rows.sort(key=lambda item: (_is_healthy(item), item["Service"], item["Instance"]))
-    print_rows(args, rows, _SIDECAR_COLUMNS, empty="No service has a sidecar yet. See: lictor connect -help")
+    print_rows(args, rows, _SIDECAR_COLUMNS, empty="No sidecar is visible." if is_filtered(response) else NO_SIDECARS)
+    if is_filtered(response):
+        note(HIDDEN_SIDECARS)
 
 
 @commands.add("info", *READ_FLAGS, example="-json")

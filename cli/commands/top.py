@@ -5,13 +5,14 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 from cli.client import API_FLAGS, Api
+from cli.commands.overview import HIDDEN_SIDECARS, NO_SIDECARS, is_filtered
 from cli.errors import NoAgent, NoLeader
 from cli.flags import Args, Commands, Flag
-from cli.output import Styled, echo, has_colours, one_line, print_json, print_table
+from cli.output import Styled, echo, has_colours, note, one_line, print_json, print_table
 from node.mesh.plaintext import permissive_services
 from raftstate.model.address import host_port
 from raftstate.model.catalog import GATEWAYS
@@ -43,6 +44,8 @@ class View:
     """The connections that leave the mesh, most recent first."""
     permissive: Sequence[dict[str, Any]] = ()
     """The services with permissive mTLS, and their plaintext callers."""
+    is_filtered: bool = False
+    """Whether ACLs may have removed sidecars or calls."""
 
 
 def build_view(traffic: dict[str, Any], leader: str) -> View:
@@ -161,7 +164,9 @@ def denial_line(pair: dict[str, Any]) -> str:
     count, cause = (pair["Audited"], pair["AuditedBy"]) if audited else (pair["Refusals"], pair["RefusedBy"])
     outcome = "Allowed only by audit mode" if audited else "Failed" if _is_undelivered(pair) else "Denied"
     times = f"{count} time{'' if count == 1 else 's'}"
-    return one_line(f"{last_denial(pair)[11:19]}  {cause['Text']} {outcome} {times}.")
+    is_unnamed = "@" in pair["Source"] and pair["Source"] not in cause["Text"]  # intentions name no datacenter
+    caller = f" (caller: {pair['Source']})" if is_unnamed else ""
+    return one_line(f"{last_denial(pair)[11:19]}  {cause['Text']} {outcome} {times}{caller}.")
 
 
 def plaintext_lines(permissive: Iterable[dict[str, Any]]) -> Iterator[str]:
@@ -205,6 +210,8 @@ def top(args: Args) -> None:
             })  # fmt: skip
         else:
             _print(view)
+        if view.is_filtered:
+            note(HIDDEN_SIDECARS)
         return
     _live(api)
 
@@ -221,7 +228,7 @@ def _views(api: Api, wait_s: float) -> Iterator[View]:
         blocking_params = {"index": index, "wait": f"{wait_s:.0f}s"} if index != "0" else {}
         response = api.get("/v1/mesh/traffic", blocking_params, blocking_wait_s=wait_s if blocking_params else 0.0)
         index = response.headers.get("X-Consul-Index", "0")
-        yield build_view(response.json(), _leader(api))
+        yield replace(build_view(response.json(), _leader(api)), is_filtered=is_filtered(response))
 
 
 def _leader(api: Api) -> str:
@@ -238,7 +245,7 @@ def _print(view: View) -> None:
     if view.services:
         print_table(COLUMNS, map(cells, view.services))
     else:
-        echo("No service has a sidecar yet. See: lictor connect -help")
+        echo("No sidecar is visible." if view.is_filtered else NO_SIDECARS)
     for heading, lines in denial_sections(view.denied).items():
         echo(f"\n{heading}:")
         for line in lines:
@@ -295,7 +302,7 @@ def render(view: View, height: int) -> RenderableType:
     total = sum(item["CallsPerSecond"] for item in view.services if not item["Kind"])
     lines: list[RenderableType] = [
         text(f"Leader: {view.leader or '(none)'}   {len(view.services)} services   {total:.1f} calls/s"),
-        Text(),
+        *_no_wrap([text(Styled(HIDDEN_SIDECARS, "yellow") if view.is_filtered else "")]),
         table,
     ]
     if hidden:

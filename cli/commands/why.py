@@ -8,12 +8,12 @@ from collections.abc import Sequence
 from typing import Any
 
 from cli.client import API_FLAGS, Api, quote
-from cli.commands.overview import print_datacenter_note
+from cli.commands.overview import get_diagnosis, is_filtered, print_datacenter_note
 from cli.commands.rows import print_if_json
 from cli.errors import UsageError
 from cli.flags import Args, Commands, Flag
 from cli.output import Styled, echo, one_line, print_table
-from node.mesh.why import CAUSES, NOTHING
+from node.mesh.why import CAUSES, NOTHING, hidden
 from raftstate.chain.certificate_status import remedy_for
 from raftstate.model.catalog import GATEWAYS
 
@@ -56,7 +56,7 @@ def _explain(args: Args) -> int:
         raise UsageError("lictor why: -path must begin with /")
     params = dict(zip(("url",) if is_url else ("source", "destination"), args.positional, strict=True))
     params |= {name: args.text(name) for name in ("method", "path") if args.text(name)}
-    result = Api.of(args).get("/v1/mesh/why", params).json()
+    result = get_diagnosis(Api.of(args), "/v1/mesh/why", params).json()
     if print_if_json(args, result):
         return int(result["Status"])
     for step in result.get("Steps", ()):
@@ -78,10 +78,17 @@ def _explain_ingress(args: Args, service: str) -> int:
             f"lictor why: -{flag} needs a source too, such as the gateway: lictor why GATEWAY {shlex.quote(service)}"
         )
     api = Api.of(args)
-    routes: list[dict[str, Any]] = api.get(f"/v1/mesh/outside/{quote(service)}").json()
+    response = get_diagnosis(api, f"/v1/mesh/outside/{quote(service)}")
+    routes: list[dict[str, Any]] = response.json()
+    is_hidden = not routes and is_filtered(response)
     codes = [int(route["Status"]) for route in routes]
-    status = min(filter(None, codes), default=0) if routes else CAUSES["route"]
+    status = min(filter(None, codes), default=0) if routes else CAUSES["hidden" if is_hidden else "route"]
     if print_if_json(args, routes):
+        return status
+    if is_hidden:
+        reason = hidden(f"a gateway that routes to {service}", "service:read on the gateway")
+        echo(Styled(one_line(reason.text), "red"))
+        echo(f"To fix it: {reason.remedy}")
         return status
     if not routes and (failing := _failing_objects(api, service)):
         for item in failing:
@@ -143,7 +150,7 @@ def _explain_certificate(api: Api, name: str, *, only_failed: bool) -> int | Non
 
 def _failing_objects(api: Api, name: str) -> list[dict[str, Any]]:
     """Return the failing certificates with this name, and the unattached routes to the service with this name."""
-    objects = api.get("/v1/mesh/status", {"objects": ""}).json().get("Objects", ())
+    objects = get_diagnosis(api, "/v1/mesh/status", {"objects": ""}).json().get("Objects", ())
     return [
         item
         for item in objects

@@ -60,12 +60,17 @@ async def collect_evidence(ctx: Context, mesh: Mesh, *, probe: bool) -> Evidence
         probe_upstreams(ctx, reporting),
         probe_apps(ctx, [(proxy.node, proxy.instance) for proxy in reporting if proxy.ready and not proxy.kind]),
     )
+    instances, sidecars, intentions = await asyncio.gather(
+        _health(ctx, "health.service", service_names),
+        _health(ctx, "health.connect", service_names),
+        ctx.unfiltered.query("intentions.list", {}, mode="stale"),
+    )
     evidence = Evidence(
         mesh,
         services,
-        await _health(ctx, "health.service", service_names),
-        await _health(ctx, "health.connect", service_names),
-        (await ctx.unfiltered.query("intentions.list", {}, mode="stale")).decode(list[Intention]),
+        instances,
+        sidecars,
+        intentions.decode(list[Intention]),
         ctx.default_allow,
         {key: result for results in listener_probes for key, result in results.items()},
         upstream_probes=upstream_probes,

@@ -112,6 +112,10 @@ class Facts(Wire, frozen=True):
     """Whether the source is in a peer to which the destination is not exported."""
     remote_caller_problem: Reason | None = None
     """Why a source in another cluster is not trusted."""
+    hidden_callers: Reason | None = None
+    """The permission that the request's token lacks to see the callers or their sidecars."""
+    hidden_callees: Reason | None = None
+    """The same for the callees."""
 
     @property
     def chain(self) -> str:

@@ -16,6 +16,8 @@ from raftstate.model.wire import Wire
 OUTPUT_CHARS = 300
 HUNG = "its process is stopped or hung"
 """The suffix of the health check's output when a sidecar is connected but does not respond."""
+NOT_REGISTERED = "none is registered"
+"""The sidecar problem of an instance that has no sidecar in the catalog."""
 NODE_MAINTENANCE, SERVICE_MAINTENANCE = "_node_maintenance", "_service_maintenance:"
 
 
@@ -290,7 +292,7 @@ def gateways_among(proxies: Iterable[InstanceHealth], service: str) -> list[str]
 
 def _sidecar_problem(own: Sequence[InstanceHealth]) -> str:
     if not own:
-        return "none is registered"
+        return NOT_REGISTERED
     for row in own:
         critical = [check for check in row.checks if check.status == CRITICAL and check.service_id == row.service.id]
         if not (failures := [check for check in critical if check.type != "alias"]):  # alias checks reflect the app

@@ -51,6 +51,7 @@ CAUSES = {
     "limited": 24,
     "outside": 25,
     "token": 26,
+    "hidden": 27,
 }
 """The causes in the order they are checked, each with its exit status for ``lictor why``."""
 
@@ -154,6 +155,8 @@ def _skipped_instances(facts: Facts) -> Iterator[tuple[InstanceStatus, ProbeResu
 def _reasons(facts: Facts) -> Iterator[Reason]:
     if facts.remote_caller_problem is not None:
         yield facts.remote_caller_problem
+    if facts.hidden_callers is not None:
+        yield facts.hidden_callers
     if not facts.callers and facts.is_gateway:
         text = f"the gateway {facts.source} is not running"
         yield Reason("not-registered", text, f"on its host: lictor gateway {shlex.quote(facts.source)}")
@@ -166,6 +169,8 @@ def _reasons(facts: Facts) -> Iterator[Reason]:
             f"the configuration entries produce no route to {facts.destination}: {facts.route_error}",
             f"lictor config chain {shlex.quote(facts.chain)}",
         )
+    if facts.hidden_callees is not None:
+        yield facts.hidden_callees
     if not facts.callees and facts.remote_problem is not None:
         yield facts.remote_problem
     if not facts.callees and not facts.routed_to and not facts.subset:
@@ -226,6 +231,15 @@ def _target(facts: Facts) -> str:
 def _empty_target_remedy(facts: Facts, subset: str) -> str:
     advice = f"check that the Filter of subset {subset} matches an instance's Meta or Tags: " if subset else ""
     return f"{advice}lictor config chain {shlex.quote(facts.chain)}"
+
+
+def hidden(subject: str, permission: str) -> Reason:
+    """Return the diagnosis for something that is either absent or hidden from the request's token by ACLs."""
+    return Reason(
+        "hidden",
+        f"this token cannot see {subject}: it needs {permission}",
+        "use a token with that permission: -token-file FILE, or LICTOR_HTTP_TOKEN",
+    )
 
 
 def _unregistered(service: str, services: Sequence[str]) -> Reason:

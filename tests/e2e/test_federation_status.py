@@ -13,6 +13,8 @@ import pytest
 from msgspec.structs import replace
 
 from cli.main import main
+from node.federation.backend import RemoteBackend
+from node.mesh import view
 from node.mesh.why import CAUSES
 from tests.support.advice import Advice, command_name, commands_in
 from tests.support.federation import Datacenter, federation
@@ -262,3 +264,29 @@ async def test_commands_that_are_run_for_another_datacenter_stay_there(tmp_path:
             text = await lictor(dc1, *command.split(), "-datacenter", "dc2", code=2)
             assert "Run it against an agent in dc2" in text, command
         assert "server-1" in await lictor(dc1, "members", "-datacenter", "DC1")
+
+
+async def test_why_and_status_of_a_distant_datacenter(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    query, in_flight, round_trips = RemoteBackend.query, 0, 0
+
+    async def slow_query(*args: Any, **options: Any) -> Any:
+        nonlocal in_flight, round_trips
+        if options.get("wait_s"):
+            return await query(*args, **options)
+        round_trips += not in_flight  # concurrent reads count once
+        in_flight += 1
+        try:
+            await asyncio.sleep(0.01)
+            return await query(*args, **options)
+        finally:
+            in_flight -= 1
+
+    async with federation(tmp_path) as fed:
+        await fed["dc2"].put("/v1/agent/service/register", {"Name": "web", "Port": 80})
+        monkeypatch.setattr(RemoteBackend, "query", slow_query)
+        await lictor(fed["dc1"], "why", "-datacenter", "dc2", "web", "consul", code=CAUSES["sidecar"])
+        of_why, round_trips = round_trips, 0
+        # The wait for fresh reports alone takes longer than this -wait allows for an ordinary read.
+        monkeypatch.setattr(view, "WATCHED_S", 0.0)
+        await lictor(fed["dc1"], "status", "-check", "-datacenter", "dc2", "-wait", "100ms")
+        assert (of_why <= 10, round_trips <= 10) == (True, True), (of_why, round_trips)

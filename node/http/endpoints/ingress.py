@@ -18,7 +18,7 @@ from node.http.endpoints.gateways import ingress_routes_to
 from node.http.endpoints.mesh_status import report_of
 from node.http.endpoints.why_calls import diagnose_calls
 from node.http.permit import require_permissions
-from node.http.respond import json_response
+from node.http.respond import filtered_by_acls, json_response
 from node.http.responses.mesh import IngressRouteStatus
 from node.mesh.instance_status import Reason
 from node.mesh.why import CAUSES, NOTHING
@@ -36,8 +36,8 @@ async def outside(ctx: Context, request: web.Request) -> web.StreamResponse:
     service = request.match_info["service"]
     require_permissions(request, Permission("service", READ, service), intention_permission(service, READ))
     entries = await entries_of(ctx.unfiltered)
-    paths = [path for path in await ingress_routes_to(ctx, service, entries) if ctx.may_read("service", path.gateway)]
-    paths = [_without_hidden_auth(ctx, path) for path in paths]
+    all_paths = await ingress_routes_to(ctx, service, entries)
+    paths = [_without_hidden_auth(ctx, path) for path in all_paths if ctx.may_read("service", path.gateway)]
     pairs = list(
         dict.fromkeys(
             (item.gateway, callee) for item in paths for callee in (item.service, item.auth_service) if callee
@@ -76,7 +76,7 @@ async def outside(ctx: Context, request: web.Request) -> web.StreamResponse:
         if key not in gates:
             gates[key] = (*route_gates(entries, *key), *service_gates[path.gateway, path.service])
         rows.append(_row(path, reason, gates[key]))
-    return json_response(rows)
+    return json_response(rows, headers=filtered_by_acls(len(paths) < len(all_paths)))
 
 
 def _without_hidden_auth(ctx: Context, path: IngressPath) -> IngressPath:

@@ -176,20 +176,24 @@ async def _lost_quorum(ctx: Context) -> str:
 
 async def _mesh(ctx: Context, lost_quorum: str) -> tuple[Mesh, dict[str, int], bool]:
     """Return the mesh's state, its counts, and whether ACLs filtered anything out."""
-    servers = await ctx.backend.query("catalog.service", {"service": SERVER_SERVICE}, mode="stale")
-    agents = await ctx.backend.query("health.agents", {}, mode="stale")
-    services = await ctx.backend.query("catalog.services", {}, mode="stale")
-    critical = await ctx.backend.query("health.state", {"state": CRITICAL}, mode="stale")
-    warnings = await ctx.backend.query("health.state", {"state": WARNING}, mode="stale")
-    traffic = (await ctx.mesh.read())[1]
+    servers, agents, services, critical, warnings, (_, traffic) = await asyncio.gather(
+        ctx.backend.query("catalog.service", {"service": SERVER_SERVICE}, mode="stale"),
+        ctx.backend.query("health.agents", {}, mode="stale"),
+        ctx.backend.query("catalog.services", {}, mode="stale"),
+        ctx.backend.query("health.state", {"state": CRITICAL}, mode="stale"),
+        ctx.backend.query("health.state", {"state": WARNING}, mode="stale"),
+        ctx.mesh.read(),
+    )
     checks = critical.decode(list[Check])
     instances = await _instances(ctx, checks)
     server_nodes = frozenset(row.node for row in servers.decode(list[CatalogService]))
-    silent = () if lost_quorum else await _unreachable_servers(ctx)
+    silent, external, (entries, modified) = (
+        (frozenset[str](), [], ({}, {}))
+        if lost_quorum
+        else await asyncio.gather(_unreachable_servers(ctx), _external(ctx), entries_with_indexes(ctx.unfiltered))
+    )
     unreachable = frozenset(name for name in silent if ctx.may_read("node", name))
     server_nodes |= unreachable  # force-leave removes a server from the catalog, but not from Raft
-    external = [] if lost_quorum else await _external(ctx)
-    entries, modified = ({}, {}) if lost_quorum else await entries_with_indexes(ctx.unfiltered)
     entries = dict(without_local_datacenter(entries, ctx.datacenter))
     allowed, per_request, explicitly_denied = await _classify_pairs(ctx, traffic["Pairs"])
     mesh = Mesh(

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 from aiohttp import web
 
 from node.access.permissions import Permission, intention_permission
@@ -43,9 +45,9 @@ async def why(ctx: Context, request: web.Request) -> web.StreamResponse:
     path, method = query.get("path", ""), query.get("method", "").upper()
     if path and not path.startswith("/"):
         raise BadRequest("path must begin with /")
-    source, destination = (
-        await resolve_reference(ctx, query["source"]),
-        await resolve_reference(ctx, await called_service(ctx, query["destination"])),
+    called = await called_service(ctx, query["destination"])
+    source, destination = await asyncio.gather(
+        resolve_reference(ctx, query["source"]), resolve_reference(ctx, called)
     )
     (caller, _), (callee, _) = await locate(ctx, source[0]), await locate(ctx, destination[0])
     permissions = (Permission("service", READ, caller), Permission("service", READ, callee))
@@ -57,7 +59,8 @@ async def why(ctx: Context, request: web.Request) -> web.StreamResponse:
         for callee in facts.callees
         if callee.probe is not None
     )
-    problems = instance_problems((*facts.callers, *facts.callees), reason.cause)
+    visible = (*(() if facts.hidden_callers else facts.callers), *(() if facts.hidden_callees else facts.callees))
+    problems = instance_problems(visible, reason.cause)
     return _respond(reason, tried=probes, troubles=problems)
 
 

@@ -18,6 +18,7 @@ from node.errors import BadRequest as BadRequestFromServer
 from node.http.context import Context
 from node.http.endpoints.gateways import ingress_routes_to
 from node.http.endpoints.intentions import peer_intentions
+from node.http.endpoints.why_hidden import hidden_instances
 from node.http.endpoints.why_names import external_services
 from node.http.endpoints.why_remote import locate, remote_callees, remote_caller_problem
 from node.http.errors import BadRequest
@@ -90,9 +91,14 @@ class FactCollector:
             raise BadRequest("the source or the destination must be in this cluster")
         self._source, self._destination = (source, self._source[1]), (destination, self._destination[1])
         datacenter = self._ctx.datacenter
-        names: dict[str, Any] = (await self._ctx.backend.query("catalog.services")).value
-        self._revocations = await self._rows("connect.revocations", tuple[Revocation, ...])
-        warning_checks: list[Check] = await self._rows("health.state", list[Check], state=WARNING)
+        catalog, revocations, warning_checks, (is_gateway, has_route) = await asyncio.gather(
+            self._ctx.backend.query("catalog.services"),
+            self._rows("connect.revocations", tuple[Revocation, ...]),
+            self._rows("health.state", list[Check], state=WARNING),
+            self._gateway(destination),
+        )
+        names: dict[str, Any] = catalog.value
+        self._revocations = revocations
         self._clocks = {
             check.node: check.output for check in warning_checks if check.check_id == f"{NODE_WARNING}clock"
         }
@@ -119,6 +125,7 @@ class FactCollector:
         endpoints: dict[tuple[str, str], Endpoint] = {}
         ports: set[int] = set()
         remote_problem = None
+        hidden_targets = []
         for target in targets:
             if target.cluster:
                 remote = await remote_callees(self._ctx, target)
@@ -128,6 +135,7 @@ class FactCollector:
                 remote_problem = remote_problem or remote.problem
                 continue
             statuses, proxies, apps = await self._statuses(target.service, self._destination[1])
+            hidden_targets.append(hidden_instances(self._ctx, target.service, statuses, names))
             ports |= {app.service.port for app in apps}
             try:
                 matching = {
@@ -155,7 +163,6 @@ class FactCollector:
             caller, verdict = await self._verdict(service, callers, local_callees)
         clusters = {split.targets[0].cluster for split in splits}
         only_cluster = clusters.pop() if len(clusters) == 1 else ""
-        is_gateway, has_route = await self._gateway(destination)
         callers.sort(key=lambda item: item.id != caller)  # this caller sends the probes
         facts = Facts(
             qualified_name(source, self._source_cluster),
@@ -190,6 +197,10 @@ class FactCollector:
             verdict=verdict,
             remote_problem=remote_problem,
             remote_caller_problem=caller_problem,
+            hidden_callers=hidden_instances(self._ctx, source, callers, names),
+            hidden_callees=None
+            if any(item.is_usable for item in callees)
+            else next(filter(None, hidden_targets), None),
             is_unexported=await self._is_unexported(destination),
             request=" ".join(self._request_line or ()),
             uses_envoy=bool(sidecars)
@@ -269,8 +280,9 @@ class FactCollector:
         """
         from proxy.identity.peer import Revoked  # imports cryptography, which most agents have already loaded
 
-        apps = await self._instances_of(service)
-        proxies: list[InstanceHealth] = await self._rows("health.connect", list[InstanceHealth], service=service)
+        apps, proxies = await asyncio.gather(
+            self._instances_of(service), self._rows("health.connect", list[InstanceHealth], service=service)
+        )
         if instance:
             apps = [row for row in apps if row.service.id == instance]
         rows = apps
@@ -299,10 +311,7 @@ class FactCollector:
 
     async def _is_transparent(self, sidecars: Sequence[InstanceHealth]) -> bool:
         """Whether any of the caller's sidecars is in transparent mode, and so needs no declared upstream."""
-        defaults, proxy_defaults = [
-            (await self._ctx.backend.query("config.get", {"kind": kind, "name": name})).value
-            for kind, name in (("service-defaults", self._source[0]), ("proxy-defaults", "global"))
-        ]
+        defaults, proxy_defaults = await self._defaults(self._source[0])
         proxies = filter(None, (row.service.proxy for row in sidecars))
         if any(outbound_port(proxy, defaults, proxy_defaults) for proxy in proxies):
             return True
@@ -338,7 +347,10 @@ class FactCollector:
     async def _gateway(self, destination: str) -> tuple[bool, bool]:
         """Return whether the caller is a gateway, and whether one of its routes or filters calls the destination."""
         source, run_query = self._source[0], self._ctx.unfiltered.query
-        if not [kind for kind in GATEWAYS if (await run_query("config.get", {"kind": kind, "name": source})).value]:
+        results = await asyncio.gather(
+            *(run_query("config.get", {"kind": kind, "name": source}) for kind in GATEWAYS)
+        )
+        if not any(result.value for result in results):
             return False, False
         entries = await entries_of(self._ctx.unfiltered)
         if destination in filter_services(source, entries) or await self._mirrors(destination):
@@ -430,11 +442,14 @@ class FactCollector:
         return compile_policy(rows, self._ctx.default_allow, JwtVerifier(assumes_valid=True))
 
     async def _is_audited(self, service: str) -> bool:
-        entries = [
-            (await self._ctx.backend.query("config.get", {"kind": kind, "name": name})).value
-            for kind, name in (("service-defaults", service), ("proxy-defaults", "global"))
+        return mode_of(*await self._defaults(service)) == AUDIT
+
+    async def _defaults(self, service: str) -> list[Any]:
+        """Return the service's ``service-defaults`` and the ``proxy-defaults``; None for a missing entry."""
+        keys = ({"kind": "service-defaults", "name": service}, {"kind": "proxy-defaults", "name": "global"})
+        return [
+            item.value for item in await asyncio.gather(*(self._ctx.backend.query("config.get", key) for key in keys))
         ]
-        return mode_of(*entries) == AUDIT
 
     # Probes
 

@@ -11,6 +11,7 @@ from node.backend import backend_of
 from node.diagnosis.remote_services import not_trusted
 from node.errors import NodeError
 from node.http.context import Context
+from node.http.endpoints.why_hidden import hidden_nodes
 from node.mesh.instance_status import InstanceStatus, Reason
 from raftstate.model.catalog import CRITICAL, STREAM_CHECK, InstanceHealth
 from raftstate.model.clusters import LinkedTrust, describe_cluster, peer_of, qualified_name, split_qualified_name
@@ -79,6 +80,8 @@ async def remote_callees(ctx: Context, target: Target) -> RemoteCallees:
         callees.statuses.append(replace(status, failing=f"{failing!r}{detail}") if failing else status)
         callees.endpoints[node, endpoint.service_id] = endpoint
     if not callees.statuses:
+        callees.problem = hidden_nodes(ctx, target.description)
+    if not callees.statuses and callees.problem is None:
         action = "export it to this cluster, and start it" if peer_of(cluster) else "start it"
         exported = ", or is not exported" if peer_of(cluster) else ""
         text = f"{target.description} has no instance with a sidecar{exported}"

@@ -21,7 +21,7 @@ def test_an_older_agent_is_a_problem_only_with_linked_clusters(
         for service, connected in (("new", True), ("old", None))
     ]
     bodies: dict[str, Any] = {"/v1/mesh/traffic": {"Sidecars": rows}, "/v1/mesh/status": {links: [{"Name": "eu"}]}}
-    monkeypatch.setattr(Api, "get", lambda api, path, *_: SimpleNamespace(json=lambda: bodies[path]))
+    monkeypatch.setattr(Api, "get", lambda _, path, *a, **k: SimpleNamespace(json=lambda: bodies[path], headers={}))
     assert main(["sidecars"]) == 0
     marked = [line.split()[0] for line in capsys.readouterr().out.splitlines() if "older release" in line]
     assert marked == (["old"] if links else [])

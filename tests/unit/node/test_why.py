@@ -11,7 +11,7 @@ from node.diagnosis.evidence import ProxyState
 from node.diagnosis.remote_services import with_older_proxies
 from node.mesh.call_facts import Facts, RecentCalls, Share, Verdict
 from node.mesh.instance_status import InstanceStatus
-from node.mesh.why import CAUSES, explain, instance_problems
+from node.mesh.why import CAUSES, explain, hidden, instance_problems
 from raftstate.model.observations import Dependencies
 from raftstate.model.sidecar import ProbeResult
 
@@ -32,6 +32,7 @@ BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
     # (cause, facts, words of the first line, words of the remedy)
     ("not-registered", {"callers": ()}, "web is not registered", "services register -name web"),
     ("not-registered", {"callees": (), "services": ("apis",)}, "api is not registered", "did you mean apis"),
+    ("hidden", {"callees": (), "hidden_callees": hidden("api", "node:read")}, "it needs node:read", "use a token"),
     (
         "agent",
         {"callers": (InstanceStatus("web-1", "n1", agent="no heartbeat"),)},

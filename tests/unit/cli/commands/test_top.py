@@ -71,3 +71,8 @@ def test_calls_that_reach_no_instance_are_not_listed_as_denied() -> None:
     console.print(render(build_view(TRAFFIC | {"Pairs": [failed]}, "server-1"), 20))
     text = console.export_text()
     assert ("No gateway. Failed 2 times." in text, "Denied" in text) == (True, False)
+
+
+def test_a_denied_caller_in_another_datacenter_is_named() -> None:
+    denied = pair("web@dc1", "db", 0.0, Refusals=2, LastRefusal="2026-01-01T10:20:30.000Z")
+    assert denial_line(denied) == "10:20:30  No intention covers it. Denied 2 times (caller: web@dc1)."
