@@ -92,6 +92,7 @@ def _print_finding(finding: Finding) -> None:
 def _run_checks(api: Api, config: ClusterConfig | None, node: NodeConfig | None) -> Iterator[Finding]:
     if config is not None:
         yield from host.cluster_file(config)
+    is_running = False
     try:
         agent_self = api.get("/v1/agent/self").json()
     except NoAgent as error:
@@ -99,14 +100,18 @@ def _run_checks(api: Api, config: ClusterConfig | None, node: NodeConfig | None)
         yield Finding(NO_AGENT, SKIPPED, f"{error}", "this is expected before installation")
     except CliError as error:
         agent_self = None
-        yield Finding("agent", FAILED, str(error), "pass a token with agent:read: -token-file FILE")
+        text = str(error)
+        if isinstance(error, Rejected) and error.status == 403:
+            is_running = node is not None and _is_api_of(api, node)
+            text = f"the agent at {api.address} is running, but the remaining checks need a token: {error}"
+        yield Finding("agent", FAILED, text, "pass a token with agent:read: -token-file FILE")
     is_local = agent_self is None or _is_local(api)
     if is_local:
         yield host.open_files(agent_self["DebugConfig"].get("OpenFilesMax") if agent_self is not None else None)
         yield host.clock()
         services = config.workloads.services if config is not None else ()
         yield from transparent_proxy(required=any(service.transparent for service in services))
-        yield from _check_node(config, node, agent_self)
+        yield from _check_node(config, node, agent_self, is_running=is_running)
     if agent_self is not None:
         yield cluster.agent(agent_self, LICTOR_VERSION)
         if certificate_error := agent_self["DebugConfig"].get("CertificateError"):
@@ -123,10 +128,17 @@ def _is_local(api: Api) -> bool:
     return endpoint.scheme == "unix" or endpoint.host in ("localhost", "::1") or endpoint.host.startswith("127.")
 
 
+def _is_api_of(api: Api, node: NodeConfig) -> bool:
+    """Return whether the address is one of this node's API listeners, and not another agent's."""
+    endpoint = api.endpoint
+    is_own_host = _is_local(api) or endpoint.host in (node.http_address, node.advertise_address)
+    return endpoint.scheme == "unix" or (is_own_host and endpoint.port in (node.http_port, node.https_port))
+
+
 def _check_node(
-    config: ClusterConfig | None, node: NodeConfig | None, agent_self: dict[str, Any] | None
+    config: ClusterConfig | None, node: NodeConfig | None, agent_self: dict[str, Any] | None, *, is_running: bool
 ) -> Iterator[Finding]:
-    """Check this host's node."""
+    """Check this host's node. ``is_running``: its agent responded, but rejected the request for ``agent_self``."""
     if agent_self is not None:
         debug = agent_self["DebugConfig"]
         if debug.get("DataDir"):  # agents of older releases do not report it
@@ -139,7 +151,10 @@ def _check_node(
     if node.https_port:
         yield host.https_certificate(node, utc_now())
     if agent_self is None:
-        yield from host.ports(node)
+        if is_running:
+            yield Finding("ports", SKIPPED, f"the agent of {node.name} is already running")
+        else:
+            yield from host.ports(node)
         others = [
             (server.name, server.advertise_address, server.rpc_port)
             for server in config.servers()

@@ -14,6 +14,7 @@ from cli.client import Api
 from cli.main import main
 from cli.sidecar.run import Runner, SidecarPlan
 from tests.support.cluster import cluster
+from tests.support.fake_agent import agent
 from tests.support.http_api import serving
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
@@ -51,6 +52,30 @@ def test_check_on_a_host_before_installation(
     assert found["certificate"].startswith("warning: server-1 has no certificate yet")
     assert main(["check", "-config", str(path), "-node", "server-9"]) == 1
     assert "server-9" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("status", [403, 404])
+def test_an_agent_that_requires_a_token_is_recognized_as_running(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, status: int
+) -> None:
+    """With 404, the process on the HTTP port is not an agent."""
+    monkeypatch.delenv("LICTOR_HTTP_ADDR", raising=False)
+    monkeypatch.delenv("CONSUL_HTTP_ADDR", raising=False)
+
+    def respond(number: int, path: str) -> tuple[int, bytes]:
+        return status, b"Permission denied" if status == 403 else b"Not found"
+
+    path, (rpc, dns) = tmp_path / "cluster.toml", free_ports(2)
+    with agent(respond) as fake:
+        http = fake.address.partition(":")[2]
+        path.write_text(f'[nodes.s]\nrole = "server"\nrpc_port = {rpc}\nhttp_port = {http}\ndns_port = {dns}\n')
+        assert main(["check", "-config", str(path), "-node", "s"]) == 1
+        out = capsys.readouterr().out
+        assert ("is in use" in out) == ("stop that process" in out) == (status == 404)
+        assert ("is running, but the remaining checks need a token" in out) == (status == 403)
+        with agent(respond) as another:  # its response reveals nothing about the ports of s
+            main(["check", "-config", str(path), "-node", "s", "-http-addr", another.address])
+        assert "is in use" in capsys.readouterr().out
 
 
 async def test_check_on_a_running_cluster(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
