@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import subprocess
 import time
@@ -12,6 +11,7 @@ from typing import Any, NamedTuple
 
 from cli.client import API_FLAGS, Api, quote
 from cli.commands.lock import program
+from cli.commands.upgrade_progress import ClusterIdentity, Progress
 from cli.errors import CliError, Rejected, UsageError
 from cli.flags import Args, Commands, Flag, duration
 from cli.member_versions import mixed_versions, version_of
@@ -37,6 +37,7 @@ class Member(NamedTuple):
     """``server`` or ``client``."""
     version: str
     is_leader: bool
+    node_id: str = ""
 
 
 def upgrade_order(members: Sequence[Member]) -> list[Member]:
@@ -58,8 +59,16 @@ def list_members(api: Api) -> tuple[list[Member], list[str]]:
     for row in rows:
         tags = row.get("Tags") or {}
         role = "server" if tags.get("role") in ("consul", "server") else "client"
-        members.append(Member(row["Name"], row["Addr"], role, version_of(row), row["Name"] == leader))
+        name = row["Name"]
+        members.append(Member(name, row["Addr"], role, version_of(row), name == leader, tags.get("id", "")))
     return members, [row["Name"] for row in rows if row["Status"] != _ALIVE]
+
+
+def identify_cluster(api: Api, members: Sequence[Member]) -> ClusterIdentity:
+    """Return the identity of the agent's cluster."""
+    trust_domain = api.get("/v1/connect/ca/roots").json()["TrustDomain"]
+    server_ids = frozenset(member.node_id for member in members if member.role == "server" and member.node_id)
+    return ClusterIdentity(api.own_datacenter.lower(), trust_domain, server_ids)
 
 
 def failing_checks(api: Api, node: str) -> dict[str, str]:
@@ -107,38 +116,6 @@ def wait_until_healthy(api: Api, node: str, already_failing: dict[str, str], tim
             time.sleep(POLL_S)
 
 
-class Progress:
-    """Records the upgraded nodes in a file, so that running the same command again resumes the upgrade."""
-
-    def __init__(self, path: Path, command: Sequence[str]) -> None:
-        """Raises CliError if the file belongs to another command."""
-        self._path, self._command = path, list(command)
-        self.done: list[str] = []
-        try:
-            saved = json.loads(path.read_text())
-            saved_command, self.done = saved["Command"], list(saved["Done"])
-        except FileNotFoundError:
-            return
-        except (OSError, ValueError, KeyError, TypeError) as error:
-            raise CliError(f"{path} cannot be read: {error}. Delete it to begin with the first node") from None
-        if saved_command != self._command:
-            raise CliError(
-                f"{path} belongs to an upgrade with another command ({' '.join(map(str, saved_command))}), which has "
-                f"upgraded {', '.join(self.done) or 'no node'}. Run that again, or delete the file"
-            )
-
-    def add(self, name: str) -> None:
-        """Record that a node is upgraded."""
-        self.done.append(name)
-        temporary = self._path.with_name(f".{self._path.name}.new")
-        temporary.write_text(json.dumps({"Command": self._command, "Done": self.done}, indent=2) + "\n")
-        temporary.replace(self._path)
-
-    def finish(self) -> None:
-        """Remove the file."""
-        self._path.unlink(missing_ok=True)
-
-
 @commands.add(
     "upgrade",
     Flag("node", "only this node; may be repeated (default: all)", "NAME", many=True),
@@ -162,10 +139,11 @@ def upgrade(args: Args) -> int:
         raise UsageError("lictor upgrade: the command that upgrades a node is missing. See: lictor upgrade -help")
     api, timeout_s = Api.of(args), args.seconds("within", HEALTH_TIMEOUT_S)
     api.require_own_datacenter()
-    progress = Progress(Path(args.text("progress", PROGRESS_FILE)), command)
     members, _ = list_members(api)
+    names = {member.name for member in members}
+    progress = Progress(Path(args.text("progress", PROGRESS_FILE)), command, identify_cluster(api, members), names)
     selected = args.texts("node")
-    if unknown := set(selected) - {member.name for member in members}:
+    if unknown := set(selected) - names:
         raise UsageError(f"lictor upgrade: no node is named {', '.join(sorted(unknown))}. See: lictor members")
     plan = upgrade_order([member for member in members if not selected or member.name in selected])
     rows = [

@@ -27,6 +27,8 @@ class Cluster:
     def __init__(self) -> None:
         self.silent: set[str] = set()
         self.critical: dict[str, str] = {}
+        self.datacenter, self.trust_domain = "dc1", "one.consul"
+        self.ids = {name: f"id-of-{name}" for name in NODES}
 
     def answer(self, number: int, path: str) -> tuple[int, bytes]:
         return 200, json.dumps(self.found(path.partition("?")[0])).encode()
@@ -35,9 +37,14 @@ class Cluster:
         if path == "/v1/agent/members":
             return [
                 {"Name": name, "Addr": "10.0.0.1", "Port": 8300, "Status": 4 if name in self.silent else 1,
-                 "Tags": {"role": "consul" if role == "server" else "node", "lictor": version(name)}}
+                 "Tags": {"role": "consul" if role == "server" else "node", "lictor": version(name),
+                          "id": self.ids[name]}}
                 for name, role in NODES.items()
             ]  # fmt: skip
+        if path == "/v1/catalog/datacenters":
+            return [self.datacenter]
+        if path == "/v1/connect/ca/roots":
+            return {"TrustDomain": self.trust_domain}
         if path == "/v1/operator/raft/configuration":
             return {"Servers": [{"Node": name, "Leader": name == "server-1"} for name in NODES if name != "web"]}
         if path == "/v1/operator/autopilot/health":
@@ -105,6 +112,60 @@ def test_an_upgrade_stops_at_a_failed_node_and_resumes_there(
     (tmp_path / "mended").touch()
     assert run(fake, "--", command) == 0
     assert (tmp_path / "done").read_text().split() == ["server-2", "server-3", "server-3", "server-1", "web"]
+
+
+FAILS_AT_WEB = 'echo "$NODE" >>done; test "$NODE" != web || test -e fixed'
+ORDER = ["server-2", "server-3", "server-1", "web"]
+
+
+def take_upgraded() -> list[str]:
+    """Return the nodes for which the command has run since the last call."""
+    names = Path("done").read_text().split()
+    Path("done").unlink()
+    return names
+
+
+@pytest.mark.parametrize(
+    "difference",
+    [{"datacenter": "dc2"}, {"trust_domain": "two.consul"}, {"ids": {name: f"copy-of-{name}" for name in NODES}}],
+    ids=["datacenter", "cluster", "restored copy"],
+)
+def test_clusters_with_the_same_node_names_keep_their_own_progress(
+    cluster: Cluster, fake: FakeAgent, difference: dict[str, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(upgrade, "HEALTHY_POLLS", 1)
+    other = Cluster()
+    vars(other).update(difference)
+    assert (run(fake, "--", FAILS_AT_WEB), take_upgraded()) == (1, ORDER)
+    Path("fixed").touch()
+    with agent(other.answer) as other_fake:
+        assert (run(other_fake, "--", FAILS_AT_WEB), take_upgraded()) == (0, ORDER)
+        assert run(other_fake, "--", "true") == 0
+    cluster.ids["server-2"] = "replaced"
+    assert (run(fake, "--", FAILS_AT_WEB), take_upgraded()) == (0, ["web"])
+    assert not Path(upgrade.PROGRESS_FILE).exists()
+
+
+def test_progress_that_another_cluster_records_meanwhile_is_kept(fake: FakeAgent) -> None:
+    other = Cluster()
+    other.datacenter = "dc2"
+    with agent(other.answer) as other_fake:
+        assert (run(other_fake, "--", FAILS_AT_WEB), take_upgraded()) == (1, ORDER)
+        Path(upgrade.PROGRESS_FILE).rename("later")
+        assert run(fake, "--", f"test ! -e later || mv later {upgrade.PROGRESS_FILE}") == 0
+        assert (run(other_fake, "--", FAILS_AT_WEB), take_upgraded()) == (1, ["web"])
+
+
+@pytest.mark.parametrize(("done", "expected"), [(ORDER[:2], ORDER[2:]), (["elsewhere"], ORDER)])
+def test_a_progress_file_of_0_3_0_resumes_with_a_warning_unless_its_nodes_are_unknown(
+    fake: FakeAgent, capsys: pytest.CaptureFixture[str], done: list[str], expected: list[str]
+) -> None:
+    command, path = ["sh", "-c", 'echo "$NODE" >>done'], Path(upgrade.PROGRESS_FILE)
+    path.write_text(json.dumps({"Command": command, "Done": done}))
+    assert (run(fake, "--", *command), take_upgraded()) == (0, expected)
+    is_resumed = expected != ORDER
+    assert ("does not record its cluster" in capsys.readouterr().err) == is_resumed
+    assert path.exists() != is_resumed
 
 
 def test_nothing_is_upgraded_while_a_node_is_unreachable(

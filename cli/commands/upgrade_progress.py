@@ -1,0 +1,107 @@
+"""The progress file of ``lictor upgrade``, which has one entry for each cluster with an unfinished upgrade."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import msgspec
+
+from cli.errors import CliError
+from cli.output import note
+
+
+class ClusterIdentity(msgspec.Struct, frozen=True, rename="pascal"):
+    """Identifies a cluster by values that an upgrade does not change, and that 0.3.0 reports too."""
+
+    datacenter: str
+    trust_domain: str
+    server_ids: frozenset[str]
+    """The servers' node IDs. They distinguish clusters that share a trust domain, such as a restored copy."""
+
+    def matches(self, other: ClusterIdentity) -> bool:
+        """Return whether both are the same cluster, even if some of its servers were replaced."""
+        return (self.datacenter, self.trust_domain) == (other.datacenter, other.trust_domain) and (
+            self.server_ids == other.server_ids or not self.server_ids.isdisjoint(other.server_ids)
+        )
+
+
+class _Entry(msgspec.Struct, rename="pascal", omit_defaults=True):
+    command: list[str]
+    done: list[str]
+    cluster: ClusterIdentity | None = None
+    """None if 0.3.0 wrote the entry."""
+
+
+class Progress:
+    """Records the upgraded nodes of one cluster, so that running the same command again resumes its upgrade."""
+
+    def __init__(self, path: Path, command: Sequence[str], cluster: ClusterIdentity, nodes: Collection[str]) -> None:
+        """Raises CliError if the cluster has an unfinished upgrade with another command."""
+        self._path, self._command, self._cluster = path, list(command), cluster
+        entries = self._read()
+        candidates = [entry for entry in entries if self._is_own(entry)]
+        candidates += [entry for entry in entries if entry.cluster is None and set(entry.done) & set(nodes)]
+        self._resumed = saved = candidates[0] if candidates else None
+        self.done = list(saved.done) if saved else []
+        if saved is None:
+            if entries:
+                note(f"Note: {path} has progress only for other clusters, so this upgrade begins with the first node")
+        elif saved.command != self._command:
+            remedy = "delete the file" if len(entries) == 1 else "pass another file with -progress FILE"
+            raise CliError(
+                f"{path} belongs to an upgrade with another command ({' '.join(saved.command)}), which has "
+                f"upgraded {', '.join(self.done) or 'no node'}. Run that again, or {remedy}"
+            )
+        elif saved.cluster is None:
+            note(
+                f"Warning: {path} was written by an older release and does not record its cluster. Skipping "
+                f"{', '.join(self.done)} in {cluster.datacenter}. If the file is from another cluster, press Ctrl-C "
+                "and pass another file with -progress FILE"
+            )
+
+    def add(self, name: str) -> None:
+        """Record that a node is upgraded."""
+        self.done.append(name)
+        self._replace([_Entry(self._command, self.done, self._cluster)])
+
+    def finish(self) -> None:
+        """Remove this cluster's entry, and the file if it has no other."""
+        self._replace([])
+
+    def _is_own(self, entry: _Entry) -> bool:
+        return entry.cluster is not None and entry.cluster.matches(self._cluster)
+
+    def _read(self) -> list[_Entry]:
+        try:
+            saved = msgspec.json.decode(self._path.read_bytes(), type=list[_Entry] | _Entry)
+        except FileNotFoundError:
+            return []
+        except (OSError, ValueError, msgspec.DecodeError) as error:
+            raise CliError(f"{self._path} cannot be read: {error}. Delete it to begin with the first node") from None
+        return saved if isinstance(saved, list) else [saved]
+
+    def _replace(self, own: list[_Entry]) -> None:
+        """Replace this cluster's entry. The file is read again, because another upgrade may be running."""
+        with _locked(self._path.parent):
+            entries = [entry for entry in self._read() if not self._is_own(entry) and entry != self._resumed] + own
+            if not entries:
+                self._path.unlink(missing_ok=True)
+                return
+            temporary = self._path.with_name(f".{self._path.name}.new")
+            temporary.write_bytes(msgspec.json.format(msgspec.json.encode(entries)) + b"\n")
+            temporary.replace(self._path)
+
+
+@contextmanager
+def _locked(directory: Path) -> Iterator[None]:
+    descriptor = os.open(directory, os.O_RDONLY)
+    try:
+        with suppress(OSError):  # some network file systems cannot lock a directory
+            fcntl.flock(descriptor, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(descriptor)
