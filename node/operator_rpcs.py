@@ -362,6 +362,10 @@ class LinkStatus(TypedDict):
     """Whether any server that responds knows a leader."""
     Dialable: bool
     """Whether this datacenter can connect to it. If not, its servers open the connections."""
+    InboundOnly: bool
+    """Whether the link is down, although its servers can connect to this one."""
+    ReturnError: str
+    """If the link is up, but its servers cannot connect to this datacenter: their error."""
     LastError: str
     """The last error of any of its connections; it is kept after a recovery."""
     LastErrorTime: str

@@ -39,9 +39,15 @@ def status(args: Args) -> None:
         "State": "State",
         "RTT": lambda link: f"{link['RTTMs']:.1f}ms" if link["State"] == "up" else "-",
         "Servers": lambda link: f"{sum(item['State'] == 'up' for item in link['Servers'])}/{len(link['Servers'])}",
-        "Error": lambda link: link["LastError"] if link["State"] != "up" else "-",
+        "Error": _link_error,
     }
     print_rows(args, response["Links"], columns, empty="This datacenter has no links to others.")
+
+
+def _link_error(link: dict[str, Any]) -> str:
+    if link["State"] != "up":
+        return str(link["LastError"])
+    return f"it cannot connect to this datacenter: {link['ReturnError']}" if link["ReturnError"] else "-"
 
 
 def _print_replication(datacenter: str, replication: dict[str, Any]) -> None:

@@ -82,8 +82,15 @@ class Datacenters:
         primary = self.replication[own]["PrimaryDatacenter"] if own in self.replication else ""
         down = {link["Datacenter"] for link in links if link["State"] != UP}
         for link in links:
-            if link["Datacenter"] in down:
-                yield _link_down(own, link, is_primary=link["Datacenter"] == primary)
+            is_primary = link["Datacenter"] == primary
+            if not (link["Dialable"] or self.federation["Dialable"]):
+                yield _both_behind_nat(own, link["Datacenter"], is_primary=is_primary)
+            elif link["InboundOnly"] and not link.get("Remedy"):
+                yield _one_way(own, link["Datacenter"], link["LastError"])
+            elif link["ReturnError"]:
+                yield _one_way(link["Datacenter"], own, link["ReturnError"])
+            elif link["Datacenter"] in down:
+                yield _link_down(own, link, is_primary=is_primary)
             elif any(server["State"] != UP for server in link["Servers"]):
                 yield _servers_down(own, link)
         # A secondary that has lost its links has more to fix than the join, and another way to fix it.
@@ -128,6 +135,29 @@ def _link_down(own: str, link: LinkStatus, *, is_primary: bool) -> Problem:
             f"If it was rebuilt or will not come back, run in {own}: lictor force-leave -wan {shlex.quote(name)}"
         )
     return Problem("link-down", STOPPED, text, link.get("Remedy") or remedy)
+
+
+def _one_way(caller: str, unreachable: str, error: str) -> Problem:
+    return Problem(
+        "link-one-way",
+        STOPPED,
+        f"{unreachable} can connect to datacenter {caller}, but {caller} cannot connect to {unreachable}: {error}. "
+        f"Requests from {caller} to {unreachable} fail, and {unreachable} misses changes to the federation",
+        f"open the RPC port of the servers of {unreachable} to those of {caller}. If {unreachable} is behind NAT, "
+        "set advertise_addr_wan on its servers, or federation.dialable = false if no port is forwarded",
+    )
+
+
+def _both_behind_nat(own: str, name: str, *, is_primary: bool) -> Problem:
+    """This is only a warning, unless replication needs the link: it is what the configuration asks for."""
+    return Problem(
+        "link-impossible",
+        STOPPED if is_primary else INFO,
+        f"{own} and datacenter {name} both have dialable = false, so neither can connect to the other. Requests for "
+        f"{name} fail" + (", and so does replication, because it is the primary" if is_primary else ""),
+        "forward the RPC port to the servers of one of them, and replace federation.dialable with advertise_addr_wan "
+        "there",
+    )
 
 
 def _servers_down(own: str, link: LinkStatus) -> Problem:

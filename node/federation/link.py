@@ -12,7 +12,8 @@ from collections.abc import Callable
 from node.config import SERVER
 from node.errors import NodeError, NoPath, OtherCluster, PkiError, Refused, TimedOut, Unreachable
 from node.federation.api import DOWN, UP
-from node.federation.messages import PING, REMOVED, Pong, peer_name
+from node.federation.messages import PING, REMOVED, RETURN_ERROR_CHARS_MAX, Pong, peer_name
+from node.federation.one_way import OneWayDetector
 from node.operator_rpcs import LinkServerStatus, LinkStatus
 from node.protocol import decode
 from node.rpc.client import ClientConnection, dial
@@ -79,6 +80,7 @@ class OutgoingLink:
         self._grace_ends_at = self._up_at + NEW_LINK_GRACE_S
         self._logged_up = False
         self._error, self._error_time, self._remedy = "", "", ""
+        self._one_way = OneWayDetector()
         self.was_removed = False
         """Whether the other datacenter reports that this one was removed from the federation."""
         self.update(row, context)
@@ -143,6 +145,14 @@ class OutgoingLink:
         """Whether any server responds."""
         return any(remote.is_up for remote in self._servers.values())
 
+    def on_ping(self) -> str:
+        """Record a ping from this datacenter, and return the `Pong.return_error` for it."""
+        self._one_way.on_ping(asyncio.get_running_loop().time(), is_up=self.is_up)
+        return self._error[:RETURN_ERROR_CHARS_MAX] if self._is_inbound_only() else ""
+
+    def _is_inbound_only(self) -> bool:
+        return not self.is_up and self._one_way.is_confirmed(asyncio.get_running_loop().time())
+
     def _best(self) -> _RemoteServer | None:
         """Return the server for calls: the leader, which need not forward them, or else one that knows a leader."""
         best = None
@@ -203,6 +213,8 @@ class OutgoingLink:
             "Servers": servers,
             "KnownLeader": best is not None and (best.pong.is_leader or best.pong.known_leader),
             "Dialable": self.row.dialable,
+            "InboundOnly": self._is_inbound_only(),
+            "ReturnError": "" if best is None else best.pong.return_error,
             "LastError": self._error,
             "LastErrorTime": self._error_time,
             "Remedy": self._remedy if best is None else "",

@@ -234,8 +234,9 @@ class Links:
         return connection
 
     def _ping(self, call: Call) -> bytes:
-        replica = self._local.replica
-        return encode(Pong(replica.cluster_id, replica.is_leader, replica.leader is not None, LICTOR_VERSION))
+        replica, link = self._local.replica, self._outgoing.get(call.peer.datacenter.lower())
+        known_leader, return_error = replica.leader is not None, "" if link is None else link.on_ping()
+        return encode(Pong(replica.cluster_id, replica.is_leader, known_leader, LICTOR_VERSION, return_error))
 
     # -- membership ------------------------------------------------------------------------------------------------
 

@@ -20,6 +20,7 @@ REMOVED = "datacenter-removed"
 SAME_CLUSTER = "same-cluster"
 """The reason with which a server rejects a join by another server of its own cluster."""
 
+RETURN_ERROR_CHARS_MAX = 300
 HOPS_MAX = 3
 hops: ContextVar[int] = ContextVar("hops", default=0)
 """The number of links that the current request has crossed."""
@@ -64,6 +65,8 @@ class Pong(_Body, frozen=True):
     known_leader: bool
     version: Annotated[str, msgspec.Meta(pattern=r"^[\w.+-]{0,64}\Z")] = ""
     """The server's Lictor version."""
+    return_error: Annotated[str, msgspec.Meta(max_length=RETURN_ERROR_CHARS_MAX)] = ""
+    """If the server cannot connect to the caller's datacenter: why not."""
 
 
 class Membership(_Body, frozen=True):

@@ -25,6 +25,7 @@ REPAIRS = {
     Advice("datacenters._link_down", "operator federation promote"),
     Advice("datacenters._primary_not_linked", "join"),
     Advice("datacenters._primary_not_linked", "operator federation promote"),
+    Advice("datacenters._replication", "operator federation promote"),
     Advice("datacenters._replication", "operator federation replicate"),
 }
 INSPECTIONS = {"operator federation status", "status"}
@@ -207,6 +208,42 @@ async def test_a_join_that_fails_and_then_replication_that_is_blocked(tmp_path: 
         assert await problems(dc2, "replication-blocked") == [problem]
         assert "only-here" in await lictor(dc1, *advised(problem, "operator federation status"))
         await lictor(dc1, *advised(problem, "operator federation replicate"))
+        await problems(dc1)
+        await problems(dc2)
+
+
+async def test_a_secondary_of_a_rebuilt_primary_can_keep_its_copy(tmp_path: Path) -> None:
+    async with federation(tmp_path, settings={"dc2": PRIMARY_IS_DC1}) as fed:
+        dc2 = fed["dc2"]
+        await dc2.put("/v1/config", {"Kind": "service-defaults", "Name": "web"})
+        await fed["dc1"].stop()
+        await lictor(dc2, "force-leave", "-wan", "dc1")
+        rebuilt = fed.add("rebuilt", name="dc1", join="dc2")
+        await rebuilt.start()
+        (problem,) = await problems(dc2, "replication-blocked")
+        await lictor(dc2, *advised(problem, "operator federation promote"))
+        await problems(dc2)
+        assert [row["Name"] for row in await dc2.get("/v1/config/service-defaults")] == ["web"]
+
+
+async def test_both_ends_report_a_link_that_works_in_one_direction(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("node.federation.one_way.CONFIRM_S", 0.5)
+    async with federation(tmp_path, datacenters=1) as fed:
+        dc1, dc2 = fed["dc1"], fed.add("dc2", join="dc1")
+        unreachable = replace(dc2.config.node("server-1"), advertise_address_wan="127.0.0.2")
+        dc2.config = replace(dc2.config, nodes={"server-1": unreachable})
+        await dc2.start()
+        for datacenter in (dc2, dc1):
+            (problem,) = await problems(datacenter, "link-one-way")
+            assert "dc1 cannot connect to dc2" in problem["Text"]
+            assert "dialable = false" in problem["Remedy"]
+        assert "127.0.0.2" in await lictor(dc2, "operator", "federation", "status")
+
+        await dc2.stop()
+        dc2.config = replace(dc2.config, federation=replace(dc2.config.federation, dialable=False))
+        await dc2.start()
         await problems(dc1)
         await problems(dc2)
 

@@ -300,7 +300,6 @@ async def test_a_primary_that_lost_its_data_does_not_empty_the_secondary(tmp_pat
         await rebuilt.start()
         await rebuilt.backend().operator(JoinWan.rpc_name, {"address": fed["dc2"].config.servers()[0].rpc_endpoint})
         assert (await reaches(fed["dc2"], "blocked"))["Conflicts"] == ["service-defaults web"]
-        assert "promote -datacenter dc2" in await lictor(fed["dc2"], "status -check", fails=True)
         output = await lictor(fed["dc2"], "operator federation promote")
         assert "1 global object(s) of dc1 differ" in output
         assert "may be missing" not in output

@@ -9,9 +9,11 @@ import pytest
 from node.diagnosis.datacenters import Datacenters
 from node.mesh.problems import DEGRADED, INFO, STOPPED
 
+LINK = {"Datacenter": "dc2", "State": "up", "Servers": [], "Dialable": True, "InboundOnly": False, "ReturnError": ""}
+
 
 def problems(own: str, other: str, join_error: str = "", **dc2: Any) -> list[tuple[str, int]]:
-    link = {"Datacenter": other, "State": "up", "Servers": []}
+    link = LINK | {"Datacenter": other}
     federation: Any = {"Datacenter": own, "Server": "server-1", "Links": [link], "JoinError": join_error}
     status: Any = {"State": "replicating", "PrimaryDatacenter": "dc1", "LagMs": 0} | dc2
     return [(problem.cause, problem.level) for problem in Datacenters(federation, {"dc2": status}).problems()]
@@ -33,7 +35,7 @@ def test_a_failing_join_is_only_a_warning_while_the_links_work() -> None:
 )
 def test_unreachable_servers_are_a_problem_once_the_quorum_is_lost(down: int, known_leader: bool, level: int) -> None:
     servers = [{"Name": f"s{n}", "Address": "192.0.2.1", "State": "down" if n < down else "up"} for n in range(3)]
-    link = {"Datacenter": "dc2", "State": "up", "Servers": servers, "KnownLeader": known_leader}
+    link = LINK | {"Servers": servers, "KnownLeader": known_leader}
     federation: Any = {"Datacenter": "dc1", "Links": [link], "JoinError": ""}
     assert [problem.level for problem in Datacenters(federation).problems()] == [level]
 
@@ -41,8 +43,18 @@ def test_unreachable_servers_are_a_problem_once_the_quorum_is_lost(down: int, kn
 @pytest.mark.parametrize("dialable", [True, False])
 def test_the_advice_for_a_link_that_is_down_depends_on_who_connects(dialable: bool) -> None:
     servers = [{"Name": "s1", "Address": "192.0.2.1:8300", "State": "down"}]
-    link = {"Datacenter": "dc2", "State": "down", "Servers": servers, "DownForMs": 0, "LastError": ""}
+    link = LINK | {"State": "down", "Servers": servers, "DownForMs": 0, "LastError": ""}
     federation: Any = {"Datacenter": "dc1", "Links": [link | {"Dialable": dialable}], "JoinError": ""}
+    federation["Dialable"] = True
     (problem,) = Datacenters(federation).problems()
     assert ("192.0.2.1:8300" in problem.remedy) == dialable
     assert ("dc2 has dialable = false, so it opens the connections" in problem.remedy) != dialable
+
+
+@pytest.mark.parametrize(("primary", "level"), [("dc2", STOPPED), ("dc3", INFO)])
+def test_two_datacenters_behind_nat_are_a_problem_only_for_replication(primary: str, level: int) -> None:
+    links = [LINK | {"State": "down", "Dialable": False}, LINK | {"Datacenter": "dc3"}]
+    federation: Any = {"Datacenter": "dc1", "Links": links, "JoinError": "", "Dialable": False}
+    status: Any = {"State": "replicating", "PrimaryDatacenter": primary, "LagMs": 0}
+    (problem,) = Datacenters(federation, {"dc1": status}).problems()
+    assert (problem.cause, problem.level) == ("link-impossible", level)
