@@ -387,15 +387,23 @@ class Api:
                 warn(warning)
             yield connection, response
         except (OSError, http.client.HTTPException) as error:
+            if _is_certificate_alert(error):  # with TLS 1.3, it arrives after the handshake
+                raise self._connect_error(error) from None
             raise _ConnectionLost(_describe(error)) from error
         finally:
             connection.close()
 
-    def _connect_error(self, error: OSError | UnicodeError) -> NoAgent:
+    def _connect_error(self, error: Exception) -> NoAgent:
+        prefix = self.tls.flag_prefix
         if isinstance(error, ssl.SSLCertVerificationError):
             return NoAgent(
                 f"cannot verify the certificate of the agent at {self.address}: {error.verify_message.rstrip('.')}. "
-                "Set the CA with -ca-file, or the expected name with -tls-server-name"
+                f"Set the CA with {prefix}ca-file, or the expected name with {prefix}tls-server-name"
+            )
+        if _is_certificate_alert(error):
+            return NoAgent(
+                f"the agent at {self.address} requires a client certificate from a CA that it trusts: pass one with "
+                f"{prefix}client-cert and {prefix}client-key"
             )
         if isinstance(error, ssl.SSLError):
             return NoAgent(
@@ -428,6 +436,12 @@ def quote(part: str) -> str:
 def key_path(key: str) -> str:
     """Return the API path of a key, keeping its slashes."""
     return f"/v1/kv/{'/'.join(quote(part) for part in key.lstrip('/').split('/'))}"
+
+
+def _is_certificate_alert(error: Exception) -> bool:
+    """Whether the server has rejected this client's certificate, or the lack of one."""
+    reason = str(getattr(error, "reason", "")) if isinstance(error, ssl.SSLError) else ""
+    return "_ALERT_" in reason and ("CERTIFICATE" in reason or reason.endswith("UNKNOWN_CA"))
 
 
 def _describe(error: BaseException) -> str:

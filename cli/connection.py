@@ -85,6 +85,8 @@ class TlsSettings:
     key_file: str = ""
     server_name: str = ""
     verify: bool = True
+    flag_prefix: str = "-"
+    """How the flags for these settings begin, for error messages."""
 
     @classmethod
     def of(cls, args: Args) -> TlsSettings:
@@ -118,8 +120,8 @@ class TlsSettings:
     def context(self) -> ssl.SSLContext:
         """Return the TLS context for a connection. Raises :class:`UsageError` if a file cannot be used."""
         if bool(self.cert_file) != bool(self.key_file):
-            missing = "-client-key" if self.cert_file else "-client-cert"
-            raise UsageError(f"-client-cert and -client-key must be used together: {missing} is missing")
+            cert, key = f"{self.flag_prefix}client-cert", f"{self.flag_prefix}client-key"
+            raise UsageError(f"{cert} and {key} must be used together: {key if self.cert_file else cert} is missing")
         try:
             context = context_without_cas() if self.ca_file or self.ca_path else tls_client_context()
             if self.ca_file:

@@ -43,6 +43,9 @@ commands = Commands()
     Flag("from-token", "ACL token for that cluster; with acl:write, tokens are imported too", "TOKEN"),
     Flag("from-token-file", "file with that token", "FILE"),
     Flag("from-ca-file", "CA certificates for verifying that cluster's certificate", "FILE"),
+    Flag("from-client-cert", "client certificate for that cluster, if it sets verify_incoming", "FILE"),
+    Flag("from-client-key", "private key of that certificate", "FILE"),
+    Flag("from-tls-server-name", "name to expect in that cluster's certificate (default: its host)", "NAME"),
     Flag("dry-run", "print the report without writing anything", switch=True),
     Flag("watch", "keep importing changes, including deletions, until stopped", switch=True),
     Flag("every", "with -watch: the polling interval (default 10s)", "TIME", duration),
@@ -133,7 +136,13 @@ def _source_api(args: Args) -> Api:
     token_flags = {name: args.value(f"from-{name}") for name in ("token", "token-file") if args.given(f"from-{name}")}
     # The environment's settings are for this cluster, and its token must not be sent to the other one.
     token = resolve_token(Args(token_flags, [], [])) if token_flags else ""
-    tls = TlsSettings(ca_file=args.text("from-ca-file"))
+    tls = TlsSettings(
+        ca_file=args.text("from-ca-file"),
+        cert_file=args.text("from-client-cert"),
+        key_file=args.text("from-client-key"),
+        server_name=args.text("from-tls-server-name"),
+        flag_prefix="-from-",
+    )
     return Api(args.text("from"), token=token, tls=tls, wait_s=args.seconds("wait", DEFAULT_WAIT_S), prints_json=True)
 
 

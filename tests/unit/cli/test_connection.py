@@ -186,6 +186,23 @@ def test_an_agent_with_another_certificate_gets_no_token(
         assert len(seen) == 1
 
 
+def test_an_import_has_tls_flags_of_its_own(pki: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    name = node_names("server-1", "server", "dc1")[0]
+    with _https(pki) as (address, seen):
+        typed = ["import", "-from", f"https://{address}", "-http-addr", "127.0.0.1:1", "-wait", "5s"]
+        for flags, advice in (
+            ([], "-from-ca-file"),
+            (["-from-ca-file", str(pki / "ca.pem"), "-from-tls-server-name", name], "-from-client-cert"),
+            (["-from-client-cert", str(pki / "client-1.pem")], "-from-client-key is missing"),
+        ):
+            typed += flags
+            assert main(typed) != 0
+            assert advice in capsys.readouterr().err
+        assert seen == []
+        main([*typed, "-from-client-key", str(pki / "client-1-key.pem")])
+        assert seen
+
+
 def test_a_certificate_without_its_key_is_refused(pki: Path) -> None:
     with pytest.raises(UsageError, match="-client-key is missing"):
         TlsSettings(cert_file=str(pki / "client-1.pem")).context()
