@@ -139,6 +139,8 @@ class ConsulFallbackSettings(msgspec.Struct, frozen=True):
     cert_file: File = ""
     """The client certificate to present to it."""
     key_file: File = ""
+    server_name: str = ""
+    """The name to expect in its certificate; if empty, the address's host."""
 
 
 class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):

@@ -163,8 +163,8 @@ def _node(name: str, table: TableReader, cluster: ClusterConfig) -> NodeConfig:
 def _consul_fallback(top: TableReader) -> ConsulFallbackSettings:
     table = top.table("consul_fallback")
     settings = table.read(ConsulFallbackSettings)
-    if (settings.ca_file or settings.cert_file) and not settings.address.startswith("https:"):
-        table.add_error("address", "must begin with https:// if ca_file or cert_file is set")
+    if (settings.ca_file or settings.cert_file or settings.server_name) and not settings.address.startswith("https:"):
+        table.add_error("address", "must begin with https:// if ca_file, cert_file or server_name is set")
     if bool(settings.cert_file) != bool(settings.key_file):
         table.add_error("cert_file", "must be set together with key_file")
     return settings

@@ -50,6 +50,7 @@ READ = """
     autopilot.last_contact_threshold:duration autopilot.server_stabilization_time:duration
     auto_reload_config:bool watches:tables
     consul_fallback.address:str consul_fallback.ca_file:str consul_fallback.cert_file:str consul_fallback.key_file:str
+    consul_fallback.server_name:str
     limits.kv_max_value_size:int limits.txn_max_req_len:int
     tls.defaults.ca_file:str tls.defaults.cert_file:str tls.defaults.key_file:str
     tls.defaults.verify_incoming:bool tls.https.ca_file:str tls.https.cert_file:str tls.https.key_file:str

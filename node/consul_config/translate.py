@@ -185,10 +185,10 @@ class _Translation:
         return os.path.join(self._host.directory, text) if text else ""
 
     def _consul_fallback(self) -> None:
-        for name in ("address", "ca_file", "cert_file", "key_file"):
+        for name in ("address", "ca_file", "cert_file", "key_file", "server_name"):
             if self._parsed.is_set(key := f"consul_fallback.{name}"):
                 self._tables.setdefault("consul_fallback", {})
-                self._set(key, key, self._parsed.text(key) if name == "address" else self._path(key))
+                self._set(key, key, self._path(key) if name.endswith("_file") else self._parsed.text(key))
 
     # Addresses and ports
 

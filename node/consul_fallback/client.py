@@ -70,6 +70,7 @@ class ConsulFallback:
 
     def __init__(self, settings: ConsulFallbackSettings, datacenter: str, *, acl_enabled: bool) -> None:
         self._address, self._own, self._tls = settings.address, datacenter.lower(), _tls_context(settings)
+        self._server_name = settings.server_name or None
         # With ACLs, a request without a token must not gain the permissions of the Consul agent's default token.
         self._default_token = ANONYMOUS_NAME if acl_enabled else ""
         self._session: aiohttp.ClientSession | None = None
@@ -149,6 +150,7 @@ class ConsulFallback:
                     headers=headers,
                     data=body or None,
                     allow_redirects=False,
+                    server_hostname=self._server_name,
                     middlewares=() if method == "GET" else (_without_retry,),
                 ) as response,
             ):
@@ -158,12 +160,17 @@ class ConsulFallback:
                     if len(data) > RESPONSE_BYTES_MAX:
                         raise Refused(f"Consul's response exceeds {RESPONSE_BYTES_MAX} bytes", http_status=502)
                 return ConsulResponse(response.status, response.headers, bytes(data))
+        except aiohttp.ClientConnectorCertificateError as error:
+            reason = reason_of(error.certificate_error)
+            problem, maybe_sent = f"cannot be reached: {reason} (ca_file or server_name may be wrong)", False
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
             problem, maybe_sent = f"cannot be reached: {reason_of(error.__cause__ or error)}", False
         except TimeoutError:
             problem, maybe_sent = f"did not respond within {timeout_s:g} s", True
         except (aiohttp.ClientError, OSError, _Disconnected):
             problem, maybe_sent = "closed the connection or sent an invalid response", True
+            if isinstance(self._tls, ssl.SSLContext):
+                problem += " (if it sets verify_incoming, cert_file must be from a CA that it trusts)"
         cause = f"the Consul agent at {self._address} {problem}; check consul_fallback"
         if maybe_sent and method != "GET":
             raise UnknownOutcome(f"datacenter {datacenter}: the outcome of this write is unknown: {cause}")

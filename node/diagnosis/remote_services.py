@@ -37,7 +37,8 @@ def not_trusted(cluster: str) -> Reason:
     return Reason(
         "certificate",
         f"{describe_cluster(cluster)} is not linked with this cluster, or its mesh roots have not been accepted",
-        "check the name and the link: lictor status; the leader logs why it rejects a cluster's roots",
+        "check the name and the link: lictor status; the leader logs why it rejects a cluster's roots. Mesh calls "
+        "cannot reach a cluster that still runs Consul",
     )
 
 
