@@ -39,6 +39,8 @@ from raftstate.model.reason_codes import REASON_HEADER, reason_code
 
 DEFAULT_WAIT_S = 10.0
 TIMED_OUT = "timed out"
+FEDERATION_CHANGE_S = 30.0
+"""How long a join, a promotion or the start of replication may wait for other datacenters."""
 GRACE_S = 2.0
 """Extra time beyond our own deadline. The agent waits for a leader too, and its error is more useful than a timeout.
 """
@@ -200,9 +202,9 @@ class Api:
         statuses = (200, *accepted, *([404] if allow_404 else ()))
         return self._request_with_retries(Request("GET", path, params), statuses, blocking_wait_s=blocking_wait_s)
 
-    def put(self, path: str, body: Any = None, params: Params = ()) -> Response:
-        """Write with PUT; ``body`` is sent as JSON unless it is bytes."""
-        return self.write("PUT", path, body, params)
+    def put(self, path: str, body: Any = None, params: Params = (), *, takes_s: float = 0.0) -> Response:
+        """Write with PUT; ``body`` is sent as JSON unless it is bytes. See `write` for ``takes_s``."""
+        return self.write("PUT", path, body, params, takes_s=takes_s)
 
     def write(
         self,
@@ -213,16 +215,16 @@ class Api:
         *,
         allow_404: bool = False,
         once: bool = False,
+        takes_s: float = 0.0,
     ) -> Response:
         """Send a write, retrying until it is confirmed or the deadline passes. The request id makes retries safe.
 
         Set `once` if a second attempt would undo the first: the write is then not retried if it may have been
-        applied.
+        applied. ``takes_s`` is how long the agent itself may wait for other datacenters; it is added to the timeout.
         """
         payload = body if isinstance(body, bytes) or body is None else json.dumps(body).encode()
-        return self._request_with_retries(
-            Request(method, path, params, payload), (200, 404) if allow_404 else (200,), once=once
-        )
+        request, accepted = Request(method, path, params, payload), (200, 404) if allow_404 else (200,)
+        return self._request_with_retries(request, accepted, once=once, blocking_wait_s=takes_s)
 
     def read_stream(
         self, path: str, params: Params = (), *, idle_timeout_s: float | None = 60.0, on_connect: OnConnect = None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from cli.client import API_FLAGS, Api
+from cli.client import API_FLAGS, FEDERATION_CHANGE_S, Api
 from cli.commands.rows import Columns, print_if_json, print_rows
 from cli.errors import CliError
 from cli.flags import Args, Commands, Flag
@@ -71,7 +71,7 @@ def _conflicts(replication: dict[str, Any]) -> str:
 @commands.add("operator federation promote", *_FLAGS, example="-http-addr 10.2.0.11:8500", details=PROMOTE_DETAILS)
 def promote(args: Args) -> None:
     """Make this datacenter the primary, from which the others replicate."""
-    result = Api.of(args).put(f"{_PATH}/promote").json()
+    result = Api.of(args).put(f"{_PATH}/promote", takes_s=FEDERATION_CHANGE_S).json()
     if print_if_json(args, result):
         return
     name, previous = result["PrimaryDatacenter"], result["PreviousPrimary"]
@@ -101,7 +101,7 @@ def promote(args: Args) -> None:
 def replicate(args: Args) -> None:
     """Retry replication from the primary datacenter now."""
     params = {"replace": "true"} if args.boolean("replace") else {}
-    result = Api.of(args).put(f"{_PATH}/replicate", params=params).json()
+    result = Api.of(args).put(f"{_PATH}/replicate", params=params, takes_s=FEDERATION_CHANGE_S).json()
     primary, as_json = result["PrimaryDatacenter"], print_if_json(args, result)
     if result["State"] in ("failing", "blocked"):
         raise CliError(f"cannot replicate from {primary}: {result['LastErrorMessage']}{_conflicts(result)}")

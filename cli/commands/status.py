@@ -7,7 +7,7 @@ import socket
 from email.message import Message
 from typing import Any
 
-from cli.client import API_FLAGS, READ_FLAGS, Api, quote
+from cli.client import API_FLAGS, FEDERATION_CHANGE_S, READ_FLAGS, Api, quote
 from cli.commands.files import read_text
 from cli.commands.overview import (
     HIDDEN_SIDECARS,
@@ -270,7 +270,7 @@ def _join_wan(args: Args) -> None:
     api, failures = Api.of(args), []
     for address in args.positional:
         try:
-            response = api.put(f"/v1/agent/join/{quote(address)}", body, params={"wan": "1"})
+            response = api.put(f"/v1/agent/join/{quote(address)}", body, {"wan": "1"}, takes_s=FEDERATION_CHANGE_S)
         except Rejected as error:
             failures.append(f"cannot join {address}: {error}")
         else:

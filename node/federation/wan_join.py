@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from node.auto_join.resolver import JoinAddresses
 from node.config import is_loopback
-from node.errors import NodeError, PkiError, Refused, Unreachable
+from node.errors import NodeError, PkiError, Refused, TimedOut, Unreachable
 from node.federation import rejoin
 from node.federation.local_cluster import LocalCluster, PrimaryRole
 from node.federation.membership import after_join, removed_error
@@ -40,6 +40,8 @@ log = logging.getLogger("lictor.federation")
 
 WAN_PORT, RPC_PORT = 8302, 8300
 TOKEN_TTL_S = 600
+CONNECT_TIMEOUT_S = 4.0
+"""For each port that is tried. A firewall may drop connections to the WAN port, and allow the RPC port."""
 RETRY_S_MIN = 0.25
 WRITE_ATTEMPTS = 5
 LOOPBACK_KEY = b"lictor development servers on loopback"
@@ -167,6 +169,8 @@ class WanJoin:
             return await self.join(request.address, request.token, JoinChoices(request.readmit, request.primary))
         except PkiError as error:
             raise Refused(str(error), http_status=403) from None
+        except (Unreachable, TimedOut) as error:  # clients would take these for an outage of the local servers
+            raise Refused(str(error), http_status=500) from None
         except Refused as error:
             if error.reason != SAME_CLUSTER:
                 raise
@@ -205,7 +209,7 @@ class WanJoin:
         return create_token(self._key, DATACENTER, int(time.time()) + TOKEN_TTL_S, shared=True)
 
     async def _join_at(self, address: tuple[str, int], token: JoinToken, choices: JoinChoices | None) -> str:
-        async with authenticated_connection(address, token, LINK_HELLO) as server:
+        async with authenticated_connection(address, token, LINK_HELLO, CONNECT_TIMEOUT_S) as server:
             offer = encode(JoinOffer(_names_only(await self._side()), choices))
             proof = token.host_proof(server.certificate_hash, LINK_JOIN, hashlib.sha256(offer).hexdigest())
             request = LinkJoin(token.public_part, offer, proof)

@@ -390,7 +390,8 @@ async def handshake(
         if error.reason == BUSY_ALERT:
             raise Overloaded(f"{server_label} has too many connections") from None
         if error.reason == OTHER_CLUSTER_ALERT:
-            cause = "belongs to another cluster" if protocol == ALPN_RPC else "has no link to this datacenter"
+            no_link = "has no link to this datacenter (one was rebuilt, or it has not learned of the join yet)"
+            cause = "belongs to another cluster" if protocol == ALPN_RPC else no_link
             cause = "does not know this peering, or is a mesh gateway without a route for it" if sni else cause
             raise OtherCluster(f"{server_label} {cause}") from None
         raise Unreachable(f"{server_label} cannot be reached: {_cause(error)}") from None

@@ -60,7 +60,7 @@ class AuthenticatedServer(NamedTuple):
 
 @asynccontextmanager
 async def authenticated_connection(
-    address: tuple[str, int], token: JoinToken, hello_method: str
+    address: tuple[str, int], token: JoinToken, hello_method: str, connect_timeout_s: float = TIMEOUT_S
 ) -> AsyncIterator[AuthenticatedServer]:
     """Connect to a server, and have it prove that it knows the token. Raises Unreachable, PkiError, Refused."""
     endpoint = host_port(*address)
@@ -70,12 +70,12 @@ async def authenticated_connection(
     context.set_alpn_protocols([ALPN_JOIN])
     early = EarlyData()
     try:
-        async with asyncio.timeout(TIMEOUT_S):
+        async with asyncio.timeout(connect_timeout_s):
             loop = asyncio.get_running_loop()
             transport, _ = await loop.create_connection(lambda: early, *address, ssl=context, server_hostname="")
     except (OSError, TimeoutError) as error:
         raise Unreachable(
-            f"no server accepts joins at {endpoint} ({error or 'timed out'}): check the address"
+            f"no server accepts joins at {endpoint} ({str(error) or 'timed out'}): check the address"
         ) from None
     tls = transport.get_extra_info("ssl_object")
     if tls.selected_alpn_protocol() != ALPN_JOIN:

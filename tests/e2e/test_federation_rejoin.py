@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -139,3 +140,19 @@ async def test_an_automatic_join_is_stored_by_both_ends(tmp_path: Path, monkeypa
 
         await fed["dc1"].wait_for_links({"dc2": "up", "dc4": "up"})
         await reaches(dc4, "replicating", "dc1")
+
+
+async def test_a_join_names_a_silent_address_and_tries_the_next(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(wan_join, "CONNECT_TIMEOUT_S", 1.5)
+    monkeypatch.setattr("cli.client.GRACE_S", 0.1)
+    async with federation(tmp_path, datacenters=1) as fed:
+        dc2 = fed.add("dc2")
+        await dc2.start()
+        await dc2.leader()
+        with socket.create_server(("127.0.0.1", 0)) as listener:  # it never accepts
+            silent = f"127.0.0.1:{listener.getsockname()[1]}"
+            output = await lictor(dc2, join(fed["dc1"], f"-wait 1s {silent}"))
+        assert f"no server accepts joins at {silent} (timed out)" in output
+        await fed.wait_for_mesh()
