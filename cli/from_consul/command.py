@@ -216,24 +216,36 @@ def _conflict(row: Row, destination: Content, secrets: Mapping[str | None, str])
 
 
 class ContinuousImporter:
-    """Imports the old cluster's changes, including deletions, one pass at a time."""
+    """Imports the old cluster's changes, including deletions, one pass at a time.
+
+    An object is written again only when it changes there, because hosts that have cut over write to the new cluster.
+    """
 
     def __init__(self, old: Api, new: Api, *, prune: bool) -> None:
         self._source_api, self._new, self._prune = old, new, prune
         self._imported: set[tuple[str, str]] = set()
+        self._synchronized: dict[tuple[str, str], Row] = {}
+        """The old cluster's rows, as they were when the new cluster last had the same."""
         self._reported: set[Skipped] = set()
 
     def step(self) -> tuple[list[Change], list[Skipped]]:
         """Run one pass. Return the changes and the newly skipped objects."""
         source, destination = read_content(self._source_api), read_content(self._new)
         changes, skipped = compare(source, destination, prune=self._prune)
-        in_source = {(row.kind, row.name) for row in source.rows}
+        rows = {(row.kind, row.name): row for row in source.rows}
+        in_source = set(rows)
+        unchanged = {key for key, row in rows.items() if self._synchronized.get(key) == row}
+        changes = [change for change in changes if (change.row.kind, change.row.name) not in unchanged]
         fully_read = source.kinds - {item.kind for item in source.skipped if item.failed}
         removed = {key for key in self._imported - in_source if key[0] in fully_read}
         deleted = {(change.row.kind, change.row.name) for change in changes if change.after is None}
         changes += [Change(row, None) for row in destination.rows if (row.kind, row.name) in removed - deleted]
         skipped += [*source.skipped, *write_changes(self._new, changes)]
         self._imported = in_source | (self._imported - removed)
+        pending = {(item.kind, item.name) for item in skipped}
+        self._synchronized = {key: row for key, row in self._synchronized.items() if key not in removed} | {
+            key: row for key, row in rows.items() if row.kind in destination.kinds and key not in pending
+        }
         newly_skipped = [item for item in dict.fromkeys(skipped) if item not in self._reported]
         self._reported.update(newly_skipped)
         return changes, newly_skipped

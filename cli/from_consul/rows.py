@@ -134,8 +134,11 @@ def entry_row(row: Mapping[str, Any]) -> Row:
 
 def token_row(row: Mapping[str, Any]) -> Row:
     """Return the row for a token, including its secret."""
-    if row.get("Legacy") or not row.get("AccessorID"):
-        raise NotImportable("it is a legacy ACL token: create a new one")
+    if row.get("Legacy") or row.get("Rules") or not row.get("AccessorID"):
+        raise NotImportable(
+            "it is a legacy ACL token: move its rules to a policy in Consul (consul acl policy create -from-token, "
+            "then consul acl token update -upgrade-legacy), and import again"
+        )
     if row.get("AuthMethod"):
         raise NotImportable("it was created by a login: its client must log in again")
     secret = row.get("SecretID", "")

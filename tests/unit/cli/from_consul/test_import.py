@@ -19,6 +19,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cli.client import Api
 from cli.commands.apply_rows import Row
 from cli.from_consul.command import ContinuousImporter, compare
+from cli.from_consul.read import read_content
 from cli.from_consul.rows import NODE, Content
 from cli.main import main
 from tests.support.acl import ROOT, ask, guarded
@@ -178,6 +179,28 @@ async def test_follow_mode_imports_changes_and_deletions(tmp_path: Path) -> None
         await ask(old, "DELETE", f"/v1/acl/token/{ACCESSOR}", ROOT)
         assert await carried() == {"~ key app/limit", "- key app/bytes", f"- token {ACCESSOR}"}
         assert json.loads((await ask(new, "GET", "/v1/kv/?keys", ROOT))[1]) == ["app/limit", "own"]
+
+
+async def test_follow_mode_keeps_the_writes_of_hosts_that_have_cut_over(tmp_path: Path) -> None:
+    async with guarded(tmp_path / "old") as old, guarded(tmp_path / "new") as new:
+        await _fill(old)
+        follower = ContinuousImporter(Api(old.url, token=ROOT), Api(new.url, token=ROOT), prune=False)
+        await asyncio.to_thread(follower.step)
+        await ask(new, "PUT", "/v1/kv/app/limit", ROOT, data="new")
+        await ask(new, "DELETE", "/v1/kv/app/bytes", ROOT)
+        await ask(new, "DELETE", f"/v1/acl/token/{ACCESSOR}", ROOT)
+        assert await asyncio.to_thread(follower.step) == ([], [])
+
+        await ask(old, "PUT", "/v1/kv/app/limit", ROOT, data="newer")
+        changes, _ = await asyncio.to_thread(follower.step)
+        assert [change.row.name for change in changes] == ["app/limit"]
+
+
+def test_a_legacy_token_is_not_imported_without_its_rules() -> None:
+    token = {"AccessorID": ACCESSOR, "SecretID": "secret", "Rules": 'key "private" { policy = "deny" }'}
+    content = read_content({"/v1/acl/policies": [], "/v1/acl/tokens": [token]})
+    assert content.rows == []
+    assert ["legacy" in item.reason for item in content.skipped] == [True]
 
 
 async def test_a_token_that_cannot_read_everything_fails_with_an_explanation(
