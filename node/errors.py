@@ -101,6 +101,10 @@ class Overloaded(Unreachable):
     """A server is up but overloaded: retry later, with jitter."""
 
 
+NO_LINK = "has no link to this datacenter"
+"""Part of the `OtherCluster` error for a server of another datacenter."""
+
+
 class OtherCluster(Unreachable):
     """A server belongs to a different cluster."""
 

@@ -6,6 +6,7 @@ import shlex
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 
+from node.errors import NO_LINK
 from node.federation.api import UP
 from node.mesh.problems import DEGRADED, INFO, STOPPED, Problem, join_names
 from node.operator_rpcs import FederationStatus, LinkStatus
@@ -122,14 +123,22 @@ def _link_down(own: str, link: LinkStatus, *, is_primary: bool) -> Problem:
         f"{link['LastError'] or 'no server has responded yet'}. Requests for {name} fail"
     )
     remedy = f"check that the servers of {name} are running, and "
-    if link["Dialable"]:
+    if NO_LINK in link["LastError"]:
+        remedy = (
+            f"if {own} has joined recently, {name} has not learned of it yet: restore the links from {name} to the "
+            "other datacenters. "
+        )
+    elif link["Dialable"]:
         addresses = join_names([server["Address"] for server in link["Servers"]]) if link["Servers"] else "them"
         remedy += f"the network between those of {own} and {addresses}. "
     else:
         remedy += f"that they can reach those of {own}: {name} has dialable = false, so it opens the connections. "
     if is_primary:
         text += ". Because it is the primary, replication and writes of ACLs, entries and intentions fail too"
-        remedy += f"If it will not come back, make {own} the primary: lictor operator federation promote {flags}"
+        remedy += (
+            f"If it was rebuilt or will not come back, make {own} the primary: lictor operator federation promote "
+            f"{flags}"
+        )
     else:
         remedy += (
             f"If it was rebuilt or will not come back, run in {own}: lictor force-leave -wan {shlex.quote(name)}"

@@ -46,6 +46,7 @@ RETRY_S_MIN = 0.25
 WRITE_ATTEMPTS = 5
 LOOPBACK_KEY = b"lictor development servers on loopback"
 """Takes the place of the shared key if ``federation.open_on_loopback`` is set. It is not a secret."""
+NO_ADDRESS = "auto-join failed or found no address; this server's log has the reason"
 NEEDS_KEY = (
     "joining a federation needs a secret: give both datacenters the same `encrypt` key or federation.key_file, or "
     "use a token from `lictor join-token create -role datacenter`"
@@ -255,7 +256,7 @@ class WanJoin:
                     outcome = "skipped some join addresses" if succeeded else "cannot join yet, and will keep trying"
                     log.warning("federation: %s: %s", outcome, problems)
                 reported = problems
-                self._retry_error = "" if succeeded else problems if candidates else "no address was found"
+                self._retry_error = "" if succeeded else problems if candidates else NO_ADDRESS
             is_overdue = 0 < settings.retry_max * settings.retry_interval_s < loop.time() - started_at
             if is_overdue and not self._has_joined:
                 log.error("federation: giving up after %d attempts to join: %s", settings.retry_max, reported)

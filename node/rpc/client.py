@@ -12,7 +12,17 @@ from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
 from node.config import SERVER
-from node.errors import BadRequest, NodeError, OtherCluster, Overloaded, PkiError, TimedOut, Unreachable, from_wire
+from node.errors import (
+    NO_LINK,
+    BadRequest,
+    NodeError,
+    OtherCluster,
+    Overloaded,
+    PkiError,
+    TimedOut,
+    Unreachable,
+    from_wire,
+)
 from node.rpc.call_timer import CallTimer
 from node.rpc.call_window import CallWindow
 from node.rpc.connection import FrameConnection
@@ -390,8 +400,7 @@ async def handshake(
         if error.reason == BUSY_ALERT:
             raise Overloaded(f"{server_label} has too many connections") from None
         if error.reason == OTHER_CLUSTER_ALERT:
-            no_link = "has no link to this datacenter (one was rebuilt, or it has not learned of the join yet)"
-            cause = "belongs to another cluster" if protocol == ALPN_RPC else no_link
+            cause = "belongs to another cluster" if protocol == ALPN_RPC else NO_LINK
             cause = "does not know this peering, or is a mesh gateway without a route for it" if sni else cause
             raise OtherCluster(f"{server_label} {cause}") from None
         raise Unreachable(f"{server_label} cannot be reached: {_cause(error)}") from None

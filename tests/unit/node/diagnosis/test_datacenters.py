@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from node.diagnosis.datacenters import Datacenters
+from node.errors import NO_LINK
 from node.mesh.problems import DEGRADED, INFO, STOPPED
 
 LINK = {"Datacenter": "dc2", "State": "up", "Servers": [], "Dialable": True, "InboundOnly": False, "ReturnError": ""}
@@ -58,3 +59,11 @@ def test_two_datacenters_behind_nat_are_a_problem_only_for_replication(primary: 
     status: Any = {"State": "replicating", "PrimaryDatacenter": primary, "LagMs": 0}
     (problem,) = Datacenters(federation, {"dc1": status}).problems()
     assert (problem.cause, problem.level) == ("link-impossible", level)
+
+
+def test_a_datacenter_that_does_not_know_this_one_is_not_a_network_problem() -> None:
+    link = LINK | {"State": "down", "DownForMs": 0, "LastError": f"s1 at 192.0.2.1:8300 {NO_LINK}"}
+    federation: Any = {"Datacenter": "dc3", "Links": [link], "JoinError": ""}
+    (problem,) = Datacenters(federation).problems()
+    assert "dc2 has not learned of it yet" in problem.remedy
+    assert "network" not in problem.remedy
