@@ -130,6 +130,10 @@ class Api:
     """The ``Authorization`` header for a proxy in front of the agent."""
     prints_json: bool = False
     """Whether the command prints JSON. If so, an empty list is valid output even if ACLs filtered the results."""
+    unreachable_advice: str = (
+        "Start one with lictor cluster up, or lictor agent -config FILE -node NAME; or set another address with "
+        "-http-addr or LICTOR_HTTP_ADDR"
+    )
 
     @classmethod
     def of(cls, args: Args) -> Api:
@@ -412,10 +416,8 @@ class Api:
                 f"TLS handshake with the agent at {self.address} failed: {error.reason or error}. Is this its HTTPS "
                 "port?"
             )
-        return AgentDown(
-            f"cannot reach an agent at {self.address} ({_describe(error)}). Start one with lictor cluster up, or "
-            "lictor agent -config FILE -node NAME; or set another address with -http-addr or LICTOR_HTTP_ADDR"
-        )
+        advice = self.unreachable_advice
+        return AgentDown(f"cannot reach an agent at {self.address} ({_describe(error)}). {advice}")
 
 
 class _ConnectionLost(Exception):

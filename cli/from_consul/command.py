@@ -17,6 +17,7 @@ from cli.connection import TlsSettings, resolve_token
 from cli.errors import CliError, Rejected, UsageError
 from cli.flags import Args, Commands, Flag, duration
 from cli.from_consul.archive import is_snapshot, read_snapshot
+from cli.from_consul.hidden import HIDDEN_REASON, is_hidden
 from cli.from_consul.read import Source, read_content, read_unsupported
 from cli.from_consul.rows import NODE, QUERY, TOKEN, Content, Skipped, with_check_results
 from cli.from_consul.services_back import copy_services_back
@@ -92,13 +93,13 @@ def run(args: Args) -> int:
     source, destination = read_content(old), read_content(new)
     warn_of_routing_differences(source.rows)
     changes, absent = compare(source, destination, prune=args.boolean("prune"))
+    changes, withheld = _without_harmful(changes, old, destination, {})
     rejected: list[Skipped] = []
     if not args.boolean("dry-run"):
         note(f"Writing {len(changes)} rows")
         rejected = write_changes(new, changes)
-    not_written = {(item.kind, item.name) for item in rejected}
-    written = [change for change in changes if (change.row.kind, change.row.name) not in not_written]
-    skipped += [*source.skipped, *absent, *rejected]
+    written = _except(changes, rejected)
+    skipped += [*source.skipped, *absent, *withheld, *rejected]
     if args.boolean("json"):
         print_json(_json(written, skipped, applied=not args.boolean("dry-run")))
     else:
@@ -143,7 +144,8 @@ def _source_api(args: Args) -> Api:
         server_name=args.text("from-tls-server-name"),
         flag_prefix="-from-",
     )
-    return Api(args.text("from"), token=token, tls=tls, wait_s=args.seconds("wait", DEFAULT_WAIT_S), prints_json=True)
+    wait_s, advice = args.seconds("wait", DEFAULT_WAIT_S), "Check -from, and that the Consul agent is running"
+    return Api(args.text("from"), wait_s, token, tls, prints_json=True, unreachable_advice=advice)
 
 
 def _require_distinct(old: Api, new: Api) -> None:
@@ -215,6 +217,25 @@ def _conflict(row: Row, destination: Content, secrets: Mapping[str | None, str])
     return "" if holder == row.name else f"token {holder} already uses this secret here, and is kept"
 
 
+def _without_harmful(
+    changes: Sequence[Change], old: Source, destination: Content, synchronized: Mapping[tuple[str, str], Row]
+) -> tuple[list[Change], list[Skipped]]:
+    """Withhold the changes that would break a lock, or delete an object that is only hidden in the old cluster."""
+    withheld = []
+    for change in changes:
+        row = synchronized.get((change.row.kind, change.row.name), change.row)  # a query needs its old ID
+        if row.kind == KEY and row.name in destination.locked_keys:
+            withheld.append(Skipped(KEY, row.name, "a session in this cluster holds its lock, so it is kept"))
+        elif change.after is None and isinstance(old, Api) and is_hidden(old, row):
+            withheld.append(Skipped(row.kind, row.name, HIDDEN_REASON, failed=True))
+    return _except(changes, withheld), withheld
+
+
+def _except(changes: Iterable[Change], skipped: Iterable[Skipped]) -> list[Change]:
+    names = {(item.kind, item.name) for item in skipped}
+    return [change for change in changes if (change.row.kind, change.row.name) not in names]
+
+
 class ContinuousImporter:
     """Imports the old cluster's changes, including deletions, one pass at a time.
 
@@ -240,7 +261,10 @@ class ContinuousImporter:
         removed = {key for key in self._imported - in_source if key[0] in fully_read}
         deleted = {(change.row.kind, change.row.name) for change in changes if change.after is None}
         changes += [Change(row, None) for row in destination.rows if (row.kind, row.name) in removed - deleted]
-        skipped += [*source.skipped, *write_changes(self._new, changes)]
+        changes, withheld = _without_harmful(changes, self._source_api, destination, self._synchronized)
+        rejected = write_changes(self._new, changes)
+        skipped += [*source.skipped, *withheld, *rejected]
+        removed -= {(item.kind, item.name) for item in (*withheld, *rejected) if item.failed}
         self._imported = in_source | (self._imported - removed)
         pending = {(item.kind, item.name) for item in skipped}
         self._synchronized = {key: row for key, row in self._synchronized.items() if key not in removed} | {
@@ -248,7 +272,7 @@ class ContinuousImporter:
         }
         newly_skipped = [item for item in dict.fromkeys(skipped) if item not in self._reported]
         self._reported.update(newly_skipped)
-        return changes, newly_skipped
+        return _except(changes, rejected), newly_skipped
 
 
 def _watch(args: Args, old: Api, new: Api) -> int:

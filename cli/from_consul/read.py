@@ -18,6 +18,7 @@ from cli.commands.apply_rows import (
     role_from_api,
 )
 from cli.errors import Rejected
+from cli.from_consul.hidden import HIDDEN_REASON, hidden_kinds
 from cli.from_consul.rows import (
     COPY_META,
     METHOD,
@@ -52,7 +53,9 @@ def read_content(source: Source) -> Content:
     """Return everything that can be imported, and what has to be skipped."""
     content = Content()
     reader = _Reader(source, content)
-    reader.add_rows(KEY, "/v1/kv/?recurse", key_from_api)
+    if (keys := reader.rows(KEY, "/v1/kv/?recurse")) is not None:
+        content.add_rows(KEY, keys, key_from_api)
+        content.locked_keys = {row["Key"] for row in keys if row.get("Session")}
     reader.add_rows(INTENTION, "/v1/connect/intentions", intention_row)
     for kind in stored_kinds():
         reader.add_rows(kind, f"/v1/config/{kind}", entry_row)
@@ -63,7 +66,7 @@ def read_content(source: Source) -> Content:
 
 
 def read_unsupported(source: Source) -> list[Skipped]:
-    """Return the old cluster's objects of unsupported kinds, which `read_content` does not report."""
+    """Return the old cluster's unsupported or silently hidden objects, which `read_content` does not report."""
     reader = _Reader(source, Content())
     skipped = [
         Skipped(kind, name_of(row), reason)
@@ -71,6 +74,8 @@ def read_unsupported(source: Source) -> list[Skipped]:
         if reason
         for row in reader.rows(kind, f"/v1/config/{kind}") or ()
     ]
+    if isinstance(source, Api):
+        skipped += hidden_kinds(source)
     for row in reader.rows("peering", "/v1/peerings") or ():
         reason = "once the peer runs Lictor too, peer again under the same name: lictor peering generate-token"
         skipped.append(Skipped("peering", name_of(row), reason))
@@ -93,7 +98,7 @@ class _Reader:
     """Reads lists from one cluster, recording unreadable ones in ``content`` as skipped."""
 
     def __init__(self, source: Source, content: Content) -> None:
-        self._source, self._content = source, content
+        self._source, self._content, self.is_live = source, content, isinstance(source, Api)
 
     def rows(self, kind: str, path: str) -> Any:
         """Return an endpoint's response; None if it is unknown or not readable."""
@@ -111,8 +116,7 @@ class _Reader:
         if response.status != 200:
             return None
         if response.headers.get(FILTERED_HEADER, "").lower() == "true" or RESTRICTED_HEADER in response.headers:
-            reason = "ACLs hide some of them: use a token that can read everything"
-            self._content.skipped.append(Skipped(kind, "some", reason, failed=True))
+            self._content.skipped.append(Skipped(kind, "some", HIDDEN_REASON, failed=True))
         return response.json() or []
 
     def add_rows(
@@ -149,6 +153,9 @@ def _read_nodes(reader: _Reader, content: Content) -> None:
     """Read the nodes that have no agent. Agents register their own nodes and services."""
     nodes, checks = reader.rows(NODE, "/v1/catalog/nodes"), reader.rows(NODE, "/v1/health/state/any")
     if nodes is None or checks is None:
+        return
+    if not nodes and reader.is_live:  # a running cluster has at least its servers
+        content.skipped.append(Skipped(NODE, "all", HIDDEN_REASON))
         return
     content.agents = agent_nodes(checks)
     external = [

@@ -56,6 +56,7 @@ class Content:
     """The kinds that were read. Nothing is known about the others."""
     agents: set[str] = field(default_factory=set)
     """Names of the nodes on which agents run."""
+    locked_keys: set[str] = field(default_factory=set)
 
     def add_rows(
         self, kind: str, rows: Iterable[Mapping[str, Any]], read: Callable[[Mapping[str, Any]], Row]

@@ -19,10 +19,11 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cli.client import Api
 from cli.commands.apply_rows import Row
 from cli.from_consul.command import ContinuousImporter, compare
-from cli.from_consul.read import read_content
+from cli.from_consul.read import read_content, read_unsupported
 from cli.from_consul.rows import NODE, Content
 from cli.main import main
 from tests.support.acl import ROOT, ask, guarded
+from tests.support.fake_agent import Reply, agent
 from tests.support.http_api import Node
 
 ACCESSOR, SECRET = str(uuid.UUID(int=7 << 64)), str(uuid.UUID(int=8 << 64))
@@ -194,6 +195,39 @@ async def test_follow_mode_keeps_the_writes_of_hosts_that_have_cut_over(tmp_path
         await ask(old, "PUT", "/v1/kv/app/limit", ROOT, data="newer")
         changes, _ = await asyncio.to_thread(follower.step)
         assert [change.row.name for change in changes] == ["app/limit"]
+
+
+async def test_follow_mode_does_not_break_a_lock(tmp_path: Path) -> None:
+    async with guarded(tmp_path / "old") as old, guarded(tmp_path / "new") as new:
+        await _fill(old)
+        follower = ContinuousImporter(Api(old.url, token=ROOT), Api(new.url, token=ROOT), prune=False)
+        await asyncio.to_thread(follower.step)
+        session = json.loads((await ask(new, "PUT", "/v1/session/create", ROOT))[1])["ID"]
+        for key in ("app/limit", "app/bytes"):
+            assert (await ask(new, "PUT", f"/v1/kv/{key}?acquire={session}", ROOT, data="mine"))[0] == 200
+        await ask(old, "DELETE", "/v1/kv/app/limit", ROOT)
+        await ask(old, "PUT", "/v1/kv/app/bytes", ROOT, data="theirs")
+        changes, skipped = await asyncio.to_thread(follower.step)
+        assert (changes, sorted(item.name for item in skipped)) == ([], ["app/bytes", "app/limit"])
+
+
+async def test_what_an_older_consul_hides_is_reported_and_not_deleted(tmp_path: Path) -> None:
+    is_narrow = False
+
+    def script(n: int, path: str) -> Reply:
+        if path.startswith("/v1/kv/?"):
+            return 200, json.dumps([] if is_narrow else NEWER["/v1/kv/"]).encode()
+        return (403, b"Permission denied") if is_narrow and path.startswith("/v1/kv/") else (404, b"")
+
+    async with guarded(tmp_path) as new:
+        with agent(script) as old:
+            follower = ContinuousImporter(Api(old.address), Api(new.url, token=ROOT), prune=False)
+            await asyncio.to_thread(follower.step)
+            assert read_unsupported(Api(old.address)) == []
+            is_narrow = True
+            changes, skipped = await asyncio.to_thread(follower.step)
+            assert (changes, [item.name for item in skipped]) == ([], ["a"])
+            assert [item.kind for item in read_unsupported(Api(old.address))] == ["key"]
 
 
 def test_a_legacy_token_is_not_imported_without_its_rules() -> None:
