@@ -16,6 +16,7 @@ from typing import Any
 
 import msgpack
 
+from cli.client import quote
 from cli.errors import CliError
 from raftstate.chain import INTENTIONS
 from raftstate.model.durations import format_duration
@@ -57,8 +58,6 @@ def read_snapshot(path: str) -> dict[str, Any]:
             _add_record(responses, type_, record)
     except (OSError, EOFError, zlib.error, tarfile.TarError, msgpack.UnpackException, ValueError, KeyError) as error:
         raise CliError(f"{path} is not a complete Consul snapshot: {_first_line(error)}") from None
-    for policy in responses["/v1/acl/policies"]:
-        responses[f"/v1/acl/policy/{policy['ID']}"] = policy
     return responses
 
 
@@ -131,7 +130,7 @@ def _sources(entry: Mapping[str, Any]) -> Iterator[dict[str, Any]]:
 def _register(responses: dict[str, Any], request: Mapping[str, Any]) -> None:
     """Add a registration record. A node comes first, followed by its services and checks."""
     node = request["Node"]
-    services = responses.setdefault(f"/v1/catalog/node-services/{node}", {"Services": []})["Services"]
+    services = responses.setdefault(f"/v1/catalog/node-services/{quote(node)}", {"Services": []})["Services"]
     if request.get("Service"):
         services.append(request["Service"])
     elif request.get("Check"):

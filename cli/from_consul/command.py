@@ -5,29 +5,25 @@ from __future__ import annotations
 import datetime
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import Any
 
 from cli.client import API_FLAGS, DEFAULT_WAIT_S, Api
-from cli.commands.apply_plan import Change, plan
-from cli.commands.apply_rows import INTENTION, KEY, DesiredState, Row
+from cli.commands.apply_plan import Change
 from cli.commands.route_warnings import warn_of_routing_differences
 from cli.connection import TlsSettings, resolve_token
 from cli.errors import CliError, Rejected, UsageError
 from cli.flags import Args, Commands, Flag, duration
 from cli.from_consul.archive import is_snapshot, read_snapshot
-from cli.from_consul.hidden import HIDDEN_REASON, is_hidden
-from cli.from_consul.read import Source, read_content, read_unsupported
-from cli.from_consul.rows import NODE, QUERY, TOKEN, Content, Skipped, with_check_results
+from cli.from_consul.hidden import HIDDEN_REASON
+from cli.from_consul.importer import Importer
+from cli.from_consul.read import Source, read_unsupported
+from cli.from_consul.rows import Content, Skipped
 from cli.from_consul.services_back import copy_services_back
-from cli.from_consul.write import write_changes
 from cli.output import Styled, echo, note, print_json, print_table
-from raftstate.chain import stored_kinds
 
 DEFAULT_INTERVAL_S = 10.0
-PRUNED_KINDS = (KEY, INTENTION, QUERY, *stored_kinds())
-"""Kinds that ``-prune`` deletes. Tokens and policies are not among them: this cluster may need its own."""
 _ACTIONS = {"+": "new", "~": "changed", "-": "deleted"}
 
 commands = Commands()
@@ -90,21 +86,23 @@ def run(args: Args) -> int:
         assert isinstance(old, Api)
         return _watch(args, old, new)
     skipped = read_unsupported(old)
-    source, destination = read_content(old), read_content(new)
-    warn_of_routing_differences(source.rows)
-    changes, absent = compare(source, destination, prune=args.boolean("prune"))
-    changes, withheld = _without_harmful(changes, old, destination, {})
-    rejected: list[Skipped] = []
+    importer = Importer(old, new, prune=args.boolean("prune"))
+    result = importer.plan()
+    warn_of_routing_differences(result.source.rows)
     if not args.boolean("dry-run"):
-        note(f"Writing {len(changes)} rows")
-        rejected = write_changes(new, changes)
-    written = _except(changes, rejected)
-    skipped += [*source.skipped, *absent, *withheld, *rejected]
+        note(f"Writing {len(result.changes)} rows")
+        result = importer.write(result)
+    skipped = _without_repeats([*skipped, *result.skipped])
     if args.boolean("json"):
-        print_json(_json(written, skipped, applied=not args.boolean("dry-run")))
+        print_json(_json(result.changes, skipped, applied=not args.boolean("dry-run")))
     else:
-        _report(source, written, skipped, dry_run=args.boolean("dry-run"))
+        _report(result.source, result.changes, skipped, dry_run=args.boolean("dry-run"))
     return 1 if any(item.failed for item in skipped) else 0
+
+
+def _without_repeats(skipped: Iterable[Skipped]) -> list[Skipped]:
+    """Merge the items that have the same text. The last one decides whether it is a failure."""
+    return list({str(item): item for item in skipped}.values())
 
 
 def _services_back(args: Args, new: Api) -> int:
@@ -177,110 +175,9 @@ def _agent_config(api: Api) -> dict[str, Any]:
     return response.json().get("Config") or {} if response.status == 200 else {}
 
 
-def compare(source: Content, destination: Content, *, prune: bool) -> tuple[list[Change], list[Skipped]]:
-    """Return the changes that make ``destination`` match ``source``, and the rows that cannot be imported."""
-    secrets = {row.fields.get("SecretID"): row.name for row in destination.rows if row.kind == TOKEN}
-    conflicts = [(row, _conflict(row, destination, secrets)) for row in source.rows]
-    importable = [row for row, conflict in conflicts if row.kind in destination.kinds and not conflict]
-    unlistable_counts = Counter(row.kind for row in source.rows if row.kind not in destination.kinds)
-    reason = "cannot list these objects in this cluster: ACLs are disabled, or -token lacks permission"
-    skipped_rows = [
-        Skipped(kind, f"{count} of them", reason, failed=True) for kind, count in unlistable_counts.items()
-    ]
-    skipped_rows += [Skipped(row.kind, row.name, conflict) for row, conflict in conflicts if conflict]
-    existing = {row.name: row for row in destination.rows if row.kind == NODE}
-    importable = [
-        with_check_results(row, existing[row.name]) if row.kind == NODE and row.name in existing else row
-        for row in importable
-    ]
-    changes = plan(DesiredState(importable), destination.rows)
-    if prune:
-        # If a row could not be imported, keep this cluster's row of the same name.
-        in_source = {(row.kind, row.name) for row in source.rows} | {
-            (item.kind, item.name) for item in source.skipped
-        }
-        fully_read = source.kinds - {item.kind for item in source.skipped if item.failed}
-        changes += [
-            Change(row, None)
-            for row in destination.rows
-            if row.kind in PRUNED_KINDS and row.kind in fully_read and (row.kind, row.name) not in in_source
-        ]
-    return changes, skipped_rows
-
-
-def _conflict(row: Row, destination: Content, secrets: Mapping[str | None, str]) -> str:
-    """Return why an existing object prevents importing a row, or "" if none does."""
-    if row.kind == NODE and row.name in destination.agents:
-        return "a node with an agent already has this name here: rename the external node"
-    # Both clusters may have been bootstrapped with the same token secret.
-    holder = secrets.get(row.fields.get("SecretID"), row.name) if row.kind == TOKEN else row.name
-    return "" if holder == row.name else f"token {holder} already uses this secret here, and is kept"
-
-
-def _without_harmful(
-    changes: Sequence[Change], old: Source, destination: Content, synchronized: Mapping[tuple[str, str], Row]
-) -> tuple[list[Change], list[Skipped]]:
-    """Withhold the changes that would break a lock, or delete an object that is only hidden in the old cluster."""
-    withheld = []
-    for change in changes:
-        row = synchronized.get((change.row.kind, change.row.name), change.row)  # a query needs its old ID
-        if row.kind == KEY and row.name in destination.locked_keys:
-            withheld.append(Skipped(KEY, row.name, "a session in this cluster holds its lock, so it is kept"))
-        elif change.after is None and isinstance(old, Api) and is_hidden(old, row):
-            withheld.append(Skipped(row.kind, row.name, HIDDEN_REASON, failed=True))
-    return _except(changes, withheld), withheld
-
-
-def _except(changes: Iterable[Change], skipped: Iterable[Skipped]) -> list[Change]:
-    names = {(item.kind, item.name) for item in skipped}
-    return [change for change in changes if (change.row.kind, change.row.name) not in names]
-
-
-class ContinuousImporter:
-    """Imports the old cluster's changes, including deletions, one pass at a time.
-
-    An object is written again only when it changes there, because hosts that have cut over write to the new cluster.
-    """
-
-    def __init__(self, old: Api, new: Api, *, prune: bool) -> None:
-        self._source_api, self._new, self._prune = old, new, prune
-        self._imported: set[tuple[str, str]] = set()
-        self._synchronized: dict[tuple[str, str], Row] = {}
-        """The old cluster's rows, as they were when the new cluster last had the same."""
-        self._reported: set[Skipped] = set()
-
-    def step(self) -> tuple[list[Change], list[Skipped]]:
-        """Run one pass. Return the changes and the newly skipped objects."""
-        source, destination = read_content(self._source_api), read_content(self._new)
-        changes, skipped = compare(source, destination, prune=self._prune)
-        rows = {(row.kind, row.name): row for row in source.rows}
-        in_source = set(rows)
-        unchanged = {key for key, row in rows.items() if self._synchronized.get(key) == row}
-        changes = [change for change in changes if (change.row.kind, change.row.name) not in unchanged]
-        fully_read = source.kinds - {item.kind for item in source.skipped if item.failed}
-        removed = {key for key in self._imported - in_source if key[0] in fully_read}
-        deleted = {(change.row.kind, change.row.name) for change in changes if change.after is None}
-        changes += [Change(row, None) for row in destination.rows if (row.kind, row.name) in removed - deleted]
-        changes, withheld = _without_harmful(changes, self._source_api, destination, self._synchronized)
-        rejected = write_changes(self._new, changes)
-        skipped += [*source.skipped, *withheld, *rejected]
-        removed -= {(item.kind, item.name) for item in (*withheld, *rejected) if item.failed}
-        self._imported = in_source | (self._imported - removed)
-        pending = {(item.kind, item.name) for item in skipped}
-        self._synchronized = {key: row for key, row in self._synchronized.items() if key not in removed} | {
-            key: row for key, row in rows.items() if row.kind in destination.kinds and key not in pending
-        }
-        newly_skipped = [item for item in dict.fromkeys(skipped) if item not in self._reported]
-        self._reported.update(newly_skipped)
-        return _except(changes, rejected), newly_skipped
-
-
 def _watch(args: Args, old: Api, new: Api) -> int:
     """Import until the command is stopped."""
-    importer, interval_s = (
-        ContinuousImporter(old, new, prune=args.boolean("prune")),
-        args.seconds("every", DEFAULT_INTERVAL_S),
-    )
+    importer, interval_s = Importer(old, new, prune=args.boolean("prune")), args.seconds("every", DEFAULT_INTERVAL_S)
     _print_pass((), read_unsupported(old))
     note(f"Importing every {interval_s:g} s; stop with Ctrl-C once your clients have migrated")
     return _repeat(importer.step, interval_s)
@@ -307,7 +204,7 @@ def _print_pass(changes: Iterable[Change], skipped: Iterable[Skipped]) -> None:
     for change in changes:
         echo(f"{_now()} {change.sign} {change.row.kind} {change.row.name}")
     for item in skipped:
-        echo(Styled(f"{_now()} skipped: {item.kind} {item.name}: {item.reason}", "yellow"))
+        echo(Styled(f"{_now()} skipped: {item}", "yellow"))
 
 
 def _report(source: Content, changes: Sequence[Change], skipped: Sequence[Skipped], *, dry_run: bool) -> None:
@@ -327,7 +224,7 @@ def _report(source: Content, changes: Sequence[Change], skipped: Sequence[Skippe
     if skipped:
         echo("\nSkipped:")
         for item in skipped:
-            echo(Styled(f"  {item.kind} {item.name}: {item.reason}", "red" if item.failed else "yellow"))
+            echo(Styled(f"  {item}", "red" if item.failed else "yellow"))
     echo(
         "\nNothing was written."
         if dry_run
@@ -343,7 +240,12 @@ def _json(changes: Iterable[Change], skipped: Iterable[Skipped], *, applied: boo
             {"Action": _ACTIONS[change.sign], "Kind": change.row.kind, "Name": change.row.name} for change in changes
         ],
         "LeftOut": [
-            {"Kind": item.kind, "Name": item.name, "Reason": item.reason, "Failed": item.failed} for item in skipped
+            {"Kind": item.kind, "Name": _json_name(item), "Reason": item.reason, "Failed": item.failed}
+            for item in skipped
         ],
         "Applied": applied,
     }  # fmt: skip
+
+
+def _json_name(item: Skipped) -> str:
+    return item.name or ("some" if item.reason == HIDDEN_REASON else "all")

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
 from cli.client import FILTERED_HEADER, RESTRICTED_HEADER, Api, quote
@@ -18,7 +19,7 @@ from cli.commands.apply_rows import (
     role_from_api,
 )
 from cli.errors import Rejected
-from cli.from_consul.hidden import HIDDEN_REASON, hidden_kinds
+from cli.from_consul.hidden import ACLS_DISABLED, HIDDEN_REASON, Visibility
 from cli.from_consul.rows import (
     COPY_META,
     METHOD,
@@ -41,9 +42,10 @@ from cli.from_consul.rows import (
 from raftstate.chain import stored_kinds
 from raftstate.chain.kinds import UNSUPPORTED_KINDS
 
-_UNSUPPORTED_STATUSES = (400, 404, 405, 500, 501)
+_UNSUPPORTED_STATUSES = (400, 404, 405, 501)
 """The statuses that a cluster returns for an unknown endpoint or entry kind."""
-_ACLS_DISABLED = 401
+_UNSUPPORTED_ERROR = re.compile(r"invalid config entry kind|must be enabled|can't find (method|service)", re.I)
+"""Consul also reports an unknown or disabled feature with status 500. Any other such response is a failure."""
 
 Source = Api | Mapping[str, Any]
 """A cluster's API, or its responses by path."""
@@ -75,7 +77,7 @@ def read_unsupported(source: Source) -> list[Skipped]:
         for row in reader.rows(kind, f"/v1/config/{kind}") or ()
     ]
     if isinstance(source, Api):
-        skipped += hidden_kinds(source)
+        skipped += Visibility(source).hidden_kinds()
     for row in reader.rows("peering", "/v1/peerings") or ():
         reason = "once the peer runs Lictor too, peer again under the same name: lictor peering generate-token"
         skipped.append(Skipped("peering", name_of(row), reason))
@@ -100,52 +102,59 @@ class _Reader:
     def __init__(self, source: Source, content: Content) -> None:
         self._source, self._content, self.is_live = source, content, isinstance(source, Api)
 
-    def rows(self, kind: str, path: str) -> Any:
-        """Return an endpoint's response; None if it is unknown or not readable."""
+    def rows(self, kind: str, path: str, name: str = "") -> Any:
+        """Return an endpoint's response; None if it is unknown or not readable. ``name``: the object it is about."""
         if not isinstance(self._source, Api):
             return self._source.get(path)
         path, _, query = path.partition("?")
         try:
             response = self._source.get(path, {query: ""} if query else {}, accepted=_UNSUPPORTED_STATUSES)
         except Rejected as error:
-            if error.status != _ACLS_DISABLED:
-                self._content.skipped.append(Skipped(kind, "all", f"not readable: {error}", failed=True))
+            if error.status != ACLS_DISABLED and not _UNSUPPORTED_ERROR.search(str(error)):
+                self._content.add_unreadable(kind, name, f"not readable: {error}")
             return None
         if response.status == 404 and kind == KEY:
             return []  # an empty store returns 404
         if response.status != 200:
             return None
         if response.headers.get(FILTERED_HEADER, "").lower() == "true" or RESTRICTED_HEADER in response.headers:
-            self._content.skipped.append(Skipped(kind, "some", HIDDEN_REASON, failed=True))
+            self._content.add_unreadable(kind, "", HIDDEN_REASON)
         return response.json() or []
 
-    def add_rows(
-        self, kind: str, path: str, read: Callable[[Any], Row], fetch_details: Callable[[Any], Any] = lambda row: row
-    ) -> None:
-        """Add the objects that an endpoint lists. ``fetch_details`` fetches the fields that the list omits."""
+    def add_rows(self, kind: str, path: str, read: Callable[[Any], Row]) -> None:
+        """Add the objects that an endpoint lists."""
         if (rows := self.rows(kind, path)) is not None:
-            self._content.add_rows(kind, map(fetch_details, rows), read)
+            self._content.add_rows(kind, rows, read)
+
+    def with_details(self, kind: str, rows: Iterable[Any], path: str, field: str) -> Iterator[Any]:
+        """Yield the listed objects with the fields that the list omits, which are at ``path`` under their ``field``.
+
+        An object whose details cannot be read is skipped, because importing the rest would remove them here.
+        """
+        for row in rows:
+            errors = len(self._content.skipped)
+            if details := self.rows(kind, f"{path}/{quote(row[field])}", name_of(row)):
+                yield {**row, **details, field: row[field]}
+            elif not self.is_live:  # a snapshot's lists have all fields
+                yield row
+            elif len(self._content.skipped) == errors:
+                self._content.add_unreadable(kind, name_of(row), "it is listed, but its details were not found")
 
 
 def _read_acls(reader: _Reader, content: Content) -> None:
-    policies = reader.rows(POLICY, "/v1/acl/policies")
-    if policies is None:
+    if (policies := reader.rows(POLICY, "/v1/acl/policies")) is None:
         return
-    details = [reader.rows(POLICY, f"/v1/acl/policy/{quote(row['ID'])}") for row in policies if not is_builtin(row)]
-    content.add_rows(POLICY, [row for row in details if row], policy_from_api)
+    own = [row for row in policies if not is_builtin(row)]
+    content.add_rows(POLICY, reader.with_details(POLICY, own, "/v1/acl/policy", "ID"), policy_from_api)
     reader.add_rows(ROLE, "/v1/acl/roles", role_from_api)
-
-    def token_details(row: Mapping[str, Any]) -> Any:
-        """Fetch a token's secret if it is missing. Older versions of Consul list tokens without their secrets."""
-        if row.get("SecretID") or not row.get("AccessorID"):
-            return row
-        return reader.rows(TOKEN, f"/v1/acl/token/{quote(row['AccessorID'])}") or row
-
-    def method_details(row: Mapping[str, Any]) -> Any:
-        return reader.rows(METHOD, f"/v1/acl/auth-method/{quote(row['Name'])}") or row
-
-    reader.add_rows(TOKEN, "/v1/acl/tokens", token_row, token_details)
-    reader.add_rows(METHOD, "/v1/acl/auth-methods", method_row, method_details)
+    if (tokens := reader.rows(TOKEN, "/v1/acl/tokens")) is not None:
+        # Older versions of Consul list tokens without their secrets.
+        partial = [row for row in tokens if row.get("AccessorID") and not row.get("SecretID")]
+        whole = [row for row in tokens if row.get("SecretID") or not row.get("AccessorID")]
+        whole += reader.with_details(TOKEN, partial, "/v1/acl/token", "AccessorID")
+        content.add_rows(TOKEN, whole, token_row)
+    if (methods := reader.rows(METHOD, "/v1/acl/auth-methods")) is not None:
+        content.add_rows(METHOD, reader.with_details(METHOD, methods, "/v1/acl/auth-method", "Name"), method_row)
     reader.add_rows(RULE, "/v1/acl/binding-rules", rule_row)
 
 
@@ -155,19 +164,15 @@ def _read_nodes(reader: _Reader, content: Content) -> None:
     if nodes is None or checks is None:
         return
     if not nodes and reader.is_live:  # a running cluster has at least its servers
-        content.skipped.append(Skipped(NODE, "all", HIDDEN_REASON))
+        content.skipped.append(Skipped(NODE, "", HIDDEN_REASON))
         return
     content.agents = agent_nodes(checks)
     external = [
         node for node in nodes if node["Node"] not in content.agents and COPY_META not in (node.get("Meta") or {})
     ]
 
-    def fetch_details(node: Mapping[str, Any]) -> Any:
-        services = reader.rows(NODE, f"/v1/catalog/node-services/{quote(node['Node'])}") or {}
-        return node_row(
-            node,
-            services.get("Services") or (),
-            [check for check in checks if check["Node"] == node["Node"]],
-        )
+    def read(node: Mapping[str, Any]) -> Row:
+        own_checks = [check for check in checks if check["Node"] == node["Node"]]
+        return node_row(node, node.get("Services") or (), own_checks)
 
-    content.add_rows(NODE, external, fetch_details)
+    content.add_rows(NODE, reader.with_details(NODE, external, "/v1/catalog/node-services", "Node"), read)

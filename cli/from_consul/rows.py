@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from cli.commands.apply_plan import Change
 from cli.commands.apply_rows import Row, imported_intention, parse_rows
 from cli.errors import UsageError
 from node.external.assignment import EXTERNAL_NODE, NODE_HEALTH, is_runnable, is_set
@@ -34,6 +35,9 @@ _RESULT_FIELDS = ("Status", "Output")
 _SERVER_FIELDS = frozenset(("CreateIndex", "ModifyIndex", "Hash", "CreateTime", "LocalityBlindingHash"))
 _SCOPE_FIELDS = ("Namespace", "Partition", "Datacenter", "PeerName")
 
+RowKey = tuple[str, str]
+"""An object's kind and name."""
+
 
 @dataclass(frozen=True)
 class Skipped:
@@ -41,9 +45,18 @@ class Skipped:
 
     kind: str
     name: str
+    """Empty if the reason applies to the kind as a whole."""
     reason: str
     failed: bool = False
     """Whether this is an error: the object was not readable, or the cluster rejected it."""
+
+    def __str__(self) -> str:
+        return f"{self.kind} {self.name}".rstrip() + f": {self.reason}"
+
+
+def key_of(item: Row | Skipped) -> RowKey:
+    """Return what identifies an object in both clusters."""
+    return item.kind, item.name
 
 
 @dataclass
@@ -54,6 +67,10 @@ class Content:
     skipped: list[Skipped] = field(default_factory=list)
     kinds: set[str] = field(default_factory=set)
     """The kinds that were read. Nothing is known about the others."""
+    incomplete: set[str] = field(default_factory=set)
+    """The kinds of which a part was hidden or not readable."""
+    listed: set[RowKey] = field(default_factory=set)
+    """Every object that the cluster listed, including the skipped ones."""
     agents: set[str] = field(default_factory=set)
     """Names of the nodes on which agents run."""
     locked_keys: set[str] = field(default_factory=set)
@@ -66,11 +83,20 @@ class Content:
         for row in rows:
             try:
                 self.rows.append(read(row))
-            except NotImportable as error:
-                self.skipped.append(Skipped(kind, name_of(row), str(error)))
-            except (UsageError, KeyError, TypeError, ValueError) as error:
+                self.listed.add(key_of(self.rows[-1]))
+            except (NotImportable, UsageError, KeyError, TypeError, ValueError) as error:
                 reason = f"{error.args[0]} is missing" if isinstance(error, KeyError) else str(error)
                 self.skipped.append(Skipped(kind, name_of(row), reason))
+                self.listed.add((kind, str(row.get("AccessorID")).lower() if kind == TOKEN else name_of(row)))
+
+    def add_unreadable(self, kind: str, name: str, reason: str) -> None:
+        """Record that an object was not readable or, without a name, that some objects of a kind were not."""
+        self.skipped.append(Skipped(kind, name, reason, failed=True))
+        self.incomplete.add(kind)
+
+    def lacks(self, key: RowKey) -> bool:
+        """Whether the cluster's lists are complete for an object's kind, and do not have the object."""
+        return key[0] in self.kinds and key[0] not in self.incomplete and key not in self.listed
 
 
 class NotImportable(Exception):
@@ -242,6 +268,14 @@ def _without(row: Mapping[str, Any], names: Iterable[str]) -> dict[str, Any]:
 def agent_nodes(checks: Iterable[Mapping[str, Any]]) -> set[str]:
     """Given all checks of a cluster, return the names of the nodes that run an agent."""
     return {check["Node"] for check in checks if check["CheckID"] == AGENT_CHECK}
+
+
+def removed_services(change: Change) -> set[str]:
+    """Return the names of the services of which a change deregisters an instance."""
+    if change.before is None or change.before.kind != NODE or change.after is None:
+        return set()
+    before, after = (row.fields.get("Services", {}) for row in (change.before, change.after))
+    return {before[id]["Service"] for id in before.keys() - after.keys()}
 
 
 def node_writes(before: Row | None, after: Row) -> Iterator[tuple[str, dict[str, Any]]]:

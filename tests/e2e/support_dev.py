@@ -48,11 +48,11 @@ def answers(address: str, program: Sequence[str] = LICTOR) -> bool:
 
 
 @contextlib.contextmanager
-def dev_agent(directory: Path) -> Iterator[str]:
+def dev_agent(directory: Path, *flags: str) -> Iterator[str]:
     """Run ``lictor agent -dev``; yield its address."""
     http, dns, server, grpc = free_ports(4)
     ports = f"ports {{ http = {http} dns = {dns} server = {server} grpc = {grpc} }}"
     log = directory / "lictor.log"
-    with running(*LICTOR, "agent", "-dev", "-hcl", ports, log=log):
+    with running(*LICTOR, "agent", "-dev", "-hcl", ports, *flags, log=log):
         assert wait_until(lambda: answers(f"127.0.0.1:{http}"), PATIENCE_S), log.read_text()
         yield f"127.0.0.1:{http}"

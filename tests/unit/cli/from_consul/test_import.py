@@ -18,9 +18,10 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from cli.client import Api
 from cli.commands.apply_rows import Row
-from cli.from_consul.command import ContinuousImporter, compare
+from cli.from_consul.importer import Importer
+from cli.from_consul.plan import compare, synchronized_after
 from cli.from_consul.read import read_content, read_unsupported
-from cli.from_consul.rows import NODE, Content
+from cli.from_consul.rows import NODE, Content, key_of
 from cli.main import main
 from tests.support.acl import ROOT, ask, guarded
 from tests.support.fake_agent import Reply, agent
@@ -166,7 +167,7 @@ async def test_follow_mode_imports_changes_and_deletions(tmp_path: Path) -> None
     async with guarded(tmp_path / "old") as old, guarded(tmp_path / "new") as new:
         await _fill(old)
         await ask(new, "PUT", "/v1/kv/own", ROOT, data="stays")
-        follower = ContinuousImporter(Api(old.url, token=ROOT), Api(new.url, token=ROOT), prune=False)
+        follower = Importer(Api(old.url, token=ROOT), Api(new.url, token=ROOT), prune=False)
 
         async def carried() -> set[str]:
             changes, skipped = await asyncio.to_thread(follower.step)
@@ -185,7 +186,7 @@ async def test_follow_mode_imports_changes_and_deletions(tmp_path: Path) -> None
 async def test_follow_mode_keeps_the_writes_of_hosts_that_have_cut_over(tmp_path: Path) -> None:
     async with guarded(tmp_path / "old") as old, guarded(tmp_path / "new") as new:
         await _fill(old)
-        follower = ContinuousImporter(Api(old.url, token=ROOT), Api(new.url, token=ROOT), prune=False)
+        follower = Importer(Api(old.url, token=ROOT), Api(new.url, token=ROOT), prune=False)
         await asyncio.to_thread(follower.step)
         await ask(new, "PUT", "/v1/kv/app/limit", ROOT, data="new")
         await ask(new, "DELETE", "/v1/kv/app/bytes", ROOT)
@@ -200,7 +201,7 @@ async def test_follow_mode_keeps_the_writes_of_hosts_that_have_cut_over(tmp_path
 async def test_follow_mode_does_not_break_a_lock(tmp_path: Path) -> None:
     async with guarded(tmp_path / "old") as old, guarded(tmp_path / "new") as new:
         await _fill(old)
-        follower = ContinuousImporter(Api(old.url, token=ROOT), Api(new.url, token=ROOT), prune=False)
+        follower = Importer(Api(old.url, token=ROOT), Api(new.url, token=ROOT), prune=False)
         await asyncio.to_thread(follower.step)
         session = json.loads((await ask(new, "PUT", "/v1/session/create", ROOT))[1])["ID"]
         for key in ("app/limit", "app/bytes"):
@@ -221,13 +222,58 @@ async def test_what_an_older_consul_hides_is_reported_and_not_deleted(tmp_path: 
 
     async with guarded(tmp_path) as new:
         with agent(script) as old:
-            follower = ContinuousImporter(Api(old.address), Api(new.url, token=ROOT), prune=False)
+            follower = Importer(Api(old.address), Api(new.url, token=ROOT), prune=False)
             await asyncio.to_thread(follower.step)
             assert read_unsupported(Api(old.address)) == []
             is_narrow = True
             changes, skipped = await asyncio.to_thread(follower.step)
             assert (changes, [item.name for item in skipped]) == ([], ["a"])
             assert [item.kind for item in read_unsupported(Api(old.address))] == ["key"]
+
+
+@pytest.mark.parametrize("failing", ["/v1/acl/policy/", "/v1/catalog/node-services/", "/v1/kv/", "/v1/acl/tokens"])
+async def test_a_failed_read_is_reported_and_deletes_nothing(tmp_path: Path, failing: str) -> None:
+    policy = {"ID": ACCESSOR, "Name": "deploy", "Rules": "", "ModifyIndex": 5}
+    responses = {
+        "/v1/kv/": NEWER["/v1/kv/"],
+        "/v1/acl/policies": [policy],
+        f"/v1/acl/policy/{ACCESSOR}": policy,
+        "/v1/acl/tokens": [{"AccessorID": ACCESSOR, "SecretID": SECRET}],
+        "/v1/catalog/nodes": [{"Node": "printer", "Address": "192.0.2.7"}],
+        "/v1/health/state/any": [],
+        "/v1/catalog/node-services/printer": {"Services": [{"ID": "ipp", "Service": "ipp"}]},
+    }
+    is_failing = False
+
+    def script(n: int, url: str) -> Reply:
+        path = url.partition("?")[0]
+        if is_failing and path.startswith(failing):
+            return 500, b"rpc error making call: EOF"
+        return (200, json.dumps(responses[path]).encode()) if path in responses else (404, b"")
+
+    async with guarded(tmp_path) as new:
+        with agent(script) as old:
+            follower = Importer(Api(old.address), Api(new.url, token=ROOT), prune=False)
+            changes, skipped = await asyncio.to_thread(follower.step)
+            assert (len(changes), skipped) == (4, [])
+            is_failing = True
+            changes, skipped = await asyncio.to_thread(follower.step)
+            assert (changes, [(item.failed, "EOF" in item.reason) for item in skipped]) == ([], [(True, True)])
+
+
+def test_a_token_that_stops_being_importable_is_kept_until_it_is_deleted() -> None:
+    def content(*tokens: dict[str, Any]) -> Content:
+        return read_content({"/v1/acl/policies": [], "/v1/acl/tokens": tokens})
+
+    token = {"AccessorID": ACCESSOR, "SecretID": SECRET, "Description": "deploy"}
+    here = content(token)
+    synchronized = {key_of(row): row for row in here.rows}
+    for difference in ({"SecretID": "<hidden>"}, {"Rules": 'key "a" { policy = "read" }'}):
+        there = content(token | difference)
+        assert compare(there, here, prune=False, synchronized=synchronized) == ([], [])
+        synchronized = synchronized_after(synchronized, there, here, there.skipped)
+    (change,), _ = compare(content(), here, prune=False, synchronized=synchronized)
+    assert (change.sign, change.row.name) == ("-", ACCESSOR)
 
 
 def test_a_legacy_token_is_not_imported_without_its_rules() -> None:
