@@ -314,9 +314,9 @@ class Api:
             return NoAgent(f"lost the connection to the agent at {self.address}: {reason}")
         if reason == TIMED_OUT and self.is_reachable():
             return OutcomeUnknown(
-                f"the agent at {self.address} is running, but a quorum of servers did not confirm the write in "
-                "time; it may or may not have been applied. Check for a leader with lictor status, check the "
-                "result, then run the command again"
+                f"the agent at {self.address} is running, but the servers did not confirm the write in time; it may "
+                "or may not have been applied. Check the leader and any datacenter links with lictor status, check "
+                "the result, then run the command again"
             )
         return OutcomeUnknown(
             f"the agent at {self.address} disconnected before it responded ({reason}); the write may or may not "
@@ -468,8 +468,8 @@ def error_for(status: int, body: bytes, reason: str | None = None) -> CliError:
         # The rest of the text is advice for programs that manage request ids.
         summary, _, _ = text.partition(": read the state back")
         return OutcomeUnknown(
-            f"{summary}, because a quorum of servers did not confirm it. Check whether it was applied, then run the "
-            "command again. To check for a leader: lictor status"
+            f"{summary}, because the servers did not confirm it in time. Check whether it was applied, then run the "
+            "command again. To check the leader and any datacenter links: lictor status"
         )
     if status == 503 and "no server" in lower_text:
         return NoLeader(text)

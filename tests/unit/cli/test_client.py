@@ -93,7 +93,7 @@ def test_a_live_agent_without_a_server_response_means_no_leader() -> None:
         with agent(script) as fake:
             with pytest.raises(NoLeader, match="is running"):
                 Api(fake.address, wait_s=0.2).get("/v1/kv/a")
-            with pytest.raises(OutcomeUnknown, match="is running, but a quorum"):
+            with pytest.raises(OutcomeUnknown, match="is running, but the servers did not confirm"):
                 Api(fake.address, wait_s=0.2).put("/v1/kv/a", b"1")
 
 
