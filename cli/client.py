@@ -98,6 +98,11 @@ class Response:
             raise CliError(f"the agent's response is not JSON: {self.body[:80]!r}. Is this a Lictor agent?") from None
 
     @property
+    def is_filtered(self) -> bool:
+        """Whether ACLs hide, or may hide, some of the results."""
+        return self.headers.get(FILTERED_HEADER, "").lower() == "true" or RESTRICTED_HEADER in self.headers
+
+    @property
     def text(self) -> str:
         """Return the body as text."""
         return self.body.decode("utf-8", "replace").strip()

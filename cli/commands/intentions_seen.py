@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
-from cli.client import API_FLAGS, FILTERED_HEADER, RESTRICTED_HEADER, Api
+from cli.client import API_FLAGS, Api
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, duration
 from cli.output import Styled, echo, name_list, note, print_json, print_table
@@ -226,15 +226,14 @@ def simulate(args: Args) -> int:
     }
     response = api.put("/v1/mesh/simulate", request)
     effects = response.json()
-    is_filtered = response.headers.get(FILTERED_HEADER, "").lower() == "true" or RESTRICTED_HEADER in response.headers
-    if is_filtered:
+    if response.is_filtered:
         note(
             "Warning: the result may be incomplete: calls from or to services that the token cannot read are "
             "omitted, and the change may block them. Use a token that can read all services and nodes."
         )
     if args.boolean("json"):
         print_json(effects)
-    elif not effects and is_filtered:
+    elif not effects and response.is_filtered:
         echo("The result may be incomplete. None of the calls that the token can read would be affected.")
     elif not effects:
         echo("No observed call would be blocked or newly allowed.")

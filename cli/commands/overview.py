@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from cli.client import FILTERED_HEADER, RESTRICTED_HEADER, Api, Params, Response
+from cli.client import Api, Params, Response
 from cli.commands.peering import styled_state
 from cli.errors import CliError
 from cli.member_versions import EARLY_RELEASES, UNKNOWN, by_version
@@ -31,11 +31,6 @@ HIDDEN_SIDECARS = (
 def get_diagnosis(api: Api, path: str, params: Params = ()) -> Response:
     """Read an endpoint that diagnoses the mesh, with a longer timeout if ``-datacenter`` is set."""
     return api.get(path, params, blocking_wait_s=REMOTE_DIAGNOSIS_S if api.datacenter else 0.0)
-
-
-def is_filtered(response: Response) -> bool:
-    """Whether ACLs may have removed results from a response."""
-    return response.headers.get(FILTERED_HEADER, "").lower() == "true" or RESTRICTED_HEADER in response.headers
 
 
 def mesh_status(api: Api, *, objects: bool = False) -> dict[str, Any]:

@@ -12,7 +12,6 @@ from cli.commands.files import read_text
 from cli.commands.overview import (
     HIDDEN_SIDECARS,
     NO_SIDECARS,
-    is_filtered,
     is_healthy,
     mesh_status,
     older_agent_warning,
@@ -182,8 +181,8 @@ def sidecars(args: Args) -> None:
     rows: list[dict[str, Any]] = response.json()["Sidecars"]
     _mark_older_agents(api, rows)
     rows.sort(key=lambda item: (_is_healthy(item), item["Service"], item["Instance"]))
-    print_rows(args, rows, _SIDECAR_COLUMNS, empty="No sidecar is visible." if is_filtered(response) else NO_SIDECARS)
-    if is_filtered(response):
+    print_rows(args, rows, _SIDECAR_COLUMNS, empty="No sidecar is visible." if response.is_filtered else NO_SIDECARS)
+    if response.is_filtered:
         note(HIDDEN_SIDECARS)
 
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 from cli.client import API_FLAGS, Api
-from cli.commands.overview import HIDDEN_SIDECARS, NO_SIDECARS, is_filtered
+from cli.commands.overview import HIDDEN_SIDECARS, NO_SIDECARS
 from cli.errors import NoAgent, NoLeader
 from cli.flags import Args, Commands, Flag
 from cli.output import Styled, echo, has_colours, note, one_line, print_json, print_table
@@ -228,7 +228,7 @@ def _views(api: Api, wait_s: float) -> Iterator[View]:
         blocking_params = {"index": index, "wait": f"{wait_s:.0f}s"} if index != "0" else {}
         response = api.get("/v1/mesh/traffic", blocking_params, blocking_wait_s=wait_s if blocking_params else 0.0)
         index = response.headers.get("X-Consul-Index", "0")
-        yield replace(build_view(response.json(), _leader(api)), is_filtered=is_filtered(response))
+        yield replace(build_view(response.json(), _leader(api)), is_filtered=response.is_filtered)
 
 
 def _leader(api: Api) -> str:

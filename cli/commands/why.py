@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from cli.client import API_FLAGS, Api, quote
-from cli.commands.overview import get_diagnosis, is_filtered, print_datacenter_note
+from cli.commands.overview import get_diagnosis, print_datacenter_note
 from cli.commands.rows import print_if_json
 from cli.errors import UsageError
 from cli.flags import Args, Commands, Flag
@@ -80,7 +80,7 @@ def _explain_ingress(args: Args, service: str) -> int:
     api = Api.of(args)
     response = get_diagnosis(api, f"/v1/mesh/outside/{quote(service)}")
     routes: list[dict[str, Any]] = response.json()
-    is_hidden = not routes and is_filtered(response)
+    is_hidden = not routes and response.is_filtered
     codes = [int(route["Status"]) for route in routes]
     status = min(filter(None, codes), default=0) if routes else CAUSES["hidden" if is_hidden else "route"]
     if print_if_json(args, routes):

@@ -20,6 +20,7 @@ from cli.client import quote
 from cli.errors import CliError
 from raftstate.chain import INTENTIONS
 from raftstate.model.durations import format_duration
+from raftstate.storage.archive import LICTOR_RECORD
 
 REGISTER, KEY, SESSION, QUERY, INTENTION = 0, 2, 3, 7, 12
 CA_CONFIG, TOKEN, POLICY, ENTRY, ROLE, RULE, METHOD, PEERING = 15, 17, 19, 22, 23, 25, 27, 35
@@ -36,8 +37,13 @@ _DURATIONS = (
     "ConnectTimeout",
     "RequestTimeout",
     "IdleTimeout",
+    "BaseEjectionTime",
+    "MaxTokenTTL",
+    "TTL",
 )
 """Fields that the file stores as nanoseconds and the API returns as strings."""
+_USER_MAPS = ("Config", "Meta", "NodeMeta", "ServiceMeta", "LegacyMeta")
+"""Fields whose keys the user chooses, and whose empty values are significant."""
 _TIMES = ("ExpirationTime",)
 _INTERNAL_FIELDS = ("LocallyRegisteredAsSidecar",)
 """Fields that the API does not show."""
@@ -45,20 +51,35 @@ _YEAR_1 = datetime.datetime(1, 1, 1, tzinfo=datetime.UTC)
 
 
 def is_snapshot(address: str) -> bool:
-    """Whether ``-from`` is a file rather than a cluster's address."""
-    return Path(address).is_file()
+    """Whether ``-from`` names a file rather than a cluster's address."""
+    is_path = "://" not in address and (address.endswith(".snap") or address.startswith(("/", ".")))
+    return is_path or Path(address).is_file()
 
 
 def read_snapshot(path: str) -> dict[str, Any]:
     """Return the API responses by path. Raises :class:`CliError` if the file is not a valid Consul snapshot."""
     responses: dict[str, Any] = {"/v1/kv/?recurse": [], "/v1/catalog/nodes": [], "/v1/health/state/any": []}
     responses |= {name: [] for name in _LISTS.values()}
+    if not Path(path).is_file():
+        raise CliError(f"-from {path}: no such file")
     try:
         for type_, record in _records(_read_state(path)):
+            if type_ == LICTOR_RECORD:
+                raise CliError(f"{path} is a snapshot of Lictor, not of Consul: use lictor snapshot restore")
             _add_record(responses, type_, record)
+        _resolve_links(responses)
     except (OSError, EOFError, zlib.error, tarfile.TarError, msgpack.UnpackException, ValueError, KeyError) as error:
         raise CliError(f"{path} is not a complete Consul snapshot: {_first_line(error)}") from None
     return responses
+
+
+def _resolve_links(responses: dict[str, Any]) -> None:
+    """Update the links of tokens and roles. The file has the names from when they were written, and dead links."""
+    for field, type_ in (("Policies", POLICY), ("Roles", ROLE)):
+        names = {row["ID"]: row["Name"] for row in responses[_LISTS[type_]]}
+        for row in (*responses[_LISTS[TOKEN]], *responses[_LISTS[ROLE]]):
+            ids = [link["ID"] for link in row.get(field, ()) if link["ID"] in names]
+            row[field] = [{"ID": id, "Name": names[id]} for id in ids]
 
 
 def _first_line(error: Exception) -> str:
@@ -74,9 +95,14 @@ def _read_state(path: str) -> bytes:
     return files["state.bin"]
 
 
+def _unpacker(data: bytes) -> msgpack.Unpacker:
+    values = msgpack.Unpacker(raw=True, strict_map_key=False, max_buffer_size=len(data) or 1)
+    values.feed(data)
+    return values
+
+
 def _records(state: bytes) -> Iterator[tuple[int, Any]]:
-    values = msgpack.Unpacker(raw=True, strict_map_key=False, max_buffer_size=len(state) or 1)
-    values.feed(state)
+    values = _unpacker(state)
     values.unpack()  # the header
     while type_ := values.read_bytes(1):
         yield type_[0], values.unpack()
@@ -102,11 +128,12 @@ def _add_record(responses: dict[str, Any], type_: int, record: Any) -> None:
 
 def _read_entry(record: bytes) -> dict[str, Any]:
     """Return a configuration entry: the record holds its kind, then a request with the entry."""
-    values = msgpack.Unpacker(raw=True, strict_map_key=False)
-    values.feed(record)
+    values = _unpacker(record)
     values.unpack()
-    entry: dict[str, Any] = _to_json(values.unpack())["Entry"]
-    return entry
+    entry = values.unpack()[b"Entry"]
+    if isinstance(entry, bytes):  # proxy-defaults is encoded once more, and padded
+        entry = _unpacker(entry).unpack()
+    return dict(_to_json(entry))
 
 
 def _sources(entry: Mapping[str, Any]) -> Iterator[dict[str, Any]]:
@@ -142,6 +169,8 @@ def _register(responses: dict[str, Any], request: Mapping[str, Any]) -> None:
 
 def _to_json(value: Any, name: str = "") -> Any:
     """Convert a value to its JSON form in the API."""
+    if name in _USER_MAPS:
+        return _decoded(value)
     if isinstance(value, dict):
         fields = {key.decode(): item for key, item in value.items() if item not in (None, b"")}
         return {key: _to_json(item, key) for key, item in fields.items() if key not in _INTERNAL_FIELDS}
@@ -151,6 +180,14 @@ def _to_json(value: Any, name: str = "") -> Any:
         return _time(value)
     if name in _DURATIONS and isinstance(value, int):
         return format_duration(value / 1e9)
+    return _decoded(value)
+
+
+def _decoded(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {_decoded(key): _decoded(item) for key, item in value.items()}
+    if isinstance(value, list):
+        return list(map(_decoded, value))
     return value.decode("utf-8", "replace") if isinstance(value, bytes) else value
 
 

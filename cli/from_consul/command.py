@@ -86,12 +86,8 @@ def run(args: Args) -> int:
         assert isinstance(old, Api)
         return _watch(args, old, new)
     skipped = read_unsupported(old)
-    importer = Importer(old, new, prune=args.boolean("prune"))
-    result = importer.plan()
+    result = Importer(old, new, prune=args.boolean("prune"), dry_run=args.boolean("dry-run")).run(shows_progress=True)
     warn_of_routing_differences(result.source.rows)
-    if not args.boolean("dry-run"):
-        note(f"Writing {len(result.changes)} rows")
-        result = importer.write(result)
     skipped = _without_repeats([*skipped, *result.skipped])
     if args.boolean("json"):
         print_json(_json(result.changes, skipped, applied=not args.boolean("dry-run")))
@@ -225,13 +221,12 @@ def _report(source: Content, changes: Sequence[Change], skipped: Sequence[Skippe
         echo("\nSkipped:")
         for item in skipped:
             echo(Styled(f"  {item}", "red" if item.failed else "yellow"))
-    echo(
-        "\nNothing was written."
-        if dry_run
-        else "\nImported."
-        if changes
-        else "\nNothing to do: everything is already imported."
-    )
+    if dry_run:
+        echo("\nNothing was written.")
+    elif any(item.failed for item in skipped):
+        echo("\nThe import is incomplete: see the errors above.")
+    else:
+        echo("\nImported." if changes else "\nNothing to do: everything is already imported.")
 
 
 def _json(changes: Iterable[Change], skipped: Iterable[Skipped], *, applied: bool) -> dict[str, Any]:

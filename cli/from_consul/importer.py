@@ -2,28 +2,32 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, replace
 
 from cli.client import Api
 from cli.commands.apply_plan import Change
-from cli.commands.apply_rows import KEY, Row
+from cli.commands.apply_rows import KEY, POLICY, ROLE
+from cli.errors import Rejected
 from cli.from_consul.hidden import Visibility
-from cli.from_consul.plan import compare, synchronized_after, without
+from cli.from_consul.plan import History, absent, compare, without
 from cli.from_consul.read import Source, read_content
-from cli.from_consul.rows import Content, RowKey, Skipped, removed_services
-from cli.from_consul.write import write_changes
+from cli.from_consul.renames import Renames, find_renames, renamed
+from cli.from_consul.rows import TOKEN, Content, Skipped, key_of, removed_services
+from cli.from_consul.write import write_changes, write_renames
+from cli.output import note
 
+_ACL_KINDS = (POLICY, ROLE, TOKEN)
 _LOCKED = "a session in this cluster holds its lock, so it is kept"
 _MAYBE_HIDDEN = "ACLs may hide it, or a part of it, so it is kept unchanged: use a management token"
+_MAYBE_RENAMED = "it may replace a renamed one that could not be read: import again"
 
 
 @dataclass(frozen=True)
-class Pass:
-    """The content of both clusters at one time, and what an import does about their differences."""
+class Report:
+    """The outcome of one pass."""
 
     source: Content
-    destination: Content
     changes: list[Change]
     skipped: list[Skipped]
 
@@ -34,40 +38,70 @@ class Importer:
     An object is written again only when it changes there, because hosts that have cut over write to the new cluster.
     """
 
-    def __init__(self, old: Source, new: Api, *, prune: bool) -> None:
-        self._old, self._new, self._prune = old, new, prune
-        self._synchronized: dict[RowKey, Row] = {}
+    def __init__(self, old: Source, new: Api, *, prune: bool, dry_run: bool = False) -> None:
+        self._old, self._new, self._prune, self._dry_run = old, new, prune, dry_run
+        self._history = History()
         self._reported: set[Skipped] = set()
 
-    def plan(self) -> Pass:
-        """Read both clusters, and return the next pass without writing it."""
+    def run(self, *, shows_progress: bool = False) -> Report:
+        """Run one pass. Raises :class:`CliError` if a cluster does not respond."""
         source, destination = read_content(self._old), read_content(self._new)
-        changes, skipped = compare(source, destination, prune=self._prune, synchronized=self._synchronized)
-        withheld = list(self._harmful(changes, source, destination))
-        return Pass(source, destination, without(changes, withheld), [*source.skipped, *skipped, *withheld])
-
-    def write(self, planned: Pass) -> Pass:
-        """Write a pass. Return it with the rejected changes among the skipped objects."""
-        rejected = write_changes(self._new, planned.changes)
-        source, destination, skipped = planned.source, planned.destination, planned.skipped + rejected
-        self._synchronized = synchronized_after(self._synchronized, source, destination, skipped)
-        return Pass(source, destination, without(planned.changes, rejected), skipped)
+        renames = find_renames(source.rows, destination.rows, self._history.synchronized.values())
+        name_changes = [Change(row, renamed(row, renames)) for row in destination.rows if key_of(row) in renames]
+        try:
+            destination = self._rename(destination, renames) if renames else destination
+        except Rejected as error:
+            name_changes = []
+            source.rows = [row for row in source.rows if row.kind not in _ACL_KINDS]
+            for kind in _ACL_KINDS:
+                source.add_unreadable(kind, "", f"not imported, because a rename was rejected: {error}")
+        changes, skipped = self._plan(source, destination)
+        if not self._dry_run:
+            if shows_progress:
+                note(f"Writing {len(changes)} rows")
+            skipped += write_changes(self._new, changes)
+            self._history = self._history.after(source, destination, skipped)
+        written = {key_of(change.row): change for change in (*name_changes, *without(changes, skipped))}
+        return Report(source, list(written.values()), skipped)
 
     def step(self) -> tuple[list[Change], list[Skipped]]:
         """Run one pass. Return its changes, and the skipped objects that the previous pass did not skip."""
-        done = self.write(self.plan())
-        newly_skipped = [item for item in dict.fromkeys(done.skipped) if item not in self._reported]
-        self._reported = set(done.skipped)
-        return done.changes, newly_skipped
+        report = self.run()
+        newly_skipped = [item for item in dict.fromkeys(report.skipped) if item not in self._reported]
+        self._reported = set(report.skipped)
+        return report.changes, newly_skipped
 
-    def _harmful(self, changes: Sequence[Change], source: Content, destination: Content) -> Iterator[Skipped]:
-        """Yield the changes that would break a lock, or remove something that is only hidden in the old cluster."""
-        visibility = Visibility(self._old) if isinstance(self._old, Api) else None
+    def _rename(self, destination: Content, renames: Renames) -> Content:
+        """Rename policies and roles, and return this cluster's content afterwards."""
+        if self._dry_run:
+            return replace(destination, rows=[renamed(row, renames) for row in destination.rows])
+        write_renames(self._new, destination.rows, renames)
+        rows = (renamed(row, renames) for row in self._history.synchronized.values())
+        shared = frozenset((kind, renames.get((kind, name), name)) for kind, name in self._history.shared)
+        self._history = History(shared, {key_of(row): row for row in rows})
+        return read_content(self._new)
+
+    def _plan(self, source: Content, destination: Content) -> tuple[list[Change], list[Skipped]]:
+        visibility = Visibility(self._old if isinstance(self._old, Api) else None)
+        missing = absent(source, destination, self._history, prune=self._prune)
+        hidden = set(filter(visibility.may_exist, missing))
+        source.listed |= hidden
+        changes, skipped = compare(source, destination, self._history, missing - hidden)
+        skipped += [Skipped(*key, _MAYBE_HIDDEN, failed=True) for key in sorted(hidden & destination.listed)]
+        skipped += self._harmful(changes, source, destination, visibility)
+        return without(changes, skipped), source.skipped + skipped
+
+    def _harmful(
+        self, changes: Iterable[Change], source: Content, destination: Content, visibility: Visibility
+    ) -> Iterator[Skipped]:
+        """Yield the changes that would break a lock, or that result from an incomplete read of the old cluster."""
         for change in changes:
-            kind, name = change.row.kind, change.row.name
+            kind, name = key = key_of(change.row)
+            before, after = change.before, change.after
+            services = removed_services(before, after) | removed_services(self._history.synchronized.get(key), after)
             if kind == KEY and name in destination.locked_keys:
                 yield Skipped(kind, name, _LOCKED)
-            elif (kind in source.incomplete and removed_services(change)) or (
-                visibility is not None and visibility.may_hide_removed(change)
-            ):
+            elif services and (kind in source.incomplete or not all(map(visibility.may_read_service, services))):
                 yield Skipped(kind, name, _MAYBE_HIDDEN, failed=True)
+            elif kind == POLICY and kind in source.incomplete and before and after and before.id != after.id:
+                yield Skipped(kind, name, _MAYBE_RENAMED, failed=True)

@@ -3,61 +3,96 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field, replace
 
 from cli.commands.apply_plan import Change, plan
 from cli.commands.apply_rows import INTENTION, KEY, DesiredState, Row
-from cli.from_consul.rows import NODE, QUERY, TOKEN, Content, RowKey, Skipped, key_of, with_check_results
+from cli.from_consul.rows import (
+    NODE,
+    QUERY,
+    TOKEN,
+    Content,
+    RowKey,
+    Skipped,
+    key_of,
+    with_check_results,
+    with_stored_expiration,
+)
 from raftstate.chain import stored_kinds
 
 PRUNED_KINDS = (KEY, INTENTION, QUERY, *stored_kinds())
 """Kinds that ``-prune`` deletes. Tokens and policies are not among them: this cluster may need its own."""
 
 
+@dataclass(frozen=True)
+class History:
+    """What the earlier passes of an import have seen."""
+
+    shared: frozenset[RowKey] = frozenset()
+    """The objects that both clusters have had. Deleting one in the old cluster deletes it here."""
+    synchronized: Mapping[RowKey, Row] = field(default_factory=dict)
+    """The old cluster's rows, as they were when this cluster last had the same."""
+
+    def is_unchanged(self, row: Row) -> bool:
+        """Whether a row of the old cluster is as it was imported, so that later writes to this cluster are kept."""
+        before = self.synchronized.get(key_of(row))
+        return before is not None and before == row and before.id == row.id
+
+    def after(self, source: Content, destination: Content, skipped: Collection[Skipped]) -> History:
+        """Return the history after a pass that started with this content."""
+        pending = {key_of(item) for item in skipped}
+        failed = {key_of(item) for item in skipped if item.failed}
+        imported = {
+            key_of(row): row for row in source.rows if row.kind in destination.kinds and key_of(row) not in pending
+        }
+        gone = filter(source.lacks, self.shared - failed)
+        deleted = {key for key in gone if key in destination.listed or destination.lacks(key)}
+        shared = (self.shared - deleted).union(imported, source.listed & destination.listed)
+        return History(shared, {key: row for key, row in self.synchronized.items() if key in shared} | imported)
+
+
+def absent(source: Content, destination: Content, history: History, *, prune: bool) -> set[RowKey]:
+    """Return the objects that this cluster should not have, because the old one does not list them."""
+    pruned = (key_of(row) for row in destination.rows if prune and row.kind in PRUNED_KINDS)
+    return set(filter(source.lacks, history.shared.union(pruned)))
+
+
 def compare(
-    source: Content, destination: Content, *, prune: bool, synchronized: Mapping[RowKey, Row] | None = None
+    source: Content, destination: Content, history: History, deleted: Collection[RowKey]
 ) -> tuple[list[Change], list[Skipped]]:
-    """Return the changes that make ``destination`` match ``source``, and the rows that cannot be imported.
-
-    ``synchronized`` holds the rows of earlier passes. They are written again only if they have changed in ``source``,
-    and deleted if it no longer lists them.
-    """
-    synchronized = synchronized or {}
+    """Return the changes that make ``destination`` match ``source``, and the rows that cannot be imported."""
     importable, skipped = _importable(source, destination)
-    changed = [row for row in importable if synchronized.get(key_of(row)) != row]
-    existing = {row.name: row for row in destination.rows if row.kind == NODE}
-    desired = [
-        with_check_results(row, existing[row.name]) if row.kind == NODE and row.name in existing else row
-        for row in changed
-    ]
-    deletions = [
-        Change(row, None)
-        for row in destination.rows
-        if source.lacks(key_of(row)) and (key_of(row) in synchronized or (prune and row.kind in PRUNED_KINDS))
-    ]
+    existing = {key_of(row): row for row in destination.rows}
+    by_id = {(row.kind, row.id): key_of(row) for row in destination.rows if row.id}
+    desired, moved = [], set()
+    for row in importable:
+        if history.is_unchanged(row):
+            continue
+        before, holder = existing.get(key_of(row)), by_id.get((row.kind, row.id))
+        if before is not None:
+            desired.append(_with_local_fields(row, before))
+        elif holder is None:
+            desired.append(row)
+        elif row.kind == INTENTION and source.lacks(holder):  # its source or destination was edited
+            desired.append(row)
+            moved.add(holder)
+        else:  # another row has its ID here
+            desired.append(replace(row, id=""))
+    deletions = [Change(row, None) for key, row in existing.items() if key in deleted and key not in moved]
     return plan(DesiredState(desired), destination.rows) + deletions, skipped
-
-
-def synchronized_after(
-    before: Mapping[RowKey, Row], source: Content, destination: Content, skipped: Iterable[Skipped]
-) -> dict[RowKey, Row]:
-    """Return the old cluster's rows as they were when this cluster last had the same, after a pass."""
-    pending = {key_of(item) for item in skipped}
-    failed = {key_of(item) for item in skipped if item.failed}
-    kept = {
-        key: row
-        for key, row in before.items()
-        if not source.lacks(key) or key in failed or not (key in destination.listed or destination.lacks(key))
-    }
-    return kept | {
-        key_of(row): row for row in source.rows if row.kind in destination.kinds and key_of(row) not in pending
-    }
 
 
 def without(changes: Iterable[Change], skipped: Iterable[Skipped]) -> list[Change]:
     """Return the changes whose rows are not skipped."""
     keys = {key_of(item) for item in skipped}
     return [change for change in changes if key_of(change.row) not in keys]
+
+
+def _with_local_fields(row: Row, existing: Row) -> Row:
+    if row.kind == NODE:
+        return with_check_results(row, existing)
+    return with_stored_expiration(row, existing) if row.kind == TOKEN else row
 
 
 def _importable(source: Content, destination: Content) -> tuple[list[Row], list[Skipped]]:

@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
-from cli.client import FILTERED_HEADER, RESTRICTED_HEADER, Api, quote
+from cli.client import Api, quote
 from cli.commands.apply_rows import (
     INTENTION,
     KEY,
@@ -117,7 +117,7 @@ class _Reader:
             return []  # an empty store returns 404
         if response.status != 200:
             return None
-        if response.headers.get(FILTERED_HEADER, "").lower() == "true" or RESTRICTED_HEADER in response.headers:
+        if response.is_filtered:
             self._content.add_unreadable(kind, "", HIDDEN_REASON)
         return response.json() or []
 

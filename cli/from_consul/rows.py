@@ -5,11 +5,11 @@ Rows from Consul and from Lictor are normalized in the same way, so that they ca
 
 from __future__ import annotations
 
+import datetime
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from cli.commands.apply_plan import Change
 from cli.commands.apply_rows import Row, imported_intention, parse_rows
 from cli.errors import UsageError
 from node.external.assignment import EXTERNAL_NODE, NODE_HEALTH, is_runnable, is_set
@@ -31,6 +31,7 @@ _NO_TENANCY = "Lictor has no namespaces or partitions, and reads a peer's servic
 _VERBATIM_FIELDS = ("Weights", "Weight", "Config", "Meta")
 """Fields in which 0 and false are significant."""
 _EMPTY: tuple[Any, ...] = (None, "", {}, [])
+_ROUNDING = datetime.timedelta(seconds=2)
 _RESULT_FIELDS = ("Status", "Output")
 _SERVER_FIELDS = frozenset(("CreateIndex", "ModifyIndex", "Hash", "CreateTime", "LocalityBlindingHash"))
 _SCOPE_FIELDS = ("Namespace", "Partition", "Datacenter", "PeerName")
@@ -187,6 +188,15 @@ def token_row(row: Mapping[str, Any]) -> Row:
     )
 
 
+def with_stored_expiration(row: Row, existing: Row) -> Row:
+    """Return a token's row with this cluster's expiration time, if that differs only by rounding."""
+    ours, theirs = existing.fields.get("ExpirationTime"), row.fields.get("ExpirationTime")
+    if not (ours and theirs):
+        return row
+    difference = datetime.datetime.fromisoformat(ours) - datetime.datetime.fromisoformat(theirs)
+    return replace(row, fields=row.fields | {"ExpirationTime": ours}) if abs(difference) <= _ROUNDING else row
+
+
 def _names(links: Sequence[Mapping[str, Any]] | None) -> list[str]:
     return sorted(link["Name"] for link in links or ())
 
@@ -270,12 +280,12 @@ def agent_nodes(checks: Iterable[Mapping[str, Any]]) -> set[str]:
     return {check["Node"] for check in checks if check["CheckID"] == AGENT_CHECK}
 
 
-def removed_services(change: Change) -> set[str]:
-    """Return the names of the services of which a change deregisters an instance."""
-    if change.before is None or change.before.kind != NODE or change.after is None:
+def removed_services(before: Row | None, after: Row | None) -> set[str]:
+    """Return the names of the services that lose an instance between two versions of a node's row."""
+    if before is None or after is None or before.kind != NODE:
         return set()
-    before, after = (row.fields.get("Services", {}) for row in (change.before, change.after))
-    return {before[id]["Service"] for id in before.keys() - after.keys()}
+    remaining = after.fields.get("Services", {})
+    return {service["Service"] for id, service in before.fields.get("Services", {}).items() if id not in remaining}
 
 
 def node_writes(before: Row | None, after: Row) -> Iterator[tuple[str, dict[str, Any]]]:

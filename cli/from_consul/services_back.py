@@ -10,10 +10,11 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from cli.client import FILTERED_HEADER, RESTRICTED_HEADER, Api, quote
+from cli.client import Api, quote
 from cli.commands.apply_plan import Change
 from cli.commands.apply_rows import Row
 from cli.errors import CliError, Rejected
+from cli.from_consul.hidden import HIDDEN_REASON, PROBE_NAME, Visibility
 from cli.from_consul.rows import COPY_META, NODE, Skipped, agent_nodes, node_writes
 from raftstate.model.catalog import NODE_WARNING
 
@@ -28,11 +29,14 @@ _RESERVED_META = ("consul-", "external-")
 def copy_services_back(old: Api, new: Api | None) -> tuple[list[Change], list[Skipped]]:
     """Make the copies in ``old`` match the services of ``new``; with None, remove them all. Raises CliError."""
     desired = {row.name: row for row in _desired(new)} if new is not None else {}
-    nodes = _read(old, "/v1/catalog/nodes")
+    response = old.get("/v1/catalog/nodes")
+    nodes, is_filtered = response.json(), response.is_filtered
     copies = [node for node in nodes if COPY_META in (node.get("Meta") or {})]
     existing = {row.name: row for row in _existing(old, copies)}
     taken = {node["Node"].lower() for node in nodes if node["Node"] not in existing}
     changes, skipped = [], []
+    if new is None and (is_filtered or not nodes or Visibility(old).may_exist((NODE, PROBE_NAME + NODE_SUFFIX))):
+        skipped.append(Skipped(NODE, "", HIDDEN_REASON, failed=True))
     for name in sorted(desired.keys() | existing.keys()):
         before, after = existing.get(name), desired.get(name)
         if name.lower() in taken:
@@ -96,7 +100,6 @@ def _pick(row: Mapping[str, Any], names: Iterable[str]) -> dict[str, Any]:
 def _read(api: Api, path: str, *, complete: bool = False) -> Any:
     """Return an endpoint's JSON. ``complete``: fail if ACLs hide rows, whose copies would then be removed."""
     response = api.get(path)
-    hidden = response.headers.get(FILTERED_HEADER, "").lower() == "true" or RESTRICTED_HEADER in response.headers
-    if complete and hidden:
+    if complete and response.is_filtered:
         raise CliError(f"ACLs hide some services or nodes of {api.address}: use a -token that can read all of them")
     return response.json()

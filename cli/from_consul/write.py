@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import uuid
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from typing import Any
 
 from cli.client import Api, quote
 from cli.commands.apply_batches import split_batches
 from cli.commands.apply_entry_jwt import shared_jwt_changes
 from cli.commands.apply_plan import Change, batch_body
-from cli.commands.apply_rows import KEY, Row
+from cli.commands.apply_rows import KEY, POLICY, Row, batch_operation
 from cli.errors import Rejected
-from cli.from_consul.rows import METHOD, NODE, QUERY, RULE, TOKEN, Skipped, node_writes
+from cli.from_consul.renames import Renames, renamed
+from cli.from_consul.rows import METHOD, NODE, QUERY, RULE, TOKEN, Skipped, key_of, node_writes
 from raftstate.model.acl import ANONYMOUS_ID
 
 _PATHS = {TOKEN: "/v1/acl/token", QUERY: "/v1/query", METHOD: "/v1/acl/auth-method", RULE: "/v1/acl/binding-rule"}
@@ -34,6 +37,15 @@ def write_changes(api: Api, changes: Sequence[Change]) -> list[Skipped]:
             except Rejected as error:
                 rejected.append(_rejection(change, error))
     return rejected
+
+
+def write_renames(api: Api, existing: Iterable[Row], renames: Renames) -> None:
+    """Rename policies and roles in one transaction, via temporary names so that two can swap. Raises Rejected."""
+    rows = [row for row in existing if key_of(row) in renames]
+    rows.sort(key=lambda row: row.kind == POLICY)  # roles link to the policies' current names
+    steps = [{"Index": row.index, **batch_operation(replace(row, name=str(uuid.uuid4())))} for row in rows]
+    steps += [batch_operation(renamed(row, renames)) for row in reversed(rows)]
+    api.put("/v1/batch", steps)
 
 
 def _write_batch(api: Api, batch: list[Change]) -> list[Skipped]:

@@ -258,6 +258,7 @@ def _expiration(body: TokenBody) -> str:
     """Return a token's expiration time in RFC 3339, or an empty string. Raises BadRequest."""
     if body.expiration_time and body.expiration_ttl:
         raise BadRequest("Token Expiration TTL and Expiration Time cannot both be set")
+    now = utc_now()
     if body.expiration_ttl:
         try:
             ttl_s = input_duration_s(body.expiration_ttl)
@@ -265,14 +266,14 @@ def _expiration(body: TokenBody) -> str:
             raise BadRequest(f"ExpirationTTL: {error}") from None
     elif body.expiration_time and not body.expiration_time.startswith("0001-"):
         try:
-            ttl_s = (datetime.datetime.fromisoformat(body.expiration_time) - utc_now()).total_seconds()
+            ttl_s = (datetime.datetime.fromisoformat(body.expiration_time) - now).total_seconds()
         except (ValueError, TypeError):
             raise BadRequest("ExpirationTime must be an RFC 3339 time, such as 2030-01-01T00:00:00Z") from None
     else:
         return ""
     if not TTL_MIN_S <= ttl_s <= TTL_MAX_S:
         raise BadRequest("a token's expiration (ExpirationTTL, ExpirationTime) must be between 1m and 24h from now")
-    return (utc_now() + datetime.timedelta(seconds=ttl_s)).isoformat().replace("+00:00", "Z")
+    return (now + datetime.timedelta(seconds=ttl_s)).isoformat().replace("+00:00", "Z")
 
 
 @routes.add("GET", "/v1/acl/token/self", access=OPEN_UNFILTERED, response=TokenRow)

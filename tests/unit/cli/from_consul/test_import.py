@@ -19,9 +19,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cli.client import Api
 from cli.commands.apply_rows import Row
 from cli.from_consul.importer import Importer
-from cli.from_consul.plan import compare, synchronized_after
+from cli.from_consul.plan import History, absent, compare
 from cli.from_consul.read import read_content, read_unsupported
-from cli.from_consul.rows import NODE, Content, key_of
+from cli.from_consul.rows import NODE, Content
 from cli.main import main
 from tests.support.acl import ROOT, ask, guarded
 from tests.support.fake_agent import Reply, agent
@@ -141,7 +141,7 @@ async def test_prune_deletes_what_the_old_cluster_does_not_have_but_no_tokens(
 
 def test_an_external_node_does_not_replace_an_agent() -> None:
     there = Content([Row(NODE, "web", {"Address": "192.0.2.7"}), Row(NODE, "printer", {"Address": "192.0.2.8"})])
-    changes, skipped = compare(there, Content(kinds={NODE}, agents={"web"}), prune=False)
+    changes, skipped = compare(there, Content(kinds={NODE}, agents={"web"}), History(), ())
     assert [change.row.name for change in changes] == ["printer"]
     assert [(one.kind, one.name, one.failed) for one in skipped] == [(NODE, "web", False)]
 
@@ -156,8 +156,8 @@ def test_results_of_locally_run_checks_are_not_imported_again() -> None:
         return Content([row], kinds={NODE})
 
     here = node("critical", "passing", externalNodeHealth={"Name": "ping", "Status": "passing"})
-    assert compare(node("passing", "passing"), here, prune=False) == ([], [])
-    (change,), _ = compare(node("passing", "warning"), here, prune=False)
+    assert compare(node("passing", "passing"), here, History(), ()) == ([], [])
+    (change,), _ = compare(node("passing", "warning"), here, History(), ())
     assert change.after is not None
     checks = change.after.fields["Checks"]
     assert (checks["by-hand"]["Status"], checks["asked"]["Status"]) == ("warning", "critical")
@@ -267,13 +267,12 @@ def test_a_token_that_stops_being_importable_is_kept_until_it_is_deleted() -> No
 
     token = {"AccessorID": ACCESSOR, "SecretID": SECRET, "Description": "deploy"}
     here = content(token)
-    synchronized = {key_of(row): row for row in here.rows}
+    history = History().after(here, here, [])
     for difference in ({"SecretID": "<hidden>"}, {"Rules": 'key "a" { policy = "read" }'}):
         there = content(token | difference)
-        assert compare(there, here, prune=False, synchronized=synchronized) == ([], [])
-        synchronized = synchronized_after(synchronized, there, here, there.skipped)
-    (change,), _ = compare(content(), here, prune=False, synchronized=synchronized)
-    assert (change.sign, change.row.name) == ("-", ACCESSOR)
+        assert absent(there, here, history, prune=False) == set()
+        history = history.after(there, here, there.skipped)
+    assert absent(content(), here, history, prune=False) == {("token", ACCESSOR)}
 
 
 def test_a_legacy_token_is_not_imported_without_its_rules() -> None:

@@ -185,6 +185,8 @@ async def test_bodies_encoded_by_go_clients_are_accepted(tmp_path: Path) -> None
         )
         assert (changed["Description"], "Policies" in changed) == ("e", False)
         assert changed["ExpirationTime"] == token["ExpirationTime"]
+        same = await put(node, "/v1/acl/token", {"ExpirationTime": token["ExpirationTime"]})
+        assert same["ExpirationTime"] == token["ExpirationTime"]
         assert (await get(node, "/v1/acl/token/self", token["SecretID"]))["Description"] == "e"
         again = await put(node, f"/v1/acl/policy/{policy['ID']}", {**policy, "Description": "f"})
         assert (again["Description"], again["ID"]) == ("f", policy["ID"])

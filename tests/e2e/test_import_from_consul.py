@@ -1,0 +1,224 @@
+"""``lictor import`` from a real Consul cluster with ACLs, while its data and the token's permissions change."""
+
+from __future__ import annotations
+
+import json
+import os
+import random
+import uuid
+
+import pytest
+
+from cli.client import Api
+from cli.demo.stage import wait_until
+from cli.errors import CliError
+from cli.from_consul.archive import read_snapshot
+from cli.from_consul.importer import Importer
+from cli.from_consul.read import read_content
+from cli.from_consul.services_back import copy_services_back
+from tests.e2e.support_dev import dev_agent, running
+from tests.support.ports import free_ports
+from tests.support.promises import PATIENCE_S
+
+CONSUL = os.environ.get("CONSUL_PROGRAM", "")
+pytestmark = pytest.mark.skipif(not CONSUL, reason="CONSUL_PROGRAM names no program")
+
+OLD_ROOT, NEW_ROOT = str(uuid.UUID(int=1 << 64)), str(uuid.UUID(int=2 << 64))
+READS = "".join(f'{name}_prefix "" {{ policy = "read" }}\n' for name in ("key", "node", "service", "query"))
+READS += 'operator = "read"\n'
+FULL = READS + 'acl = "write"\n'
+SERVICES = ("ipp", "scan")
+
+
+def _acl_config(root, policy):
+    return json.dumps({"acl": {"enabled": True, "default_policy": policy, "tokens": {"master": root, "agent": root}}})
+
+
+def _is_ready(api):
+    try:
+        return bool(api.get("/v1/acl/tokens").json() and api.get("/v1/health/state/any").json())
+    except CliError:
+        return False
+
+
+@pytest.fixture
+def consul(tmp_path):
+    http, server, serf, wan = free_ports(4)
+    ports = ("-http-port", http, "-server-port", server, "-serf-lan-port", serf, "-serf-wan-port", wan)
+    (config := tmp_path / "consul.json").write_text(_acl_config(OLD_ROOT, "deny"))
+    flags = ("-dns-port=-1", "-grpc-port=-1", "-bind=127.0.0.1", f"-config-file={config}")
+    with running(CONSUL, "agent", "-dev", *map(str, ports), *flags, log=tmp_path / "consul.log"):
+        api = Api(f"127.0.0.1:{http}", token=OLD_ROOT)
+        assert wait_until(lambda: _is_ready(api), PATIENCE_S)
+        for name in SERVICES:
+            api.put("/v1/catalog/register", {"Node": "printer", "Address": "192.0.2.7", "Service": {"Service": name}})
+        api.put("/v1/kv/app/limit", b"12")
+        api.put("/v1/config", {"Kind": "service-defaults", "Name": "ipp", "Protocol": "http"})
+        api.put("/v1/config", {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http", "a": ""}})
+        api.write("POST", "/v1/connect/intentions", {"SourceName": "a", "DestinationName": "ipp", "Action": "deny"})
+        api.write("POST", "/v1/query", {"Name": "near", "Service": {"Service": "ipp"}})
+        api.write("POST", "/v1/query", {"Name": "signed", "Token": OLD_ROOT, "Service": {"Service": "ipp"}})
+        yield api
+
+
+@pytest.fixture
+def lictor(tmp_path):
+    (config := tmp_path / "lictor.json").write_text(_acl_config(NEW_ROOT, "allow"))
+    with dev_agent(tmp_path, f"-config-file={config}") as address:
+        yield Api(address, token=NEW_ROOT)
+
+
+def _objects(api):
+    rows = read_content(api).rows
+    return {(row.kind, row.name) for row in rows} | {
+        ("service", name) for row in rows for name in row.fields.get("Services", ())
+    }
+
+
+def test_only_real_deletions_are_imported_when_the_token_loses_permissions(consul, lictor):
+    policy = consul.put("/v1/acl/policy", {"Name": "import", "Rules": FULL}).json()
+    token = consul.put("/v1/acl/token", {"Policies": [{"ID": policy["ID"]}]}).json()
+    importer = Importer(Api(consul.address, token=token["SecretID"]), lictor, prune=False)
+
+    def import_with(rules):
+        consul.put(f"/v1/acl/policy/{policy['ID']}", {"Name": "import", "Rules": rules})
+        return importer.step()
+
+    assert import_with(FULL)[1] == []
+    imported = _objects(lictor)
+    assert imported >= _objects(consul)
+    for rules in (
+        READS + 'acl = "read"',
+        FULL + 'node "printer" { policy = "deny" }',
+        FULL + 'service "ipp" { policy = "deny" }',
+        FULL + 'key "app/limit" { policy = "deny" }',
+        READS + 'query "near" { policy = "deny" }',
+        'operator = "read"',
+    ):
+        _, skipped = import_with(rules)
+        assert imported - _objects(lictor) == set(), rules
+        assert skipped, rules
+        assert import_with(FULL)[1] == []
+
+    consul.put("/v1/catalog/deregister", {"Node": "printer", "ServiceID": "scan"})
+    import_with(FULL)
+    assert imported - _objects(lictor) == {("service", "scan")}
+    import_with(FULL + 'node "printer" { policy = "deny" }')
+    consul.put("/v1/catalog/deregister", {"Node": "printer"})
+    import_with(FULL)
+    assert imported - _objects(lictor) == {("service", "scan"), ("service", "ipp"), ("external node", "printer")}
+
+
+def test_what_was_deleted_here_stays_deleted_when_permissions_return(consul, lictor):
+    policy = consul.put("/v1/acl/policy", {"Name": "import", "Rules": FULL}).json()
+    token = consul.put("/v1/acl/token", {"Policies": [{"ID": policy["ID"]}]}).json()
+    importer = Importer(Api(consul.address, token=token["SecretID"]), lictor, prune=False)
+    importer.step()
+    lictor.write("DELETE", "/v1/kv/app/limit")
+    lictor.write("DELETE", "/v1/connect/intentions/exact", params={"source": "a", "destination": "ipp"})
+    lictor.write("DELETE", "/v1/config/service-defaults/ipp")
+    lictor.write("DELETE", f"/v1/query/{lictor.rows('/v1/query')[0]['ID']}")
+    lictor.put("/v1/catalog/deregister", {"Node": "printer"})
+    remaining = _objects(lictor)
+    for rules in ('acl = "write"', FULL, FULL + 'service "ipp" { policy = "deny" }', FULL):
+        consul.put(f"/v1/acl/policy/{policy['ID']}", {"Name": "import", "Rules": rules})
+        importer.step()
+        assert _objects(lictor) == remaining, rules
+
+
+def test_a_token_whose_update_is_rejected_is_still_deleted(consul, lictor):
+    accessor = consul.put("/v1/acl/token", {"Local": True}).json()["AccessorID"]
+    lictor.put("/v1/acl/token", {"AccessorID": accessor})
+    importer = Importer(consul, lictor, prune=False)
+    assert [item.name for item in importer.step()[1]] == [accessor]
+    consul.write("DELETE", f"/v1/acl/token/{accessor}")
+    importer.step()
+    assert ("token", accessor) not in _objects(lictor)
+
+
+def _edit(consul, rng, number):
+    """Create, rename, relink or delete a random object. Names are few, so that they are reused and swapped."""
+    kind, plural = rng.choice([("policy", "policies"), ("role", "roles"), ("token", "tokens"), ("intention", "")])
+    path = f"/v1/acl/{kind}" if plural else "/v1/connect/intentions"
+
+    def own(plural):
+        rows = consul.rows(f"/v1/acl/{plural}" if plural else path)
+        return sorted((row for row in rows if row["Description"].isdigit()), key=lambda row: row["CreateIndex"])
+
+    def links(plural):
+        return [{"ID": row["ID"]} for row in own(plural) if rng.random() < 0.5]
+
+    name, rows = rng.choice("abcd"), own(plural)
+    body = {
+        "policy": lambda: {"Name": name, "Rules": f'key "{number}" {{ policy = "read" }}'},
+        "role": lambda: {"Name": name, "Policies": links("policies")},
+        "token": lambda: {"Policies": links("policies"), "Roles": links("roles")},
+        "intention": lambda: {"SourceName": name, "DestinationName": "db", "Action": rng.choice(["allow", "deny"])},
+    }[kind]() | {"Description": str(number)}
+    id = rng.choice([row.get("ID") or row["AccessorID"] for row in rows]) if rows and rng.random() < 0.7 else ""
+    if id and rng.random() < 0.2:
+        consul.write("DELETE", f"{path}/{id}")
+    elif name in [row.get("Name") or row.get("SourceName") for row in rows]:
+        return
+    elif id:
+        consul.put(f"{path}/{id}", body | {"ID": id} if kind != "token" else body)
+    else:
+        consul.write("PUT" if plural else "POST", path, body | ({"ExpirationTTL": "1h"} if kind == "token" else {}))
+
+
+def _fields(api):
+    """Return every object's fields by kind and name, without the digits that a snapshot or Lictor rounds off."""
+    return {
+        (row.kind, row.name): row.fields | {"ExpirationTime": row.fields.get("ExpirationTime", "")[:19]}
+        for row in read_content(api).rows
+    }
+
+
+@pytest.mark.parametrize("mode", ["watch", "repeated", "snapshot"])
+def test_random_edits_are_imported_in_one_pass(consul, lictor, tmp_path, mode):
+    rng, importer, own = random.Random(mode), Importer(consul, lictor, prune=False), _fields(lictor).keys()
+    for number in range(0, 400, 20):
+        for offset in range(20):
+            _edit(consul, rng, number + offset)
+        if mode == "snapshot":
+            (file := tmp_path / "consul.snap").write_bytes(consul.get("/v1/snapshot").body)
+            importer = Importer(read_snapshot(str(file)), lictor, prune=False)
+        elif mode == "repeated":
+            importer = Importer(consul, lictor, prune=False)
+        assert importer.step()[1] == []
+        expected, imported = _fields(consul), _fields(lictor)
+        assert {key: imported.get(key) for key in expected} == expected
+        assert mode != "watch" or imported.keys() - own == expected.keys() - own
+        assert Importer(consul, lictor, prune=False, dry_run=True).step() == ([], [])
+
+
+def test_a_reused_name_does_not_change_the_permissions_of_other_tokens(consul, lictor):
+    def put(name, rules, id=""):
+        return consul.put(f"/v1/acl/policy/{id}".rstrip("/"), {"Name": name, "Rules": rules}).json()["ID"]
+
+    first, second = put("team", READS), put("other", "")
+    Importer(consul, lictor, prune=False).step()
+    secret = lictor.put("/v1/acl/token", {"Policies": [{"Name": "team"}]}).json()["SecretID"]
+    put("temporary", READS, first), put("team", FULL, second), put("other", READS, first)
+    planned = Importer(consul, lictor, prune=False, dry_run=True).step()[0]
+    changes, skipped = Importer(consul, lictor, prune=False).step()
+    assert (changes, skipped) == (planned, [])
+    assert Api(lictor.address, token=secret).get("/v1/acl/token/self").json()["Policies"] == [
+        {"ID": first, "Name": "other"}
+    ]
+    assert lictor.get(f"/v1/acl/policy/{first}").json()["Rules"] == READS
+
+
+def test_a_snapshot_of_lictor_is_rejected(lictor, tmp_path):
+    (file := tmp_path / "own.snap").write_bytes(lictor.get("/v1/snapshot").body)
+    with pytest.raises(CliError, match="use lictor snapshot restore"):
+        read_snapshot(str(file))
+
+
+def test_removing_copies_fails_if_the_token_may_not_see_them(consul):
+    for rules in ("", 'node "printer" { policy = "write" }'):
+        policy = consul.put("/v1/acl/policy", {"Name": f"narrow-{len(rules)}", "Rules": rules}).json()
+        secret = consul.put("/v1/acl/token", {"Policies": [{"ID": policy["ID"]}]}).json()["SecretID"]
+        _, skipped = copy_services_back(Api(consul.address, token=secret), None)
+        assert [item.failed for item in skipped] == [True]
+    assert copy_services_back(consul, None) == ([], [])
