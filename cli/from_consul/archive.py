@@ -42,7 +42,7 @@ _DURATIONS = (
     "TTL",
 )
 """Fields that the file stores as nanoseconds and the API returns as strings."""
-_USER_MAPS = ("Config", "Meta", "NodeMeta", "ServiceMeta", "LegacyMeta")
+_USER_MAPS = ("Config", "Meta", "NodeMeta", "ServiceMeta", "LegacyMeta", "Add", "Set")
 """Fields whose keys the user chooses, and whose empty values are significant."""
 _TIMES = ("ExpirationTime",)
 _INTERNAL_FIELDS = ("LocallyRegisteredAsSidecar",)
@@ -176,6 +176,8 @@ def _to_json(value: Any, name: str = "") -> Any:
         return {key: _to_json(item, key) for key, item in fields.items() if key not in _INTERNAL_FIELDS}
     if isinstance(value, list):
         return [_to_json(item) for item in value]
+    if name == "Weight" and isinstance(value, float):
+        return round(value, 2)  # stored with single precision
     if name in _TIMES and isinstance(value, bytes):
         return _time(value)
     if name in _DURATIONS and isinstance(value, int):

@@ -79,7 +79,7 @@ def compare(
             moved.add(holder)
         else:  # another row has its ID here
             desired.append(replace(row, id=""))
-    deletions = [Change(row, None) for key, row in existing.items() if key in deleted and key not in moved]
+    deletions = [Change(row, None) for row in destination.rows if key_of(row) in deleted and key_of(row) not in moved]
     return plan(DesiredState(desired), destination.rows) + deletions, skipped
 
 
@@ -97,7 +97,8 @@ def _with_local_fields(row: Row, existing: Row) -> Row:
 
 def _importable(source: Content, destination: Content) -> tuple[list[Row], list[Skipped]]:
     secrets = {row.fields.get("SecretID"): row.name for row in destination.rows if row.kind == TOKEN}
-    conflicts = [(row, _conflict(row, destination, secrets)) for row in source.rows]
+    rows = {key_of(row): row for row in source.rows}  # binding rules can differ only in their description
+    conflicts = [(row, _conflict(row, destination, secrets)) for row in rows.values()]
     unlistable_counts = Counter(row.kind for row in source.rows if row.kind not in destination.kinds)
     reason = "cannot list these objects in this cluster: ACLs are disabled, or -token lacks permission"
     skipped = [Skipped(kind, f"{count} of them", reason, failed=True) for kind, count in unlistable_counts.items()]

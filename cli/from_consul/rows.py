@@ -28,8 +28,14 @@ AGENT_CHECK = "serfHealth"
 """The check that a node has if and only if it runs an agent."""
 
 _NO_TENANCY = "Lictor has no namespaces or partitions, and reads a peer's services from that peer"
-_VERBATIM_FIELDS = ("Weights", "Weight", "Config", "Meta")
-"""Fields in which 0 and false are significant."""
+_VERBATIM_FIELDS = ("Weights", "Config", "Meta", "NodeMeta", "ServiceMeta", "Header", "Add", "Set")
+"""Maps in which 0, false and empty values are significant."""
+_NAMED_ITEMS = ("Subsets", "Services", "Checks")
+"""Maps whose keys the user chooses. An item exists even if all its fields have default values."""
+_OPTIONAL_NUMBERS = ("EnforcingConsecutive5xx", "MaxEjectionPercent", "Percent")
+"""Fields whose default is not 0."""
+_CATCH_ALL = "(catch-all template)"
+"""The row name of the prepared query template that has no name, and so matches every name."""
 _EMPTY: tuple[Any, ...] = (None, "", {}, [])
 _ROUNDING = datetime.timedelta(seconds=2)
 _RESULT_FIELDS = ("Status", "Output")
@@ -108,6 +114,8 @@ def name_of(row: Mapping[str, Any]) -> str:
     """Return the name of an API object for the report."""
     if "SourceName" in row:
         return f"{peer_reference(row.get('SourcePeer') or '', row['SourceName'])} => {row.get('DestinationName')}"
+    if not row.get("Name") and (row.get("Template") or {}).get("Type"):
+        return _CATCH_ALL
     names = (row.get(key) for key in ("Name", "Node", "Key", "Description", "AccessorID", "ID"))
     return str(next((name for name in names if name), "(no name)"))
 
@@ -122,15 +130,15 @@ def _without_defaults(value: Any) -> Any:
     return _without_values(value, (*_EMPTY, False, 0, "0s"))
 
 
-def _without_values(value: Any, omitted: tuple[Any, ...]) -> Any:
-    if isinstance(value, Mapping):
-        parts = {
-            key: item if key in _VERBATIM_FIELDS else _without_values(item, omitted)
-            for key, item in value.items()
-            if key not in _SERVER_FIELDS
-        }
-        return {key: item for key, item in parts.items() if item not in omitted}
-    return [_without_values(item, omitted) for item in value] if isinstance(value, list) else value
+def _without_values(value: Any, omitted: tuple[Any, ...], name: str = "") -> Any:
+    if isinstance(value, list):
+        return [_without_values(item, omitted) for item in value]
+    if not isinstance(value, Mapping) or name in _VERBATIM_FIELDS:
+        return value
+    if name in _NAMED_ITEMS:
+        return {key: _without_values(item, omitted) for key, item in value.items()}
+    parts = {key: _without_values(item, omitted, key) for key, item in value.items() if key not in _SERVER_FIELDS}
+    return {key: item for key, item in parts.items() if item not in (_EMPTY if key in _OPTIONAL_NUMBERS else omitted)}
 
 
 def _require_default_scope(row: Mapping[str, Any], *names: str) -> None:
@@ -218,14 +226,14 @@ def rule_row(row: Mapping[str, Any]) -> Row:
 
 def query_row(row: Mapping[str, Any]) -> Row:
     """Return the row for a prepared query."""
-    if not row.get("Name"):
+    if not row.get("Name") and name_of(row) != _CATCH_ALL:
         raise NotImportable("it has no name, and its id would change on import. Give it a name")
     if row.get("Session"):
         raise NotImportable("it is tied to a session, and sessions are not imported")
     if row.get("Token") == HIDDEN:
         raise NotImportable("its token is not readable: the token that reads the old cluster needs acl:write")
-    fields = {key: value for key, value in row.items() if key not in ("ID", "Name")}
-    return Row(QUERY, row["Name"], without_empty_fields(fields), row["ID"], row.get("ModifyIndex", 0))
+    fields = without_empty_fields(_without(row, ("ID",))) | {"Name": row.get("Name", "")}
+    return Row(QUERY, name_of(row), fields, row["ID"], row.get("ModifyIndex", 0))
 
 
 def node_row(node: Mapping[str, Any], services: Iterable[Mapping[str, Any]], checks: Iterable[Any]) -> Row:

@@ -14,6 +14,7 @@ from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 
 LICTOR = (sys.executable, "-P", "-m", "cli")
+STOP_S = 15.0
 
 
 @contextlib.contextmanager
@@ -24,6 +25,10 @@ def running(*command: str, log: Path) -> Iterator[None]:
             yield
         finally:
             process.terminate()
+            try:
+                process.wait(STOP_S)
+            except subprocess.TimeoutExpired:
+                process.kill()  # Consul can miss a signal that arrives while it is still starting
 
 
 def typed(address: str, program: Sequence[str], *words: str) -> str:

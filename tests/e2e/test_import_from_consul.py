@@ -209,6 +209,21 @@ def test_a_reused_name_does_not_change_the_permissions_of_other_tokens(consul, l
     assert lictor.get(f"/v1/acl/policy/{first}").json()["Rules"] == READS
 
 
+@pytest.mark.parametrize("from_file", [False, True])
+def test_empty_values_that_are_significant_are_imported(consul, lictor, tmp_path, from_file):
+    splits = [{"Weight": 33.33, "ServiceSubset": "all"}, {"Weight": 66.67}]
+    catch_all = {"Template": {"Type": "name_prefix_match"}, "Service": {"Service": "ipp", "NodeMeta": {"a": ""}}}
+    consul.put("/v1/config", {"Kind": "service-resolver", "Name": "ipp", "Subsets": {"all": {}}})
+    consul.put("/v1/config", {"Kind": "service-splitter", "Name": "ipp", "Splits": splits})
+    consul.put("/v1/catalog/register", {"Node": "printer", "Address": "192.0.2.7", "NodeMeta": {"a": ""}})
+    consul.write("POST", "/v1/query", catch_all)
+    (file := tmp_path / "consul.snap").write_bytes(consul.get("/v1/snapshot").body)
+    assert Importer(read_snapshot(str(file)) if from_file else consul, lictor, prune=False).step()[1] == []
+    assert lictor.get("/v1/config/service-splitter/ipp").json()["Splits"] == splits
+    assert [row["Node"]["Node"] for row in lictor.get("/v1/query/anything/execute").json()["Nodes"]] == ["printer"]
+    assert Importer(consul, lictor, prune=False, dry_run=True).step() == ([], [])
+
+
 def test_a_snapshot_of_lictor_is_rejected(lictor, tmp_path):
     (file := tmp_path / "own.snap").write_bytes(lictor.get("/v1/snapshot").body)
     with pytest.raises(CliError, match="use lictor snapshot restore"):
