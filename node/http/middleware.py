@@ -165,7 +165,7 @@ async def _load_filter_parser() -> None:
 def node_error(error: NodeError) -> web.Response:
     """Return the response for a backend error."""
     text = str(error)
-    if isinstance(error, UnknownOutcome):
+    if isinstance(error, UnknownOutcome) or error.reason == UnknownOutcome.code:
         advice = f"A retry with the same {REQUEST_ID_HEADER} header is safe"
         return plain_text(500, f"{text}. {advice}", {OUTCOME_HEADER: "unknown"})
     if isinstance(error, NoLeader):

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from cli.main import main
 from node.acl_tokens import hash_secret
+from node.errors import TimedOut
 from node.operator_rpcs import JoinWan, RemoveDatacenter
 from node.replication import source
 from raftstate.model.acl import Token
@@ -102,6 +103,19 @@ async def test_a_global_token_works_and_stops_working_within_a_second(fed: Feder
     assert token["SecretID"].encode() not in sealed[1]
     await fed["dc1"].request("DELETE", path)
     assert await responds(fed["dc2"], "/v1/catalog/nodes", 403, **as_token) < 1
+
+
+@pytest.mark.parametrize("node", ["server-1", "server-2", "client-1"])
+async def test_an_unconfirmed_global_write_is_marked_as_unknown(
+    fed: Federation, monkeypatch: pytest.MonkeyPatch, node: str
+) -> None:
+    async def time_out(*arguments: Any) -> None:
+        raise TimedOut
+
+    monkeypatch.setattr(source.Source, "write", time_out)
+    for path, body in (("/v1/config", defaults("unconfirmed")), ("/v1/acl/policy", {"Name": "unconfirmed"})):
+        response = await fed["dc2"].request("PUT", path, body, node=node)
+        assert (response.status, response.headers.get("X-Lictor-Outcome")) == (500, "unknown")
 
 
 @pytest.mark.parametrize("node", ["server-1", "server-2", "client-1"])
