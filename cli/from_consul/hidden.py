@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from enum import Enum, auto
 from functools import cached_property
+from typing import Any
 
 from cli.client import Api, key_path, quote
 from cli.commands.apply_rows import INTENTION, KEY
 from cli.errors import Rejected
-from cli.from_consul.rows import NODE, QUERY, RowKey, Skipped
+from cli.from_consul.rows import NODE, QUERY, RowKey, Skipped, name_of
 from raftstate.chain import stored_kinds
 from raftstate.model.acl import MANAGEMENT_ID
 
@@ -17,6 +20,9 @@ PROBE_NAME = "lictor-import-probe"
 HIDDEN_REASON = "ACLs hide some or all of them: use a management token"
 ACLS_DISABLED = 401
 _DENIED = 403
+_NOT_FOUND = (301, 400, 404)
+"""Consul redirects or rejects a path with a name that it does not accept, such as ``a//b``."""
+_MATCH = "/v1/connect/intentions/match"
 _PROBES = {
     KEY: (KEY, PROBE_NAME),
     INTENTION: (INTENTION, f"* => {PROBE_NAME}"),
@@ -24,6 +30,15 @@ _PROBES = {
     QUERY: (QUERY, PROBE_NAME),
     NODE: (NODE, PROBE_NAME),
 }
+
+
+class Presence(Enum):
+    """What became of an object that a list did not have."""
+
+    DELETED = auto()
+    HIDDEN = auto()
+    EXISTS = auto()
+    """It was created, or the token regained access to it, after the list was read."""
 
 
 class Visibility:
@@ -40,26 +55,37 @@ class Visibility:
         """Return a warning for each kind of object that a valid token cannot read under every name."""
         if self._api is not None and self._api.token and self._own_token[0] == _DENIED:
             return []  # every list reports that the token does not exist
-        return [Skipped(kind, "", HIDDEN_REASON) for kind, key in _PROBES.items() if self.may_exist(key)]
+        warnings = []
+        for kind, key in _PROBES.items():
+            with suppress(Rejected):  # for example, Connect is disabled; reading the list reports real failures
+                if self.presence(key) is Presence.HIDDEN:
+                    warnings.append(Skipped(kind, "", HIDDEN_REASON))
+        return warnings
 
-    def may_exist(self, key: RowKey) -> bool:
-        """Whether an object that a list did not have may only have been hidden from the token."""
+    def presence(self, key: RowKey) -> Presence:
+        """Read an object by name. Where Consul allows it, one response decides, because permissions can change."""
         kind, name = key
-        if self._is_unrestricted:
-            return False
-        if kind in (QUERY, NODE):
-            return not self._may_read("query" if kind == QUERY else "node", name)
-        if kind == INTENTION:
-            params = {"by": "destination", "name": name.partition(" => ")[2].partition("/")[0]}
-            return self._status("/v1/connect/intentions/match", params) == _DENIED
+        if self._api is None or self._own_token[0] == ACLS_DISABLED:
+            return Presence.DELETED
         if kind == KEY or kind in stored_kinds():
-            path = key_path(name) if kind == KEY else f"/v1/config/{kind}/{quote(name)}"
-            return self._status(path, {}) in (200, _DENIED)
-        return False
+            return self._read(key_path(name) if kind == KEY else f"/v1/config/{kind}/{quote(name)}", bool)
+        if kind == INTENTION:
+            destination = name.partition(" => ")[2].partition("/")[0]
+            params = {"by": "destination", "name": destination}
+            return self._read(_MATCH, lambda body: name in map(name_of, body.get(destination) or ()), params)
+        if kind == QUERY and self._may_read("query", name):
+            return self._read(f"/v1/query/{quote(name)}/explain", lambda body: name_of(body["Query"]) == name)
+        if kind == NODE and self._may_read("node", name):
+            return self._read(f"/v1/catalog/node/{quote(name)}", bool)
+        return Presence.HIDDEN if kind in (QUERY, NODE) else Presence.DELETED
 
-    def may_read_service(self, name: str) -> bool:
-        """Whether the token sees a service's instances."""
-        return self._is_unrestricted or self._may_read("service", name)
+    def presence_of_instance(self, node: str, service: str, id: str) -> Presence:
+        """Like `presence`, for a service instance on an external node."""
+        if self._api is None or self._own_token[0] == ACLS_DISABLED:
+            return Presence.DELETED
+        if not self._may_read("service", service):
+            return Presence.HIDDEN
+        return self._read(f"/v1/catalog/node/{quote(node)}", lambda body: not body or id in (body["Services"] or ()))
 
     @cached_property
     def _own_token(self) -> tuple[int, bool]:
@@ -73,13 +99,12 @@ class Visibility:
         policies = [policy["ID"] for policy in token.get("Policies") or ()]
         return response.status, policies == [MANAGEMENT_ID] and not token.get("Roles")
 
-    @property
-    def _is_unrestricted(self) -> bool:
-        return self._api is None or self._own_token[0] == ACLS_DISABLED or self._own_token[1]
-
-    def _status(self, path: str, params: Mapping[str, str]) -> int:
+    def _read(self, path: str, has_it: Callable[[Any], bool], params: Mapping[str, str] | None = None) -> Presence:
         assert self._api is not None
-        return self._api.get(path, params, accepted=(400, _DENIED, 404)).status
+        response = self._api.get(path, params or {}, accepted=(_DENIED, *_NOT_FOUND))
+        if response.status == _DENIED:
+            return Presence.HIDDEN
+        return Presence.EXISTS if response.status == 200 and has_it(response.json()) else Presence.DELETED
 
     def _may_read(self, resource: str, name: str) -> bool:
         """Ask as Consul's web UI does, because the catalog responds to a denied read as if nothing existed.
@@ -87,6 +112,8 @@ class Visibility:
         Consul before 1.7 lacks the endpoint. So does Lictor, which marks its filtered lists.
         """
         assert self._api is not None
+        if self._own_token[1]:
+            return True
         question = [{"Resource": resource, "Segment": name, "Access": "read"}]
         try:
             response = self._api.write("POST", "/v1/internal/acl/authorize", question)

@@ -9,11 +9,11 @@ from cli.client import Api
 from cli.commands.apply_plan import Change
 from cli.commands.apply_rows import KEY, POLICY, ROLE
 from cli.errors import Rejected
-from cli.from_consul.hidden import Visibility
+from cli.from_consul.hidden import Presence, Visibility
 from cli.from_consul.plan import History, absent, compare, without
 from cli.from_consul.read import Source, read_content
 from cli.from_consul.renames import Renames, find_renames, renamed
-from cli.from_consul.rows import TOKEN, Content, Skipped, key_of, removed_services
+from cli.from_consul.rows import NODE, TOKEN, Content, Skipped, key_of, removed_instances
 from cli.from_consul.write import write_changes, write_renames
 from cli.output import note
 
@@ -58,7 +58,7 @@ class Importer:
         changes, skipped = self._plan(source, destination)
         if not self._dry_run:
             if shows_progress:
-                note(f"Writing {len(changes)} rows")
+                note(f"Writing {len(changes)} changes")
             skipped += write_changes(self._new, changes)
             self._history = self._history.after(source, destination, skipped)
         written = {key_of(change.row): change for change in (*name_changes, *without(changes, skipped))}
@@ -84,10 +84,13 @@ class Importer:
     def _plan(self, source: Content, destination: Content) -> tuple[list[Change], list[Skipped]]:
         visibility = Visibility(self._old if isinstance(self._old, Api) else None)
         missing = absent(source, destination, self._history, prune=self._prune)
-        hidden = set(filter(visibility.may_exist, missing))
-        source.listed |= hidden
-        changes, skipped = compare(source, destination, self._history, missing - hidden)
-        skipped += [Skipped(*key, _MAYBE_HIDDEN, failed=True) for key in sorted(hidden & destination.listed)]
+        replaced = {(NODE, name) for name in source.agents}
+        presence = {key: visibility.presence(key) for key in sorted(missing - replaced)}
+        kept = {key for key, state in presence.items() if state is not Presence.DELETED}
+        source.listed |= kept
+        changes, skipped = compare(source, destination, self._history, missing - kept)
+        hidden = (key for key, state in presence.items() if state is Presence.HIDDEN and key in destination.listed)
+        skipped += [Skipped(*key, _MAYBE_HIDDEN, failed=True) for key in hidden]
         skipped += self._harmful(changes, source, destination, visibility)
         return without(changes, skipped), source.skipped + skipped
 
@@ -98,10 +101,11 @@ class Importer:
         for change in changes:
             kind, name = key = key_of(change.row)
             before, after = change.before, change.after
-            services = removed_services(before, after) | removed_services(self._history.synchronized.get(key), after)
+            removed = removed_instances(before, after) | removed_instances(self._history.synchronized.get(key), after)
+            presence = {visibility.presence_of_instance(name, *instance) for instance in removed}
             if kind == KEY and name in destination.locked_keys:
                 yield Skipped(kind, name, _LOCKED)
-            elif services and (kind in source.incomplete or not all(map(visibility.may_read_service, services))):
+            elif removed and (kind in source.incomplete or presence != {Presence.DELETED}):
                 yield Skipped(kind, name, _MAYBE_HIDDEN, failed=True)
             elif kind == POLICY and kind in source.incomplete and before and after and before.id != after.id:
                 yield Skipped(kind, name, _MAYBE_RENAMED, failed=True)

@@ -62,7 +62,7 @@ def compare(
     source: Content, destination: Content, history: History, deleted: Collection[RowKey]
 ) -> tuple[list[Change], list[Skipped]]:
     """Return the changes that make ``destination`` match ``source``, and the rows that cannot be imported."""
-    importable, skipped = _importable(source, destination)
+    importable, skipped = _importable(source, destination, deleted)
     existing = {key_of(row): row for row in destination.rows}
     by_id = {(row.kind, row.id): key_of(row) for row in destination.rows if row.id}
     desired, moved = [], set()
@@ -95,8 +95,11 @@ def _with_local_fields(row: Row, existing: Row) -> Row:
     return with_stored_expiration(row, existing) if row.kind == TOKEN else row
 
 
-def _importable(source: Content, destination: Content) -> tuple[list[Row], list[Skipped]]:
-    secrets = {row.fields.get("SecretID"): row.name for row in destination.rows if row.kind == TOKEN}
+def _importable(
+    source: Content, destination: Content, deleted: Collection[RowKey]
+) -> tuple[list[Row], list[Skipped]]:
+    tokens = (row for row in destination.rows if row.kind == TOKEN and key_of(row) not in deleted)
+    secrets = {row.fields.get("SecretID"): row.name for row in tokens}
     rows = {key_of(row): row for row in source.rows}  # binding rules can differ only in their description
     conflicts = [(row, _conflict(row, destination, secrets)) for row in rows.values()]
     unlistable_counts = Counter(row.kind for row in source.rows if row.kind not in destination.kinds)

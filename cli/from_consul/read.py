@@ -148,14 +148,17 @@ def _read_acls(reader: _Reader, content: Content) -> None:
     content.add_rows(POLICY, reader.with_details(POLICY, own, "/v1/acl/policy", "ID"), policy_from_api)
     reader.add_rows(ROLE, "/v1/acl/roles", role_from_api)
     if (tokens := reader.rows(TOKEN, "/v1/acl/tokens")) is not None:
-        # Older versions of Consul list tokens without their secrets.
-        partial = [row for row in tokens if row.get("AccessorID") and not row.get("SecretID")]
-        whole = [row for row in tokens if row.get("SecretID") or not row.get("AccessorID")]
-        whole += reader.with_details(TOKEN, partial, "/v1/acl/token", "AccessorID")
+        whole = [row for row in tokens if not _needs_secret(row)]
+        whole += reader.with_details(TOKEN, filter(_needs_secret, tokens), "/v1/acl/token", "AccessorID")
         content.add_rows(TOKEN, whole, token_row)
     if (methods := reader.rows(METHOD, "/v1/acl/auth-methods")) is not None:
         content.add_rows(METHOD, reader.with_details(METHOD, methods, "/v1/acl/auth-method", "Name"), method_row)
     reader.add_rows(RULE, "/v1/acl/binding-rules", rule_row)
+
+
+def _needs_secret(token: Mapping[str, Any]) -> bool:
+    """Whether a token can be imported, but is listed without its secret, as older versions of Consul do."""
+    return bool(token.get("AccessorID")) and not token.get("SecretID") and not token.get("AuthMethod")
 
 
 def _read_nodes(reader: _Reader, content: Content) -> None:

@@ -288,12 +288,12 @@ def agent_nodes(checks: Iterable[Mapping[str, Any]]) -> set[str]:
     return {check["Node"] for check in checks if check["CheckID"] == AGENT_CHECK}
 
 
-def removed_services(before: Row | None, after: Row | None) -> set[str]:
-    """Return the names of the services that lose an instance between two versions of a node's row."""
+def removed_instances(before: Row | None, after: Row | None) -> set[tuple[str, str]]:
+    """Return the service names and IDs of the instances that only the first version of a node's row has."""
     if before is None or after is None or before.kind != NODE:
         return set()
-    remaining = after.fields.get("Services", {})
-    return {service["Service"] for id, service in before.fields.get("Services", {}).items() if id not in remaining}
+    had, has = (row.fields.get("Services", {}) for row in (before, after))
+    return {(had[id]["Service"], id) for id in had.keys() - has.keys()}
 
 
 def node_writes(before: Row | None, after: Row) -> Iterator[tuple[str, dict[str, Any]]]:

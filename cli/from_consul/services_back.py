@@ -14,7 +14,7 @@ from cli.client import Api, quote
 from cli.commands.apply_plan import Change
 from cli.commands.apply_rows import Row
 from cli.errors import CliError, Rejected
-from cli.from_consul.hidden import HIDDEN_REASON, PROBE_NAME, Visibility
+from cli.from_consul.hidden import PROBE_NAME, Presence, Visibility
 from cli.from_consul.rows import COPY_META, NODE, Skipped, agent_nodes, node_writes
 from raftstate.model.catalog import NODE_WARNING
 
@@ -35,8 +35,10 @@ def copy_services_back(old: Api, new: Api | None) -> tuple[list[Change], list[Sk
     existing = {row.name: row for row in _existing(old, copies)}
     taken = {node["Node"].lower() for node in nodes if node["Node"] not in existing}
     changes, skipped = [], []
-    if new is None and (is_filtered or not nodes or Visibility(old).may_exist((NODE, PROBE_NAME + NODE_SUFFIX))):
-        skipped.append(Skipped(NODE, "", HIDDEN_REASON, failed=True))
+    probe = (NODE, PROBE_NAME + NODE_SUFFIX)
+    if new is None and (is_filtered or not nodes or Visibility(old).presence(probe) is Presence.HIDDEN):
+        reason = "copies may remain, because the token cannot read all nodes: use a management token"
+        skipped.append(Skipped(NODE, "", reason, failed=True))
     for name in sorted(desired.keys() | existing.keys()):
         before, after = existing.get(name), desired.get(name)
         if name.lower() in taken:

@@ -10,7 +10,7 @@ from typing import Any
 from cli.client import Api, quote
 from cli.commands.apply_batches import split_batches
 from cli.commands.apply_entry_jwt import shared_jwt_changes
-from cli.commands.apply_plan import Change, batch_body
+from cli.commands.apply_plan import DELETE, Change, batch_body
 from cli.commands.apply_rows import KEY, POLICY, Row, batch_operation
 from cli.errors import Rejected
 from cli.from_consul.renames import Renames, renamed
@@ -30,7 +30,8 @@ def write_changes(api: Api, changes: Sequence[Change]) -> list[Skipped]:
     for group in (batched, shared_jwt_changes(api, batched), [item for item in changes if item.row.kind == KEY]):
         for batch in split_batches(group):
             rejected += _write_batch(api, batch)
-    for change in changes:
+    # A new token may have the secret of a deleted one.
+    for change in sorted(changes, key=lambda change: (change.row.kind, change.sign) != (TOKEN, DELETE)):
         if change.row.kind in unbatched_kinds:
             try:
                 _write_single(api, change)
@@ -76,12 +77,23 @@ def _write_single(api: Api, change: Change) -> None:
             api.put(path, request_body)
         return
     path = _PATHS[row.kind]
+    if row.kind == TOKEN and before is not None and (after is None or _is_recreated(before, after)):
+        if before.fields.get("SecretID") == api.token:
+            raise Rejected("it was deleted in Consul, but is still valid here: import with another -token", 400)
+        if after is not None:
+            api.write("DELETE", f"{path}/{quote(before.id)}")
+            before = None
     if before is not None or row.id == ANONYMOUS_ID:  # the anonymous token always exists
         path += f"/{quote(row.id if before is None else before.id or before.name)}"
     if after is None:
         api.write("DELETE", path)
     else:
         api.write("POST" if row.kind == QUERY and before is None else "PUT", path, _request_body(after))
+
+
+def _is_recreated(before: Row, after: Row) -> bool:
+    """Whether a token was deleted and created again with the same accessor ID: its immutable fields differ."""
+    return any(before.fields.get(name) != after.fields.get(name) for name in ("SecretID", "Local", "ExpirationTime"))
 
 
 def _request_body(row: Row) -> dict[str, Any]:

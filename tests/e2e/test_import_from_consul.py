@@ -127,13 +127,74 @@ def test_what_was_deleted_here_stays_deleted_when_permissions_return(consul, lic
 
 
 def test_a_token_whose_update_is_rejected_is_still_deleted(consul, lictor):
-    accessor = consul.put("/v1/acl/token", {"Local": True}).json()["AccessorID"]
-    lictor.put("/v1/acl/token", {"AccessorID": accessor})
+    accessor = consul.put("/v1/acl/token", {}).json()["AccessorID"]
+    Importer(consul, lictor, prune=False).step()
+    consul.put(f"/v1/acl/token/{accessor}", {"Description": "too long " * 500})
     importer = Importer(consul, lictor, prune=False)
     assert [item.name for item in importer.step()[1]] == [accessor]
     consul.write("DELETE", f"/v1/acl/token/{accessor}")
     importer.step()
     assert ("token", accessor) not in _objects(lictor)
+
+
+def test_a_recreated_token_replaces_the_deleted_one(consul, lictor):
+    importer, token = Importer(consul, lictor, prune=False), consul.put("/v1/acl/token", {}).json()
+    for kept, changed in (
+        (["AccessorID"], {}),
+        (["SecretID"], {}),
+        (["AccessorID", "SecretID"], {"Local": True}),
+        (["AccessorID", "SecretID"], {"ExpirationTTL": "1h"}),
+    ):
+        importer.step()
+        consul.write("DELETE", f"/v1/acl/token/{token['AccessorID']}")
+        token = consul.put("/v1/acl/token", {name: token[name] for name in kept} | changed).json()
+        assert importer.step()[1] == []
+        assert _fields(lictor)["token", token["AccessorID"]] == _fields(consul)["token", token["AccessorID"]]
+
+
+def test_the_token_of_the_import_is_not_deleted(consul, lictor):
+    token = consul.put("/v1/acl/token", {"Policies": [{"Name": "global-management"}]}).json()
+    Importer(consul, lictor, prune=False).step()
+    importer = Importer(consul, Api(lictor.address, token=token["SecretID"]), prune=False)
+    importer.step()
+    consul.write("DELETE", f"/v1/acl/token/{token['AccessorID']}")
+    changes, skipped = importer.step()
+    assert (changes, [(item.name, item.failed) for item in skipped]) == ([], [(token["AccessorID"], True)])
+
+
+@pytest.mark.parametrize("narrow", ['node "printer" { policy = "read" }', 'node "x" { policy = "read" }'])
+def test_nothing_is_deleted_if_permissions_return_during_a_pass(consul, lictor, monkeypatch, narrow):
+    policy = consul.put("/v1/acl/policy", {"Name": "import", "Rules": FULL}).json()
+    token = consul.put("/v1/acl/token", {"Policies": [{"ID": policy["ID"]}]}).json()
+    consul.put("/v1/catalog/register", {"Node": "x", "Address": "192.0.2.8"})
+    old = Api(consul.address, token=token["SecretID"])
+    importer = Importer(old, lictor, prune=False)
+    importer.step()
+    imported = _objects(lictor)
+
+    def read_with_narrow_token(source):
+        consul.put(f"/v1/acl/policy/{policy['ID']}", {"Name": "import", "Rules": narrow})
+        content = read_content(source)
+        consul.put(f"/v1/acl/policy/{policy['ID']}", {"Name": "import", "Rules": FULL})
+        return content
+
+    monkeypatch.setattr("cli.from_consul.importer.read_content", read_with_narrow_token)
+    assert importer.step()[0] == []
+    assert _objects(lictor) == imported
+
+
+def test_every_kind_of_deletion_is_imported(consul, lictor):
+    importer = Importer(consul, lictor, prune=False)
+    consul.write("POST", "/v1/query", {"Template": {"Type": "name_prefix_match"}, "Service": {"Service": "ipp"}})
+    consul.write("POST", "/v1/connect/intentions", {"SourceName": "*", "DestinationName": "*", "Action": "deny"})
+    importer.step()
+    paths = ["/v1/kv/app/limit", "/v1/config/service-defaults/ipp", "/v1/config/proxy-defaults/global"]
+    for path in ("/v1/query", "/v1/connect/intentions"):
+        paths += [f"{path}/{row['ID']}" for row in sorted(consul.rows(path), key=lambda row: row["CreateIndex"])]
+    for path in paths:
+        consul.write("DELETE", path)
+        changes, skipped = importer.step()
+        assert ([change.sign for change in changes], skipped) == (["-"], []), path
 
 
 def _edit(consul, rng, number):

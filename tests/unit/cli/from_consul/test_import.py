@@ -261,6 +261,14 @@ async def test_a_failed_read_is_reported_and_deletes_nothing(tmp_path: Path, fai
             assert (changes, [(item.failed, "EOF" in item.reason) for item in skipped]) == ([], [(True, True)])
 
 
+def test_a_disabled_feature_is_not_a_failure() -> None:
+    def script(n: int, path: str) -> Reply:
+        return (500, b"Connect must be enabled in order to use this endpoint") if "/connect/" in path else (404, b"")
+
+    with agent(script) as old:
+        assert read_unsupported(Api(old.address)) + read_content(Api(old.address)).skipped == []
+
+
 def test_a_token_that_stops_being_importable_is_kept_until_it_is_deleted() -> None:
     def content(*tokens: dict[str, Any]) -> Content:
         return read_content({"/v1/acl/policies": [], "/v1/acl/tokens": tokens})
