@@ -44,7 +44,7 @@ class ServiceBody(ServiceInstance, frozen=True, kw_only=True):
 
     def row(self, ctx: Context, node: str) -> ServiceInstance:
         """Return the catalog row. Raises HttpError."""
-        check_datacenter(ctx, self.datacenter)
+        _require_datacenter(ctx, self.datacenter)
         if self.node not in ("", node):
             raise BadRequest(f"Service.Node is {self.node[:80]!r}, but the registration is for node {node[:80]!r}")
         return from_fields_of(
@@ -194,7 +194,7 @@ class NodeBody(IndexedBody, frozen=True):
 
     def row(self, ctx: Context, meta: dict[str, str]) -> Node:
         """Return the catalog row. Raises HttpError."""
-        check_datacenter(ctx, self.datacenter)
+        _require_datacenter(ctx, self.datacenter)
         if self.id:
             uuid_of(self.id, "Bad node ID")
         if self.locality is not None:
@@ -231,8 +231,18 @@ def check_datacenter(ctx: Context, provided: str) -> None:
         raise OtherDatacenter(provided, ctx.datacenter)
 
 
+def _require_datacenter(ctx: Context, provided: str) -> None:
+    """Reject a row of another datacenter. A part of a request must not decide where all of it is written."""
+    if provided and provided.lower() != ctx.datacenter.lower():
+        raise BadRequest(
+            f"Datacenter is {provided[:80]!r}, but the request is for {ctx.datacenter!r}: remove that field, or "
+            "send the whole request to that datacenter with ?dc="
+        )
+
+
 def registration(ctx: Context, body: Registration) -> commands.CatalogRegister:
     """Return the command of a registration. Raises HttpError."""
+    check_datacenter(ctx, body.datacenter)
     if not body.node or not (body.address or body.skip_node_update):
         raise BadRequest("Must provide node and address")
     node = body.row(ctx, body.node_meta)
