@@ -18,7 +18,10 @@ from cli.flags import Args, Commands, Flag
 from cli.output import Styled, called_as_consul, echo, note, print_table
 
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
-EXACT = "/v1/connect/intentions/exact"
+INTENTIONS = "/v1/connect/intentions"
+EXACT = f"{INTENTIONS}/exact"
+_NO_EXACT = "UUID must be 36 characters"
+"""How Consul before 1.9, reached through ``consul_fallback``, responds: it takes ``exact`` for an ID."""
 
 _SOURCE_DESTINATION_FLAGS = (
     Flag(
@@ -128,12 +131,10 @@ def create(args: Args) -> None:
 
 def _create(api: Api, source: str, destination: str, body: dict[str, Any], *, replace: bool) -> None:
     if replace:
-        api.put(EXACT, body, _pair(source, destination))
+        _replace(api, source, destination, body)
     else:
         try:
-            api.write(
-                "POST", "/v1/connect/intentions", {**body, "SourceName": source, "DestinationName": destination}
-            )
+            api.write("POST", INTENTIONS, {**body, "SourceName": source, "DestinationName": destination})
         except Rejected as error:
             if "already" in str(error) or "duplicate" in str(error).lower():
                 scope = f" -datacenter {api.datacenter}" if api.datacenter else ""
@@ -147,12 +148,32 @@ def _create(api: Api, source: str, destination: str, body: dict[str, Any], *, re
     _note_unknown_services(api, source, destination)
 
 
+def _replace(api: Api, source: str, destination: str, body: dict[str, Any]) -> None:
+    try:
+        api.put(EXACT, body, _pair(source, destination))
+    except Rejected as error:
+        if _NO_EXACT not in str(error):
+            raise
+        row, body = _find(api, source, destination), {**body, "SourceName": source, "DestinationName": destination}
+        api.write("PUT" if row else "POST", f"{INTENTIONS}/{quote(row['ID'])}" if row else INTENTIONS, body)
+
+
+def _find(api: Api, source: str, destination: str) -> dict[str, Any] | None:
+    """Return the intention with exactly this source and destination."""
+    try:
+        response = api.get(EXACT, _pair(source, destination), allow_404=True)
+    except Rejected as error:
+        if _NO_EXACT not in str(error):
+            raise
+        by_pair = {(row["SourceName"], row["DestinationName"]): row for row in api.rows(INTENTIONS)}
+        return by_pair.get((source, destination))
+    return response.json() if response.status == 200 else None
+
+
 def _note_unknown_services(api: Api, source: str, destination: str) -> None:
     """Print a note for each name that is not a registered service, since it may be a misspelt instance id."""
-    response = api.get(EXACT, _pair(source, destination), allow_404=True)
-    if response.status != 200:
+    if (row := _find(api, source, destination)) is None:
         return
-    row = response.json()
     services = api.get("/v1/catalog/services").json()
     for side, argument in (("Source", source), ("Destination", destination)):
         name = row.get(f"{side}Name", argument)
@@ -182,15 +203,14 @@ def _lookup(api: Api, args: Args, command: str) -> tuple[dict[str, Any], str]:
             raise UsageError(
                 f"lictor intentions {command}: {args.positional[0]!r} is not an intention's id; give two names"
             )
-        response = api.get(f"/v1/connect/intentions/{quote(args.positional[0])}", allow_404=True)
-        label = args.positional[0]
+        response = api.get(f"{INTENTIONS}/{quote(args.positional[0])}", allow_404=True)
+        row, label = response.json() if response.status == 200 else None, args.positional[0]
     else:
         source, destination = _source_and_destination(args, command)
-        response = api.get(EXACT, _pair(source, destination), allow_404=True)
-        label = f"{source} => {destination}"
-    if response.status == 404:
+        row, label = _find(api, source, destination), f"{source} => {destination}"
+    if row is None:
         raise CliError(f"there is no intention {label}. See: lictor intentions list")
-    return response.json(), label
+    return row, label
 
 
 @commands.add(
@@ -200,7 +220,10 @@ def delete(args: Args) -> None:
     """Delete an intention."""
     api = Api.of(args)
     row, label = _lookup(api, args, "delete")
-    api.write("DELETE", f"/v1/connect/intentions/{quote(row['ID'])}")
+    if row.get("ID"):
+        api.write("DELETE", f"{INTENTIONS}/{quote(row['ID'])}")
+    else:  # in Consul, the intentions of a configuration entry have no ID
+        api.write("DELETE", EXACT, params=_pair(*_source_and_destination(args, "delete")))
     echo(f"Intention deleted: {label}")
 
 
@@ -226,7 +249,7 @@ def format_side(row: dict[str, Any], side: str) -> str:
 @commands.add("intentions list", *READ_FLAGS, example="-json")
 def list_intentions(args: Args) -> int:
     """List intentions."""
-    rows = Api.of(args).rows("/v1/connect/intentions")
+    rows = Api.of(args).rows(INTENTIONS)
     if print_if_json(args, rows):
         return 0
     if not rows:

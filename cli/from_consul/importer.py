@@ -56,9 +56,10 @@ class Importer:
             for kind in _ACL_KINDS:
                 source.add_unreadable(kind, "", f"not imported, because a rename was rejected: {error}")
         changes, skipped = self._plan(source, destination)
+        planned = {key_of(change.row): change for change in (*name_changes, *changes)}.values()
         if not self._dry_run:
             if shows_progress:
-                note(f"Writing {len(changes)} changes")
+                note(f"Writing {len(planned)} changes")
             skipped += write_changes(self._new, changes)
             self._history = self._history.after(source, destination, skipped)
         written = {key_of(change.row): change for change in (*name_changes, *without(changes, skipped))}

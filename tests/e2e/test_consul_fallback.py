@@ -117,6 +117,38 @@ async def test_no_write_lands_in_the_fallback_agents_datacenter(consul: tuple[Ag
 
 
 @needs_consul
+async def test_intentions_are_managed_in_a_consul_datacenter(consul: tuple[Agent, Agent], tmp_path: Path) -> None:
+    old, dc2 = consul
+    async with lictor_dc1(tmp_path, old.http) as (_, new):
+        for command, actions in (
+            ("create", ["allow"]),
+            ("create -replace -deny", ["deny"]),
+            ("get", ["deny"]),
+            ("delete", []),
+            ("create -replace", ["allow"]),
+            ("delete", []),
+        ):
+            words = ("intentions", *command.split(), "-datacenter", "dc2", "x", "y")
+            await asyncio.to_thread(typed, f"127.0.0.1:{new.http}", LICTOR, *words)
+            assert [row["Action"] for row in await dc2.call("GET", "/v1/connect/intentions")] == actions
+
+
+@needs_consul
+async def test_a_nested_row_does_not_choose_the_datacenter(consul: tuple[Agent, Agent], tmp_path: Path) -> None:
+    old, dc2 = consul
+    async with lictor_dc1(tmp_path, old.http) as (_, new):
+        node, service = {"Node": "n", "Address": "192.0.2.9"}, {"Service": "s", "Datacenter": "dc2"}
+        write = {"KV": {"Verb": "set", "Key": "misplaced"}}
+        for path, body in (
+            ("/v1/txn", [write, {"Node": {"Verb": "set", "Node": node | {"Datacenter": "dc2"}}}]),
+            ("/v1/txn", [write, {"Service": {"Verb": "set", "Node": "a", "Service": service}}]),
+            ("/v1/catalog/register", node | {"Service": service}),
+        ):
+            assert await new.call("PUT", path, body) == 400
+        assert await dc2.call("GET", "/v1/kv/misplaced") == await new.call("GET", "/v1/kv/misplaced") == 404
+
+
+@needs_consul
 async def test_the_others_still_find_moved_services(consul: tuple[Agent, Agent], tmp_path: Path) -> None:
     old, dc2 = consul
     async with lictor_dc1(tmp_path, old.http) as (datacenter, new):
