@@ -168,10 +168,7 @@ class LocalAgent:
         tagged = dict(options.tagged_addresses)
         for tag, advertised in (("lan", address), ("wan", wan)):
             tagged[tag] = advertised
-            if ":" in advertised:
-                tagged.setdefault(f"{tag}_ipv6", advertised)
-            else:
-                tagged[f"{tag}_ipv4"] = advertised
+            tagged.setdefault(f"{tag}_ipv{6 if ':' in advertised else 4}", advertised)
         return Node(
             node=options.node,
             address=address,

@@ -10,7 +10,6 @@ from node.consul_config.joining import read_join_entries
 from node.consul_config.parsed_config import ParsedConfig
 
 WAN_PORT = 8302
-ADVERTISE_KEYS = ("advertise_addr_wan", "advertise_addr_wan_ipv4", "advertise_addr_wan_ipv6")
 _JOIN_KEYS = ("retry_join_wan", "start_join_wan")
 _SERVER_KEYS = (*_JOIN_KEYS, "retry_interval_wan", "retry_max_wan", "ports.serf_wan", "federation.dialable")
 _INTERVAL_S_MIN, _INTERVAL_S_MAX = 0.1, 86400.0
@@ -31,7 +30,7 @@ def read_federation(parsed: ParsedConfig, host: Interfaces, *, is_local_dev: boo
     port = parsed.integer("ports.serf_wan", WAN_PORT)
     if port < 0:
         yield "federation.enabled", "ports.serf_wan", False
-    elif addresses or any(map(parsed.is_set, ("ports.serf_wan", *ADVERTISE_KEYS))):
+    elif addresses or any(map(parsed.is_set, ("ports.serf_wan", "advertise_addr_wan"))):
         yield "node.wan_port", "ports.serf_wan", port
     if not parsed.text("encrypt"):
         if is_local_dev:

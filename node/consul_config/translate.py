@@ -15,7 +15,7 @@ from node.config import SERVER, is_loopback, name_problem
 from node.consul_config.addresses import BadAddress, default_advertise_address, resolve
 from node.consul_config.agent import ConsulAgent
 from node.consul_config.definitions import read_checks, read_services, replacement_warnings
-from node.consul_config.federation import ADVERTISE_KEYS, read_federation
+from node.consul_config.federation import read_federation
 from node.consul_config.host import Interfaces
 from node.consul_config.joining import read_addresses, read_joining
 from node.consul_config.keys import KEYS
@@ -40,6 +40,12 @@ _AUTOPILOT = {
     "min_quorum": "MinQuorum",
     "last_contact_threshold": "LastContactThresholdS",
     "server_stabilization_time": "ServerStabilizationTimeS",
+}
+_FAMILY_TAGS = {
+    "advertise_addr_ipv4": "lan_ipv4",
+    "advertise_addr_ipv6": "lan_ipv6",
+    "advertise_addr_wan_ipv4": "wan_ipv4",
+    "advertise_addr_wan_ipv6": "wan_ipv6",
 }
 _TOKENS = ("default", "agent", "agent_recovery", "replication", "config_file_service_registration", "dns")
 
@@ -196,17 +202,8 @@ class _Translation:
         parsed = self._parsed
         bind = self._address("bind_addr", "0.0.0.0")
         self._set("node.bind_address", "bind_addr", bind)
-        advertise_key = next((key for key in ("advertise_addr", "advertise_addr_ipv4", "advertise_addr_ipv6")
-                          if parsed.is_set(key)), "")  # fmt: skip
-        if advertise_key:
-            self._set("node.advertise_address", advertise_key, self._address(advertise_key, ""))
-        elif bind in ("0.0.0.0", "::"):
-            try:
-                self._set(
-                    "node.advertise_address", "advertise_addr", default_advertise_address(self._host.interfaces)
-                )
-            except BadAddress as error:
-                parsed.add_error("advertise_addr", str(error))
+        self._advertise_address(bind)
+        self._family_addresses()
         if self._server:
             self._set("node.rpc_port", "ports.server", self._port("server", 8300))
         self._set("node.dns_port", "ports.dns", self._port("dns", 8600))
@@ -216,18 +213,43 @@ class _Translation:
         if parsed.is_set("addresses.grpc") and not is_loopback(self._address("addresses.grpc", "127.0.0.1")):
             parsed.add_error("addresses.grpc", "private keys are sent unencrypted on this address: keep 127.0.0.1")
 
+    def _advertise_address(self, bind: str) -> None:
+        """Set the main address. Unlike in Consul, it defaults to the ``advertise_addr_ipv…`` of ``bind``'s family."""
+        ipv4, ipv6 = "advertise_addr_ipv4", "advertise_addr_ipv6"
+        defaults = (ipv4, ipv6) if bind == "::" else (ipv6,) if ":" in bind else (ipv4,)
+        key = next(filter(self._parsed.is_set, ("advertise_addr", *defaults)), "")
+        if not key and bind in ("0.0.0.0", "::"):
+            try:
+                address = default_advertise_address(self._host.interfaces)
+                self._set("node.advertise_address", "advertise_addr", address)
+            except BadAddress as error:
+                if not self._parsed.is_set(key := ipv6):
+                    self._parsed.add_error("advertise_addr", str(error))
+        if key and self._parsed.is_set(key):
+            self._set("node.advertise_address", key, self._address(key, ""))
+
+    def _family_addresses(self) -> None:
+        """Publish the address of each IP family as a tagged address."""
+        for key, tag in _FAMILY_TAGS.items():
+            if not (address := self._address(key, "")):
+                continue
+            if (":" in address) != tag.endswith("6"):
+                self._warnings.append(f"{key} is not an IPv{tag[-1]} address, so it is not published as {tag}")
+                continue
+            self._set("node.tagged_addresses", key, self._tables["node"].get("tagged_addresses", {}) | {tag: address})
+
     def _is_local(self) -> bool:
         """Whether every address that the agent listens on or advertises is on loopback."""
         addresses: list[str] = []
         for key, value in self._tables["node"].items():
             if key.endswith("_address"):
                 addresses.append(value)
-            elif key.endswith("_addresses"):
+            elif key.endswith("_addresses") and key != "tagged_addresses":
                 addresses += value
         return all(map(is_loopback, addresses))
 
     def _federation(self) -> None:
-        if key := next(filter(self._parsed.is_set, ADVERTISE_KEYS), ""):
+        if self._parsed.is_set(key := "advertise_addr_wan"):
             self._set("node.advertise_address_wan", key, self._address(key, ""))
         is_local_dev = self._dev and self._is_local()
         for target, origin, value in read_federation(self._parsed, self._host.interfaces, is_local_dev=is_local_dev):

@@ -17,6 +17,7 @@ from dnslib import CLASS, QTYPE, RCODE, DNSLabel, DNSQuestion, DNSRecord
 
 from node.config import DnsSettings
 from node.dns.directory import Directory, ViewDirectory
+from node.dns.dual_stack import by_family
 from node.dns.edns import UDP_PLAIN_MAX
 from node.dns.instances import Instances, address_of
 from node.dns.message import (
@@ -318,8 +319,10 @@ class Zone:
         address = address_of(node.address) if question.kind != QTYPE.TXT else None
         if address is not None and address.kind == QTYPE.CNAME:
             await self._alias(question, address.data, ttl_s)
-        elif address is not None and question.wants(address.kind):
-            question.reply.answer(address.kind, address.data, ttl_s)
+        elif address is not None:
+            for kind, data in by_family(address, node.tagged_addresses):
+                if question.wants(kind):
+                    question.reply.answer(kind, data, ttl_s)
         if question.kind in (QTYPE.TXT, QTYPE.ANY):
             for key, value in sorted(node.meta.items()):
                 question.reply.answer(QTYPE.TXT, character_strings(_attribute(key, value)), ttl_s)

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
+import msgspec
 from msgspec.structs import replace
 
 from node.access.readable import can_read_imports
@@ -16,6 +17,7 @@ from node.acl_tokens import AccessControl, using_token
 from node.agent.options import AgentOptions
 from node.backend import Backend, QueryResult
 from node.dns.directory import Directory
+from node.dns.dual_stack import wan_tags
 from node.dns.instances import Instances, remote_instances
 from node.dns.response_cache import always_stale, depend_on
 from node.errors import NodeError, NoPath, Refused
@@ -102,7 +104,11 @@ class OtherDatacenters:
 
     def translated(self, node: Node | None, datacenter: str) -> Node | None:
         """Return a node with the address at which this agent's clients reach it."""
-        return translate_node(node) if node is not None and self._options.translates(datacenter) else node
+        if node is None or not self._options.translates(datacenter):
+            return node
+        address = translate_node(node).address
+        tags = wan_tags(node.tagged_addresses, node.address, address)
+        return msgspec.structs.replace(node, address=address, tagged_addresses=tags)
 
 
 class _FederatedDirectory:

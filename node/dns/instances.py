@@ -11,6 +11,7 @@ from typing import NamedTuple
 from dnslib import QTYPE
 from msgspec.structs import replace
 
+from node.dns.dual_stack import by_family, wan_tags
 from node.dns.message import Address, wire_name
 from node.queries.locality import Location, distance, location_of_instance
 from node.queries.prepared_queries import NOWHERE
@@ -32,6 +33,8 @@ class Target(NamedTuple):
     weight: int
     tags: frozenset[str]
     distance: int
+    by_family: tuple[Address, ...] = ()
+    """The addresses for A and AAAA queries, if they are not just ``address``."""
 
 
 def address_of(host: str) -> Address | None:
@@ -64,6 +67,7 @@ def target_of(row: InstanceHealth, datacenter: str, origin: Location, *, only_pa
         name = _labels(f"{address.data.hex()}.addr.{datacenter}")
     else:
         name = _labels(f"{row.node.node}.node.{datacenter}")
+    addresses = by_family(address, (row.service if row.service.address else row.node).tagged_addresses)
     return Target(
         address,
         name,
@@ -72,6 +76,7 @@ def target_of(row: InstanceHealth, datacenter: str, origin: Location, *, only_pa
         min(weights.warning if status == WARNING else weights.passing, 65535),
         frozenset(tag.lower() for tag in row.service.tags),
         distance(origin, location_of_instance(row)),
+        () if addresses == (address,) else addresses,
     )
 
 
@@ -91,11 +96,14 @@ def _at_wan_address(row: InstanceHealth) -> InstanceHealth:
     (``HEX.addr``) if the instance has its own, or if the node's was translated.
     """
     translated, node = translate_instance(row), row.node
+    owner = row.service if translated.service.address else row.node
+    tags = wan_tags(owner.tagged_addresses, owner.address, translated.dial_address())
     if translated.service.address:
         node = replace(node, address="")
     elif node.address == node.tagged_addresses.get("wan"):  # a Consul agent may have translated it already
         node = replace(node, address=node.tagged_addresses.get("lan", ""))
-    return replace(row, node=node, service=replace(translated.service, address=translated.dial_address()))
+    service = replace(translated.service, address=translated.dial_address(), tagged_addresses=tags)
+    return replace(row, node=node, service=service)
 
 
 def _labels(name: str) -> bytes:
@@ -110,7 +118,8 @@ class Instances:
         hosts: dict[bytes, Target] = {}
         for target in targets:
             endpoints.setdefault((target.name, target.port), target)
-            hosts.setdefault(target.address.data, target)
+            for host in [target._replace(address=address) for address in target.by_family] or (target,):
+                hosts.setdefault(host.address.data, host)
         self._endpoints, self._hosts = _by_distance(endpoints.values()), _by_distance(hosts.values())
         self.all_have_ip = all(target.address.kind != QTYPE.CNAME for target in hosts.values())
         """Whether every instance has an IP address rather than a host name."""

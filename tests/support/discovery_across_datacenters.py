@@ -75,6 +75,11 @@ async def populate(dc1: Agent, dc2: Agent) -> None:
         "Service": {"Service": "db", "Address": "10.2.0.4", "Port": 80},
     }
     assert await dc2.call("PUT", "/v1/catalog/register", at_lan_address) is True
+    tags = {"lan_ipv4": "10.2.0.5", "lan_ipv6": "fd00::5", "wan_ipv4": "192.0.2.5", "wan_ipv6": "2001:db8::5"}
+    dual_stack = {"Node": "e", "Address": "10.2.0.5", "TaggedAddresses": tags}
+    own = {"Address": "10.2.0.6", "TaggedAddresses": {tag: {"Address": f"{tags[tag]}0", "Port": 80} for tag in tags}}
+    for service in ({"Service": "dual"}, {"Service": "dual-own", **own}):
+        assert await dc2.call("PUT", "/v1/catalog/register", dual_stack | {"Service": service}) is True
     queries = [(dc1, name, {"Service": "web", "Tags": ["v1"], "Failover": rule}) for name, rule in FAILOVERS.items()]
     queries += [
         (dc1, "empty", {"Service": "none", "Failover": {"NearestN": 1}}),
@@ -99,6 +104,12 @@ ANSWERS: dict[str, list[str] | str] = {
     "c0000201.addr.dc2.consul A": ["192.0.2.1"],
     "c0000201.addr.unknown.consul A": ["192.0.2.1"],
     "a.node.dc2.consul A": ["192.0.2.1"],
+    "e.node.dc2.consul A": ["192.0.2.5"],
+    "e.node.dc2.consul AAAA": ["2001:db8::5"],
+    "dual.service.dc2.consul A": ["192.0.2.5"],
+    "dual.service.dc2.consul AAAA": ["2001:db8::5"],
+    "dual-own.service.dc2.consul A": ["192.0.2.50"],
+    "dual-own.service.dc2.consul AAAA": ["2001:db8::50"],
     "theirs.query.dc2.consul A": ["192.0.2.1"],
     "nearest.query.consul A": ["192.0.2.1"],
     "listed.query.consul SRV": A_SRV,
@@ -147,3 +158,9 @@ async def assert_translated_http(dc1: Agent, dc2: Agent) -> None:
     assert (await dc1.call("GET", "/v1/query/theirs/execute?dc=dc2"))["Nodes"][0]["Node"]["Address"] == "192.0.2.1"
     assert (await dc2.call("GET", "/v1/catalog/nodes?dc=dc2"))[0]["Address"] == "10.2.0.1"
     assert await dc2.dig("v1.web.service.dc2.consul", "SRV") == ["1 1 80 a.node.dc2.consul.", "10.2.0.1"]
+    for name, addresses in (
+        ("e.node", ["10.2.0.5", "fd00::5"]),
+        ("dual.service", ["10.2.0.5", "fd00::5"]),
+        ("dual-own.service", ["10.2.0.50", "fd00::50"]),
+    ):
+        assert [*await dc2.dig(f"{name}.consul"), *await dc2.dig(f"{name}.consul", "AAAA")] == addresses

@@ -68,6 +68,18 @@ def test_the_configuration_of_a_test_harness_becomes_a_cluster_file() -> None:
     assert (node.wan_port, agent.notes) == (9302, {})
 
 
+def test_the_addresses_of_each_family_are_tagged_addresses() -> None:
+    common = {"server": True, "bootstrap_expect": 1, "data_dir": "data", "tagged_addresses": {"own": "192.0.2.1"}}
+    keys = {"advertise_addr_ipv6": "fd00::1", "advertise_addr_wan_ipv4": "198.51.100.1"}
+    node = loaded(agent_of(common | keys)).node("web-1")
+    assert (node.advertise_address, node.advertise_address_wan) == ("10.0.0.5", "")
+    assert node.tagged_addresses == {"own": "192.0.2.1", "lan_ipv6": "fd00::1", "wan_ipv4": "198.51.100.1"}
+    for bind, key, address in (("0.0.0.0", "ipv4", "192.0.2.7"), ("::", "ipv6", "fd00::1")):
+        agent = agent_of(common | {"bind_addr": bind, f"advertise_addr_{key}": address})
+        assert loaded(agent).node("web-1").advertise_address == address
+    assert "not an IPv6 address" in str(agent_of(common | {"advertise_addr_wan_ipv6": "192.0.2.7"}).warnings)
+
+
 def test_grpc_uses_tls_when_a_certificate_is_configured() -> None:
     ports = {"grpc": 8502, "grpc_tls": 8503}
     files = {"cert_file": "/c.pem", "key_file": "/k.pem"}
