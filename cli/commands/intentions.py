@@ -151,11 +151,15 @@ def _create(api: Api, source: str, destination: str, body: dict[str, Any], *, re
 def _replace(api: Api, source: str, destination: str, body: dict[str, Any]) -> None:
     try:
         api.put(EXACT, body, _pair(source, destination))
-    except Rejected as error:
-        if _NO_EXACT not in str(error):
+    except Rejected:
+        if not _lacks_exact(api, source, destination):  # with ACLs, such a Consul denies the write instead
             raise
         row, body = _find(api, source, destination), {**body, "SourceName": source, "DestinationName": destination}
         api.write("PUT" if row else "POST", f"{INTENTIONS}/{quote(row['ID'])}" if row else INTENTIONS, body)
+
+
+def _lacks_exact(api: Api, source: str, destination: str) -> bool:
+    return _NO_EXACT in api.get(EXACT, _pair(source, destination), accepted=(400, 403, 404, 500)).text
 
 
 def _find(api: Api, source: str, destination: str) -> dict[str, Any] | None:

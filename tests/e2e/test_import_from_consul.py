@@ -16,7 +16,7 @@ from cli.from_consul.archive import read_snapshot
 from cli.from_consul.importer import Importer
 from cli.from_consul.read import read_content
 from cli.from_consul.services_back import copy_services_back
-from tests.e2e.support_dev import dev_agent, running
+from tests.e2e.support_dev import LICTOR, dev_agent, running, typed
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 
@@ -298,3 +298,8 @@ def test_removing_copies_fails_if_the_token_may_not_see_them(consul):
         _, skipped = copy_services_back(Api(consul.address, token=secret), None)
         assert [item.failed for item in skipped] == [True]
     assert copy_services_back(consul, None) == ([], [])
+
+
+def test_an_intention_is_replaced_although_consul_denies_the_exact_endpoint(consul):
+    typed(consul.address, LICTOR, "intentions", "create", "-token", OLD_ROOT, "-replace", "a", "ipp")
+    assert [row["Action"] for row in consul.rows("/v1/connect/intentions")] == ["allow"]
