@@ -2,29 +2,51 @@
 
 from __future__ import annotations
 
-import ipaddress
+import socket
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 
 from dnslib import QTYPE
 
 from node.dns.message import Address
+from node.queries.wan_addresses import translate_instance, with_current_defaults
+from raftstate.model.catalog import InstanceHealth
 
-_FAMILIES = ("ipv4", "ipv6")
+_FAMILIES = {"ipv4": (QTYPE.A, socket.AF_INET), "ipv6": (QTYPE.AAAA, socket.AF_INET6)}
 
 
 def by_family(main: Address, tagged: Mapping[str, Any]) -> tuple[Address, ...]:
     """Return at most one address of each family: that of ``lan_ipv4`` or ``lan_ipv6``, or else the main one."""
     addresses = {main.kind: main}
-    for family in _FAMILIES if main.kind != QTYPE.CNAME else ():
+    for family, (kind, address_family) in _FAMILIES.items() if main.kind != QTYPE.CNAME else ():
         if host := _host(tagged.get(f"lan_{family}")):
-            try:
-                packed = ipaddress.ip_address(host).packed
-            except ValueError:
-                continue
-            kind = QTYPE.A if len(packed) == 4 else QTYPE.AAAA
-            addresses[kind] = Address(kind, packed)
+            with suppress(OSError, ValueError):
+                addresses[kind] = Address(kind, socket.inet_pton(address_family, host))
     return tuple(addresses.values())
+
+
+def instance_tags(row: InstanceHealth) -> Mapping[str, Any]:
+    """Return an instance's tags for `by_family`.
+
+    Its own address wins in its family. The agent generates that family's tag, and a client that reads the instance
+    and registers it with a new address sends the old tag back.
+    """
+    service = row.service
+    if not service.address:
+        return row.node.tagged_addresses | service.tagged_addresses
+    own = "lan_ipv6" if ":" in service.address else "lan_ipv4"
+    return {tag: value for tag, value in service.tagged_addresses.items() if tag != own}
+
+
+def instance_wan_tags(row: InstanceHealth) -> Mapping[str, Any]:
+    """Like `instance_tags`, for an instance whose addresses are translated."""
+    node, service, translated = row.node, row.service, translate_instance(row)
+    tagged = with_current_defaults(service.tagged_addresses, service.address, service.port)
+    tags = wan_tags(tagged, service.address, translated.service.address)
+    if translated.service.address:
+        return tags
+    return wan_tags(node.tagged_addresses, node.address, translated.node.address) | tags
 
 
 def wan_tags(tagged: Mapping[str, Any], own: str, translated: str) -> dict[str, Any]:

@@ -5,13 +5,13 @@ from __future__ import annotations
 import ipaddress
 import random
 import re
-from collections.abc import Iterable, Iterator
-from typing import NamedTuple
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, NamedTuple
 
 from dnslib import QTYPE
 from msgspec.structs import replace
 
-from node.dns.dual_stack import by_family, wan_tags
+from node.dns.dual_stack import by_family, instance_tags, instance_wan_tags
 from node.dns.message import Address, wire_name
 from node.queries.locality import Location, distance, location_of_instance
 from node.queries.prepared_queries import NOWHERE
@@ -51,8 +51,18 @@ def address_of(host: str) -> Address | None:
     return Address(QTYPE.A if len(packed) == 4 else QTYPE.AAAA, packed)
 
 
-def target_of(row: InstanceHealth, datacenter: str, origin: Location, *, only_passing: bool = False) -> Target | None:
-    """Return an instance's endpoint; None if it is critical or has no usable address."""
+def target_of(
+    row: InstanceHealth,
+    datacenter: str,
+    origin: Location,
+    *,
+    only_passing: bool = False,
+    tags: Mapping[str, Any] | None = None,
+) -> Target | None:
+    """Return an instance's endpoint; None if it is critical or has no usable address.
+
+    ``tags``: the tagged addresses for `by_family`, instead of the instance's.
+    """
     status = row.status()
     usable = status == PASSING or (status == WARNING and not only_passing)
     address = address_of(row.dial_address()) if usable else None
@@ -67,7 +77,7 @@ def target_of(row: InstanceHealth, datacenter: str, origin: Location, *, only_pa
         name = _labels(f"{address.data.hex()}.addr.{datacenter}")
     else:
         name = _labels(f"{row.node.node}.node.{datacenter}")
-    addresses = by_family(address, (row.service if row.service.address else row.node).tagged_addresses)
+    addresses = by_family(address, instance_tags(row) if tags is None else tags)
     return Target(
         address,
         name,
@@ -84,8 +94,10 @@ def remote_instances(
     rows: Iterable[InstanceHealth], datacenter: str, *, translate: bool, only_passing: bool = False
 ) -> Instances:
     """Return the usable instances of another datacenter. ``translate``: use their WAN addresses."""
-    selected = map(_at_wan_address, rows) if translate else rows
-    targets = (target_of(row, datacenter.lower(), NOWHERE, only_passing=only_passing) for row in selected)
+    selected = ((_at_wan_address(row), instance_wan_tags(row)) if translate else (row, None) for row in rows)
+    targets = (
+        target_of(row, datacenter.lower(), NOWHERE, only_passing=only_passing, tags=tags) for row, tags in selected
+    )
     return Instances(target for target in targets if target is not None)
 
 
@@ -96,14 +108,11 @@ def _at_wan_address(row: InstanceHealth) -> InstanceHealth:
     (``HEX.addr``) if the instance has its own, or if the node's was translated.
     """
     translated, node = translate_instance(row), row.node
-    owner = row.service if translated.service.address else row.node
-    tags = wan_tags(owner.tagged_addresses, owner.address, translated.dial_address())
     if translated.service.address:
         node = replace(node, address="")
     elif node.address == node.tagged_addresses.get("wan"):  # a Consul agent may have translated it already
         node = replace(node, address=node.tagged_addresses.get("lan", ""))
-    service = replace(translated.service, address=translated.dial_address(), tagged_addresses=tags)
-    return replace(row, node=node, service=service)
+    return replace(row, node=node, service=replace(translated.service, address=translated.dial_address()))
 
 
 def _labels(name: str) -> bytes:

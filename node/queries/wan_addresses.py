@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from raftstate.model.address import is_ip
 from raftstate.model.catalog import CatalogNode, CatalogService, InstanceHealth, Node, ServiceInstance
 
 TRANSLATED_HEADER = {"X-Consul-Translate-Addresses": "true"}
@@ -22,7 +23,16 @@ def _node_address(tagged: Mapping[str, str], own: str) -> str:
     return next((tagged[tag] for tag in _TAGS if tagged.get(tag)), own)
 
 
+def with_current_defaults(tagged: Mapping[str, Any], address: str, port: int) -> Mapping[str, Any]:
+    """Return a service's tags, with its current address in the pair that an agent generated from an earlier one."""
+    lan, wan = (f"{side}_ipv{6 if ':' in address else 4}" for side in ("lan", "wan"))
+    if wan not in tagged or tagged[wan] != tagged.get(lan) or not is_ip(address):
+        return tagged
+    return {**tagged, **{tag: {"Address": address, "Port": port} for tag in (lan, wan)}}
+
+
 def _endpoint(tagged: Mapping[str, Any], address: str, port: int) -> tuple[str, int]:
+    tagged = with_current_defaults(tagged, address, port)
     entries = [tagged[tag] for tag in _TAGS if isinstance(tagged.get(tag), Mapping)]
     wan_address = next((entry["Address"] for entry in entries if entry.get("Address")), address)
     return wan_address, (entries[0].get("Port") if entries else 0) or port

@@ -77,8 +77,9 @@ async def populate(dc1: Agent, dc2: Agent) -> None:
     assert await dc2.call("PUT", "/v1/catalog/register", at_lan_address) is True
     tags = {"lan_ipv4": "10.2.0.5", "lan_ipv6": "fd00::5", "wan_ipv4": "192.0.2.5", "wan_ipv6": "2001:db8::5"}
     dual_stack = {"Node": "e", "Address": "10.2.0.5", "TaggedAddresses": tags}
-    own = {"Address": "10.2.0.6", "TaggedAddresses": {tag: {"Address": f"{tags[tag]}0", "Port": 80} for tag in tags}}
-    for service in ({"Service": "dual"}, {"Service": "dual-own", **own}):
+    own = {"Address": "10.2.0.50", "TaggedAddresses": {tag: {"Address": f"{tags[tag]}0", "Port": 80} for tag in tags}}
+    only_tags = {"Service": "dual-tags", "TaggedAddresses": own["TaggedAddresses"]}
+    for service in ({"Service": "dual"}, {"Service": "dual-own", **own}, only_tags):
         assert await dc2.call("PUT", "/v1/catalog/register", dual_stack | {"Service": service}) is True
     queries = [(dc1, name, {"Service": "web", "Tags": ["v1"], "Failover": rule}) for name, rule in FAILOVERS.items()]
     queries += [
@@ -110,6 +111,8 @@ ANSWERS: dict[str, list[str] | str] = {
     "dual.service.dc2.consul AAAA": ["2001:db8::5"],
     "dual-own.service.dc2.consul A": ["192.0.2.50"],
     "dual-own.service.dc2.consul AAAA": ["2001:db8::50"],
+    "dual-tags.service.dc2.consul A": ["192.0.2.50"],
+    "dual-tags.service.dc2.consul AAAA": ["2001:db8::50"],
     "theirs.query.dc2.consul A": ["192.0.2.1"],
     "nearest.query.consul A": ["192.0.2.1"],
     "listed.query.consul SRV": A_SRV,
@@ -162,5 +165,6 @@ async def assert_translated_http(dc1: Agent, dc2: Agent) -> None:
         ("e.node", ["10.2.0.5", "fd00::5"]),
         ("dual.service", ["10.2.0.5", "fd00::5"]),
         ("dual-own.service", ["10.2.0.50", "fd00::50"]),
+        ("dual-tags.service", ["10.2.0.50", "fd00::50"]),
     ):
         assert [*await dc2.dig(f"{name}.consul"), *await dc2.dig(f"{name}.consul", "AAAA")] == addresses

@@ -19,6 +19,7 @@ OWN, WAN, LAN6, WAN6 = "10.0.0.1", "192.0.2.1", "fd00::1", "2001:db8::1"
         ({"lan_ipv4": OWN, "lan_ipv6": LAN6, "wan": WAN}, WAN, [WAN]),
         ({"lan_ipv6": LAN6, "wan": OWN, "wan_ipv4": OWN}, OWN, [OWN, LAN6]),
         ({"lan_ipv6": WAN6, "wan_ipv6": WAN6, "wan": WAN}, WAN, [WAN, WAN6]),
+        ({"wan_ipv6": WAN}, OWN, [OWN]),
         ({"wan": OWN, "wan_ipv4": WAN, "wan_ipv6": "not an address"}, OWN, [WAN]),
     ],
 )
