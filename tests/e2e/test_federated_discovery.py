@@ -66,13 +66,20 @@ async def test_the_results_are_those_of_consul(tmp_path: Path) -> None:
 async def test_generated_tags_do_not_outlive_a_change_of_address(tmp_path: Path) -> None:
     async with federation(tmp_path, settings={"dc1": TRANSLATE}) as fed:
         dc1, dc2 = agent_of(fed["dc1"]), agent_of(fed["dc2"])
-        await fed["dc2"].put("/v1/agent/service/register", {"Name": "web", "Address": "10.9.0.7", "Port": 1})
-        tags = (await fed["dc2"].get("/v1/agent/service/web"))["TaggedAddresses"]
-        moved = {"Name": "web", "Address": "10.9.0.8", "Port": 2, "TaggedAddresses": tags}
-        await fed["dc2"].put("/v1/agent/service/register", moved)
-        await wait_for_answer(dc2, "web.service.consul", ["10.9.0.8"])
-        await wait_for_answer(dc1, "web.service.dc2.consul", ["10.9.0.8"])
-        assert await dc1.dig("web.service.dc2.consul", "SRV") == ["1 1 2 0a090008.addr.dc2.consul.", "10.9.0.8"]
+        for number, (address, answer) in enumerate(
+            (("10.9.0.8", ["10.9.0.8"]), ("", ["127.0.0.1"]), ("new.example", ["new.example."]), ("fd00::7", []))
+        ):
+            name = f"web-{number}"
+            service = {"Name": name, "Address": "10.9.0.7", "Port": 1}
+            for change in ({}, {}, {"Address": address, "Port": 2}):
+                await fed["dc2"].put("/v1/agent/service/register", service | change)
+                service["TaggedAddresses"] = (await fed["dc2"].get(f"/v1/agent/service/{name}")).get(
+                    "TaggedAddresses"
+                )
+            await wait_for_answer(dc2, f"{name}.service.consul", answer)
+            await wait_for_answer(dc1, f"{name}.service.dc2.consul", answer)
+            (row,) = await fed["dc1"].get(f"/v1/health/service/{name}?dc=dc2")
+            assert (row["Service"]["Address"], row["Service"]["Port"]) == (address, 2)
 
 
 async def test_during_a_partition_current_instances_are_preferred_to_stale_ones(tmp_path: Path) -> None:
