@@ -188,7 +188,9 @@ def _note_unknown_services(api: Api, source: str, destination: str) -> None:
         if argument == "*" or row.get(f"{side}Service") or name in services:
             continue
         if not api.get(f"/v1/health/connect/{quote(name)}").json():  # and not behind a gateway either
-            note(f"Note: nothing is registered as {argument!r} yet; the intention treats it as a service name.")
+            note(
+                f"Note: {argument!r} is not registered in this datacenter; the intention treats it as a service name."
+            )
 
 
 def _is_exported(api: Api, service: str, peer: str) -> bool:

@@ -59,7 +59,7 @@ class Importer:
         planned = {key_of(change.row): change for change in (*name_changes, *changes)}.values()
         if not self._dry_run:
             if shows_progress:
-                note(f"Writing {len(planned)} changes")
+                note(f"Changes to write: {len(planned)}")
             skipped += write_changes(self._new, changes)
             self._history = self._history.after(source, destination, skipped)
         written = {key_of(change.row): change for change in (*name_changes, *without(changes, skipped))}

@@ -215,7 +215,7 @@ def test_create_sends_permissions_for_verbs(capsys: pytest.CaptureFixture[str]) 
     printed = capsys.readouterr()
     assert code == 0
     assert printed.out == "Created: echo-client-1 => echo-server (allow)\n"
-    assert "nothing is registered as 'echo-client-1' yet" in printed.err
+    assert "'echo-client-1' is not registered in this datacenter" in printed.err
     assert "echo-server" not in printed.err
 
 

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
+import json
+from http.client import HTTPMessage
 from typing import Any
 
 import pytest
 
-from cli.client import Api
+from cli.client import Api, Response
 from cli.main import main
 from tests.ui import meshes
 
@@ -21,7 +22,8 @@ def test_an_older_agent_is_a_problem_only_with_linked_clusters(
         for service, connected in (("new", True), ("old", None))
     ]
     bodies: dict[str, Any] = {"/v1/mesh/traffic": {"Sidecars": rows}, "/v1/mesh/status": {links: [{"Name": "eu"}]}}
-    monkeypatch.setattr(Api, "get", lambda _, path, *a, **k: SimpleNamespace(json=lambda: bodies[path], headers={}))
+    responses = {path: Response(200, HTTPMessage(), json.dumps(body).encode()) for path, body in bodies.items()}
+    monkeypatch.setattr(Api, "get", lambda _, path, *a, **k: responses[path])
     assert main(["sidecars"]) == 0
     marked = [line.split()[0] for line in capsys.readouterr().out.splitlines() if "older release" in line]
     assert marked == (["old"] if links else [])
