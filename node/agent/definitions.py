@@ -223,16 +223,6 @@ class ServiceDefinition(Wire, frozen=True):
         """Return the instance's ID, which defaults to its name."""
         return self.id or self.name
 
-    def without_tags_generated_for(self, previous: ServiceDefinition) -> ServiceDefinition:
-        """Drop the default tags of the previous registration, which a client sends back if it edits what it read."""
-        generated = previous._tagged_addresses().keys() - previous.tagged_addresses.keys()
-        default = ServiceAddress(address=previous.address, port=previous.port)
-        are_copies = all(self.tagged_addresses.get(tag) == default for tag in generated)
-        if not generated or not are_copies:
-            return self
-        kept = {tag: address for tag, address in self.tagged_addresses.items() if tag not in generated}
-        return msgspec.structs.replace(self, tagged_addresses=kept)
-
     def _tagged_addresses(self) -> dict[str, Any]:
         """Return the tagged addresses. As in Consul, the LAN and WAN tags default to the instance's address."""
         addresses: dict[str, Any] = msgspec.to_builtins(self.tagged_addresses)

@@ -117,8 +117,6 @@ async def register(ctx: Context, request: web.Request) -> web.StreamResponse:
         query_bool(request, "replace-existing-checks")
     replace_checks = provided in ("", "true")  # Consul accepts no other spelling of true here
     require_permissions(request, *registration_permissions(ctx.agent, definition))
-    if (previous := ctx.agent.local.services.get(definition.service_id())) is not None:
-        definition = definition.without_tags_generated_for(previous.definition)
     await ctx.agent.registrations.register_service(definition, replace_checks=replace_checks)
     return empty()
 
