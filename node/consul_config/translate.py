@@ -231,7 +231,7 @@ class _Translation:
     def _family_addresses(self) -> None:
         """Publish the address of each IP family as a tagged address."""
         for key, tag in _FAMILY_TAGS.items():
-            if not (address := self._address(key, "")):
+            if not (address := self._optional_address(key)):
                 continue
             if (":" in address) != tag.endswith("6"):
                 self._warnings.append(f"{key} is not an IPv{tag[-1]} address, so it is not published as {tag}")
@@ -249,8 +249,8 @@ class _Translation:
         return all(map(is_loopback, addresses))
 
     def _federation(self) -> None:
-        if self._parsed.is_set(key := "advertise_addr_wan"):
-            self._set("node.advertise_address_wan", key, self._address(key, ""))
+        if address := self._optional_address("advertise_addr_wan"):
+            self._set("node.advertise_address_wan", "advertise_addr_wan", address)
         is_local_dev = self._dev and self._is_local()
         for target, origin, value in read_federation(self._parsed, self._host.interfaces, is_local_dev=is_local_dev):
             self._set(target, origin, value)
@@ -317,6 +317,19 @@ class _Translation:
             self._parsed.add_error(
                 key, f"matches several addresses ({', '.join(resolved)}): specify one, or 0.0.0.0 for all"
             )
+        return resolved[0]
+
+    def _optional_address(self, key: str) -> str:
+        """Return an additional address to advertise. A file that many hosts share may not match on all of them."""
+        if not self._parsed.is_set(key):
+            return ""
+        try:
+            resolved = resolve(self._parsed.text(key), self._host.interfaces)
+            if len(resolved) > 1 or resolved[0] in ("0.0.0.0", "::"):
+                raise BadAddress(f"must be one address that others can dial, not {', '.join(resolved)}")
+        except BadAddress as error:
+            self._warnings.append(f"{key}: {error}. It is not used, so this node advertises its main address")
+            return ""
         return resolved[0]
 
     def _https(self) -> bool:

@@ -80,6 +80,15 @@ def test_the_addresses_of_each_family_are_tagged_addresses() -> None:
     assert "not an IPv6 address" in str(agent_of(common | {"advertise_addr_wan_ipv6": "192.0.2.7"}).warnings)
 
 
+@pytest.mark.parametrize("key", ["advertise_addr_wan", "advertise_addr_wan_ipv4", "advertise_addr_ipv6"])
+@pytest.mark.parametrize("value", ['{{ GetInterfaceIP "eth1" }}', "wan.example.com", "0.0.0.0"])
+def test_an_unusable_additional_address_is_a_warning(key: str, value: str) -> None:
+    agent = agent_of({"server": True, "bootstrap_expect": 1, "data_dir": "data", key: value})
+    node = loaded(agent).node("web-1")
+    assert (node.advertise_address, node.advertise_address_wan, node.tagged_addresses) == ("10.0.0.5", "", {})
+    assert [warning for warning in agent.warnings if warning.startswith(key)]
+
+
 def test_grpc_uses_tls_when_a_certificate_is_configured() -> None:
     ports = {"grpc": 8502, "grpc_tls": 8503}
     files = {"cert_file": "/c.pem", "key_file": "/k.pem"}
