@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-import msgspec
 from msgspec.structs import replace
 
 from node.access.readable import can_read_imports
@@ -108,7 +107,7 @@ class OtherDatacenters:
             return node
         address = translate_node(node).address
         tags = wan_tags(node.tagged_addresses, node.address, address)
-        return msgspec.structs.replace(node, address=address, tagged_addresses=tags)
+        return replace(node, address=address, tagged_addresses=tags)
 
 
 class _FederatedDirectory:

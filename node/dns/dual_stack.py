@@ -27,16 +27,13 @@ def by_family(main: Address, tagged: Mapping[str, Any]) -> tuple[Address, ...]:
 
 
 def instance_tags(row: InstanceHealth) -> Mapping[str, Any]:
-    """Return an instance's tags for `by_family`.
-
-    Its own address wins in its family. The agent generates that family's tag, and a client that reads the instance
-    and registers it with a new address sends the old tag back.
-    """
+    """Return an instance's tags for `by_family`. Its own address wins in its family."""
     service = row.service
+    tagged = with_current_defaults(service.tagged_addresses, service.address, service.port)
     if not service.address:
-        return row.node.tagged_addresses | service.tagged_addresses
+        return {**row.node.tagged_addresses, **tagged}
     own = "lan_ipv6" if ":" in service.address else "lan_ipv4"
-    return {tag: value for tag, value in service.tagged_addresses.items() if tag != own}
+    return {tag: value for tag, value in tagged.items() if tag != own}
 
 
 def instance_wan_tags(row: InstanceHealth) -> Mapping[str, Any]:

@@ -24,11 +24,21 @@ def _node_address(tagged: Mapping[str, str], own: str) -> str:
 
 
 def with_current_defaults(tagged: Mapping[str, Any], address: str, port: int) -> Mapping[str, Any]:
-    """Return a service's tags, with its current address in the pair that an agent generated from an earlier one."""
-    lan, wan = (f"{side}_ipv{6 if ':' in address else 4}" for side in ("lan", "wan"))
-    if wan not in tagged or tagged[wan] != tagged.get(lan) or not is_ip(address):
-        return tagged
-    return {**tagged, **{tag: {"Address": address, "Port": port} for tag in (lan, wan)}}
+    """Return a service's tags, without those that an agent generated for an earlier address.
+
+    An agent generates identical LAN and WAN tags, and a client that edits what it has read sends them back. Such a
+    pair is kept only if it can be the second address of a dual-stack service.
+    """
+    tags = dict(tagged)
+    for version in (4, 6):
+        lan, wan = f"lan_ipv{version}", f"wan_ipv{version}"
+        if not isinstance(tag := tagged.get(wan), Mapping) or tag != tagged.get(lan):
+            continue
+        if is_ip(address) and (":" in address) == (version == 6):
+            tags[lan] = tags[wan] = {"Address": address, "Port": port}
+        elif not is_ip(address) or tag.get("Port") not in (None, 0, port):
+            del tags[lan], tags[wan]
+    return tags
 
 
 def _endpoint(tagged: Mapping[str, Any], address: str, port: int) -> tuple[str, int]:

@@ -70,12 +70,11 @@ async def test_generated_tags_do_not_outlive_a_change_of_address(tmp_path: Path)
             (("10.9.0.8", ["10.9.0.8"]), ("", ["127.0.0.1"]), ("new.example", ["new.example."]), ("fd00::7", []))
         ):
             name = f"web-{number}"
-            service = {"Name": name, "Address": "10.9.0.7", "Port": 1}
-            for change in ({}, {}, {"Address": address, "Port": 2}):
-                await fed["dc2"].put("/v1/agent/service/register", service | change)
-                service["TaggedAddresses"] = (await fed["dc2"].get(f"/v1/agent/service/{name}")).get(
-                    "TaggedAddresses"
-                )
+            await fed["dc2"].put("/v1/agent/service/register", {"Name": name, "Address": "10.9.0.7", "Port": 1})
+            tags = (await fed["dc2"].get(f"/v1/agent/service/{name}"))["TaggedAddresses"]
+            for _ in range(2):
+                service = {"Name": name, "Address": address, "Port": 2, "TaggedAddresses": tags}
+                await fed["dc2"].put("/v1/agent/service/register", service)
             await wait_for_answer(dc2, f"{name}.service.consul", answer)
             await wait_for_answer(dc1, f"{name}.service.dc2.consul", answer)
             (row,) = await fed["dc1"].get(f"/v1/health/service/{name}?dc=dc2")
