@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from node.acl_tokens import AgentTokens, using_token
+from node.acl_tokens import AgentTokens, hash_secret, using_token
 from node.agent.agent import LocalAgent
 from node.agent.definitions import BadDefinition
 from node.agent.local import Item
@@ -39,6 +39,8 @@ class Registered(msgspec.Struct, frozen=True):
 
     services: tuple[str, ...] = ()
     checks: tuple[str, ...] = ()
+    tokens: dict[str, str] = {}
+    """The hashes of the agent tokens, by kind."""
 
 
 class ConfiguredAgent:
@@ -77,6 +79,9 @@ class ConfiguredAgent:
         """
         self._applied, self._checks_by_service = configuration, {}
         if self._tokens is not None:
+            for kind, secret_hash in self._registered.tokens.items():
+                if kind not in configuration.tokens and self._tokens.hash_for(kind) == secret_hash:
+                    self._tokens.set(kind, "")  # unless it has been replaced through the API
             for kind, secret in configuration.tokens.items():
                 self._tokens.set(kind, secret)
         for script in scripts_of(configuration) - self._agent.options.configured_scripts:
@@ -88,7 +93,8 @@ class ConfiguredAgent:
             await self._run_or_log(f"check {check_id}", self._agent.registrations.deregister_check(check_id))
         for service_id in set(before.services) - services.keys():
             await self._run_or_log(f"service {service_id}", self._agent.registrations.deregister_service(service_id))
-        self._registered = Registered(tuple(services), tuple(checks))
+        tokens = {kind: hash_secret(secret) for kind, secret in configuration.tokens.items()}
+        self._registered = Registered(tuple(services), tuple(checks), tokens)
         await asyncio.to_thread(update_private, self._file, msgspec.json.encode(self._registered))
         for service_id, service in services.items():
             with using_token(service.token):

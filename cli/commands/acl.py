@@ -36,7 +36,7 @@ def bootstrap(args: Args) -> None:
 @commands.add(
     "acl set-agent-token",
     *API_FLAGS,
-    arguments="default|dns TOKEN",
+    arguments="default|dns|replication TOKEN",
     data_after=1,
     example="dns 1f0d9a2e-7a0c-4f0e-9f0c-5a5a8d3b7c11",
 )
