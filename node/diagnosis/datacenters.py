@@ -254,8 +254,8 @@ def _replication(name: str, status: ReplicationStatus) -> Iterator[Problem]:
             f"{subject} is blocked: it would overwrite {status['ConflictCount']} object(s) of {name} that are "
             f"missing or different in {primary}",
             f"list them: lictor operator federation status {flags}; copy those that you need to {primary}, then "
-            f"overwrite the rest: lictor operator federation replicate -replace {flags}. With ACLs, use a token "
-            f"of {name}" + (alternative if status["LastSuccess"] else ""),
+            f"overwrite the rest: lictor operator federation replicate -replace {flags}"
+            + (alternative if status["LastSuccess"] else ""),
         )
     elif status["State"] == FAILING:
         yield Problem(
