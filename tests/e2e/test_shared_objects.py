@@ -75,8 +75,10 @@ async def test_a_gateway_of_another_datacenter_is_not_a_problem(fed: Federation)
     assert "edge" in missing, "it runs nowhere"
     assert missing["shop"]["Remedy"].endswith("that change also applies in dc1")
     await dc1.put("/v1/catalog/register", {"Node": "n", "Address": "10.0.0.1", "Service": {"Service": "edge"}})
-    status = await dc2.get("/v1/mesh/status")
-    assert (status["Troubles"], status["Healthy"]) == ([], True)
+    async with asyncio.timeout(PATIENCE_S):
+        while (status := await dc2.get("/v1/mesh/status"))["Troubles"]:  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
+    assert status["Healthy"]
     assert "edge is registered in dc1" in status["Notes"][0]
 
 
