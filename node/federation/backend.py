@@ -328,10 +328,12 @@ class RemoteBackend:
     def _can_watch(self, request: QueryRequest) -> bool:
         return self.watches.has_spare_capacity or self.watches.find(request) is not None
 
-    async def fetch(self, request: QueryRequest, early: EarlyQuery | None = None) -> RemoteResult:
+    async def fetch(
+        self, request: QueryRequest, early: EarlyQuery | None = None, timeout_s: float = READ_TIMEOUT_S
+    ) -> RemoteResult:
         """Run a query in the datacenter. During an outage, fall back to its watch unless it must be consistent."""
         try:
-            return decode(await self._call(protocol.QUERY, request, READ_TIMEOUT_S, early=early), RemoteResult)
+            return decode(await self._call(protocol.QUERY, request, timeout_s, early=early), RemoteResult)
         except NoPath as error:
             watch = self.watches.find(request)
             if watch is None or watch.reply is None or request.mode == "consistent" or error.reason == NoPath.UNKNOWN:

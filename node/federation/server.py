@@ -15,7 +15,7 @@ from node.federation.local_cluster import LocalCluster, PrimaryRole
 from node.operator_rpcs import FederationStatus, GetFederation, JoinWan, Removal, RemoveDatacenter
 from node.rpc.client import ClientConnection
 from node.rpc.listener import LinkEndpoint
-from node.rpc.server import Call, Methods, Streaming, Unary
+from node.rpc.server import Call, Methods, Reply, Streaming, Unary
 from node.tasks import Tasks
 from raftstate.model.clusters import peer_of
 from raftstate.state.links import LINKS
@@ -67,6 +67,7 @@ class Federation:
         self._is_linked = self._is_stopped = False
         self._unsubscribe: Callable[[], None] = lambda: None
         local.methods.add(protocol.REMOTE, self._relay_call)
+        local.methods.add_direct(protocol.REMOTE, self._relay_directly)
         local.methods.add_stream(protocol.REMOTE_STREAM, self._relay_stream)
         joining.add(protocol.LINK_HELLO, self._hello)
         joining.add(protocol.LINK_JOIN, self._accept_join)
@@ -140,6 +141,9 @@ class Federation:
 
     async def _accept_join(self, call: Call) -> bytes:
         return await self._joins.accept(call)
+
+    def _relay_directly(self, call: Call, reply: Reply) -> bool:
+        return self._relay.call_directly(call, reply)
 
     async def _relay_call(self, call: Call) -> bytes:
         return await self._relay.call(call)

@@ -9,10 +9,12 @@ import pytest
 import pytest_asyncio
 
 from node import protocol
+from node.errors import Refused
 from node.federation import backend
 from node.federation.backend import RemoteBackend
 from node.http.front import connection, early_reads
 from node.http.front.early_reads import QUERIES, Prediction, predict
+from node.protocol import QueryRequest
 from tests.support.federation import Federation, federation
 
 in_module_loop = pytest.mark.asyncio(loop_scope="module")
@@ -109,16 +111,33 @@ async def test_a_query_for_something_else_or_with_another_token_is_not_used(
 
 
 @in_module_loop
+@pytest.mark.parametrize("node", ["server-1", "client-1"])
 async def test_an_early_query_is_repeated_if_its_connection_breaks(
-    fed: Federation, used: list[bool], monkeypatch: pytest.MonkeyPatch
+    fed: Federation, node: str, used: list[bool], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     link = await fed["dc1"].servers["server-1"].federation.connection("dc2")
     send = link.send
     monkeypatch.setattr(
         link, "send", lambda frame: link.abort() if getattr(frame, "method", "") == protocol.REMOTE else send(frame)
     )
-    response = await fed["dc1"].request("GET", "/v1/kv/app/setting?dc=dc2&raw", token=fed["dc2"].token)
+    response = await fed["dc1"].request("GET", "/v1/kv/app/setting?dc=dc2&raw", node=node, token=fed["dc2"].token)
     assert (response.body, link.closed, used) == (b"app/setting", True, [True])
+
+
+@in_module_loop
+async def test_a_server_needs_a_task_only_for_a_relayed_query_that_fails(
+    fed: Federation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server = fed["dc1"].backend("server-1").at("dc2")
+    agent, fetched, fetch = fed["dc1"].backend("client-1").at("dc2"), [], server.fetch
+    monkeypatch.setattr(
+        server, "fetch", lambda request, *more: fetched.append(request.token) or fetch(request, *more)
+    )
+    request = QueryRequest("kv.get", {"key": "secret"}, "default", token=fed["dc2"].token)
+    assert b"secret" in bytes((await agent.fetch(request)).reply.value)
+    with pytest.raises(Refused, match="ACL not found"):
+        await agent.fetch(QueryRequest("kv.get", {"key": "secret"}, "default", token="unknown"))
+    assert fetched == ["unknown"]
 
 
 @in_module_loop
