@@ -10,7 +10,7 @@ from typing import Any
 from dnslib import QTYPE
 
 from node.dns.message import Address
-from node.queries.wan_addresses import translate_instance, with_current_defaults
+from node.queries.wan_addresses import with_current_defaults
 from raftstate.model.catalog import InstanceHealth
 
 _FAMILIES = {"ipv4": (QTYPE.A, socket.AF_INET), "ipv6": (QTYPE.AAAA, socket.AF_INET6)}
@@ -36,9 +36,9 @@ def instance_tags(row: InstanceHealth) -> Mapping[str, Any]:
     return {tag: value for tag, value in tagged.items() if tag != own}
 
 
-def instance_wan_tags(row: InstanceHealth) -> Mapping[str, Any]:
-    """Like `instance_tags`, for an instance whose addresses are translated."""
-    node, service, translated = row.node, row.service, translate_instance(row)
+def instance_wan_tags(row: InstanceHealth, translated: InstanceHealth) -> Mapping[str, Any]:
+    """Like `instance_tags`, given an instance before and after its addresses were translated."""
+    node, service = row.node, row.service
     tagged = with_current_defaults(service.tagged_addresses, service.address, service.port)
     tags = wan_tags(tagged, service.address, translated.service.address)
     if translated.service.address:

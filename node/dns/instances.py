@@ -94,15 +94,15 @@ def remote_instances(
     rows: Iterable[InstanceHealth], datacenter: str, *, translate: bool, only_passing: bool = False
 ) -> Instances:
     """Return the usable instances of another datacenter. ``translate``: use their WAN addresses."""
-    selected = ((_at_wan_address(row), instance_wan_tags(row)) if translate else (row, None) for row in rows)
+    selected = (_at_wan_address(row) if translate else (row, None) for row in rows)
     targets = (
         target_of(row, datacenter.lower(), NOWHERE, only_passing=only_passing, tags=tags) for row, tags in selected
     )
     return Instances(target for target in targets if target is not None)
 
 
-def _at_wan_address(row: InstanceHealth) -> InstanceHealth:
-    """Return an instance with its WAN address.
+def _at_wan_address(row: InstanceHealth) -> tuple[InstanceHealth, Mapping[str, Any]]:
+    """Return an instance with its WAN address, and its tags for `by_family`.
 
     The node's name resolves to the node's WAN address. So, as in Consul, the SRV target encodes the address
     (``HEX.addr``) if the instance has its own, or if the node's was translated.
@@ -112,7 +112,8 @@ def _at_wan_address(row: InstanceHealth) -> InstanceHealth:
         node = replace(node, address="")
     elif node.address == node.tagged_addresses.get("wan"):  # a Consul agent may have translated it already
         node = replace(node, address=node.tagged_addresses.get("lan", ""))
-    return replace(row, node=node, service=replace(translated.service, address=translated.dial_address()))
+    service = replace(translated.service, address=translated.dial_address())
+    return replace(row, node=node, service=service), instance_wan_tags(row, translated)
 
 
 def _labels(name: str) -> bytes:
