@@ -236,7 +236,8 @@ def run(argv: Sequence[str]) -> int:
     try:
         return _run_command(command, args)
     except CliError as error:
-        if (datacenter := args.text("datacenter")) and _SUGGESTED_COMMAND.search(str(error)):
+        datacenter = "" if isinstance(error, NoAgent) else args.text("datacenter")
+        if datacenter and _SUGGESTED_COMMAND.search(str(error)):
             advice = f"This is about datacenter {datacenter}: add -datacenter {datacenter} to the suggested command"
             error.args = (f"{error}\n{advice}",)
         raise
@@ -246,6 +247,9 @@ def _run_command(command: Command, args: Args) -> int:
     try:
         return command.run(args) or 0
     except Rejected as error:
+        if error.status == 500 and args.text("datacenter") and "invalid config entry kind" in str(error):
+            text = f"{error}: datacenter {args.text('datacenter')} runs Consul, which lacks this feature"
+            raise Rejected(text, error.status, error.reason) from None
         if error.status != 403 or not str(error).endswith("ACL not found"):
             raise
         from cli.connection import token_source

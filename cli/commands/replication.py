@@ -89,6 +89,7 @@ def promote(args: Args) -> None:
         echo(f"{previous} did not hand over. Changes that it accepted{since} may be missing.")
     if result["Unreachable"]:
         echo(f"These datacenters could not be notified yet: {', '.join(result['Unreachable'])}")
+        echo(f"They cannot replicate from {name} until their links to it are up. For the cause, run: lictor status")
 
 
 @commands.add(
@@ -127,3 +128,16 @@ def discarded(args: Args) -> None:
         return
     columns: Columns = {"Object": "Object", "Change": "Change", "Discarded": "DiscardedAt"}
     print_rows(args, api.get(f"{_PATH}/discarded").json(), columns, empty="Replication has discarded no changes.")
+
+
+def replication_source(api: Api) -> str | None:
+    """Return the datacenter that this one replicates from: empty if there is none, and None if that is unknown."""
+    try:
+        return str(api.get("/v1/acl/replication").json()["SourceDatacenter"])
+    except CliError:
+        pass  # ACLs are disabled, so the operator endpoint needs no token
+    try:
+        status = api.get(_PATH).json().get("Replication")
+    except CliError:
+        return None
+    return "" if status is None or status["State"] == "primary" else str(status["PrimaryDatacenter"])

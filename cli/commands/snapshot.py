@@ -12,8 +12,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from cli.client import API_FLAGS, Api
+from cli.commands.replication import replication_source
 from cli.commands.snapshot_consul import Contents, print_consul_snapshot
-from cli.commands.snapshot_federation import replication_source, warn_after_restore
+from cli.commands.snapshot_federation import warn_after_restore
 from cli.commands.snapshot_transfer import NOT_RESTORED, download, require_agent, stating_outcome, upload
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, duration, whole_number

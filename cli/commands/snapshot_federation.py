@@ -3,21 +3,9 @@
 from __future__ import annotations
 
 from cli.client import Api
+from cli.commands.replication import replication_source
 from cli.errors import CliError
 from cli.output import note, one_line
-
-
-def replication_source(api: Api) -> str | None:
-    """Return the datacenter that this one replicates from: empty if there is none, and None if that is unknown."""
-    try:
-        return str(api.get("/v1/acl/replication").json()["SourceDatacenter"])
-    except CliError:
-        pass  # ACLs are disabled, so the operator endpoint needs no token
-    try:
-        status = api.get("/v1/operator/federation").json().get("Replication")
-    except CliError:
-        return None
-    return "" if status is None or status["State"] == "primary" else str(status["PrimaryDatacenter"])
 
 
 def warn_after_restore(api: Api, source_before: str | None, *, has_links: bool) -> None:

@@ -6,22 +6,22 @@ import datetime
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import replace
 from typing import Any
 
 from cli.client import API_FLAGS, DEFAULT_WAIT_S, Api
 from cli.commands.apply_plan import Change
 from cli.commands.route_warnings import warn_of_routing_differences
 from cli.connection import TlsSettings, resolve_token
-from cli.errors import CliError, Rejected, UsageError
+from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, duration
 from cli.from_consul.archive import is_snapshot, read_snapshot
 from cli.from_consul.hidden import HIDDEN_REASON
 from cli.from_consul.importer import Importer
 from cli.from_consul.read import Source, read_unsupported
 from cli.from_consul.rows import Content, Skipped
+from cli.from_consul.scope import require_distinct, require_same_datacenter, scope_notes
 from cli.from_consul.services_back import copy_services_back
-from cli.output import Styled, echo, note, print_json, print_table
+from cli.output import Styled, echo, note, one_line, print_json, print_table
 
 DEFAULT_INTERVAL_S = 10.0
 _ACTIONS = {"+": "new", "~": "changed", "-": "deleted"}
@@ -79,7 +79,9 @@ def run(args: Args) -> int:
         old = read_snapshot(args.text("from"))
     else:
         old = _source_api(args)
-        _require_distinct(old, new)
+        require_distinct(old, new)
+    for text in scope_notes(old, new, prune=args.boolean("prune")):
+        note(f"Note: {one_line(text)}")
     if args.boolean("watch"):
         if args.boolean("dry-run") or args.boolean("json"):
             raise UsageError("lictor import: -watch cannot be used with -dry-run or -json")
@@ -112,8 +114,8 @@ def _services_back(args: Args, new: Api) -> int:
         raise UsageError(f"lictor import: -{flag} needs a running cluster, but -from is a file")
     old = _source_api(args)
     if not removes:
-        _require_distinct(old, new)
-        _require_same_datacenter(old, new)
+        require_distinct(old, new)
+        require_same_datacenter(old, new)
     if args.boolean("watch"):
         interval_s = args.seconds("every", DEFAULT_INTERVAL_S)
         note(f"Registering services in {old.address} every {interval_s:g} s; stop with Ctrl-C")
@@ -140,35 +142,6 @@ def _source_api(args: Args) -> Api:
     )
     wait_s, advice = args.seconds("wait", DEFAULT_WAIT_S), "Check -from, and that the Consul agent is running"
     return Api(args.text("from"), wait_s, token, tls, prints_json=True, unreachable_advice=advice)
-
-
-def _require_distinct(old: Api, new: Api) -> None:
-    """Reject importing a cluster into itself, which happens if the environment still points at the old one."""
-    ids = [_agent_config(api).get("NodeID") for api in (old, new)]
-    if old.endpoint == new.endpoint or (ids[0] and ids[0] == ids[1]):
-        raise UsageError(
-            f"lictor import: -from and the agent to write to are the same, {new.address}. Set the address of the "
-            "Lictor agent with -http-addr"
-        )
-
-
-def _require_same_datacenter(old: Api, new: Api) -> None:
-    """Reject publishing services in another datacenter, which would also remove the copies that are there."""
-    theirs, ours = (api.datacenter or api.own_datacenter for api in (old, new))
-    if theirs.lower() != ours.lower():
-        raise UsageError(
-            f"lictor import: -from is in datacenter {theirs}, but these are the services of {ours}. Use the address "
-            f"of a Consul agent in {ours}"
-        )
-
-
-def _agent_config(api: Api) -> dict[str, Any]:
-    """Return an agent's configuration; empty if the token may not read it."""
-    try:
-        response = replace(api, datacenter="").get("/v1/agent/self", accepted=(404,))
-    except Rejected:
-        return {}
-    return response.json().get("Config") or {} if response.status == 200 else {}
 
 
 def _watch(args: Args, old: Api, new: Api) -> int:

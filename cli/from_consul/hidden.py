@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from enum import Enum, auto
 from functools import cached_property
-from typing import Any
+from typing import Any, NamedTuple
 
 from cli.client import Api, key_path, quote
 from cli.commands.apply_rows import INTENTION, KEY
@@ -41,6 +41,13 @@ class Presence(Enum):
     """It was created, or the token regained access to it, after the list was read."""
 
 
+class _OwnToken(NamedTuple):
+    status: int
+    """That of a request for the token itself."""
+    is_management: bool = False
+    """Whether it has the management policy and nothing else."""
+
+
 class Visibility:
     """What a token may read in the old cluster. Permissions can change, so create one for each pass.
 
@@ -53,7 +60,7 @@ class Visibility:
 
     def hidden_kinds(self) -> list[Skipped]:
         """Return a warning for each kind of object that a valid token cannot read under every name."""
-        if self._api is not None and self._api.token and self._own_token[0] == _DENIED:
+        if self._api is not None and self._api.token and self._own_token.status == _DENIED:
             return []  # every list reports that the token does not exist
         warnings = []
         for kind, key in _PROBES.items():
@@ -65,7 +72,7 @@ class Visibility:
     def presence(self, key: RowKey) -> Presence:
         """Read an object by name. Where Consul allows it, one response decides, because permissions can change."""
         kind, name = key
-        if self._api is None or self._own_token[0] == ACLS_DISABLED:
+        if self._api is None or self._own_token.status == ACLS_DISABLED:
             return Presence.DELETED
         if kind == KEY or kind in stored_kinds():
             return self._read(key_path(name) if kind == KEY else f"/v1/config/{kind}/{quote(name)}", bool)
@@ -81,23 +88,22 @@ class Visibility:
 
     def presence_of_instance(self, node: str, service: str, id: str) -> Presence:
         """Like `presence`, for a service instance on an external node."""
-        if self._api is None or self._own_token[0] == ACLS_DISABLED:
+        if self._api is None or self._own_token.status == ACLS_DISABLED:
             return Presence.DELETED
         if not self._may_read("service", service):
             return Presence.HIDDEN
         return self._read(f"/v1/catalog/node/{quote(node)}", lambda body: not body or id in (body["Services"] or ()))
 
     @cached_property
-    def _own_token(self) -> tuple[int, bool]:
-        """The status of a request for the token itself, and whether it has only the management policy."""
+    def _own_token(self) -> _OwnToken:
         assert self._api is not None
         try:
             response = self._api.get("/v1/acl/token/self", allow_404=True)
         except Rejected as error:
-            return error.status, False
+            return _OwnToken(error.status)
         token = response.json() if response.status == 200 else {}
         policies = [policy["ID"] for policy in token.get("Policies") or ()]
-        return response.status, policies == [MANAGEMENT_ID] and not token.get("Roles")
+        return _OwnToken(response.status, policies == [MANAGEMENT_ID] and not token.get("Roles"))
 
     def _read(self, path: str, has_it: Callable[[Any], bool], params: Mapping[str, str] | None = None) -> Presence:
         assert self._api is not None
@@ -112,7 +118,7 @@ class Visibility:
         Consul before 1.7 lacks the endpoint. So does Lictor, which marks its filtered lists.
         """
         assert self._api is not None
-        if self._own_token[1]:
+        if self._own_token.is_management:
             return True
         question = [{"Resource": resource, "Segment": name, "Access": "read"}]
         try:

@@ -32,6 +32,11 @@ class Report:
     skipped: list[Skipped]
 
 
+def _one_per_object(name_changes: Iterable[Change], changes: Iterable[Change]) -> list[Change]:
+    """Merge the changes of a pass, in which an object can be both renamed and updated."""
+    return list({key_of(change.row): change for change in (*name_changes, *changes)}.values())
+
+
 class Importer:
     """Imports the old cluster's changes, including deletions, one pass at a time.
 
@@ -56,14 +61,12 @@ class Importer:
             for kind in _ACL_KINDS:
                 source.add_unreadable(kind, "", f"not imported, because a rename was rejected: {error}")
         changes, skipped = self._plan(source, destination)
-        planned = {key_of(change.row): change for change in (*name_changes, *changes)}.values()
         if not self._dry_run:
             if shows_progress:
-                note(f"Changes to write: {len(planned)}")
+                note(f"Changes to write: {len(_one_per_object(name_changes, changes))}")
             skipped += write_changes(self._new, changes)
             self._history = self._history.after(source, destination, skipped)
-        written = {key_of(change.row): change for change in (*name_changes, *without(changes, skipped))}
-        return Report(source, list(written.values()), skipped)
+        return Report(source, _one_per_object(name_changes, without(changes, skipped)), skipped)
 
     def step(self) -> tuple[list[Change], list[Skipped]]:
         """Run one pass. Return its changes, and the skipped objects that the previous pass did not skip."""

@@ -16,6 +16,7 @@ from cli.commands.apply_rows import Row
 from cli.errors import CliError, Rejected
 from cli.from_consul.hidden import PROBE_NAME, Presence, Visibility
 from cli.from_consul.rows import COPY_META, NODE, Skipped, agent_nodes, node_writes
+from node.queries.wan_addresses import with_current_defaults
 from raftstate.model.catalog import NODE_WARNING
 
 NODE_SUFFIX = "-lictor"
@@ -65,7 +66,7 @@ def _desired(new: Api) -> Iterable[Row]:
             node = entry["Node"]["Node"]
             if not entry["Service"].get("Kind") and agent_nodes(entry["Checks"]):
                 nodes[node] = entry["Node"]
-                services[node].append(entry["Service"])
+                services[node].append(_with_current_tags(entry["Service"]))
                 checks[node] += [
                     check | {"CheckID": CHECK_PREFIX + check["CheckID"]}
                     for check in entry["Checks"]
@@ -75,6 +76,12 @@ def _desired(new: Api) -> Iterable[Row]:
         meta = {key: value for key, value in (node.get("Meta") or {}).items() if not key.startswith(_RESERVED_META)}
         meta |= {"external-node": "true", COPY_META: name}
         yield _row(node | {"Node": name + NODE_SUFFIX, "Meta": meta}, services[name], checks[name])
+
+
+def _with_current_tags(service: dict[str, Any]) -> dict[str, Any]:
+    """Correct the outdated tagged addresses that Lictor ignores, because Consul would use them."""
+    tagged = service.get("TaggedAddresses") or {}
+    return service | {"TaggedAddresses": with_current_defaults(tagged, service["Address"], service["Port"])}
 
 
 def _existing(old: Api, nodes: list[Any]) -> Iterable[Row]:

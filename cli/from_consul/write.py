@@ -81,14 +81,24 @@ def _write_single(api: Api, change: Change) -> None:
         if before.fields.get("SecretID") == api.token:
             raise Rejected("it was deleted in Consul, but is still valid here: import with another -token", 400)
         if after is not None:
-            api.write("DELETE", f"{path}/{quote(before.id)}")
-            before = None
+            _recreate_token(api, before, after)
+            return
     if before is not None or row.id == ANONYMOUS_ID:  # the anonymous token always exists
         path += f"/{quote(row.id if before is None else before.id or before.name)}"
     if after is None:
         api.write("DELETE", path)
     else:
         api.write("POST" if row.kind == QUERY and before is None else "PUT", path, _request_body(after))
+
+
+def _recreate_token(api: Api, before: Row, after: Row) -> None:
+    """Replace a token. If the new one is rejected, the old one stays deleted, as it is in Consul."""
+    api.write("DELETE", f"{_PATHS[TOKEN]}/{quote(before.id)}")
+    try:
+        api.put(_PATHS[TOKEN], _request_body(after))
+    except Rejected as error:
+        text = f"it was deleted here, as in Consul, but its replacement was rejected: {error}"
+        raise Rejected(text, error.status) from None
 
 
 def _is_recreated(before: Row, after: Row) -> bool:

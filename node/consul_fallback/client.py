@@ -246,9 +246,11 @@ def _tls_context(settings: ConsulFallbackSettings) -> ssl.SSLContext | bool:
     if not settings.address.startswith("https:"):
         return True
     try:
+        files = f"ca_file {settings.ca_file}"
         context = ssl.create_default_context(cafile=settings.ca_file or None)
         if settings.cert_file:
+            files = f"cert_file {settings.cert_file} with key_file {settings.key_file or settings.cert_file}"
             context.load_cert_chain(settings.cert_file, settings.key_file or None, password="")
     except OSError as error:
-        raise PkiError(f"consul_fallback: cannot load ca_file, cert_file or key_file: {reason_of(error)}") from None
+        raise PkiError(f"consul_fallback: cannot load {files}: {reason_of(error)}") from None
     return context

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import msgspec
 from aiohttp import web
 
 from node.consul_fallback.client import ConsulFallback
 from node.http.acl.middleware import request_token
 from node.http.context import REQUEST_BODY, Context
-from node.http.errors import HttpError, OtherDatacenter
+from node.http.errors import HttpError, OtherDatacenter, require_datacenter
 from node.http.middleware import cross_site_error
 from node.http.options import read_options
 from node.http.writing import read_body
@@ -23,6 +25,11 @@ _DATACENTER_IN_BODY = ("/v1/catalog/register", "/v1/catalog/deregister", "/v1/co
 """The writes whose body can name a datacenter. Consul's catalog ignores ``?dc=`` in them."""
 _AGENT_DATACENTER_ONLY = ("/v1/acl/token", "/v1/acl/auth-method", "/v1/acl/binding-rule", "/v1/acl/bootstrap")
 """Prefixes of the writes that Consul 1.7 applies in the agent's own datacenter, whatever the request names."""
+_LICTOR_ONLY = (
+    "/v1/batch", "/v1/connect/revocations", "/v1/discovery/", "/v1/mesh", "/v1/operator/acme",
+    "/v1/operator/federation", "/v1/operator/join-token", "/v1/operator/node-ca",
+)  # fmt: skip
+"""Prefixes of the endpoints that Consul does not have."""
 
 
 async def forward(ctx: Context, fallback: ConsulFallback, request: web.Request, datacenter: str) -> web.Response:
@@ -31,16 +38,7 @@ async def forward(ctx: Context, fallback: ConsulFallback, request: web.Request, 
     if not token and (rejection := cross_site_error(request.method, request.headers, ctx.options.allowed_hosts)):
         raise HttpError(403, rejection)
     datacenter = await fallback.find(datacenter)
-    if request.path == "/v1/snapshot":
-        raise HttpError(
-            400, f"datacenter {datacenter} runs Consul: save or restore its snapshots with a Consul agent"
-        )
-    if request.method != "GET" and request.path.startswith(_AGENT_DATACENTER_ONLY):
-        raise HttpError(
-            400,
-            f"datacenter {datacenter} runs Consul, which may ignore ?dc= in this request and apply it in another "
-            f"datacenter: send it to a Consul agent in {datacenter}",
-        )
+    _require_forwardable(request, datacenter)
     if not token.isprintable():
         raise HttpError(400, "the ACL token contains a control character")
     body = request.get(REQUEST_BODY)  # already read if the datacenter was named in the body
@@ -48,6 +46,8 @@ async def forward(ctx: Context, fallback: ConsulFallback, request: web.Request, 
         body = await read_body(request, ctx.options.body_bytes_max)
     if request.path in _DATACENTER_IN_BODY:
         body = _with_datacenter(body, datacenter)
+    elif request.path == "/v1/txn":
+        _require_one_datacenter(body, datacenter)
     query = [(name, value) for name, value in request.query.items() if name not in _LOCAL_PARAMETERS]
     target = request.rel_url.with_query([*query, ("dc", datacenter)]).raw_path_qs
     headers = {name: request.headers[name] for name in _REQUEST_HEADERS if name in request.headers}
@@ -58,6 +58,39 @@ async def forward(ctx: Context, fallback: ConsulFallback, request: web.Request, 
     # Stored values are served under this agent's origin, where a browser must not run them.
     kept += [("X-Content-Type-Options", "nosniff"), ("Content-Security-Policy", "sandbox")]
     return web.Response(status=response.status, headers=kept, body=response.body)
+
+
+def _require_forwardable(request: web.Request, datacenter: str) -> None:
+    """Reject a request that Consul cannot serve, or might apply in the wrong datacenter."""
+    subject = f"datacenter {datacenter} runs Consul"
+    if request.path == "/v1/snapshot":
+        raise HttpError(400, f"{subject}: save or restore its snapshots with a Consul agent")
+    if request.path.startswith(_LICTOR_ONLY):
+        raise HttpError(400, f"{subject}, which lacks this feature: it is available once {datacenter} has migrated")
+    if request.method != "GET" and request.path.startswith(_AGENT_DATACENTER_ONLY):
+        raise HttpError(
+            400,
+            f"{subject}, which may ignore ?dc= in this request and apply it in another datacenter: send it to a "
+            f"Consul agent in {datacenter}",
+        )
+
+
+def _require_one_datacenter(transaction: bytes, datacenter: str) -> None:
+    """Reject a transaction with a row of another datacenter, which Consul would store in this one."""
+    try:
+        values = msgspec.json.decode(transaction, type=list[Any])
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+        raise HttpError(400, f"Request decode failed: {error}") from None
+    for _ in range(2):  # from the operations to their verbs, and from those to their rows
+        values = _fields_named(values, ("node", "service"))
+    for name in _fields_named(values, ("datacenter",)):
+        if isinstance(name, str):
+            require_datacenter(name, datacenter)
+
+
+def _fields_named(values: list[Any], names: tuple[str, ...]) -> list[Any]:
+    objects = (value for value in values if isinstance(value, dict))
+    return [value for fields in objects for key, value in fields.items() if key.lower() in names]
 
 
 def _with_datacenter(body: bytes, datacenter: str) -> bytes:

@@ -44,3 +44,12 @@ class OtherDatacenter(HttpError):
             "use the same datacenter in ?dc= and in the body",
         )
         self.datacenter = datacenter
+
+
+def require_datacenter(provided: str, expected: str) -> None:
+    """Reject a row of another datacenter. A part of a request must not decide where all of it is written."""
+    if provided and provided.lower() != expected.lower():
+        raise BadRequest(
+            f"Datacenter is {provided[:80]!r}, but the request is for {expected!r}: remove that field, or send the "
+            "whole request to that datacenter with ?dc="
+        )

@@ -12,7 +12,9 @@ from pathlib import Path
 
 import pytest
 
+from cli.client import Api
 from cli.demo.stage import wait_until
+from cli.from_consul.scope import scope_notes
 from tests.e2e.support_dev import LICTOR, answers, running, typed
 from tests.support.discovery_across_datacenters import (
     Agent,
@@ -136,7 +138,7 @@ async def test_intentions_are_managed_in_a_consul_datacenter(consul: tuple[Agent
 @needs_consul
 async def test_a_nested_row_does_not_choose_the_datacenter(consul: tuple[Agent, Agent], tmp_path: Path) -> None:
     old, dc2 = consul
-    async with lictor_dc1(tmp_path, old.http) as (_, new):
+    async with lictor_dc1(tmp_path, old.http) as (datacenter, new):
         node, service = {"Node": "n", "Address": "192.0.2.9"}, {"Service": "s", "Datacenter": "dc2"}
         write = {"KV": {"Verb": "set", "Key": "misplaced"}}
         for path, body in (
@@ -145,7 +147,36 @@ async def test_a_nested_row_does_not_choose_the_datacenter(consul: tuple[Agent, 
             ("/v1/catalog/register", node | {"Service": service}),
         ):
             assert await new.call("PUT", path, body) == 400
+        for named, status in (("dc1", 400), ("DC2", 200)):
+            operation = {"node": {"Verb": "set", "Node": node | {"datacenter": named}}}
+            assert await dc2.call("GET", "/v1/catalog/node/n") is None
+            assert (await datacenter.request("PUT", "/v1/txn?dc=dc2", [operation])).status == status
+        await dc2.call("PUT", "/v1/catalog/deregister", {"Node": "n"})
         assert await dc2.call("GET", "/v1/kv/misplaced") == await new.call("GET", "/v1/kv/misplaced") == 404
+
+
+@needs_consul
+async def test_commands_that_consul_lacks_say_so(consul: tuple[Agent, Agent], tmp_path: Path) -> None:
+    (entry := tmp_path / "entry.hcl").write_text('Kind = "service-defaults"\nName = "web"\n')
+    async with lictor_dc1(tmp_path / "dc", consul[0].http) as (_, new):
+        commands = {"status": "-check", "why": "a b", "apply": str(entry), "export": "", "top": "-once"}
+        for command, arguments in commands.items():
+            words = (*command.split(), "-datacenter", "dc2", *arguments.split())
+            with pytest.raises(AssertionError, match="dc2 runs Consul, which lacks this feature"):
+                await asyncio.to_thread(typed, f"127.0.0.1:{new.http}", LICTOR, *words)
+
+
+@needs_consul
+async def test_an_import_names_the_other_datacenters_that_it_involves(
+    consul: tuple[Agent, Agent], tmp_path: Path
+) -> None:
+    old = Api(f"127.0.0.1:{consul[0].http}")
+    async with federation(tmp_path, settings={"dc2": 'primary_datacenter = "dc1"'}) as fed:
+        primary, secondary = (Api(fed[name].config.node("server-1").http_endpoint) for name in ("dc1", "dc2"))
+        assert await asyncio.to_thread(list, scope_notes(old, primary, prune=True)) == []
+        source, sharing = await asyncio.to_thread(list, scope_notes(old, secondary, prune=True))
+    assert "Consul's datacenter dc1 into datacenter dc2" in source
+    assert "-prune deletes entries and intentions, in every datacenter" in sharing
 
 
 @needs_consul
@@ -163,6 +194,14 @@ async def test_the_others_still_find_moved_services(consul: tuple[Agent, Agent],
         with pytest.raises(AssertionError, match="-from is in datacenter dc2"):
             await run_import(new, consul[1], "-services-back")
         assert "server-1-lictor" not in await run_import(new, old, "-dry-run")
+
+        tags = (await datacenter.get("/v1/agent/service/shop"))["TaggedAddresses"]
+        await datacenter.put("/v1/agent/service/register", service | {"Address": "10.1.0.2", "TaggedAddresses": tags})
+        async with asyncio.timeout(PATIENCE_S):
+            while await new.dig("shop.service.consul") != ["10.1.0.2"]:  # noqa: ASYNC110 - polls DNS
+                await asyncio.sleep(0.02)
+        await run_import(new, old, "-services-back")
+        assert await dc2.dig("shop.service.dc1.consul") == ["10.1.0.2"]
 
         await datacenter.put("/v1/agent/check/fail/service:shop")
         await datacenter.put("/v1/agent/service/deregister/cart")

@@ -152,6 +152,37 @@ def test_a_recreated_token_replaces_the_deleted_one(consul, lictor):
         assert _fields(lictor)["token", token["AccessorID"]] == _fields(consul)["token", token["AccessorID"]]
 
 
+def test_a_rejected_replacement_reports_that_the_old_token_is_deleted(consul, lictor):
+    importer, old = Importer(consul, lictor, prune=False), consul.put("/v1/acl/token", {}).json()
+    importer.step()
+    rules = 'service_prefix "" { policy = "read" }'
+    policy = consul.put("/v1/acl/policy", {"Name": "late", "Rules": rules}).json()
+    importer.step()
+    lictor.write("DELETE", f"/v1/acl/policy/{policy['ID']}")
+    consul.write("DELETE", f"/v1/acl/token/{old['AccessorID']}")
+    consul.put("/v1/acl/token", {"AccessorID": old["AccessorID"], "Policies": [{"Name": "late"}]})
+    (skipped,) = importer.step()[1]
+    assert "it was deleted here, as in Consul, but its replacement was rejected" in skipped.reason
+    assert ("token", old["AccessorID"]) not in _objects(lictor)
+
+
+def test_no_acl_object_is_imported_after_a_rejected_rename(consul, lictor):
+    policy = consul.put("/v1/acl/policy", {"Name": "team", "Rules": READS}).json()
+    Importer(consul, lictor, prune=False).step()
+    before = _objects(lictor)
+    rules = f'{READS} key "app/limit" {{ policy = "write" }} acl = "read"'
+    lictor.put("/v1/acl/policy", {"Name": "no-acl-writes", "Rules": rules})
+    secret = lictor.put("/v1/acl/token", {"Policies": [{"Name": "no-acl-writes"}]}).json()["SecretID"]
+    consul.put(f"/v1/acl/policy/{policy['ID']}", {"Name": "renamed", "Rules": READS})
+    consul.put("/v1/acl/policy", {"Name": "team", "Rules": FULL})
+    consul.put("/v1/kv/app/limit", b"13")
+    changes, skipped = Importer(consul, Api(lictor.address, token=secret), prune=False).step()
+    assert [change.row.name for change in changes] == ["app/limit"]
+    assert {item.kind for item in skipped if "a rename was rejected" in item.reason} == {"policy", "role", "token"}
+    assert _objects(lictor) >= before
+    assert lictor.get("/v1/acl/policy/name/team").json()["Rules"] == READS
+
+
 def test_the_token_of_the_import_is_not_deleted(consul, lictor):
     token = consul.put("/v1/acl/token", {"Policies": [{"Name": "global-management"}]}).json()
     Importer(consul, lictor, prune=False).step()

@@ -10,7 +10,7 @@ import msgspec
 from node.agent.definitions import ServiceAddress
 from node.http.body import IndexedBody
 from node.http.context import Context
-from node.http.errors import BadRequest, OtherDatacenter
+from node.http.errors import BadRequest, OtherDatacenter, require_datacenter
 from node.http.ids import uuid_of
 from raftstate.model.catalog import STATUSES, Check, Node, ServiceInstance, Weights
 from raftstate.model.clean import Address, Name, TaggedAddress
@@ -44,7 +44,7 @@ class ServiceBody(ServiceInstance, frozen=True, kw_only=True):
 
     def row(self, ctx: Context, node: str) -> ServiceInstance:
         """Return the catalog row. Raises HttpError."""
-        _require_datacenter(ctx, self.datacenter)
+        require_datacenter(self.datacenter, ctx.datacenter)
         if self.node not in ("", node):
             raise BadRequest(f"Service.Node is {self.node[:80]!r}, but the registration is for node {node[:80]!r}")
         return from_fields_of(
@@ -194,7 +194,7 @@ class NodeBody(IndexedBody, frozen=True):
 
     def row(self, ctx: Context, meta: dict[str, str]) -> Node:
         """Return the catalog row. Raises HttpError."""
-        _require_datacenter(ctx, self.datacenter)
+        require_datacenter(self.datacenter, ctx.datacenter)
         if self.id:
             uuid_of(self.id, "Bad node ID")
         if self.locality is not None:
@@ -229,15 +229,6 @@ def check_datacenter(ctx: Context, provided: str) -> None:
     """Raise OtherDatacenter if a body names another datacenter, so that the request runs there."""
     if provided and provided.lower() != ctx.datacenter.lower():
         raise OtherDatacenter(provided, ctx.datacenter)
-
-
-def _require_datacenter(ctx: Context, provided: str) -> None:
-    """Reject a row of another datacenter. A part of a request must not decide where all of it is written."""
-    if provided and provided.lower() != ctx.datacenter.lower():
-        raise BadRequest(
-            f"Datacenter is {provided[:80]!r}, but the request is for {ctx.datacenter!r}: remove that field, or "
-            "send the whole request to that datacenter with ?dc="
-        )
 
 
 def registration(ctx: Context, body: Registration) -> commands.CatalogRegister:
