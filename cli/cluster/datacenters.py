@@ -112,7 +112,8 @@ class Datacenters:
             if time.monotonic() > deadline:
                 raise CliError(
                     f"the datacenters are not linked after {READY_TIMEOUT_S:.0f} s. See: lictor cluster status; "
-                    "lictor cluster logs server-1.dc2"
+                    "lictor cluster logs server-1.dc2. A datacenter that was removed with force-leave stays removed "
+                    "until you run lictor join -wan"
                 )
             time.sleep(_POLL_S)
 

@@ -253,9 +253,9 @@ def _replication(name: str, status: ReplicationStatus) -> Iterator[Problem]:
             DEGRADED,
             f"{subject} is blocked: it would overwrite {status['ConflictCount']} object(s) of {name} that are "
             f"missing or different in {primary}",
-            f"list them: lictor operator federation status {flags}; copy those that you need to {primary}, then "
-            f"overwrite the rest: lictor operator federation replicate -replace {flags}"
-            + (alternative if status["LastSuccess"] else ""),
+            f"list them (with ACLs, use a token of {name}): lictor operator federation status {flags}; copy those "
+            f"that you need to {primary}, then overwrite the rest: lictor operator federation replicate -replace "
+            f"{flags}" + (alternative if status["LastSuccess"] else ""),
         )
     elif status["State"] == FAILING:
         yield Problem(

@@ -51,7 +51,7 @@ class WriteForwarder:
         if primary not in self._links.datacenters():
             raise _not_written(primary, ", and is not federated with this one")
         if not _has_started(state):
-            raise _not_written(primary, ", and replication from it is blocked or has not started yet")
+            raise _not_written(primary, ", and replication from it is blocked, failing or has not started yet")
         command = global_writes.with_resolved_instances(local.store, command)
         fingerprints = global_writes.fingerprints_of(local.store, command)
         unsealed = encode(global_writes.map_changes(command, self._sealing.unseal))
