@@ -6,9 +6,10 @@ from typing import Any
 
 from cli.client import API_FLAGS, FEDERATION_CHANGE_S, Api
 from cli.commands.rows import Columns, print_if_json, print_rows
-from cli.errors import CliError
+from cli.errors import CliError, Rejected
 from cli.flags import Args, Commands, Flag
-from cli.output import echo, one_line, print_table
+from cli.output import echo, note, one_line, print_table
+from raftstate.model.reason_codes import PROMOTION_PENDING
 
 _PATH = "/v1/operator/federation"
 _FLAGS = (Flag("json", "print the API response as JSON", switch=True), *API_FLAGS)
@@ -71,7 +72,7 @@ def _conflicts(replication: dict[str, Any]) -> str:
 @commands.add("operator federation promote", *_FLAGS, example="-http-addr 10.2.0.11:8500", details=PROMOTE_DETAILS)
 def promote(args: Args) -> None:
     """Make this datacenter the primary, from which the others replicate."""
-    result = Api.of(args).put(f"{_PATH}/promote", takes_s=FEDERATION_CHANGE_S).json()
+    result = _promotion(Api.of(args))
     if print_if_json(args, result):
         return
     name, previous = result["PrimaryDatacenter"], result["PreviousPrimary"]
@@ -90,6 +91,17 @@ def promote(args: Args) -> None:
     if result["Unreachable"]:
         echo(f"These datacenters could not be notified yet: {', '.join(result['Unreachable'])}")
         echo(f"They cannot replicate from {name} until their links to it are up. For the cause, run: lictor status")
+
+
+def _promotion(api: Api) -> Any:
+    """Start a promotion, and return its result once it has finished."""
+    while True:
+        try:
+            return api.put(f"{_PATH}/promote", takes_s=FEDERATION_CHANGE_S).json()
+        except Rejected as error:
+            if error.reason != PROMOTION_PENDING:
+                raise
+            note(f"Still running: {one_line(str(error))}")
 
 
 @commands.add(

@@ -73,6 +73,10 @@ if TYPE_CHECKING:
 log = logging.getLogger("lictor.rpc")
 
 OPERATOR_TIMEOUT_S = 35.0
+SLOW_RPCS = (
+    "raft.", "ca.", REPORT, PROBE, "federation.join", "replication.promote", "replication.start", "peering.establish",
+)  # fmt: skip
+"""Prefixes of the operator RPCs for which a server may take longer than for a query."""
 QUORUM_LOST_AFTER_S = 3.0
 """If no server has known a leader for this long, the quorum is assumed to be lost."""
 RETRY_S_MIN, RETRY_S_MAX = 0.02, 0.25
@@ -351,7 +355,7 @@ class RpcBackend:
         body = encode(OperatorRequest(rpc_name, params, token=self._token()))
         response = await self._retry(
             lambda connection, remaining_s: connection.call(protocol.OPERATOR, body, remaining_s),
-            OPERATOR_TIMEOUT_S if rpc_name.startswith(("raft.", "ca.", REPORT, PROBE)) else QUERY_TIMEOUT_S,
+            OPERATOR_TIMEOUT_S if rpc_name.startswith(SLOW_RPCS) else QUERY_TIMEOUT_S,
             write=rpc_name.startswith(
                 ("raft.add", "raft.remove", "raft.transfer", "ca.", "node_ca.rotate", "acl.", "batch.")
             ),

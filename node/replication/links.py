@@ -23,6 +23,11 @@ class Links:
         link = self._federation.local.rows().get(datacenter)
         return link is not None and link.removed
 
+    def acl_enabled(self, datacenter: str) -> bool | None:
+        """Whether a datacenter has ACLs enabled; None if it is not linked."""
+        link = self._federation.local.rows().get(datacenter)
+        return None if link is None or link.removed else link.acl_enabled
+
     def serve(self, method: str, handler: Callable[[str, bytes], Awaitable[bytes]]) -> None:
         """Handle a method. ``handler`` receives the caller's verified datacenter and the request."""
         self._federation.add_method(method, lambda call: handler(call.peer.datacenter.lower(), call.body))

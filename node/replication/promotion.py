@@ -5,22 +5,26 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 from node.errors import NodeError, Refused
 from node.protocol import decode, encode
-from node.replication import roles
+from node.replication import handover, roles
 from node.replication.links import Links
 from node.replication.local import LocalDatacenter
 from node.replication.messages import ANNOUNCE, Announcement
 from node.replication.progress import timestamp
 from node.replication_rpcs import Promotion, ReplicationStatus
+from node.tasks import Tasks
+from raftstate.model.reason_codes import PROMOTION_PENDING
 from raftstate.model.replication import Primary, ReplicationState
 
 log = logging.getLogger("lictor.replication")
 
 ANNOUNCE_INTERVAL_S = 1.0
 ANNOUNCE_TIMEOUT_S = 2.0
-HANDOVER_TIMEOUT_S = 10.0
+REQUEST_WAIT_S = 8.0
+"""How long one request waits for a promotion, which is less than the timeout of any hop."""
 
 
 class Promotions:
@@ -32,9 +36,11 @@ class Promotions:
         links: Links,
         require_trusted: Callable[[str, str], Awaitable[None]],
         status: Callable[[], ReplicationStatus],
+        tasks: Tasks,
     ) -> None:
         self._local, self._links, self._require_trusted, self._status = local, links, require_trusted, status
-        self._promoting = asyncio.Lock()
+        self._tasks = tasks
+        self._promotion: asyncio.Task[Promotion | NodeError] | None = None
 
     async def on_announcement(self, caller: str, body: bytes) -> bytes:
         """Follow the announced primary if it is newer, and respond with the current one."""
@@ -54,49 +60,84 @@ class Promotions:
             await asyncio.sleep(ANNOUNCE_INTERVAL_S)
 
     async def promote(self) -> Promotion:
+        """Start a promotion, or join the one in progress. It outlives the request, so it is never left half done."""
+        if self._promotion is None or self._promotion.done():
+            self._promotion = self._tasks.spawn(self._outcome())
+        promotion = self._promotion
+        await asyncio.wait({promotion}, timeout=REQUEST_WAIT_S)
+        if not promotion.done():
+            raise Refused(
+                f"the promotion is waiting for {self._local.state.primary.datacenter} to hand over its last changes, "
+                "and continues in the background",
+                reason=PROMOTION_PENDING,
+                http_status=409,
+            )
+        if isinstance(outcome := promotion.result(), NodeError):
+            raise outcome
+        return outcome
+
+    async def _outcome(self) -> Promotion | NodeError:
+        try:
+            return await self._promote()
+        except NodeError as error:
+            log.warning("replication: this datacenter was not promoted: %s", error)
+            return error
+
+    async def _promote(self) -> Promotion:
         """Make this datacenter the primary. If the current one is reachable, it hands over and no write is lost."""
         local = self._local
-        async with self._promoting:
-            await local.catch_up()
-            before = local.state
-            previous = before.primary.datacenter if before.is_secondary else ""
-            handed_over, status = False, self._status()
-            if previous:
-                handed_over = await self._take_over(before, is_blocked=status["ConflictCount"] > 0)
-                log.warning("replication: this datacenter is now the primary instead of %s", previous)
-            responses = await self._announce()
-            if local.state.is_secondary:
-                raise _superseded_error(local.state)
-            return {
-                "PrimaryDatacenter": local.name,
-                "Epoch": local.state.primary.epoch,
-                "PreviousPrimary": previous,
-                "HandedOver": handed_over,
-                "LastSuccess": status["LastSuccess"],
-                "ConflictCount": 0 if handed_over else status["ConflictCount"],
-                "Unreachable": sorted(name for name, primary in responses.items() if primary is None),
-            }
+        await local.catch_up()
+        before = local.state
+        previous = before.primary.datacenter if before.is_secondary else ""
+        handed_over, status = False, self._status()
+        if previous:
+            self._require_eligible(before)
+            handed_over = await self._take_over(before, is_blocked=status["ConflictCount"] > 0)
+            log.warning("replication: this datacenter is now the primary instead of %s", previous)
+        responses = await self._announce()
+        if local.state.is_secondary:
+            raise _superseded_error(local.state)
+        return {
+            "PrimaryDatacenter": local.name,
+            "Epoch": local.state.primary.epoch,
+            "PreviousPrimary": previous,
+            "HandedOver": handed_over,
+            "LastSuccess": status["LastSuccess"],
+            "ConflictCount": 0 if handed_over else status["ConflictCount"],
+            "Unreachable": sorted(name for name, primary in responses.items() if primary is None),
+        }
 
-    async def _take_over(self, before: ReplicationState, *, is_blocked: bool) -> bool:
-        """Become the primary; return whether the previous one handed over. A blocked secondary keeps its copy."""
-        local, previous = self._local, before.primary.datacenter
-        if not before.has_copy:
+    def _require_eligible(self, state: ReplicationState) -> None:
+        previous = state.primary.datacenter
+        if not state.has_copy:
             raise Refused(
                 f"this datacenter has not completed a replication from {previous}, so promoting it would delete "
                 "global objects in all datacenters: promote another one, or see `lictor operator federation status`",
                 http_status=409,
             )
-        known = {name: primary for name, primary in (await self._announce()).items() if primary is not None}
+        if self._links.acl_enabled(previous) and not self._local.acl_enabled:
+            raise Refused(
+                f"ACLs are enabled in the primary datacenter {previous} but not in this one, so no datacenter with "
+                "ACLs could replicate from it: enable them here first",
+                http_status=409,
+            )
+
+    async def _take_over(self, before: ReplicationState, *, is_blocked: bool) -> bool:
+        """Become the primary; return whether the previous one handed over. A blocked secondary keeps its copy."""
+        local, previous = self._local, before.primary.datacenter
+        responses = await self._announce(wait_for=previous)
+        known = {name: primary for name, primary in responses.items() if primary is not None}
+        if not local.state.is_secondary:
+            return True  # the replicator has completed the handover of an earlier promotion
         if local.state.primary != before.primary:
             raise _superseded_error(local.state)
         # An earlier, interrupted promotion of this datacenter may have used the next epoch.
         origin = before.primary.origin
         epoch = 1 + max(item.epoch for item in (before.primary, *known.values()) if item.origin == origin)
         successor = roles.successor(before, local.name, epoch, self._members())
-        response = await self._send(previous, successor) if previous in known else None
+        response = await self._send(previous, successor, waits=True) if previous in known else None
         is_handing_over = not is_blocked and response is not None and response.rank == successor.rank
-        # The replicator completes a handover, once it has read the last changes.
-        if is_handing_over and await local.wait_until(lambda state: not state.is_secondary, HANDOVER_TIMEOUT_S):
+        if is_handing_over and await handover.completes(local, before.primary, self._status):
             return True
 
         def take_over(state: ReplicationState) -> ReplicationState | None:
@@ -107,10 +148,13 @@ class Promotions:
         await local.update(take_over)
         return False
 
-    async def _announce(self) -> dict[str, Primary | None]:
-        """Exchange announcements with all datacenters; return their responses, None where there was none."""
+    async def _announce(self, wait_for: str = "") -> dict[str, Primary | None]:
+        """Exchange announcements with all datacenters; return their responses, None where there was none.
+
+        ``wait_for``: a primary that is waited for as long as its link is up.
+        """
         names, current = self._links.datacenters(), self._local.state.primary
-        responses = await asyncio.gather(*(self._send(name, current) for name in names))
+        responses = await asyncio.gather(*(self._send(name, current, waits=name == wait_for) for name in names))
         for name, primary in zip(names, responses, strict=True):
             if primary is not None and self._should_follow(self._local.state, primary):
                 await self._follow(primary)
@@ -118,12 +162,17 @@ class Promotions:
                 await self._return_to(primary)
         return dict(zip(names, responses, strict=True))
 
-    async def _send(self, datacenter: str, primary: Primary) -> Primary | None:
+    async def _call(self, datacenter: str, primary: Primary, timeout_s: float) -> Primary:
         body = encode(Announcement(primary, self._local.token() if primary.epoch else ""))
+        connection = await self._links.connect(datacenter)
+        return decode(await connection.call(ANNOUNCE, body, timeout_s), Primary)
+
+    async def _send(self, datacenter: str, primary: Primary, *, waits: bool) -> Primary | None:
+        if waits:
+            return await handover.ask_primary(datacenter, partial(self._call, datacenter, primary))
         try:
             async with asyncio.timeout(ANNOUNCE_TIMEOUT_S):
-                connection = await self._links.connect(datacenter)
-                return decode(await connection.call(ANNOUNCE, body, ANNOUNCE_TIMEOUT_S), Primary)
+                return await self._call(datacenter, primary, ANNOUNCE_TIMEOUT_S)
         except (NodeError, TimeoutError) as error:
             log.debug("replication: %s did not respond to an announcement: %s", datacenter, error)
             return None
@@ -131,7 +180,9 @@ class Promotions:
     def _should_follow(self, state: ReplicationState, primary: Primary) -> bool:
         """Whether to follow a primary. An announcement never promotes this datacenter, which may be missing
         changes."""
-        is_eligible = primary.datacenter != self._local.name and not self._links.was_removed(primary.datacenter)
+        name, local = primary.datacenter, self._local
+        lacks_acls = local.acl_enabled and self._links.acl_enabled(name) is False  # anyone can promote it
+        is_eligible = not (name == local.name or self._links.was_removed(name) or lacks_acls)
         return is_eligible and roles.should_follow(state.primary, primary, self._members())
 
     def _members(self) -> dict[str, str]:

@@ -63,6 +63,8 @@ class Replication:
         self._links, self._sealing, self._tokens, self._write_as_leader = links, sealing, tokens, write_as_leader
         self._command_bytes_max = config.limits.command_bytes_max
         self._progress = Progress()
+        self._earlier_success = ""
+        """The last success before `_progress` was reset. The state records only the last change."""
         self._leader_tasks: list[asyncio.Task[None]] = []
         self._running_for: tuple[tuple[int, str], Store] | None = None
         """The primary's rank and the store that the leader's tasks were started for. A restore replaces the store."""
@@ -86,7 +88,7 @@ class Replication:
     def _promotions(self) -> Promotions:
         from node.replication.promotion import Promotions
 
-        return Promotions(self.local, self._links, self._source.require_trusted, self.status)
+        return Promotions(self.local, self._links, self._source.require_trusted, self.status, self._tasks)
 
     @cached_property
     def _forwarder(self) -> WriteForwarder:
@@ -133,8 +135,10 @@ class Replication:
                 current = (local.state.primary.rank, local.store) if is_active else None
                 if current != self._running_for:
                     self._log_promotion()
-                    self._running_for = current
+                    previous, self._running_for = self._running_for, current
                     self._restart()
+                    if previous is None or previous[1] is not local.store or not local.state.is_secondary:
+                        self._earlier_success = ""
                 await self._wake.wait()
         finally:
             await self._tasks.close()
@@ -148,6 +152,7 @@ class Replication:
     def _restart(self, *, replace: bool = False) -> None:
         for task in self._leader_tasks:
             task.cancel()
+        self._earlier_success = self._progress.last_success or self._earlier_success
         self._leader_tasks, self._progress = [], Progress()
         if self._running_for is None:
             return
@@ -176,7 +181,7 @@ class Replication:
         state, progress = self.local.state, self._progress
         if self._running_for is not None and self._running_for[0] != state.primary.rank:
             progress = Progress()  # that of the previous primary, whose tasks are about to be replaced
-        last_success = progress.last_success or state.synced_at
+        last_success = max(self._progress.last_success, self._earlier_success, state.synced_at)
         phase, age_ms = _phase(state, progress), _age_ms(last_success)
         is_current = phase == rpcs.REPLICATING and (age_ms or 0) < OVERDUE_S * 1000
         return {

@@ -141,7 +141,8 @@ class Source:
         is_acl_write = isinstance(command, global_writes.AclWrite)
         required = [Permission("acl", WRITE)] if is_acl_write else await required_permissions(command, self._query)
         if missing := first_missing(principal, required):
-            raise Refused(f"{denial_message(principal, missing)} in the primary datacenter {name}", http_status=403)
+            denial = denial_message(principal, missing)
+            raise Refused(f"{denial} (checked in the primary datacenter {name})", http_status=403)
 
     def _is_logout(self, command: global_writes.GlobalWrite, secret: str) -> bool:
         row = self._local.store.tokens.by_secret_hash.get(hash_secret(secret))

@@ -10,7 +10,9 @@ TOKEN_UNVERIFIED = "token-unverified"  # noqa: S105 - not a secret
 """403: no server is reachable to verify the ACL token, which may well be valid."""
 STREAM_IN_USE = "stream-held"
 """409: another process holds the configuration stream of this sidecar or its instance."""
-CODES = frozenset({TOKEN_UNVERIFIED, STREAM_IN_USE})
+PROMOTION_PENDING = "promotion-pending"
+"""409: the promotion is still running; the same request waits for it again."""
+CODES = frozenset({TOKEN_UNVERIFIED, STREAM_IN_USE, PROMOTION_PENDING})
 
 _OLDER_TEXTS = {TOKEN_UNVERIFIED: "the token cannot be checked now", STREAM_IN_USE: "stop that process"}
 """Agents before 0.4.0 send no codes, so their errors are recognized by these texts, which no longer change."""

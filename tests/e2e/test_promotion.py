@@ -1,0 +1,121 @@
+"""Promotions while the primary is slow or failing, through whole nodes and real links."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from msgspec.structs import replace
+
+from node.errors import Refused
+from node.protocol import decode, encode
+from node.replication import handover, promotion
+from node.replication.messages import ANNOUNCE, Announcement
+from node.replication.promotion import Promotions
+from node.replication.source import Source
+from raftstate.model.replication import Primary
+from tests.e2e.test_replication import FEDERATION, SETTINGS, defaults, lictor, reaches, responds, until
+from tests.support.federation import federation
+from tests.support.promises import PATIENCE_S
+from tests.support.rpc import eventually
+
+ENTRIES = "/v1/config/service-defaults"
+
+
+@pytest.fixture(autouse=True)
+def short_timeouts(monkeypatch):
+    monkeypatch.setattr(promotion, "ANNOUNCE_TIMEOUT_S", 0.2)
+    monkeypatch.setattr(promotion, "REQUEST_WAIT_S", 0.3)
+    monkeypatch.setattr(handover, "FAILING_S", 0.3)
+
+
+def hold_responses(monkeypatch, owner, method):
+    """Delay the responses of a handler while the returned event is clear."""
+    is_open, handle = asyncio.Event(), getattr(owner, method)
+
+    async def held(*arguments):
+        response = await handle(*arguments)
+        await is_open.wait()
+        return response
+
+    is_open.set()
+    monkeypatch.setattr(owner, method, held)
+    return is_open
+
+
+@pytest.mark.parametrize("slow", ["announcements", "changes"])
+async def test_a_slow_primary_still_hands_over_every_write(tmp_path, monkeypatch, slow):
+    changes = hold_responses(monkeypatch, Source, "changes")
+    announcements = hold_responses(monkeypatch, Promotions, "on_announcement")
+    async with federation(tmp_path, clients=1, settings=SETTINGS) as fed:
+        dc1, dc2 = fed["dc1"], fed["dc2"]
+        await reaches(dc2, "replicating")
+        changes.clear()
+        if slow == "announcements":
+            announcements.clear()
+        await dc1.put("/v1/config", defaults("late"))
+        for _ in range(3):  # together, longer than each timeout
+            pending = await dc2.request("PUT", f"{FEDERATION}/promote", node="client-1")
+            assert (pending.status, pending.headers["X-Lictor-Reason"]) == (409, "promotion-pending")
+        announcements.set()
+        await reaches(dc1, "failing", "dc2")
+        changes.set()
+        await reaches(dc1, "replicating", "dc2")
+        await responds(dc2, f"{ENTRIES}/late", 200)
+        assert await dc1.get(f"{FEDERATION}/discarded") == []
+
+
+async def test_a_promotion_finishes_if_the_last_changes_cannot_be_read(tmp_path, monkeypatch):
+    async def reject(source, caller, body):
+        raise Refused("planted")
+
+    async with federation(tmp_path, settings=SETTINGS) as fed:
+        await reaches(fed["dc2"], "replicating")
+        monkeypatch.setattr(Source, "changes", reject)
+        await reaches(fed["dc2"], "failing")
+        output = await lictor(fed["dc2"], "operator federation promote")
+        assert "Still running: the promotion is waiting for dc1" in output
+        assert "dc2 is now the primary datacenter (epoch 1).\ndc1 did not hand over" in output
+
+
+async def test_a_primary_without_a_quorum_is_replaced(tmp_path):
+    async with federation(tmp_path, datacenters=0) as fed:
+        dc1 = fed.add("dc1", servers=2, settings=SETTINGS["dc1"])
+        dc2 = fed.add("dc2", join="dc1", settings=SETTINGS["dc2"])
+        await asyncio.gather(dc1.start(), dc2.start())
+        await reaches(dc2, "replicating")
+        await dc1.stop("server-2")
+        await eventually(lambda: not dc1.servers["server-1"].duties.leading)
+        assert "dc1 did not hand over" in await lictor(dc2, "operator federation promote")
+
+
+async def test_a_secondary_without_acls_cannot_replace_a_primary_with_them(tmp_path):
+    async with federation(tmp_path, acl=True, settings=SETTINGS) as fed:
+        dc1, dc2 = fed["dc1"], fed["dc2"]
+        dc2.token = dc1.token
+        await reaches(dc2, "replicating")
+        await dc2.stop()
+        dc2.config, dc2.token = replace(dc2.config, acl_enabled=False), ""
+        await dc2.start()
+        assert "enable them here first" in await lictor(dc2, "operator federation promote", fails=True)
+
+        rows = dc1.servers["server-1"].federation.local.rows
+        await eventually(lambda: not rows()["dc2"].acl_enabled)
+        announced = Announcement(Primary("dc2", epoch=1, origin="dc1"))
+        link = await dc2.servers["server-1"].federation.connection("dc1")
+        assert decode(await link.call(ANNOUNCE, encode(announced), PATIENCE_S), Primary).datacenter == "dc1"
+
+
+async def test_a_promotion_does_not_age_the_last_success(tmp_path):
+    async with federation(tmp_path, datacenters=3, settings=SETTINGS) as fed:
+        dc2, dc3 = fed["dc2"], fed["dc3"]
+        await reaches(dc2, "replicating")
+        first = (await reaches(dc3, "replicating"))["LastSuccess"]
+
+        async def later_success():
+            return (await reaches(dc3, "replicating"))["LastSuccess"] > first
+
+        await until(later_success)
+        dc3.servers["server-1"].faults.block(["*.dc2"])
+        await lictor(dc2, "operator federation promote")
+        assert (await reaches(dc3, "failing", "dc2"))["LastSuccess"] > first
