@@ -33,6 +33,7 @@ log = logging.getLogger("lictor.http")
 
 UNREAD_BYTES_MAX = 64 * 1024
 """Maximum bytes of pipelined requests to buffer during a request. Beyond it, reading pauses until the response."""
+TLS_HANDSHAKE = b"\x16\x03"
 LONG_HEAD_BYTES_MAX = 64 * 1024
 """Longer heads are rejected. A head between `HEAD_BYTES_MAX` and this goes to aiohttp, which limits line length."""
 _EAGER: dict[str, Any] = {"eager_start": True} if sys.version_info >= (3, 12) else {}
@@ -249,6 +250,9 @@ class Connection(asyncio.Protocol):
     def _await_head(self) -> None:
         if len(self._received) > LONG_HEAD_BYTES_MAX:
             self._reject(431, "Request Header Fields Too Large", "The request headers are too large")
+            return
+        if self._received.startswith(TLS_HANDSHAKE):
+            self._reject(400, "Bad Request", "This port serves HTTP, not HTTPS")
             return
         if not self._searched:
             self._listener.head_deadlines.start(self)

@@ -95,6 +95,13 @@ async def test_non_plain_requests_are_handed_over_to_aiohttp(tmp_path: Path) -> 
             await eventually(lambda: any(one.served_by_aiohttp() for one in node.runner.listener.connections))
 
 
+async def test_a_tls_handshake_is_rejected_at_once(tmp_path: Path) -> None:
+    async with both(tmp_path) as (_, fast, _), await RawClient.open(fast) as client:
+        client.send(b"\x16\x03\x01\x02\x00\x01")
+        answer = await client.answer()
+        assert (answer.status, b"not HTTPS" in answer.body) == (400, True)
+
+
 async def test_a_blocking_query_responds_on_change_and_ends_on_disconnect(tmp_path: Path) -> None:
     async with both(tmp_path) as (node, fast, _):
         watches = node.backend.watches
