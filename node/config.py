@@ -14,7 +14,7 @@ import msgspec
 from node.config_reader import Address, Addresses, Domain, Domains, File, Setting, api_url, domain, proxy_url
 from node.config_workloads import Workloads
 from node.errors import ConfigErrors
-from raftstate.model.address import host_port
+from raftstate.model.address import host_port, is_ip
 from raftstate.model.address import is_loopback as is_loopback_ip
 
 SERVER: Final = "server"
@@ -45,6 +45,12 @@ def name_problem(node: str) -> str:
 def is_loopback(address: str) -> bool:
     """Return whether the address is reachable only from this host. The only such hostname is ``localhost``."""
     return address == "localhost" or is_loopback_ip(address)
+
+
+def other_wildcard(bind_address: str, *advertised: str) -> str:
+    """Return the other IP family's wildcard, if a node binds a wildcard but advertises an address of that family."""
+    other = {"0.0.0.0": "::", "::": "0.0.0.0"}.get(bind_address, "")
+    return other if any(is_ip(address) and (":" in address) == (":" in other) for address in advertised) else ""
 
 
 class RaftTimings(msgspec.Struct, frozen=True):
@@ -214,6 +220,11 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
         """Whether the node is reachable only from this host."""
         api = (self.http_address, self.https_address, *self.http_more_addresses)
         return not self.container_address and all(map(is_loopback, (self.bind_address, self.advertise_address, *api)))
+
+    @property
+    def second_bind_address(self) -> str:
+        """See `other_wildcard`."""
+        return other_wildcard(self.bind_address, self.advertise_address, self.advertise_address_wan)
 
     @property
     def rpc_endpoint(self) -> str:

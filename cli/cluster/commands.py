@@ -381,7 +381,7 @@ def heal(args: Args) -> None:
     federation = _federation(args)
     for supervisor in federation.supervisors.values() if federation else [_supervisor(args)]:
         supervisor.heal()
-    echo("Healed: all nodes can reach each other")
+    echo("Healed: all nodes can reach each other" + ("; links return within a few seconds" if federation else ""))
 
 
 @commands.add(

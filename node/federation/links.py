@@ -243,7 +243,11 @@ class Links:
     def membership(self) -> Membership:
         """Return this datacenter's view of the federation. Raises NoLeader."""
         rows = self._local.rows()
-        return Membership(self._local.describe(), tuple(without_indexes(rows[key]) for key in sorted(rows)))
+        links = tuple(without_indexes(rows[key]) for key in sorted(rows))
+        return Membership(self._local.describe(), links, tuple(sorted(self._reachable())))
+
+    def _reachable(self) -> set[str]:
+        return {key for key, link in self._outgoing.items() if link.is_up}
 
     async def _update(self, call: Call) -> bytes:
         update = decode(call.body, Membership)
@@ -257,7 +261,7 @@ class Links:
 
     async def _store_update(self, update: Membership) -> None:
         rows = dict(await self._local.current_rows())
-        for link in after_update(self._local.describe(), rows, update):
+        for link in after_update(self._local.describe(), rows, update, self._outgoing.keys() - self._reachable()):
             old = rows.get(link.key)
             if not await self._local.write(link, old):
                 raise Refused(f"the link to {link.name} was changed concurrently: try again", http_status=409)
@@ -267,8 +271,7 @@ class Links:
     async def remove(self, name: str) -> Removal:
         """Remove a datacenter, or ``SERVER.DATACENTER`` of one that is down. Raises Refused."""
         rows = await self._local.current_rows()
-        reachable = {key for key, link in self._outgoing.items() if link.is_up}
-        link = after_removal(self._local.config.datacenter, rows, name, reachable)
+        link = after_removal(self._local.config.datacenter, rows, name, self._reachable())
         if not await self._local.write(link, rows.get(link.key)):
             raise Refused(f"the link to {link.name} was changed concurrently: try again", http_status=409)
         if link.removed:

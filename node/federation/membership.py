@@ -1,7 +1,7 @@
 """Which datacenters belong to the federation: how joins, updates and removals change the links table. Pure.
 
 A datacenter is the only source of its own description. Others only announce that it exists, was removed or has
-rejoined; `Link.generation` orders those events.
+rejoined; `Link.generation` orders those events. They also pass on its server addresses to those that cannot reach it.
 """
 
 from __future__ import annotations
@@ -47,8 +47,11 @@ def after_join(own: Link, rows: Rows, other: Membership, *, explicit: bool) -> L
     return replace(without_indexes(link), generation=generation, removed=False)
 
 
-def after_update(own: Link, rows: Rows, update: Membership) -> list[Link]:
-    """Return the rows that change because a linked datacenter has sent its view of the federation."""
+def after_update(own: Link, rows: Rows, update: Membership, down: Collection[str] = ()) -> list[Link]:
+    """Return the rows that change because a linked datacenter has sent its view of the federation.
+
+    ``down``: the keys of the links that are down here. Their node CAs are never taken from another datacenter.
+    """
     changes = []
     old = rows.get(update.own.key)
     if old is not None and not old.removed and old.cluster_id == update.own.cluster_id:
@@ -61,7 +64,13 @@ def after_update(own: Link, rows: Rows, update: Membership) -> list[Link]:
             continue
         if old is None or link.generation > old.generation:
             changes.append(without_indexes(link))
+        elif link.key in down and link.key in update.reachable and _has_moved(old, link):
+            changes.append(replace(without_indexes(old), servers=link.servers))
     return [link for link in changes if not link_problem(link)]
+
+
+def _has_moved(old: Link, new: Link) -> bool:
+    return (old.cluster_id, old.generation) == (new.cluster_id, new.generation) and old.servers != new.servers
 
 
 def is_behind(other: Membership, own: Membership) -> bool:

@@ -74,6 +74,8 @@ class Membership(_Body, frozen=True):
 
     own: Link
     links: tuple[Link, ...] = ()
+    reachable: tuple[str, ...] = ()
+    """The keys of the links that are up, whose servers are therefore current."""
 
 
 class LinkJoin(_Body, frozen=True):

@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable, Sequence
 
 import msgspec
 
-from node.config import is_loopback
+from node.config import is_loopback, other_wildcard
 from node.errors import NodeError
 from node.join_port.discovery import AgentInfo, DiscoveredCluster, Greeting, bootstrap_servers, decide, waiting_reason
 from node.join_port.secret import SharedSecret
@@ -52,7 +52,9 @@ class JoinPort:
 
     async def start(self) -> None:
         """Listen. Raises OSError."""
-        self._server = await asyncio.start_server(self._respond, self._bind, self.local.join_port)
+        # asyncio skips an address whose family the host does not support.
+        addresses = filter(None, (self._bind, other_wildcard(self._bind, self.local.address)))
+        self._server = await asyncio.start_server(self._respond, list(addresses), self.local.join_port)
 
     async def stop(self) -> None:
         """Stop listening."""

@@ -156,7 +156,7 @@ class Listener:
         self._joins: set[ServerConnection] = set()
         self._tasks = Tasks("rpc listener")
         self._calls = Tasks("rpc calls")
-        self._socket: socket.socket | None = None
+        self._sockets: list[socket.socket] = []
         self._idle: dict[_PendingConnection, asyncio.TimerHandle] = {}
         """Connections that have sent nothing yet, the oldest first."""
         self._queue = HandshakeQueue[_PendingConnection](waiting_max=WAITING_MAX)
@@ -195,23 +195,34 @@ class Listener:
         if connection.peer.role != SERVER:
             self._losses.record(asyncio.get_running_loop().time())
 
-    async def start(self, host: str, port: int) -> int:
-        """Start listening; return the port, which the system chooses for 0. Raises OSError."""
+    async def start(self, host: str, port: int, second_host: str = "") -> int:
+        """Start listening; return the port, which the system chooses for 0. Raises OSError only for ``host``."""
+        port = await self._listen(host, port)
+        if second_host:
+            try:
+                await self._listen(second_host, port)
+            except OSError as error:
+                log.warning("rpc: cannot also listen on port %d of %s: %s", port, second_host, error)
+        self._resume_accepting()
+        return port
+
+    async def _listen(self, host: str, port: int) -> int:
         loop = asyncio.get_running_loop()
         addresses = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
         family, _, _, _, address = addresses[0]
-        self._socket = socket.create_server(address[:2], family=family, backlog=BACKLOG)
-        self._socket.setblocking(False)
-        self._resume_accepting()
-        return int(self._socket.getsockname()[1])
+        listening = socket.create_server(address[:2], family=family, backlog=BACKLOG)
+        listening.setblocking(False)
+        self._sockets.append(listening)
+        return int(listening.getsockname()[1])
 
     async def close(self) -> None:
         """Stop accepting and close every connection."""
         if self._paused is not None:
             self._paused.cancel()
-        if self._socket is not None:
-            asyncio.get_running_loop().remove_reader(self._socket)
-            self._socket.close()
+        while self._sockets:
+            listening = self._sockets.pop()
+            asyncio.get_running_loop().remove_reader(listening)
+            listening.close()
         await self._tasks.close()
         for pending in self._not_started:
             pending.sock.close()
@@ -229,9 +240,9 @@ class Listener:
     # -- before the handshake --------------------------------------------------------------------------------
 
     def _resume_accepting(self) -> None:
-        assert self._socket is not None
         self._paused = None
-        asyncio.get_running_loop().add_reader(self._socket, self._accept, self._socket)
+        for listening in self._sockets:
+            asyncio.get_running_loop().add_reader(listening, self._accept, listening)
 
     def _accept(self, listening: socket.socket) -> None:
         # Accept manually, because only `connect_accepted_socket` reports why a handshake failed. Do not use a task: a

@@ -209,7 +209,7 @@ class ServerNode:
         self.listener = self._make_listener()
         self.rpc.is_overloaded = lambda: self.listener.is_overloaded
         try:
-            await self.listener.start(node.bind_address, node.rpc_port)
+            await self.listener.start(node.bind_address, node.rpc_port, node.second_bind_address)
         except OSError:
             await asyncio.to_thread(journal.close)
             raise

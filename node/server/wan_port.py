@@ -27,7 +27,7 @@ class WanPort:
             return
         listener = Listener(context, config.datacenter, Methods(), limits=config.limits, joining=_links_only(joining))
         try:
-            await listener.start(node.bind_address, node.wan_port)
+            await listener.start(node.bind_address, node.wan_port, node.second_bind_address)
         except OSError as error:
             log.warning("federation: other datacenters must join at %s: %s", node.rpc_endpoint, error)
         else:

@@ -90,6 +90,34 @@ async def test_a_join_needs_a_secret_and_a_unique_name(tmp_path: Path) -> None:
         await fed.wait_for_mesh()
 
 
+async def test_a_datacenter_behind_nat_learns_a_new_address_from_a_third_one(tmp_path: Path) -> None:
+    async with federation(tmp_path) as fed:
+        dc2, hidden = fed["dc2"], fed.add("dc3", join="dc1", dialable=False)
+        await hidden.start()
+        await fed.wait_for_mesh()
+        await dc2.stop()
+        (port,) = free_ports(1)
+        old_port = dc2.config.node("server-1").rpc_port
+        text = dc2.config.path.read_text().replace(f"rpc_port = {old_port}", f"rpc_port = {port}")
+        dc2.config = parse_config(text, dc2.config.path)
+        await dc2.start()
+        await fed.wait_for_mesh()
+        assert await hidden.put("/v1/kv/key?dc=dc2", b"x") is True
+
+
+@pytest.mark.parametrize(("bind", "wan"), [("::", "127.0.0.1"), ("0.0.0.0", "::1")])
+async def test_a_wildcard_also_covers_an_advertised_address_of_the_other_family(
+    tmp_path: Path, bind: str, wan: str
+) -> None:
+    async with federation(tmp_path, datacenters=1) as fed:
+        dc2 = fed.add("dc2", join="dc1")
+        addresses = f'bind_address = "{bind}"\nadvertise_address = "127.0.0.1"\nadvertise_address_wan = "{wan}"\n'
+        dc2.config = parse_config(dc2.config.path.read_text() + addresses, dc2.config.path)
+        await dc2.start()
+        await fed.wait_for_mesh()
+        assert await fed["dc1"].put("/v1/kv/key?dc=dc2", b"x") is True
+
+
 async def test_links_follow_a_new_leader_a_new_address_and_a_new_node_ca(tmp_path: Path) -> None:
     async with federation(tmp_path, datacenters=1) as fed:
         settings = '[liveness]\nheartbeat = "100ms"\nnode_ttl = "500ms"'
