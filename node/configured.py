@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Iterable
+from collections.abc import Awaitable, Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -139,8 +139,11 @@ class ConfiguredAgent:
             for entry in configuration.entries:
                 await self._run_or_log("config_entries.bootstrap", self._write_entry(dict(entry)))
             if configuration.autopilot:
-                config = msgspec.convert(configuration.autopilot, AutopilotConfig)
-                await self._run_or_log("autopilot", self._backend.apply(SetAutopilot(config, 0)))
+                await self._run_or_log("autopilot", self._write_autopilot(configuration.autopilot))
+
+    async def _write_autopilot(self, settings: Mapping[str, Any]) -> None:
+        if (await self._backend.apply(SetAutopilot(msgspec.convert(settings, AutopilotConfig), 0))).value:
+            log.info("autopilot: stored the configured settings, because the cluster had none")
 
     async def _write_entry(self, entry: dict[str, Any]) -> None:
         kind, name, valid_entry = checked_entry(entry)

@@ -10,7 +10,7 @@ from cli.commands import replication
 from cli.commands.rows import Columns, print_if_json, print_rows
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, go_bool, whole_number
-from cli.output import echo, print_json, print_table
+from cli.output import echo, note, one_line, print_json, print_table
 
 if TYPE_CHECKING:
     from node.config import ClusterConfig, NodeConfig
@@ -147,7 +147,7 @@ def transfer(args: Args) -> None:
 
 @commands.add("operator autopilot health", *READ_FLAGS, example="-json")
 def autopilot(args: Args) -> int:
-    """Show server health and failure tolerance (exit code 1 if a server is unhealthy)."""
+    """Show server health and failure tolerance (exit code 1 if a server is unhealthy or does not vote yet)."""
     response = Api.of(args).get("/v1/operator/autopilot/health", accepted=(429,)).json()
     if args.boolean("json"):
         print_json(response)
@@ -162,7 +162,12 @@ def autopilot(args: Args) -> int:
             "LastIndex": "LastIndex",
         }
         print_rows(args, response["Servers"], columns)
-    return 0 if response["Healthy"] else 1
+    if non_voters := [server["Name"] for server in response["Servers"] or () if not server["Voter"]]:
+        note(
+            f"Not voting yet: {one_line(', '.join(non_voters))}. A new server votes once it has caught up and has "
+            "been stable for ServerStabilizationTime. Do not stop another server until then."
+        )
+    return 0 if response["Healthy"] and not non_voters else 1
 
 
 @commands.add("operator autopilot state", *READ_FLAGS, example="-json")

@@ -94,6 +94,8 @@ def test_servers_are_added_removed_moved_and_cleaned_up_in_a_running_cluster(tmp
 
         assert wait_until(has_caught_up, PATIENCE_S)
         assert not wait_until(lambda: voters(supervisor, other)["server-5"], 0.5), "it must be stable for an hour"
+        with pytest.raises(AssertionError, match="Not voting yet: server-5"):
+            lictor(supervisor, other, "autopilot", "health")
         lictor(supervisor, other, "autopilot", "set-config", "-server-stabilization-time=200ms")
         assert wait_until(lambda: voters(supervisor, other).get("server-5") is True, PATIENCE_S)
         supervisor.wait_ready(["server-5"], print)  # it votes before it serves its API
