@@ -133,6 +133,8 @@ class Api:
     datacenter: str = ""
     basic_auth: str = ""
     """The ``Authorization`` header for a proxy in front of the agent."""
+    headers: dict[str, str] = field(default_factory=dict)
+    """Headers added to every request."""
     prints_json: bool = False
     """Whether the command prints JSON. If so, an empty list is valid output even if ACLs filtered the results."""
     unreachable_advice: str = (
@@ -377,7 +379,7 @@ class Api:
         pairs += [("dc", self.datacenter)] if self.datacenter else []
         query = urllib.parse.urlencode(pairs, errors="surrogateescape")
         target = self.endpoint.prefix + request.path + (f"?{query}" if query else "")
-        headers = self.credentials if is_read else {REQUEST_ID_HEADER: request.id, **self.credentials}
+        headers = self.headers | self.credentials | ({} if is_read else {REQUEST_ID_HEADER: request.id})
         if request.body is not None:
             kind = "json" if isinstance(request.body, bytes) else "octet-stream"
             headers["Content-Type"] = f"application/{kind}"

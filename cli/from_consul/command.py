@@ -19,7 +19,7 @@ from cli.from_consul.hidden import HIDDEN_REASON
 from cli.from_consul.importer import Importer
 from cli.from_consul.read import Source, read_unsupported
 from cli.from_consul.rows import Content, Skipped
-from cli.from_consul.scope import require_distinct, require_same_datacenter, scope_notes
+from cli.from_consul.scope import require_distinct, require_same_datacenter, scope_notes, without_fallback
 from cli.from_consul.services_back import copy_services_back
 from cli.output import Styled, echo, note, one_line, print_json, print_table
 
@@ -70,7 +70,7 @@ def run(args: Args) -> int:
     could not be read or was rejected.
     """
     old: Source
-    new = Api.of(args)
+    new = without_fallback(Api.of(args))
     if args.boolean("services-back") or args.boolean("remove-services-back"):
         return _services_back(args, new)
     if is_snapshot(args.text("from")):
@@ -125,7 +125,7 @@ def _services_back(args: Args, new: Api) -> int:
     changes, skipped = copy_services_back(old, None if removes else new)
     _print_pass(changes, skipped)
     if not changes and not skipped:
-        echo("Nothing to do.")
+        echo(f"Nothing to do in Consul's datacenter {old.own_datacenter}.")
     return 1 if skipped else 0
 
 

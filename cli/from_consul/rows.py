@@ -296,6 +296,16 @@ def removed_instances(before: Row | None, after: Row | None) -> set[tuple[str, s
     return {(had[id]["Service"], id) for id in had.keys() - has.keys()}
 
 
+def _services_with_checks(node: Row) -> dict[str, tuple[Any, list[Any]]]:
+    services: dict[str, tuple[Any, list[Any]]] = {
+        id: (row, []) for id, row in node.fields.get("Services", {}).items()
+    }
+    for _, check in sorted(node.fields.get("Checks", {}).items()):
+        if check.get("ServiceID") in services:
+            services[check["ServiceID"]][1].append({"Node": node.name, **check})
+    return services
+
+
 def node_writes(before: Row | None, after: Row) -> Iterator[tuple[str, dict[str, Any]]]:
     """Yield the endpoints and request bodies that bring a node to the desired state."""
     fields = after.fields
@@ -309,8 +319,10 @@ def node_writes(before: Row | None, after: Row) -> Iterator[tuple[str, dict[str,
     }
     yield "/v1/catalog/register", without_empty_fields({**node, **node_fields, "Checks": node_checks})
     services = fields.get("Services", {})
-    for id, service in services.items():
-        service_checks = [check for check in checks if check.get("ServiceID") == id]
+    stored = _services_with_checks(before) if before and before.fields.get("ID") == fields.get("ID") else {}
+    for id, (service, service_checks) in _services_with_checks(after).items():
+        if stored.get(id) == (service, service_checks):
+            continue
         yield (
             "/v1/catalog/register",
             without_empty_fields({**node, "SkipNodeUpdate": True, "Service": service, "Checks": service_checks}),

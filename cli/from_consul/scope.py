@@ -11,6 +11,22 @@ from cli.client import Api
 from cli.commands.replication import replication_source
 from cli.errors import CliError, Rejected, UsageError
 from cli.from_consul.read import Source
+from node.consul_fallback import FORWARDED_HEADER
+
+
+def without_fallback(new: Api) -> Api:
+    """Return a client whose requests never reach Consul. Rejects a ``-datacenter`` that does not run Lictor."""
+    api = replace(new, headers={FORWARDED_HEADER: "1"})
+    try:
+        federated = replace(api, datacenter="").get("/v1/catalog/datacenters").json() if api.datacenter else []
+    except CliError:
+        return api  # the import reports that
+    if api.datacenter and api.datacenter.lower() not in map(str.lower, federated):
+        raise CliError(
+            f"no Lictor cluster named {api.datacenter} is federated with the agent at {api.address}. Set -http-addr "
+            "to a Lictor agent in that datacenter"
+        )
+    return api
 
 
 def scope_notes(old: Source, new: Api, *, prune: bool) -> Iterator[str]:

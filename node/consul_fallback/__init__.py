@@ -5,4 +5,5 @@ instances through it.
 """
 
 FORWARDED_HEADER = "X-Lictor-Consul-Fallback"
-"""Marks a forwarded request. A Lictor agent does not forward it again, so a wrong address cannot cause a loop."""
+"""Marks a request that must not be forwarded to Consul: one of an import, or one that has been forwarded already, so
+that a wrong address cannot cause a loop."""

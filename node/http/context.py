@@ -149,7 +149,7 @@ class Context:
         )
 
     def fallback_for(self, request: web.Request) -> ConsulFallback | None:
-        """Return the Consul fallback; None if it is not configured, or if the request was already forwarded."""
+        """Return the Consul fallback; None if it is not configured, or if the request must not be forwarded."""
         return None if FORWARDED_HEADER in request.headers else self.options.consul_fallback
 
     def is_own_node(self, node: str) -> bool:

@@ -14,7 +14,8 @@ import pytest
 
 from cli.client import Api
 from cli.demo.stage import wait_until
-from cli.from_consul.scope import scope_notes
+from cli.errors import CliError
+from cli.from_consul.scope import scope_notes, without_fallback
 from tests.e2e.support_dev import LICTOR, answers, running, typed
 from tests.support.discovery_across_datacenters import (
     Agent,
@@ -164,6 +165,17 @@ async def test_commands_that_consul_lacks_say_so(consul: tuple[Agent, Agent], tm
             words = (*command.split(), "-datacenter", "dc2", *arguments.split())
             with pytest.raises(AssertionError, match="dc2 runs Consul, which lacks this feature"):
                 await asyncio.to_thread(typed, f"127.0.0.1:{new.http}", LICTOR, *words)
+
+
+@needs_consul
+async def test_an_import_never_writes_to_a_consul_datacenter(consul: tuple[Agent, Agent], tmp_path: Path) -> None:
+    async with lictor_dc1(tmp_path, consul[0].http) as (_, new):
+        with pytest.raises(AssertionError, match="no Lictor cluster named dc2"):
+            await run_import(new, consul[0], "-datacenter", "dc2")
+        api = await asyncio.to_thread(without_fallback, Api(f"127.0.0.1:{new.http}"))
+        api.datacenter = "dc2"  # as if it had been removed from the federation during a -watch
+        with pytest.raises(CliError, match="No path to datacenter 'dc2'"):
+            await asyncio.to_thread(api.put, "/v1/kv/imported", b"")
 
 
 @needs_consul

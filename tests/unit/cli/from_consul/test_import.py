@@ -21,7 +21,7 @@ from cli.commands.apply_rows import Row
 from cli.from_consul.importer import Importer
 from cli.from_consul.plan import History, absent, compare
 from cli.from_consul.read import read_content, read_unsupported
-from cli.from_consul.rows import NODE, Content
+from cli.from_consul.rows import NODE, Content, node_writes
 from cli.main import main
 from tests.support.acl import ROOT, ask, guarded
 from tests.support.fake_agent import Reply, agent
@@ -144,6 +144,16 @@ def test_an_external_node_does_not_replace_an_agent() -> None:
     changes, skipped = compare(there, Content(kinds={NODE}, agents={"web"}), History(), ())
     assert [change.row.name for change in changes] == ["printer"]
     assert [(one.kind, one.name, one.failed) for one in skipped] == [(NODE, "web", False)]
+
+
+def test_only_the_changed_services_of_a_node_are_written() -> None:
+    def node(status: str) -> Row:
+        checks = {"a": {"ServiceID": "a", "Status": "passing"}, "b": {"ServiceID": "b", "Status": status}}
+        return Row(NODE, "n", {"Address": "192.0.2.1", "Services": {id: {"ID": id} for id in "ab"}, "Checks": checks})
+
+    for before, written in ((None, ["a", "b"]), (node("passing"), ["b"])):
+        bodies = [body for _, body in node_writes(before, node("critical"))]
+        assert [body["Service"]["ID"] for body in bodies if "Service" in body] == written
 
 
 def test_results_of_locally_run_checks_are_not_imported_again() -> None:
