@@ -74,8 +74,10 @@ class Visibility:
         kind, name = key
         if self._api is None or self._own_token.status == ACLS_DISABLED:
             return Presence.DELETED
-        if kind == KEY or kind in stored_kinds():
-            return self._read(key_path(name) if kind == KEY else f"/v1/config/{kind}/{quote(name)}", bool)
+        if kind == KEY:
+            return self._read(key_path(name), bool)
+        if kind in stored_kinds():  # Consul ignores the case of these names, and Lictor does not
+            return self._read(f"/v1/config/{kind}/{quote(name)}", lambda body: body["Name"] == name)
         if kind == INTENTION:
             destination = name.partition(" => ")[2].partition("/")[0]
             params = {"by": "destination", "name": destination}
@@ -83,7 +85,7 @@ class Visibility:
         if kind == QUERY and self._may_read("query", name):
             return self._read(f"/v1/query/{quote(name)}/explain", lambda body: name_of(body["Query"]) == name)
         if kind == NODE and self._may_read("node", name):
-            return self._read(f"/v1/catalog/node/{quote(name)}", bool)
+            return self._read(f"/v1/catalog/node/{quote(name)}", lambda body: body and body["Node"]["Node"] == name)
         return Presence.HIDDEN if kind in (QUERY, NODE) else Presence.DELETED
 
     def presence_of_instance(self, node: str, service: str, id: str) -> Presence:

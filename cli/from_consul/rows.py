@@ -309,6 +309,9 @@ def _services_with_checks(node: Row) -> dict[str, tuple[Any, list[Any]]]:
 def node_writes(before: Row | None, after: Row) -> Iterator[tuple[str, dict[str, Any]]]:
     """Yield the endpoints and request bodies that bring a node to the desired state."""
     fields = after.fields
+    if before is not None and before.fields.get("ID") not in (None, fields.get("ID")):
+        yield "/v1/catalog/deregister", {"Node": after.name}  # another node has taken its name
+        before = None
     checks = [{"Node": after.name, **check} for check in fields.get("Checks", {}).values()]
     node = {"Node": after.name, "Address": fields["Address"]}
     node_checks = [check for check in checks if not check.get("ServiceID")]
@@ -319,7 +322,7 @@ def node_writes(before: Row | None, after: Row) -> Iterator[tuple[str, dict[str,
     }
     yield "/v1/catalog/register", without_empty_fields({**node, **node_fields, "Checks": node_checks})
     services = fields.get("Services", {})
-    stored = _services_with_checks(before) if before and before.fields.get("ID") == fields.get("ID") else {}
+    stored = _services_with_checks(before) if before is not None else {}
     for id, (service, service_checks) in _services_with_checks(after).items():
         if stored.get(id) == (service, service_checks):
             continue

@@ -62,7 +62,7 @@ def _write_batch(api: Api, batch: list[Change]) -> list[Skipped]:
 
 def _rejection(change: Change, error: Rejected) -> Skipped:
     text = str(error)
-    if error.status == _CONFLICT:
+    if error.status == _CONFLICT and change.row.kind != NODE:  # nodes are written without check-and-set
         text = f"it has changed here since it was read: import again ({text})"
     if error.status == _TOO_LARGE:
         text += "; see [limits] in the servers' cluster.toml"

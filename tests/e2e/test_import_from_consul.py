@@ -183,6 +183,20 @@ def test_no_acl_object_is_imported_after_a_rejected_rename(consul, lictor):
     assert lictor.get("/v1/acl/policy/name/team").json()["Rules"] == READS
 
 
+def test_a_replaced_node_or_entry_leaves_nothing_behind(consul, lictor):
+    importer, ids = Importer(consul, lictor, prune=False), [str(uuid.UUID(int=number << 64)) for number in (3, 4)]
+    for port, (name, id) in enumerate([("host", ""), ("Host", ""), ("Host", ids[0]), ("Host", ids[1]), ("Host", "")]):
+        consul.put("/v1/catalog/deregister", {"Node": name})
+        service = {"Service": "web", "Port": 80 + port}
+        consul.put("/v1/catalog/register", {"Node": name, "ID": id, "Address": "192.0.2.8", "Service": service})
+        consul.write("DELETE", f"/v1/config/service-defaults/{name}")
+        consul.put("/v1/config", {"Kind": "service-defaults", "Name": name})
+        assert importer.step()[1] == []
+        rows = lictor.get("/v1/catalog/service/web").json()
+        assert [(row["Node"], row["ID"], row["ServicePort"]) for row in rows] == [(name, id, 80 + port)]
+        assert {row["Name"] for row in lictor.get("/v1/config/service-defaults").json()} == {name, "ipp"}
+
+
 def test_the_token_of_the_import_is_not_deleted(consul, lictor):
     token = consul.put("/v1/acl/token", {"Policies": [{"Name": "global-management"}]}).json()
     Importer(consul, lictor, prune=False).step()
