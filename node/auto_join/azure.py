@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Mapping
 from urllib.parse import quote, urlencode
 
@@ -10,16 +11,14 @@ from yarl import URL
 
 from node.auto_join.client import CloudClient, decode, pages, read_file
 from node.auto_join.errors import AutoJoinError
+from node.auto_join.sources import SERVICE_PRINCIPAL
+
+log = logging.getLogger("lictor.join")
 
 API = "https://management.azure.com"
 AUTHORITY = "https://login.microsoftonline.com"
 INSTANCE_METADATA = "http://169.254.169.254"
-_ARM_VARIABLES = {
-    "tenant_id": "ARM_TENANT_ID",
-    "client_id": "ARM_CLIENT_ID",
-    "subscription_id": "ARM_SUBSCRIPTION_ID",
-    "secret_access_key": "ARM_CLIENT_SECRET",
-}
+_ARM_VARIABLES = {"subscription_id": "ARM_SUBSCRIPTION_ID", **SERVICE_PRINCIPAL}
 
 
 class _Address(msgspec.Struct):
@@ -87,6 +86,9 @@ async def _token_response(client: CloudClient, settings: Mapping[str, str], api:
     environment = client.environment
     tenant, client_id, secret = settings["tenant_id"], settings["client_id"], settings["secret_access_key"]
     if not (tenant and client_id and secret):
+        if tenant or client_id or secret:
+            missing = " and ".join(key for key in SERVICE_PRINCIPAL if not settings[key])
+            log.warning("join: the Azure service principal lacks %s, so other credentials are tried", missing)
         tenant = environment.get("AZURE_TENANT_ID", "")
         client_id = environment.get("AZURE_CLIENT_ID", "")
         secret = environment.get("AZURE_CLIENT_SECRET", "")

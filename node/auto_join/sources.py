@@ -13,6 +13,12 @@ from node.auto_join.syntax import parse_pairs
 
 EXEC = "exec"
 SECRET_KEYS = ("access_key_id", "secret_access_key", "session_token")
+SERVICE_PRINCIPAL = {
+    "tenant_id": "ARM_TENANT_ID",
+    "client_id": "ARM_CLIENT_ID",
+    "secret_access_key": "ARM_CLIENT_SECRET",
+}
+"""Azure's credentials: the keys, with the environment variables that they default to."""
 _EXEC_PREFIX = re.compile(r"\s*exec\s*=")
 _PLAIN_NAME = re.compile(r"[a-z][a-z0-9_]{0,23}")
 """The form of a key or provider name. Other text may be part of a badly quoted secret, and is never displayed."""
@@ -121,9 +127,13 @@ def _validate_azure(settings: dict[str, str]) -> list[str]:
     by_tag, by_scale_set = {"tag_name", "tag_value"}, {"resource_group", "vm_scale_set"}
     if settings.keys() & (by_tag | by_scale_set) not in (by_tag, by_scale_set):
         raise AutoJoinError("provider=azure needs either tag_name and tag_value, or resource_group and vm_scale_set")
+    warnings = []
     if settings.pop("msft_telemetry_opt_in", "").lower() in ("1", "t", "true"):
-        return ["msft_telemetry_opt_in has no effect: Lictor sends no telemetry"]
-    return []
+        warnings.append("msft_telemetry_opt_in has no effect: Lictor sends no telemetry")
+    if 0 < len(missing := [key for key in SERVICE_PRINCIPAL if key not in settings]) < len(SERVICE_PRINCIPAL):
+        variables = " and ".join(SERVICE_PRINCIPAL[key] for key in missing)
+        warnings.append(f"the service principal has no effect unless the environment sets {variables}")
+    return warnings
 
 
 _PROVIDERS: dict[str, tuple[str, Callable[[dict[str, str]], list[str]]]] = {

@@ -346,6 +346,12 @@ async def test_azure_tags_with_a_service_principal(cloud: Cloud) -> None:
     assert cloud.requests[3].form["client_assertion"] == "a.b.c"
 
 
+async def test_an_incomplete_service_principal_is_reported(cloud: Cloud, caplog: pytest.LogCaptureFixture) -> None:
+    cloud.routes = {"/metadata/identity/oauth2/token": {"access_token": "ya29"}, INTERFACES: {"value": []}}
+    await cloud.look_up(f"{TAGGED} client_id=app", ARM_TENANT_ID="tenant")
+    assert "the Azure service principal lacks secret_access_key" in caplog.text
+
+
 async def test_azure_scale_set_with_a_managed_identity(cloud: Cloud) -> None:
     path = (
         "/subscriptions/sub/resourceGroups/g/providers/Microsoft.Compute/virtualMachineScaleSets/s/networkInterfaces"
