@@ -36,7 +36,7 @@ class Problem(Wire, frozen=True):
     cause: str
     """From `node.mesh.why.CAUSES`, or ``quorum``, ``server``, ``left-out``, ``silent``, ``warning``, ``audited``,
     ``tested``, ``older``, ``exposed-key``, ``missing-entry``, ``failures``, ``protocol``,
-    ``timeout``, ``egress``, ``unknown``, or one of `node.diagnosis.datacenters`."""
+    ``timeout``, ``egress``, ``non-voter``, ``unknown``, or one of `node.diagnosis.datacenters`."""
     level: int
     text: str
     remedy: str = ""
@@ -88,6 +88,8 @@ class Mesh:
     """None if the caller may not read certificates and JWT providers."""
     modified: Mapping[tuple[str, str], int] = field(default_factory=dict)
     """The ``ModifyIndex`` of each entry."""
+    non_voters: frozenset[str] = frozenset()
+    """Servers that respond, but do not vote yet."""
 
 
 def worst_first(problems: Iterable[Problem]) -> list[Problem]:

@@ -24,6 +24,7 @@ from node.mesh.older import Entries
 from node.mesh.pairs import failure_reason
 from node.mesh.problems import (
     DEGRADED,
+    INFO,
     STOPPED,
     Key,
     Mesh,
@@ -102,6 +103,10 @@ def _node_problems(mesh: Mesh) -> dict[Key, Problem]:
         needed = f"{len(mesh.servers) // 2 + 1} of {len(mesh.servers)} servers"
         text = f"server {server} is down; the cluster is still available, and needs {needed} for quorum"
         problems["node", server] = Problem("server", DEGRADED, text, _start_command(mesh, server), node=server)
+    for server in sorted(mesh.non_voters - silent.keys()):
+        text = f"server {server} does not vote yet, so it does not count toward the quorum"
+        remedy = "do not stop another server until this succeeds: lictor operator autopilot health"
+        problems["node", server] = Problem("non-voter", INFO, text, remedy, node=server)
     for check in silent.values():
         if check.node not in mesh.servers:
             text = (

@@ -47,7 +47,7 @@ def five(directory: Path) -> Iterator[Supervisor]:
 
 
 def lictor(supervisor: Supervisor, at: str, *words: str) -> str:
-    command = [sys.executable, "-m", "cli", "operator", *words, "-http-addr", supervisor.http_addr(at)]
+    command = [sys.executable, "-m", "cli", *words, "-http-addr", supervisor.http_addr(at)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == 0, done.stderr
     return done.stdout
@@ -85,7 +85,7 @@ def test_servers_are_added_removed_moved_and_cleaned_up_in_a_running_cluster(tmp
                 api.put("/v1/operator/raft/peer", None, {"id": "server-9", "address": wrong})
         assert "server-9" not in voters(supervisor, third)
 
-        lictor(supervisor, other, "autopilot", "set-config", "-server-stabilization-time=1h")
+        lictor(supervisor, other, "operator", "autopilot", "set-config", "-server-stabilization-time=1h")
         supervisor.start(["server-5"])  # this one asks by itself
 
         def has_caught_up() -> bool:
@@ -95,25 +95,27 @@ def test_servers_are_added_removed_moved_and_cleaned_up_in_a_running_cluster(tmp
         assert wait_until(has_caught_up, PATIENCE_S)
         assert not wait_until(lambda: voters(supervisor, other)["server-5"], 0.5), "it must be stable for an hour"
         with pytest.raises(AssertionError, match="Not voting yet: server-5"):
-            lictor(supervisor, other, "autopilot", "health")
-        lictor(supervisor, other, "autopilot", "set-config", "-server-stabilization-time=200ms")
+            lictor(supervisor, other, "operator", "autopilot", "health")
+        problems = api.get("/v1/mesh/status", {"fresh": ""}).json()["Troubles"]
+        assert [problem["Node"] for problem in problems if problem["Cause"] == "non-voter"] == ["server-5"]
+        lictor(supervisor, other, "operator", "autopilot", "set-config", "-server-stabilization-time=200ms")
         assert wait_until(lambda: voters(supervisor, other).get("server-5") is True, PATIENCE_S)
         supervisor.wait_ready(["server-5"], print)  # it votes before it serves its API
-        assert lictor(supervisor, "server-5", "raft", "list-peers").count("true") == 5
+        assert lictor(supervisor, "server-5", "operator", "raft", "list-peers").count("true") == 5
         late = Api(supervisor.http_addr("server-5"))
         assert len(late.get("/v1/kv/k/", {"keys": "", "stale": ""}).json()) == 51
 
-        lictor(supervisor, "server-4", "raft", "transfer-leader", "-id", third)
+        lictor(supervisor, "server-4", "operator", "raft", "transfer-leader", "-id", third)
         assert wait_until(lambda: supervisor.leader() == third, PATIENCE_S)
         # Else autopilot may take out the dead one before the operator does, 7 s after it stopped.
-        assert "CleanupDeadServers = true" in lictor(supervisor, other, "autopilot", "get-config")
-        lictor(supervisor, other, "autopilot", "set-config", "-cleanup-dead-servers=false")
+        assert "CleanupDeadServers = true" in lictor(supervisor, other, "operator", "autopilot", "get-config")
+        lictor(supervisor, other, "operator", "autopilot", "set-config", "-cleanup-dead-servers=false")
         supervisor.stop(["server-5"])
-        lictor(supervisor, other, "raft", "remove-peer", "-id", "server-5")
+        lictor(supervisor, other, "operator", "raft", "remove-peer", "-id", "server-5")
         assert sorted(voters(supervisor, other)) == supervisor.names[:4]
 
         # Autopilot: what is set is replicated, what is shown is what is done.
-        found = json.loads(lictor(supervisor, third, "autopilot", "get-config", "-json"))
+        found = json.loads(lictor(supervisor, third, "operator", "autopilot", "get-config", "-json"))
         assert (found["CleanupDeadServers"], found["MinQuorum"], found["RemoveServerAfter"]) == (False, 3, "4s")
         supervisor.kill("server-4")
 
@@ -128,9 +130,9 @@ def test_servers_are_added_removed_moved_and_cleaned_up_in_a_running_cluster(tmp
         assert wait_until(lambda: named("server-4")["NodeStatus"] == "failed", PATIENCE_S)
         assert (report()["Healthy"], report()["FailureTolerance"]) == (False, 0)
         assert report()["Leader"] == named(third)["ID"]
-        assert "failed" in lictor(supervisor, other, "autopilot", "state")
+        assert "failed" in lictor(supervisor, other, "operator", "autopilot", "state")
         assert len(voters(supervisor, other)) == 4
-        lictor(supervisor, leader, "autopilot", "set-config", "-cleanup-dead-servers=true")
+        lictor(supervisor, leader, "operator", "autopilot", "set-config", "-cleanup-dead-servers=true")
         assert wait_until(lambda: len(voters(supervisor, other)) == 3, PATIENCE_S), "the dead one leaves by itself"
         assert wait_until(lambda: report()["Healthy"], PATIENCE_S)
         assert report()["FailureTolerance"] == 1

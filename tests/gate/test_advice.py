@@ -17,6 +17,7 @@ IN_OTHER_FILES = {
     Advice("certificate_status.remedy_for", "acme renew"): "tests/hosts/test_acme.py",
     Advice("instance_status.exited_app", "cluster start"): "tests/e2e/test_cluster_from_file.py",
     Advice("redirection._reason", "connect redirect-traffic"): "tests/hosts/test_permissive.py",
+    Advice("root_causes._node_problems", "operator autopilot health"): "tests/e2e/test_raft_operators.py",
 }
 """Commands that need another kind of cluster, with the file that runs them."""
 

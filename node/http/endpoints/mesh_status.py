@@ -28,7 +28,7 @@ from node.http.peering_status import collect_peerings
 from node.http.respond import filtered_by_acls, json_response
 from node.mesh.problems import STOPPED, Mesh, worst_first
 from node.mesh.root_causes import find_problems
-from node.operator_rpcs import GetAutopilotHealth, call_operator
+from node.operator_rpcs import AutopilotServer, GetAutopilotHealth, call_operator
 from node.queries.gateways import certificate_statuses_of, entries_with_indexes
 from node.server_names import SERVER_SERVICE
 from proxy.authz import compile_policy
@@ -187,12 +187,14 @@ async def _mesh(ctx: Context, lost_quorum: str) -> tuple[Mesh, dict[str, int], b
     checks = critical.decode(list[Check])
     instances = await _instances(ctx, checks)
     server_nodes = frozenset(row.node for row in servers.decode(list[CatalogService]))
-    silent, external, (entries, modified) = (
-        (frozenset[str](), [], ({}, {}))
+    raft_servers, external, (entries, modified) = (
+        ([], [], ({}, {}))
         if lost_quorum
-        else await asyncio.gather(_unreachable_servers(ctx), _external(ctx), entries_with_indexes(ctx.unfiltered))
+        else await asyncio.gather(_raft_servers(ctx), _external(ctx), entries_with_indexes(ctx.unfiltered))
     )
-    unreachable = frozenset(name for name in silent if ctx.may_read("node", name))
+    unreachable = frozenset(
+        row["Name"] for row in raft_servers if parse_duration_s(row["LastContact"]) > LAST_CONTACT_MAX_S
+    )
     server_nodes |= unreachable  # force-leave removes a server from the catalog, but not from Raft
     entries = dict(without_local_datacenter(entries, ctx.datacenter))
     allowed, per_request, explicitly_denied = await _classify_pairs(ctx, traffic["Pairs"])
@@ -213,6 +215,7 @@ async def _mesh(ctx: Context, lost_quorum: str) -> tuple[Mesh, dict[str, int], b
         modified=modified,
         explicitly_denied=explicitly_denied,
         exposed_keys=await _exposed_keys(ctx) if not lost_quorum and ctx.may_read("mesh", "") else None,
+        non_voters=frozenset(row["Name"] for row in raft_servers if not row["Voter"]) - unreachable,
     )
     counts = {
         "Servers": len(server_nodes),
@@ -254,16 +257,14 @@ def _is_sidecar_name(name: str, services: Container[str]) -> bool:
     return name.endswith(SIDECAR_SUFFIX) and name.removesuffix(SIDECAR_SUFFIX) in services
 
 
-async def _unreachable_servers(ctx: Context) -> frozenset[str]:
-    """Return the servers that the leader has lost contact with. Their checks turn critical a few seconds later."""
+async def _raft_servers(ctx: Context) -> list[AutopilotServer]:
+    """Return the servers as the leader sees them. It notices a failure before their checks turn critical."""
     try:
         async with asyncio.timeout(TIMEOUT_S):
             health = await call_operator(ctx.unfiltered, GetAutopilotHealth())
     except (NodeError, TimeoutError):
-        return frozenset()  # fall back on the health checks
-    return frozenset(
-        row["Name"] for row in health["Servers"] if parse_duration_s(row["LastContact"]) > LAST_CONTACT_MAX_S
-    )
+        return []  # fall back on the health checks
+    return [row for row in health["Servers"] if ctx.may_read("node", row["Name"])]
 
 
 async def _instances(ctx: Context, checks: Iterable[Check]) -> list[InstanceHealth]:
