@@ -41,6 +41,8 @@ class Page(msgspec.Struct, frozen=True):
     """Whether the pages list all objects, rather than the changed ones."""
     changes: tuple[ObjectChange, ...]
     has_more: bool
+    waited_s: float = 0.0
+    """How long after the request's arrival the objects were read."""
 
 
 class WriteRequest(msgspec.Struct, frozen=True):

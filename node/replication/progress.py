@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass, field
+from datetime import timedelta
 
 from raftstate.clock import utc_now
 
@@ -18,14 +19,19 @@ class Progress:
     index: int = 0
     """The primary's index that the objects correspond to. It is stored only when they change."""
     last_success: str = ""
+    """When the primary had ``index``, by this server's clock. On a slow link, that is long before it arrived."""
     last_error: str = ""
     error_message: str = ""
     is_failing: bool = False
+    is_link_down: bool = False
+    """Whether the last error was that there is no link."""
+    is_link_back: bool = False
+    """Whether the link has returned since such an error, and the missed changes are being read."""
     conflicts: list[str] = field(default_factory=list)
     attempted: asyncio.Event = field(default_factory=asyncio.Event)
     """Set once the first attempt has ended."""
 
 
-def timestamp() -> str:
-    """Return the current time in RFC 3339."""
-    return utc_now().isoformat().replace("+00:00", "Z")
+def timestamp(age_s: float = 0.0) -> str:
+    """Return the current time, or an earlier one, in RFC 3339."""
+    return (utc_now() - timedelta(seconds=age_s)).isoformat().replace("+00:00", "Z")

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from node.errors import BadRequest, Busy, NodeError, Refused
+from node.errors import BadRequest, Busy, NodeError, NoPath, Refused
 from node.protocol import ApplyReply, decode, encode
 from node.replication import diff, roles
 from node.replication.fetch import Update, fetch
@@ -68,7 +69,7 @@ class Replicator:
             except _StateChanged:
                 continue
             except (NodeError, RaftError) as error:
-                self._record_error(str(error))
+                self._record_error(error)
                 pause_s = REJECTED_RETRY_S if isinstance(error, Refused) and self._has_read_all else RETRY_S
             self._replace = False
             self.progress.attempted.set()
@@ -82,7 +83,7 @@ class Replicator:
         if not state.is_secondary:
             return
         source = state.primary.datacenter
-        update = await self._fetch(state)
+        update, read_at = await self._fetch(state)
         self._has_read_all = update.is_full
         is_newer = roles.supersedes(update.primary, state.primary)
         is_handover = is_newer and update.primary.datacenter == local.name
@@ -98,28 +99,34 @@ class Replicator:
         if roles.is_new_source(state, update.cluster):
             state = await self._start(state, update, changes)
         if update.objects or update.is_full:
-            await self._store(state, changes, update.index)
+            await self._store(state, changes, update.index, read_at)
         if progress.is_failing or not progress.last_success:
             log.info("replication: up to date with the primary datacenter %s", source)
         progress.index = update.index
-        progress.last_success, progress.is_failing, progress.conflicts = timestamp(), False, []
+        progress.last_success, progress.is_failing, progress.conflicts = read_at, False, []
         if is_handover:
             promoted = roles.promoted(local.state, update.primary, update.index)
             await self._apply(SetReplicationState(promoted, local.state.modify_index))
 
-    async def _fetch(self, state: ReplicationState) -> Update:
+    async def _fetch(self, state: ReplicationState) -> tuple[Update, str]:
+        """Return the primary's changes, and a time up to which they are complete."""
         local = self._local
         since = 0 if state.is_switching else self.progress.index or state.source_index
         wait_s = POLL_WAIT_S if self.progress.last_success and not self.progress.is_failing else 0.0
         connection = await self._links.connect(state.primary.datacenter)
+        self.progress.is_link_back, read_at = self.progress.is_link_down, ""
 
         async def get_page(request: ChangesRequest) -> Page:
-            return decode(await connection.call(CHANGES, encode(request), request.wait_s + CALL_TIMEOUT_S), Page)
+            nonlocal read_at
+            sent_at = time.monotonic()
+            page = decode(await connection.call(CHANGES, encode(request), request.wait_s + CALL_TIMEOUT_S), Page)
+            read_at = timestamp(max(0.0, time.monotonic() - sent_at - page.waited_s))
+            return page
 
         request = ChangesRequest(
             local.acl_enabled, local.token(), state.source_cluster, since, wait_s=wait_s, epoch=state.primary.epoch
         )
-        return await fetch(get_page, request, self._decode_row)
+        return await fetch(get_page, request, self._decode_row), read_at
 
     def _decode_row(self, change: ObjectChange) -> Any:
         table = global_objects.TABLES.get(change.key[0]) if len(change.key) > 1 else None
@@ -155,7 +162,7 @@ class Replicator:
         await self._apply(SetReplicationState(started, state.modify_index))
         return local.state
 
-    async def _store(self, state: ReplicationState, changes: diff.Objects, source_index: int) -> None:
+    async def _store(self, state: ReplicationState, changes: diff.Objects, source_index: int, read_at: str) -> None:
         discarded = self._local.store.of(DiscardedChanges).rows
         discarded_before = len(discarded)
         batches = diff.batches(changes, self._batch_bytes_max)
@@ -163,7 +170,7 @@ class Replicator:
         for following in batches:
             await self._apply(ReplicateObjects(batch, state.modify_index))
             batch = following
-        await self._apply(ReplicateObjects(batch, state.modify_index, source_index))
+        await self._apply(ReplicateObjects(batch, state.modify_index, source_index, read_at))
         if len(discarded) > discarded_before:
             log.warning(
                 "replication: %d change(s) that this datacenter had accepted were overwritten by data from %s; "
@@ -179,8 +186,9 @@ class Replicator:
         if not reply.value:
             raise _StateChanged
 
-    def _record_error(self, message: str) -> None:
-        progress = self.progress
+    def _record_error(self, error: Exception) -> None:
+        progress, message = self.progress, str(error)
+        progress.is_link_down, progress.is_link_back = isinstance(error, NoPath), False
         if not progress.is_failing or message != progress.error_message:
             log.warning("replication: cannot replicate from %s: %s", self._local.state.primary.datacenter, message)
         progress.last_error, progress.error_message, progress.is_failing = timestamp(), message, True

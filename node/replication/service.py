@@ -181,7 +181,7 @@ class Replication:
         state, progress = self.local.state, self._progress
         if self._running_for is not None and self._running_for[0] != state.primary.rank:
             progress = Progress()  # that of the previous primary, whose tasks are about to be replaced
-        last_success = max(self._progress.last_success, self._earlier_success, state.synced_at)
+        last_success = self._progress.last_success or self._earlier_success or state.synced_at
         phase, age_ms = _phase(state, progress), _age_ms(last_success)
         is_current = phase == rpcs.REPLICATING and (age_ms or 0) < OVERDUE_S * 1000
         return {
@@ -233,7 +233,7 @@ def _phase(state: ReplicationState, progress: Progress) -> str:
     if progress.conflicts:
         return rpcs.BLOCKED
     if progress.is_failing:
-        return rpcs.FAILING
+        return rpcs.SYNCING if progress.is_link_back else rpcs.FAILING
     return rpcs.REPLICATING if progress.last_success else rpcs.SYNCING
 
 

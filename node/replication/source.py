@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import time
 from typing import Any
 
 import msgspec
@@ -52,7 +53,7 @@ class Source:
 
     async def changes(self, caller: str, body: bytes) -> bytes:
         """Return a page of global objects, after waiting for a change if there is none."""
-        request, local = decode(body, ChangesRequest), self._local
+        request, local, arrived_at = decode(body, ChangesRequest), self._local, time.monotonic()
         if request.acl_enabled != local.acl_enabled:
             enabled, disabled = (caller, local.name) if request.acl_enabled else (local.name, caller)
             raise Refused(f"ACLs are enabled in {enabled} but not in {disabled}: enable them in both, or in neither")
@@ -68,14 +69,14 @@ class Source:
         is_handover = state.primary.datacenter == caller and state.primary.epoch > request.epoch
         if state.is_secondary and not is_handover:
             return encode(Page(state.primary, local.cluster_id, 0, False, (), False))
-        return encode(self._page(request))
+        return encode(self._page(request, time.monotonic() - arrived_at))
 
     def _changed_keys(self, request: ChangesRequest) -> set[ObjectKey] | None:
         store = self._local.store
         is_known = request.since > 0 and request.cluster == self._local.cluster_id
         return store.global_changes.since(request.since, store.index) if is_known else None
 
-    def _page(self, request: ChangesRequest) -> Page:
+    def _page(self, request: ChangesRequest, waited_s: float) -> Page:
         local, store = self._local, self._local.store
         changed = self._changed_keys(request)
         keys = sorted(
@@ -87,8 +88,8 @@ class Source:
             changes.append(diff.as_change(key, self._sealing.unseal(global_objects.global_row(store, key))))
             if (size := size + diff.size_of(changes[-1])) >= PAGE_BYTES_MAX:
                 break
-        has_more = len(changes) < len(keys)
-        return Page(local.state.primary, local.cluster_id, store.index, changed is None, tuple(changes), has_more)
+        is_full, has_more = changed is None, len(changes) < len(keys)
+        return Page(local.state.primary, local.cluster_id, store.index, is_full, tuple(changes), has_more, waited_s)
 
     async def write(self, caller: str, body: bytes) -> bytes:
         """Authorize and apply a forwarded write."""

@@ -56,7 +56,7 @@ class ReplicationState(Row, frozen=True):
     When the first synchronization overwrites such a change, it records a `DiscardedChange`.
     """
     synced_at: str = ""
-    """When ``source_index`` was written, or this datacenter stopped being the primary, in RFC 3339."""
+    """When the primary had ``source_index``, or this datacenter stopped being the primary, in RFC 3339."""
 
 
 class ObjectChange(msgspec.Struct, frozen=True, array_like=True):

@@ -523,6 +523,8 @@ class ReplicateObjects(Command, frozen=True):
     """The ModifyIndex of the replication state that the changes were computed for."""
     source_index: int = 0
     """The primary's index that the objects now correspond to; 0 if more commands follow."""
+    read_at: str = ""
+    """When the primary had that index, in RFC 3339; default: now."""
 
 
 class ClearDiscardedChanges(Command, frozen=True):

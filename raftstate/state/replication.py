@@ -76,9 +76,8 @@ def replicate(step: Step, command: ReplicateObjects) -> bool:
         elif is_global(old := table_of(step.store, change.key[0]).rows.get(row_key(change.key))):
             _remove(step, old, change.key[0])
     if command.source_index:
-        synced = replace(
-            state, source_index=command.source_index, has_copy=True, unreplicated=(0, 0), synced_at=step.at
-        )
+        at = command.read_at or step.at
+        synced = replace(state, source_index=command.source_index, has_copy=True, unreplicated=(0, 0), synced_at=at)
         step.put(step.store.of(ReplicationStates), synced, STATE)
     return True
 

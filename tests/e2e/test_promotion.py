@@ -10,9 +10,11 @@ from msgspec.structs import replace
 from node.errors import Refused
 from node.protocol import decode, encode
 from node.replication import handover, promotion
-from node.replication.messages import ANNOUNCE, Announcement
+from node.replication.messages import ANNOUNCE, CHANGES, Announcement
+from node.replication.progress import timestamp
 from node.replication.promotion import Promotions
 from node.replication.source import Source
+from node.rpc.client import ClientConnection
 from raftstate.model.replication import Primary
 from tests.e2e.test_replication import FEDERATION, SETTINGS, defaults, lictor, reaches, responds, until
 from tests.support.federation import federation
@@ -63,6 +65,45 @@ async def test_a_slow_primary_still_hands_over_every_write(tmp_path, monkeypatch
         await reaches(dc1, "replicating", "dc2")
         await responds(dc2, f"{ENTRIES}/late", 200)
         assert await dc1.get(f"{FEDERATION}/discarded") == []
+
+
+async def test_a_link_that_returns_at_once_does_not_prevent_the_handover(tmp_path):
+    async with federation(tmp_path, settings=SETTINGS) as fed:
+        await reaches(fed["dc2"], "replicating")
+        await fed.partition("dc1")
+        await fed["dc1"].put("/v1/config", defaults("late"))
+        assert (await fed["dc2"].request("PUT", f"{FEDERATION}/promote")).status == 409
+        await fed.heal()
+        await reaches(fed["dc1"], "replicating", "dc2")
+        await responds(fed["dc2"], f"{ENTRIES}/late", 200)
+
+
+async def test_the_last_success_is_when_the_primary_was_read(tmp_path, monkeypatch):
+    """A write that is accepted while a response is in flight must count as not replicated."""
+    in_flight, call = asyncio.Queue(), ClientConnection.call
+
+    async def slow_call(connection, method, *arguments):
+        response = await call(connection, method, *arguments)
+        if method == CHANGES and b"first" in response:
+            in_flight.put_nowait(arrived := asyncio.Event())
+            await arrived.wait()
+        elif method == CHANGES and b"second" in response:
+            raise Refused("planted")
+        return response
+
+    monkeypatch.setattr(ClientConnection, "call", slow_call)
+    async with federation(tmp_path, settings=SETTINGS) as fed:
+        dc1, dc2 = fed["dc1"], fed["dc2"]
+        await reaches(dc2, "replicating")
+        await dc1.put("/v1/config", defaults("first"))
+        arrived, before_second = await in_flight.get(), timestamp()
+        await dc1.put("/v1/config", defaults("second"))
+        arrived.set()
+        last_success = (await reaches(dc2, "failing"))["LastSuccess"]
+        assert last_success < before_second
+        await dc2.stop()
+        await dc2.start()
+        assert (await reaches(dc2, "failing"))["LastSuccess"] == last_success
 
 
 async def test_a_promotion_finishes_if_the_last_changes_cannot_be_read(tmp_path, monkeypatch):

@@ -223,8 +223,8 @@ async def test_a_new_leader_continues_and_a_change_reads_only_that_object(
     sent: list[Any] = []
     page = source.Source._page
 
-    def record(self: source.Source, request: Any) -> Any:
-        result = page(self, request)
+    def record(self: source.Source, *arguments: Any) -> Any:
+        result = page(self, *arguments)
         sent.extend(change.key for change in result.changes)
         return result
 
