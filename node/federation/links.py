@@ -122,7 +122,8 @@ class Links:
                     row, context, partial(self._blocked, row.name), self._local.wrong_datacenter, self._tasks
                 )
         if not self._local.config.federation.dialable:
-            self._reverse.update(link.row for link in self._outgoing.values() if link.row.dialable)
+            usable = (row for key, row in rows.items() if key in self._outgoing or row.removed)
+            self._reverse.update(row for row in usable if row.dialable)
         self._wake.set()
 
     def use_renewed_certificate(self) -> None:
@@ -278,13 +279,19 @@ class Links:
             log.warning("federation: datacenter %s was removed from the federation", link.name)
         return {"Datacenter": link.name, "Removed": link.removed}
 
+    def forget_removal(self, key: str) -> None:
+        """Ignore what a datacenter has reported before a join, which would delete the link again."""
+        if (link := self._outgoing.get(key)) is not None:
+            link.was_removed = False
+
     def without_node_ca(self) -> list[str]:
-        """On the leader: return the datacenters that have not acknowledged the current node CAs."""
-        current = self._local.node_ca()
+        """On the leader: return the datacenters that have not acknowledged the current node CAs, but could."""
+        current, is_dialable = self._local.node_ca(), self._local.config.federation.dialable
         return [
             link.row.name
             for key, link in self._outgoing.items()
-            if key not in self._sent or self._sent[key][0].own.node_ca != current
+            if (is_dialable or link.row.dialable)
+            and (key not in self._sent or self._sent[key][0].own.node_ca != current)
         ]
 
     async def _send_updates(self) -> None:

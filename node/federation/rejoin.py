@@ -100,6 +100,17 @@ def _would_be_overwritten(low: JoinSide, high: JoinSide) -> bool:
     return low.primary.datacenter in _members(own) and _were_separated(own, other) and not _is_replacement(own, other)
 
 
+def _acl_problem(chosen: Link, other: Membership) -> str:
+    """Anyone can write to a datacenter without ACLs, so its objects must not replace those of one with ACLs."""
+    protected = [link.name for link in (other.own, *other.links) if link.acl_enabled and not link.removed]
+    if chosen.acl_enabled or not protected:
+        return ""
+    return (
+        f"-primary {chosen.name} cannot be chosen, because ACLs are enabled in {protected[0]} but not in "
+        f"{chosen.name}: choose the other primary, or enable them in {chosen.name} first"
+    )
+
+
 def _primary_problem(first: JoinSide, second: JoinSide, chosen: str) -> str:
     low, high = sorted((first, second), key=lambda side: side.primary.rank)
     older, newer = low.primary.datacenter, high.primary.datacenter
@@ -110,7 +121,10 @@ def _primary_problem(first: JoinSide, second: JoinSide, chosen: str) -> str:
             f"-primary {chosen[:64]} does not apply: it only chooses between two primaries after a promotion. "
             "Join without it; to change the primary, see `lictor operator federation promote`"
         )
-    if _is_chosen(low, chosen) or _is_chosen(high, chosen) or not (chosen or _would_be_overwritten(low, high)):
+    for winner, loser in ((low, high), (high, low)):
+        if _is_chosen(winner, chosen):
+            return _acl_problem(winner.membership.own, loser.membership)
+    if not (chosen or _would_be_overwritten(low, high)):
         return ""
     wrong_choice = f"-primary {chosen[:64]} cannot be chosen in this join. " if chosen else ""
     return (

@@ -21,6 +21,8 @@ log = logging.getLogger("lictor.federation")
 
 SILENCE_S = 4.0
 """The other side pings once a second, so a connection that has been silent for this long is replaced."""
+REMOVED_ATTEMPTS_MAX = 5
+"""A removed datacenter cannot connect to this one to learn of its removal, so it gets one more connection."""
 
 Serve = Callable[[Link, str, Callable[[], None]], ServerConnection]
 """Takes the link, the server's name and a callback for the connection's end; returns the connection's protocol."""
@@ -35,10 +37,11 @@ class ReverseConnections:
         self._running: dict[tuple[str, LinkServer], asyncio.Task[None]] = {}
 
     def update(self, rows: Iterable[Link]) -> None:
-        """Follow a change of the links."""
+        """Follow a change of the links, including the removed ones."""
         self._rows = {row.key: row for row in rows}
-        wanted = {(key, server) for key, row in self._rows.items() for server in row.servers}
-        for target in self._running.keys() - wanted:
+        known = {(key, server) for key, row in self._rows.items() for server in row.servers}
+        wanted = {target for target in known if not self._rows[target[0]].removed}
+        for target in self._running.keys() - known:
             self._running.pop(target).cancel()
         for target in wanted - self._running.keys():
             self._running[target] = self._tasks.spawn(self._maintain(*target))
@@ -46,11 +49,15 @@ class ReverseConnections:
     async def _maintain(self, key: str, server: LinkServer) -> None:
         failures = 0
         while True:
+            was_removed = self._rows[key].removed
             try:
                 failures = 0 if await self._hold(key, server) else failures + 1
             except NodeError as error:
                 failures += 1
                 log.debug("federation: no reverse connection to datacenter %s: %s", key, error)
+            if was_removed and self._rows[key].removed and not 0 < failures < REMOVED_ATTEMPTS_MAX:
+                del self._running[key, server]
+                return
             await asyncio.sleep(min(RETRY_S_MAX, RETRY_S_MIN * 2 ** min(failures, 8)) * random.uniform(0.5, 1.0))
 
     async def _hold(self, key: str, server: LinkServer) -> bool:

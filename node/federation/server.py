@@ -134,7 +134,7 @@ class Federation:
     def _joins(self) -> WanJoin:
         from node.federation.wan_join import WanJoin
 
-        return WanJoin(self.local, self._links.membership, self.role)
+        return WanJoin(self.local, self._links, self.role)
 
     async def _hello(self, call: Call) -> bytes:
         return await self._joins.hello(call)

@@ -19,6 +19,7 @@ from node.auto_join.resolver import JoinAddresses
 from node.config import is_loopback
 from node.errors import NodeError, PkiError, Refused, TimedOut, Unreachable
 from node.federation import rejoin
+from node.federation.links import Links
 from node.federation.local_cluster import LocalCluster, PrimaryRole
 from node.federation.membership import after_join, removed_error
 from node.federation.messages import SAME_CLUSTER, JoinChoices, JoinOffer, JoinSide, LinkJoin, Membership
@@ -77,8 +78,8 @@ def shared_key(local: LocalCluster) -> bytes:
 class WanJoin:
     """Both sides of a join. Raises PkiError if the key file is unusable."""
 
-    def __init__(self, local: LocalCluster, membership: Callable[[], Membership], role: PrimaryRole) -> None:
-        self._local, self._membership, self._role, self._key = local, membership, role, shared_key(local)
+    def __init__(self, local: LocalCluster, links: Links, role: PrimaryRole) -> None:
+        self._local, self._links, self._role, self._key = local, links, role, shared_key(local)
         self._retry_error, self._has_joined = "", False
         self._had_links, self._retry_now = local.has_links(), asyncio.Event()
 
@@ -103,7 +104,7 @@ class WanJoin:
 
     async def _side(self) -> JoinSide:
         await self._local.current_rows()
-        return JoinSide(self._membership(), self._role.primary())
+        return JoinSide(self._links.membership(), self._role.primary())
 
     # -- the accepting side ----------------------------------------------------------------------------------------
 
@@ -155,6 +156,7 @@ class WanJoin:
         if choices is not None and rejoin.must_outrank(own, other, choices):
             await self._role.outrank(other.primary)
         readmitted = [] if choices is None else rejoin.readmitted(own.membership, other.membership)
+        self._links.forget_removal(link.key)
         for row in (*readmitted, link):
             if not await local.write(row, rows.get(row.key)):
                 return False

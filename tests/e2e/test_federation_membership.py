@@ -105,6 +105,16 @@ async def test_a_datacenter_behind_nat_learns_a_new_address_from_a_third_one(tmp
         assert await hidden.put("/v1/kv/key?dc=dc2", b"x") is True
 
 
+async def test_a_datacenter_behind_nat_reports_a_removal_and_accepts_a_rejoin(tmp_path: Path) -> None:
+    async with federation(tmp_path) as fed:
+        await fed.add("dc3", join="dc1", dialable=False).start()
+        await fed.wait_for_mesh()
+        await lictor(fed["dc1"], "force-leave", "-wan", "dc2")
+        await fed["dc2"].wait_for_links({})
+        await lictor(fed["dc2"], "join", "-wan", address_of(fed["dc1"]))
+        await fed.wait_for_mesh()
+
+
 @pytest.mark.parametrize(("bind", "wan"), [("::", "127.0.0.1"), ("0.0.0.0", "::1")])
 async def test_a_wildcard_also_covers_an_advertised_address_of_the_other_family(
     tmp_path: Path, bind: str, wan: str

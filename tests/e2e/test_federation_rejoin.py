@@ -9,10 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from node.federation import wan_join
+from node.federation import links, wan_join
 from tests.e2e.test_replication import FEDERATION, PRIMARY_IS_DC1, SETTINGS, defaults, lictor, reaches, responds
 from tests.support.federation import Datacenter, Federation, federation
 from tests.support.promises import PATIENCE_S
+from tests.support.rpc import eventually
 
 ENTRIES = "/v1/config/service-defaults"
 
@@ -46,6 +47,23 @@ async def test_a_join_does_not_spread_the_removal_of_a_member(tmp_path: Path, jo
         await fed.wait_for_mesh()
         await fed["dc3"].put("/v1/config", defaults("web"))
         await responds(fed["dc2"], f"{ENTRIES}/web", 200)
+
+
+async def test_a_join_overrides_a_removal_that_is_not_processed_yet(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(links, "UPDATE_CHECK_S", 3600.0)
+    async with federation(tmp_path, datacenters=1) as fed:
+        dc1, dc2 = fed["dc1"], fed.add("dc2")
+        await dc2.start()
+        await lictor(dc2, join(dc1))
+        await fed.wait_for_mesh()
+        await lictor(dc1, "force-leave -wan dc2")
+        link = dc2.servers["server-1"].federation._links._outgoing["dc1"]
+        await eventually(lambda: link.was_removed)
+        monkeypatch.setattr(link, "retry_now", lambda: None)  # as on a slow link, where the next ping comes late
+        await lictor(dc2, join(dc1))
+        await fed.wait_for_mesh()
 
 
 @pytest.mark.parametrize(("joining", "accepting", "kept"), [("dc3", "dc1", "dc1"), ("dc2", "dc3", "dc3")])

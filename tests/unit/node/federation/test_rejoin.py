@@ -41,6 +41,12 @@ CASES = {
     "the older primary takes no part": (
         side(DC2, DC1, removed(DC3)), INDEPENDENT, JoinChoices(primary="dc1"), "with the address of one"
     ),
+    "a primary without ACLs": (
+        side(replace(DC1, acl_enabled=True), removed(DC3)), INDEPENDENT, JoinChoices(primary="dc3"), "but not in dc3"
+    ),
+    "a primary with ACLs": (
+        side(replace(DC1, acl_enabled=True), removed(DC3)), INDEPENDENT, JoinChoices(primary="dc1"), ""
+    ),
     "nothing to choose": (side(DC1), side(DC2), JoinChoices(primary="dc2"), "does not apply"),
     "a repeated choice": (side(DC1, DC2), side(DC2, DC1), JoinChoices(primary="dc1"), ""),
 }  # fmt: skip
