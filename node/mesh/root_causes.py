@@ -82,7 +82,7 @@ def service_problems(mesh: Mesh) -> dict[str, Problem]:
 def _start_command(mesh: Mesh, node: str) -> str:
     """Return how to start a node."""
     if mesh.is_local:
-        return "lictor cluster up; if paused: lictor cluster resume"
+        return "start its agent, or in a local cluster: lictor cluster up; if paused: lictor cluster resume"
     return f"on {node}: systemctl start lictor-agent"
 
 
