@@ -294,6 +294,8 @@ class Api:
                 if response.status in accepted:
                     return Response(response.status, response.headers, content)
                 problem = error_for(response.status, content, response.getheader(REASON_HEADER))
+                if isinstance(problem, Rejected):
+                    problem.address = self.address
                 if isinstance(problem, _TimedOut) and is_write:
                     problem = OutcomeUnknown(f"{problem}; the write may or may not have been applied")
                 if not isinstance(problem, NoLeader | OutcomeUnknown | _Busy):

@@ -31,6 +31,8 @@ class Rejected(CliError):
     def __init__(self, text: str, status: int, reason: str = "") -> None:
         super().__init__(text)
         self.status, self.reason = status, reason
+        self.address = ""
+        """The agent's address, for commands that call more than one."""
 
 
 class NoAgent(CliError):

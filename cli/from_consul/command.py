@@ -12,7 +12,7 @@ from cli.client import API_FLAGS, DEFAULT_WAIT_S, Api
 from cli.commands.apply_plan import Change
 from cli.commands.route_warnings import warn_of_routing_differences
 from cli.connection import TlsSettings, resolve_token
-from cli.errors import CliError, UsageError
+from cli.errors import CliError, Rejected, UsageError
 from cli.flags import Args, Commands, Flag, duration
 from cli.from_consul.archive import is_snapshot, read_snapshot
 from cli.from_consul.hidden import HIDDEN_REASON
@@ -159,7 +159,8 @@ def _repeat(step: Callable[[], tuple[list[Change], list[Skipped]]], interval_s: 
             try:
                 _print_pass(*step())
             except CliError as error:
-                note(f"{_now()} {error}. Trying again in {interval_s:g} s")
+                source = f"{error.address}: " if isinstance(error, Rejected) and error.address else ""
+                note(f"{_now()} {source}{error}. Trying again in {interval_s:g} s")
             time.sleep(interval_s)
     except KeyboardInterrupt:
         return 0

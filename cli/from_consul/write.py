@@ -72,6 +72,8 @@ def _rejection(change: Change, error: Rejected) -> Skipped:
 def _write_single(api: Api, change: Change) -> None:
     before, after, row = change.before, change.after, change.row
     if row.kind == NODE:
+        if after is None and not _has_exact_name(api, row.name):
+            return  # renamed already; deregistration ignores case, and could remove it under its new name
         deregistration = [("/v1/catalog/deregister", {"Node": row.name})]
         for path, request_body in node_writes(before, after) if after is not None else deregistration:
             api.put(path, request_body)
@@ -89,6 +91,12 @@ def _write_single(api: Api, change: Change) -> None:
         api.write("DELETE", path)
     else:
         api.write("POST" if row.kind == QUERY and before is None else "PUT", path, _request_body(after))
+
+
+def _has_exact_name(api: Api, node: str) -> bool:
+    """Whether a node is registered under this name, in this case."""
+    found = api.get(f"/v1/catalog/node/{quote(node)}").json()
+    return bool(found) and found["Node"]["Node"] == node
 
 
 def _recreate_token(api: Api, before: Row, after: Row) -> None:

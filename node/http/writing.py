@@ -37,14 +37,18 @@ def request_id(request: web.Request) -> str | None:
     return provided
 
 
-async def write(ctx: Context, request: web.Request, command: Any) -> Any:
-    """Apply a command and return its value. Raises Refused (403 without permission), or the backend's errors."""
+async def write(ctx: Context, request: web.Request, command: Any, *, step: str = "") -> Any:
+    """Apply a command and return its value. Raises Refused (403 without permission), or the backend's errors.
+
+    A request id covers one command, so each further command of a request needs its own ``step``.
+    """
     if ctx.access is not None:
         await authorize_command(ctx, request, command)
     await require_within_limits(ctx, command)
     await validate_protocols(ctx, command)
     command = await with_sealed_keys(ctx.backend, command)
-    return (await ctx.unfiltered.apply(command, request_id=request_id(request))).unwrap()
+    id = request_id(request)
+    return (await ctx.unfiltered.apply(command, request_id=f"{id}/{step}" if id and step else id)).unwrap()
 
 
 async def read_body(request: web.Request, limit: int) -> bytes:

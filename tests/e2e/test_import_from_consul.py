@@ -197,6 +197,25 @@ def test_a_replaced_node_or_entry_leaves_nothing_behind(consul, lictor):
         assert {row["Name"] for row in lictor.get("/v1/config/service-defaults").json()} == {name, "ipp"}
 
 
+def test_a_node_that_is_renamed_by_its_id_stays_registered(consul, lictor):
+    importer, node = (
+        Importer(consul, lictor, prune=False),
+        {"ID": str(uuid.UUID(int=3 << 64)), "Address": "192.0.2.8"},
+    )
+    for name in ("first", "second", "Second", "second"):
+        consul.put("/v1/catalog/deregister", {"Node": name})
+        consul.put("/v1/catalog/register", {**node, "Node": name, "Service": {"Service": "web"}})
+        assert importer.step()[1] == []
+        assert [row["Node"] for row in lictor.get("/v1/catalog/service/web").json()] == [name]
+
+
+def test_a_write_with_a_request_id_deregisters_a_node_in_either_case(consul, lictor):
+    for api in (consul, lictor):
+        api.put("/v1/catalog/register", {"Node": "Host", "Address": "192.0.2.8", "Service": {"Service": "web"}})
+        api.put("/v1/catalog/deregister", {"Node": "host"})
+        assert api.get("/v1/catalog/service/web").json() == []
+
+
 def test_the_token_of_the_import_is_not_deleted(consul, lictor):
     token = consul.put("/v1/acl/token", {"Policies": [{"Name": "global-management"}]}).json()
     Importer(consul, lictor, prune=False).step()
@@ -348,3 +367,13 @@ def test_removing_copies_fails_if_the_token_may_not_see_them(consul):
 def test_an_intention_is_replaced_although_consul_denies_the_exact_endpoint(consul):
     typed(consul.address, LICTOR, "intentions", "create", "-token", OLD_ROOT, "-replace", "a", "ipp")
     assert [row["Action"] for row in consul.rows("/v1/connect/intentions")] == ["allow"]
+
+
+def test_copying_services_back_names_the_cluster_that_rejects_its_token(consul, lictor, tmp_path):
+    token = consul.put("/v1/acl/token", {"Policies": [{"Name": "global-management"}]}).json()
+    flags = ("-from", consul.address, "-from-token", token["SecretID"], "-http-addr", lictor.address)
+    log = tmp_path / "import.log"
+    with running(*LICTOR, "import", *flags, "-token", NEW_ROOT, "-services-back", "-watch", "-every", "1s", log=log):
+        assert wait_until(lambda: "Ctrl-C" in log.read_text(), PATIENCE_S), log.read_text()
+        consul.write("DELETE", f"/v1/acl/token/{token['AccessorID']}")
+        assert wait_until(lambda: f"{consul.address}: ACL not found" in log.read_text(), PATIENCE_S), log.read_text()

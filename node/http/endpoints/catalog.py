@@ -139,7 +139,7 @@ async def deregister(ctx: Context, request: web.Request) -> web.StreamResponse:
         stored = await ctx.backend.query("catalog.node", {"node": body.node})
         name = stored.decode(CatalogNode).node.node if stored.raw is not None else body.node
         if name != body.node:  # registered with different case
-            await write(ctx, request, _deregister_command(body, name))
+            await write(ctx, request, _deregister_command(body, name), step="stored-name")
     return json_response(True)
 
 
