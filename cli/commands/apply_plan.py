@@ -14,6 +14,7 @@ from typing import Any
 
 from cli.commands.apply_rows import INTENTION, KEY, POLICY, ROLE, DesiredState, Row, batch_operation
 from cli.errors import UsageError
+from raftstate.model.equality import is_identical
 from raftstate.model.private_keys import redacted
 
 ADD, CHANGE, DELETE = "+", "~", "-"
@@ -70,7 +71,7 @@ def plan(desired: DesiredState, stored: Iterable[Row], *, prune: bool = False) -
         Change(before, row, desired.changed_secrets.get((row.kind, row.name), ()))
         for row in desired.rows
         if (before := existing.get((row.kind, row.name))) is None
-        or before.public_fields() != row.public_fields()
+        or not is_identical(before.public_fields(), row.public_fields())
         or (row.kind, row.name) in desired.changed_secrets
     ]
     for key, row in existing.items():
@@ -117,7 +118,7 @@ def diff_lines(change: Change) -> Iterator[str]:
     after = _flatten(change.after.public_fields())
     for path in dict.fromkeys((*before, *after)):
         old, new = before.get(path), after.get(path)
-        if old == new:
+        if is_identical(old, new):
             continue
         if isinstance(new, str) and "\n" in new:
             yield f"    {path}:"

@@ -20,6 +20,7 @@ from cli.from_consul.rows import (
     with_stored_expiration,
 )
 from raftstate.chain import stored_kinds
+from raftstate.model.equality import is_identical
 
 PRUNED_KINDS = (KEY, INTENTION, QUERY, *stored_kinds())
 """Kinds that ``-prune`` deletes. Tokens and policies are not among them: this cluster may need its own."""
@@ -37,7 +38,7 @@ class History:
     def is_unchanged(self, row: Row) -> bool:
         """Whether a row of the old cluster is as it was imported, so that later writes to this cluster are kept."""
         before = self.synchronized.get(key_of(row))
-        return before is not None and before == row and before.id == row.id
+        return before is not None and is_identical(before.fields, row.fields) and before.id == row.id
 
     def after(self, source: Content, destination: Content, skipped: Collection[Skipped]) -> History:
         """Return the history after a pass that started with this content."""

@@ -15,6 +15,7 @@ from cli.errors import UsageError
 from node.external.assignment import EXTERNAL_NODE, NODE_HEALTH, is_runnable, is_set
 from raftstate.model.acl import ANONYMOUS_ID
 from raftstate.model.auth_method import TYPES as AUTH_METHOD_TYPES
+from raftstate.model.equality import is_identical
 from raftstate.model.intention import peer_reference
 
 TOKEN, QUERY, NODE = "token", "prepared query", "external node"
@@ -324,7 +325,7 @@ def node_writes(before: Row | None, after: Row) -> Iterator[tuple[str, dict[str,
     services = fields.get("Services", {})
     stored = _services_with_checks(before) if before is not None else {}
     for id, (service, service_checks) in _services_with_checks(after).items():
-        if stored.get(id) == (service, service_checks):
+        if is_identical(stored.get(id), (service, service_checks)):
             continue
         yield (
             "/v1/catalog/register",

@@ -37,6 +37,7 @@ from raftstate.model.catalog import (
     Node,
     same_except_version,
 )
+from raftstate.model.equality import is_identical
 from raftstate.model.levels import RequiredLevel
 from raftstate.model.reason_codes import TOKEN_UNVERIFIED
 from raftstate.state import commands
@@ -441,7 +442,8 @@ class AntiEntropy:
             remote = services.get(service_id)
             if remote is not None and service.row.enable_tag_override and remote.tags != service.row.tags:
                 self._local.set_tags(service_id, remote.tags)
-            if remote is None or remote != without_indexes(service.row):
+            row = without_indexes(service.row)
+            if remote is None or remote != row or not is_identical(remote.proxy, row.proxy):
                 items.append(("service", service_id))
         if self._prune_due:
             items.extend(("service", remote_id) for remote_id in services if remote_id not in self._local.services)

@@ -168,9 +168,10 @@ class ConsulFallback:
         except TimeoutError:
             problem, maybe_sent = f"did not respond within {timeout_s:g} s", True
         except (aiohttp.ClientError, OSError, _Disconnected):
-            problem, maybe_sent = "closed the connection or sent an invalid response", True
+            hint = "each request in flight counts toward its limits.http_max_conns_per_client"
             if isinstance(self._tls, ssl.SSLContext):
-                problem += " (if it sets verify_incoming, cert_file must be from a CA that it trusts)"
+                hint += "; if it sets verify_incoming, cert_file must be from a CA that it trusts"
+            problem, maybe_sent = f"closed the connection or sent an invalid response ({hint})", True
         cause = f"the Consul agent at {self._address} {problem}; check consul_fallback"
         if maybe_sent and method != "GET":
             raise UnknownOutcome(f"datacenter {datacenter}: the outcome of this write is unknown: {cause}")

@@ -8,6 +8,8 @@ from node.certificate_keys import with_sealed_keys
 from node.http.context import Context
 from node.http.errors import BadRequest
 from node.operator_rpcs import RaiseFeatureLevel, call_operator
+from node.replication.global_writes import is_global_write
+from node.replication_rpcs import PRIMARY, replication_status
 from node.server.admission import require_within_limits
 from node.server.key_admission import require_loadable_cas
 from node.worker_thread import VALIDATION
@@ -38,6 +40,8 @@ async def validate_batch(ctx: Context, command: c.Batch, policies: Mapping[str, 
         (await ctx.unfiltered.query("config.list", {"kind": INTENTIONS})).value,
         policies,
     )
+    if (replication := await replication_status(ctx.unfiltered)) is not None and replication["State"] != PRIMARY:
+        is_global_write(store, command)  # rejects a mix of global and local changes
     changes = [change.command for change in command.changes]
     try:
         await VALIDATION.run(require_within_limits, store, command)

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from raftstate.model.acl import Bootstrap
+from raftstate.model.equality import is_identical
 from raftstate.model.replication import ObjectChange, ObjectKey
 from raftstate.model.wire import to_msgpack
 from raftstate.state.global_objects import TABLES, global_row, is_equivalent, name_of, row_key, table_of
@@ -18,7 +19,7 @@ _TABLE_ORDER = {name: number for number, name in enumerate(TABLES)}
 
 def differences(store: Store, primary: Objects, keys: Iterable[ObjectKey]) -> dict[ObjectKey, Any]:
     """Return the primary's version of each of ``keys`` that differs in the store."""
-    return {key: primary.get(key) for key in keys if global_row(store, key) != primary.get(key)}
+    return {key: primary.get(key) for key in keys if not is_identical(global_row(store, key), primary.get(key))}
 
 
 def conflicts(store: Store, changes: Objects) -> list[str]:

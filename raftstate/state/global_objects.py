@@ -16,6 +16,7 @@ from raftstate.chain.key_material import sanitized, without_secrets
 from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
 from raftstate.chain.kinds.exported_services import EXPORTED_SERVICES
 from raftstate.model.acl import Bootstrap, Policy, Role, Token
+from raftstate.model.equality import is_identical
 from raftstate.model.intention import Intention
 from raftstate.model.replication import ObjectKey
 from raftstate.state import intentions
@@ -85,7 +86,7 @@ def without_indexes(row: Any) -> Any:
 
 def is_equivalent(row: Any, other: Any) -> bool:
     """Whether two versions of an object differ only in bookkeeping, as separately imported copies do."""
-    return bool(_without_bookkeeping(row) == _without_bookkeeping(other))
+    return is_identical(_without_bookkeeping(row), _without_bookkeeping(other))
 
 
 def _without_bookkeeping(row: Any) -> Any:

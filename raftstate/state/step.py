@@ -11,12 +11,17 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec.structs import replace
 
+from raftstate.model.equality import is_identical
 from raftstate.state.changes import WatchKey
+from raftstate.state.levels import level_of
 from raftstate.state.store import Store
 from raftstate.state.table import Table
 
 K = TypeVar("K", bound=Hashable)
 R = TypeVar("R", bound=msgspec.Struct)
+
+TYPED_EQUALITY_LEVEL = 2
+"""Below this feature level, a write that only changes 1 to true is skipped, as the older servers skip it."""
 
 
 class Step:
@@ -62,9 +67,10 @@ class Step:
         """Return the row with its indexes set, or None if the stored row is already equal."""
         if old is None:
             return replace(row, create_index=self.index, modify_index=self.index)
-        if equal_except_indexes(row, old):
+        row = replace(row, create_index=old.create_index, modify_index=old.modify_index)  # type: ignore[attr-defined]
+        if row == old and (is_identical(row, old) or level_of(self.store) < TYPED_EQUALITY_LEVEL):
             return None
-        return replace(row, create_index=old.create_index, modify_index=self.index)  # type: ignore[attr-defined]
+        return replace(row, modify_index=self.index)
 
     def put(self, table: Table[Any, R], row: R, *watch: WatchKey) -> bool:
         """Store a row with its indexes and touch the watch keys; return False if the row is unchanged."""

@@ -243,6 +243,7 @@ async def test_tokens_lost_connections_and_an_outage(tmp_path: Path) -> None:
         async with lictor_dc1(tmp_path, mock.sockets[0].getsockname()[1], acl=True) as (datacenter, new):
             lost = await datacenter.request("PUT", "/v1/kv/key?dc=dc2&token=hunter2", token="")
             assert "outcome of this write is unknown" in lost.text
+            assert "http_max_conns_per_client" in lost.text
             assert "hunter2" not in lost.text
             await datacenter.request("DELETE", "/v1/kv/key?dc=dc2", token="")
             assert [head.partition(" HTTP")[0] for head in heads] == [

@@ -174,10 +174,30 @@ async def test_certificate_keys_are_sealed_by_each_datacenter(fed: Federation) -
     assert stored[0] != stored[1]
 
 
+async def test_a_free_key_changes_between_a_number_and_a_boolean(fed: Federation, tmp_path: Path) -> None:
+    """Python considers 1 and True equal."""
+    secondary, entry_file = fed["dc2"], tmp_path / "global.json"
+    proxy = {"Kind": "connect-proxy", "Name": "free-proxy", "Port": 2000}
+    for value in (1, True, [{"a": False}], [{"a": 0}]):
+        config = {"free": value}
+        entry_file.write_text(json.dumps({"Kind": "proxy-defaults", "Name": "global", "Config": config}))
+        assert "Config.free" in await lictor(secondary, f"apply -f {entry_file}")
+        assert repr((await secondary.get("/v1/config/proxy-defaults/global"))["Config"]) == repr(config)
+        registration = {**proxy, "Proxy": {"DestinationServiceName": "free", "Config": config}}
+        await secondary.put("/v1/agent/service/register", registration, node="client-1")
+        assert repr((await secondary.get("/v1/catalog/service/free-proxy"))[0]["ServiceProxy"]["Config"]) == repr(
+            config
+        )
+    await secondary.put("/v1/agent/service/deregister/free-proxy", node="client-1")
+    await secondary.request("DELETE", "/v1/config/proxy-defaults/global")
+
+
 async def test_a_batch_is_global_or_local(fed: Federation) -> None:
     shared, local = [{"ConfigEntry": defaults("batched")}, {"Policy": {"Name": "batched"}}], [{"KV": {"Key": "k"}}]
-    response = await fed["dc2"].request("PUT", "/v1/batch", shared + local)
-    assert (response.status, "apply them separately" in response.text) == (400, True), response.text
+    for path in ("/v1/batch/check", "/v1/batch"):
+        response = await fed["dc2"].request("PUT", path, shared + local)
+        assert (response.status, "apply them separately" in response.text) == (400, True), response.text
+    assert await fed["dc1"].put("/v1/batch/check", shared + local) is True
     for changes in (shared, local):
         await fed["dc2"].put("/v1/batch", changes, node="client-1")
     await fed["dc1"].get("/v1/acl/policy/name/batched")

@@ -113,6 +113,14 @@ def test_replicas_reject_a_new_kind_like_the_last_release_until_the_level_is_rea
     assert log.do(entry) is True
 
 
+@pytest.mark.parametrize(("level", "stored"), [(1, "1"), (2, "True")])
+def test_replicas_equate_true_and_1_like_the_last_release_until_the_level_is_reached(level: int, stored: str) -> None:
+    log = Log(level=level)
+    for value in (1, True):
+        log.do(c.SetConfigEntry("proxy-defaults", "global", {"Config": {"free": value}}))
+    assert repr(log.machine.store.config_entries.rows["proxy-defaults", "global"].entry["Config"]["free"]) == stored
+
+
 def test_a_non_numeric_level_is_ignored() -> None:
     log = Log(level=0)
     for value in (b"", b"one", b"-1"):
