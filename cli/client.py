@@ -35,7 +35,7 @@ from cli.errors import AgentDown, CliError, NoAgent, NoLeader, OutcomeUnknown, R
 from cli.flags import Args, Flag, duration
 from cli.output import note
 from raftstate.model.input_warnings import WARNING_HEADER, warn
-from raftstate.model.reason_codes import REASON_HEADER, reason_code
+from raftstate.model.reason_codes import REASON_HEADER, RETRY_UNSAFE, reason_code
 
 DEFAULT_WAIT_S = 10.0
 TIMED_OUT = "timed out"
@@ -293,7 +293,8 @@ class Api:
             else:
                 if response.status in accepted:
                     return Response(response.status, response.headers, content)
-                problem = error_for(response.status, content, response.getheader(REASON_HEADER))
+                reason = response.getheader(REASON_HEADER)
+                problem, once = error_for(response.status, content, reason), once or reason == RETRY_UNSAFE
                 if isinstance(problem, Rejected):
                     problem.address = self.address
                 if isinstance(problem, _TimedOut) and is_write:
@@ -469,6 +470,8 @@ def error_for(status: int, body: bytes, reason: str | None = None) -> CliError:
     """Convert an error response. Consul's API uses status 500 for many errors, so the text has to identify them."""
     text = body.decode("utf-8", "replace").strip() or http.client.responses.get(status, str(status))
     lower_text = text.lower()
+    if reason == RETRY_UNSAFE:
+        return OutcomeUnknown(text)
     if SERVERS_DOWN in lower_text:
         return NoLeader(f"{text}. Start one of them; if their disks are lost: docs/tasks/operations.md, Lost quorum")
     if "no cluster leader" in lower_text:

@@ -8,12 +8,14 @@ import msgspec
 from aiohttp import web
 
 from node.consul_fallback.client import ConsulFallback
+from node.errors import UnknownOutcome
 from node.http.acl.middleware import request_token
 from node.http.context import REQUEST_BODY, Context
 from node.http.errors import HttpError, OtherDatacenter, require_datacenter
-from node.http.middleware import cross_site_error
+from node.http.middleware import cross_site_error, plain_text
 from node.http.options import read_options
 from node.http.writing import read_body
+from raftstate.model.reason_codes import OUTCOME_HEADER, REASON_HEADER, RETRY_UNSAFE
 
 TIMEOUT_S = 30.0
 """In addition to a blocking query's wait time."""
@@ -53,7 +55,12 @@ async def forward(ctx: Context, fallback: ConsulFallback, request: web.Request, 
     headers = {name: request.headers[name] for name in _REQUEST_HEADERS if name in request.headers}
     headers |= fallback.token_header(token if ctx.access is None else ctx.access.secret_for(token))
     wait_s = read_options(request.query, request.headers).wait_s if "index" in request.query else 0.0
-    response = await fallback.request(datacenter, request.method, target, headers, body, TIMEOUT_S + wait_s * 17 / 16)
+    timeout_s = TIMEOUT_S + wait_s * 17 / 16
+    try:
+        response = await fallback.request(datacenter, request.method, target, headers, body, timeout_s)
+    except UnknownOutcome as error:
+        text = f"{error}. Consul ignores request ids, so check whether the write was applied before you repeat it"
+        return plain_text(500, text, {OUTCOME_HEADER: "unknown", REASON_HEADER: RETRY_UNSAFE})
     kept = [(name, value) for name, value in response.headers.items() if name.lower().startswith(_RESPONSE_HEADERS)]
     # Stored values are served under this agent's origin, where a browser must not run them.
     kept += [("X-Content-Type-Options", "nosniff"), ("Content-Security-Policy", "sandbox")]

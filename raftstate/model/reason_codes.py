@@ -12,7 +12,9 @@ STREAM_IN_USE = "stream-held"
 """409: another process holds the configuration stream of this sidecar or its instance."""
 PROMOTION_PENDING = "promotion-pending"
 """409: the promotion is still running; the same request waits for it again."""
-CODES = frozenset({TOKEN_UNVERIFIED, STREAM_IN_USE, PROMOTION_PENDING})
+RETRY_UNSAFE = "retry-unsafe"
+"""500: the outcome of a write that was forwarded to Consul is unknown, and a retry could apply it twice."""
+CODES = frozenset({TOKEN_UNVERIFIED, STREAM_IN_USE, PROMOTION_PENDING, RETRY_UNSAFE})
 
 _OLDER_TEXTS = {TOKEN_UNVERIFIED: "the token cannot be checked now", STREAM_IN_USE: "stop that process"}
 """Agents before 0.4.0 send no codes, so their errors are recognized by these texts, which no longer change."""

@@ -14,8 +14,9 @@ import pytest
 
 from cli.client import Api
 from cli.demo.stage import wait_until
-from cli.errors import CliError
+from cli.errors import EXIT_UNKNOWN, CliError
 from cli.from_consul.scope import scope_notes, without_fallback
+from cli.main import main
 from tests.e2e.support_dev import LICTOR, answers, running, typed
 from tests.support.discovery_across_datacenters import (
     Agent,
@@ -252,6 +253,12 @@ async def test_tokens_lost_connections_and_an_outage(tmp_path: Path) -> None:
             ]
             assert "X-Consul-Token: hunter2\r\n" in heads[0]
             assert "X-Consul-Token: anonymous\r\n" in heads[1]
+            assert "is safe" not in lost.text
+
+            address = datacenter.config.node("server-1").http_endpoint
+            command = ["kv", "put", "-datacenter", "dc2", "-http-addr", address, "-token", "hunter2", "key", "value"]
+            assert await asyncio.to_thread(main, command) == EXIT_UNKNOWN
+            assert len(heads) == 3, "Consul ignores request ids, so the command must not repeat the write"
 
             mock.close()
             down = await datacenter.request("PUT", "/v1/kv/key?dc=dc2")
