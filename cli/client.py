@@ -34,6 +34,7 @@ from cli.connection import (
 from cli.errors import AgentDown, CliError, NoAgent, NoLeader, OutcomeUnknown, Rejected, UsageError
 from cli.flags import Args, Flag, duration
 from cli.output import note
+from node.consul_fallback import FORWARDED_HEADER
 from raftstate.model.input_warnings import WARNING_HEADER, warn
 from raftstate.model.reason_codes import REASON_HEADER, RETRY_UNSAFE, reason_code
 
@@ -117,6 +118,8 @@ class Request:
     params: Params = ()
     body: bytes | Iterator[bytes] | None = None
     id: str = field(default_factory=lambda: os.urandom(16).hex())
+    may_be_applied: bool = False
+    """Whether an earlier attempt is unconfirmed. The agent then does not forward it to Consul, which ignores ids."""
 
 
 @dataclass
@@ -276,6 +279,7 @@ class Api:
         is_write = request.method != "GET"
         deadline = time.monotonic() + self.wait_s
         backoff_s, attempt_s_min, maybe_applied, has_warned = 0.05, 0.5, False, False
+        unconfirmed: CliError | None = None
         while True:
             started_at = time.monotonic()
             remaining_s = max(deadline - started_at, attempt_s_min)
@@ -297,6 +301,8 @@ class Api:
                 problem, once = error_for(response.status, content, reason), once or reason == RETRY_UNSAFE
                 if isinstance(problem, Rejected):
                     problem.address = self.address
+                if unconfirmed is not None and str(problem).startswith("No path to"):
+                    raise unconfirmed
                 if isinstance(problem, _TimedOut) and is_write:
                     problem = OutcomeUnknown(f"{problem}; the write may or may not have been applied")
                 if not isinstance(problem, NoLeader | OutcomeUnknown | _Busy):
@@ -311,6 +317,8 @@ class Api:
                 if maybe_applied and not isinstance(problem, OutcomeUnknown):
                     problem = OutcomeUnknown(f"{problem} (an earlier attempt may have been applied)")
                 raise problem
+            if is_write and maybe_applied and unconfirmed is None:
+                unconfirmed, request = problem, replace(request, may_be_applied=True)
             time.sleep(backoff_s * random.uniform(0.5, 1.0))
             backoff_s = min(backoff_s * 1.6, 0.5)
 
@@ -383,6 +391,8 @@ class Api:
         query = urllib.parse.urlencode(pairs, errors="surrogateescape")
         target = self.endpoint.prefix + request.path + (f"?{query}" if query else "")
         headers = self.headers | self.credentials | ({} if is_read else {REQUEST_ID_HEADER: request.id})
+        if request.may_be_applied:
+            headers[FORWARDED_HEADER] = "1"
         if request.body is not None:
             kind = "json" if isinstance(request.body, bytes) else "octet-stream"
             headers["Content-Type"] = f"application/{kind}"

@@ -142,8 +142,16 @@ class ConfiguredAgent:
                 await self._run_or_log("autopilot", self._write_autopilot(configuration.autopilot))
 
     async def _write_autopilot(self, settings: Mapping[str, Any]) -> None:
-        if (await self._backend.apply(SetAutopilot(msgspec.convert(settings, AutopilotConfig), 0))).value:
+        configured = msgspec.convert(settings, AutopilotConfig)
+        if (await self._backend.apply(SetAutopilot(configured, 0))).value:
             log.info("autopilot: stored the configured settings, because the cluster had none")
+            return
+        stored = (await self._backend.query("operator.autopilot", {})).decode(AutopilotConfig)
+        if msgspec.convert(msgspec.to_builtins(stored) | dict(settings), AutopilotConfig) != stored:
+            log.warning(
+                "autopilot: the configured settings have no effect, because the cluster has stored different ones. "
+                "To change those, run: lictor operator autopilot set-config"
+            )
 
     async def _write_entry(self, entry: dict[str, Any]) -> None:
         kind, name, valid_entry = checked_entry(entry)

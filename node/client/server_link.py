@@ -203,8 +203,9 @@ class ServerLink:
                 failures += 1
                 if self._foreign_server:
                     log.warning(
-                        "rpc: no server of cluster %s responds, but %s belongs to another cluster: switching to "
-                        "that cluster",
+                        "rpc: no server of cluster %s responds, but %s belongs to another cluster: trying that "
+                        "cluster. If it rejects this agent, as a restarted -dev server does, delete the agent's "
+                        "data directory and join again",
                         self._cluster_id,
                         self._foreign_server,
                     )

@@ -5,5 +5,5 @@ instances through it.
 """
 
 FORWARDED_HEADER = "X-Lictor-Consul-Fallback"
-"""Marks a request that must not be forwarded to Consul: one of an import, or one that has been forwarded already, so
-that a wrong address cannot cause a loop."""
+"""Marks a request that must not be forwarded to Consul: one of an import, the retry of an unconfirmed write, or one
+that has been forwarded already, so that a wrong address cannot cause a loop."""

@@ -22,6 +22,8 @@ TIMEOUT_S = 30.0
 _REQUEST_HEADERS = ("Content-Type", "Cache-Control")
 _RESPONSE_HEADERS = ("content-type", "content-security-policy", "x-consul-", "x-cache", "age", "retry-after")
 """Prefixes of the headers that are passed back."""
+_GATEWAY_ERRORS = (502, 503, 504)
+"""A load balancer may respond with these after Consul has applied a write."""
 _LOCAL_PARAMETERS = ("dc", "datacenter", "token")
 _DATACENTER_IN_BODY = ("/v1/catalog/register", "/v1/catalog/deregister", "/v1/coordinate/update")
 """The writes whose body can name a datacenter. Consul's catalog ignores ``?dc=`` in them."""
@@ -59,12 +61,19 @@ async def forward(ctx: Context, fallback: ConsulFallback, request: web.Request, 
     try:
         response = await fallback.request(datacenter, request.method, target, headers, body, timeout_s)
     except UnknownOutcome as error:
-        text = f"{error}. Consul ignores request ids, so check whether the write was applied before you repeat it"
-        return plain_text(500, text, {OUTCOME_HEADER: "unknown", REASON_HEADER: RETRY_UNSAFE})
+        return _unconfirmed_write(str(error))
+    if request.method != "GET" and response.status in _GATEWAY_ERRORS:
+        cause = f"the consul_fallback address responded with status {response.status}"
+        return _unconfirmed_write(f"datacenter {datacenter}: the outcome of this write is unknown: {cause}")
     kept = [(name, value) for name, value in response.headers.items() if name.lower().startswith(_RESPONSE_HEADERS)]
     # Stored values are served under this agent's origin, where a browser must not run them.
     kept += [("X-Content-Type-Options", "nosniff"), ("Content-Security-Policy", "sandbox")]
     return web.Response(status=response.status, headers=kept, body=response.body)
+
+
+def _unconfirmed_write(cause: str) -> web.Response:
+    text = f"{cause}. Consul ignores request ids, so check whether the write was applied before you repeat it"
+    return plain_text(500, text, {OUTCOME_HEADER: "unknown", REASON_HEADER: RETRY_UNSAFE})
 
 
 def _require_forwardable(request: web.Request, datacenter: str) -> None:

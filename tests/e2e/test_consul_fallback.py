@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import contextlib
+import http.client
 import json
 import os
 from collections.abc import AsyncIterator, Iterator
@@ -265,6 +266,34 @@ async def test_tokens_lost_connections_and_an_outage(tmp_path: Path) -> None:
             assert "No path to datacenter 'dc2'" in down.text
             assert await new.dig("web.service.dc2.consul") == "SERVFAIL"
             assert await datacenter.get("/v1/catalog/datacenters") == ["dc1", "dc2"]
+
+
+@pytest.mark.parametrize(("status", "drops_response"), [(503, False), (504, False), (200, True)])
+async def test_the_cli_sends_a_write_to_consul_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, status: int, drops_response: bool
+) -> None:
+    """A load balancer in front of Consul fails, or the CLI loses the Lictor agent's first response."""
+    writes: list[bytes] = []
+    get_response = http.client.HTTPConnection.getresponse
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.closing(writer):
+            if is_write := (head := await reader.readuntil(b"\r\n\r\n")).startswith(b"PUT"):
+                writes.append(head)
+            code = status if is_write else 200
+            writer.write(b'HTTP/1.1 %d X\r\nConnection: close\r\nContent-Length: 7\r\n\r\n["dc2"]' % code)
+
+    def drop_response(connection: http.client.HTTPConnection) -> None:
+        monkeypatch.setattr(http.client.HTTPConnection, "getresponse", get_response)
+        get_response(connection).close()
+        raise ConnectionResetError
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as mock:
+        async with lictor_dc1(tmp_path, mock.sockets[0].getsockname()[1]) as (_, new):
+            if drops_response:
+                monkeypatch.setattr(http.client.HTTPConnection, "getresponse", drop_response)
+            command = ["kv", "put", "-datacenter", "dc2", "-http-addr", f"127.0.0.1:{new.http}", "key", ""]
+            assert (await asyncio.to_thread(main, command), len(writes)) == (EXIT_UNKNOWN, 1)
 
 
 async def test_status_reports_a_fallback_that_is_down(tmp_path: Path) -> None:
