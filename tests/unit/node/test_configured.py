@@ -47,3 +47,14 @@ async def test_a_check_for_a_service_in_the_same_files_is_added_immediately(tmp_
         agent = await configured(node, {"check": DEPTH}, {"service": {"name": "worker", "port": 81}})
         assert "depth" in node.agent.local.checks
         await agent.close()
+
+
+async def test_autopilot_settings_that_differ_from_the_stored_ones_are_reported(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with serving(tmp_path) as node:
+        agent = await configured(node)
+        for count, is_reported in ((100, False), (100, False), (200, True)):
+            await agent.initialize_cluster(agent_of({"autopilot": {"max_trailing_logs": count}}, dev=True))
+            assert ("the configured settings have no effect" in caplog.text) == is_reported
+        await agent.close()
