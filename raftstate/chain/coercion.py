@@ -68,7 +68,8 @@ def _coerce(value: Any, schema: inspect.Type, path: str) -> Any:
             if item is not None or _is_nullable(fields[key])
         }
     if isinstance(schema, inspect.DictType) and isinstance(value, Mapping):
-        return {key: _coerce(item, schema.value_type, f"{path}[{key!r}]") for key, item in value.items()}
+        items = _with_normalized_protocol(value) if path == "Config" else value
+        return {key: _coerce(item, schema.value_type, f"{path}[{key!r}]") for key, item in items.items()}
     if isinstance(schema, inspect.VarTupleType):
         values = value if isinstance(value, list | tuple) else [value] if value not in ("", {}) else []
         return [_coerce(item, schema.item_type, f"{path}[{position}]") for position, item in enumerate(values)]
@@ -86,6 +87,13 @@ def _strip_name(field: str, value: Any) -> Any:
     if field not in _NAME_FIELDS or not isinstance(value, str):
         return value
     return value.strip().lower() if field == "Protocol" else value.strip()
+
+
+def _with_normalized_protocol(config: Mapping[Any, Any]) -> dict[Any, Any]:
+    """Return the free-form ``Config`` of proxy-defaults, with its protocol normalized like a ``Protocol`` field."""
+    return {
+        key: _strip_name("Protocol", item) if str(key).lower() == "protocol" else item for key, item in config.items()
+    }
 
 
 def _coerce_scalar(value: Any, schema: inspect.Type) -> Any:

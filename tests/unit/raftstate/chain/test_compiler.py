@@ -303,6 +303,12 @@ def test_expressions_that_do_not_compile_are_refused(kind: str, entry: dict[str,
     assert error.value.field == field
 
 
+@pytest.mark.parametrize("key", ["protocol", "Protocol"])
+def test_the_default_protocol_is_normalized_like_that_of_a_service(key: str) -> None:
+    entry = check_new_entry("proxy-defaults", "global", {"Config": {key: " HTTP", "bind_address": "FE80::1"}})
+    assert entry["Config"] == {key: "http", "bind_address": "FE80::1"}
+
+
 def test_the_state_rejects_changes_that_would_break_a_services_chain() -> None:
     log = Log()
     log.do(c.SetConfigEntry(RESOLVER, "b", {"subsets": {"v1": {"filter": ""}}}))
