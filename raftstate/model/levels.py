@@ -78,7 +78,8 @@ def _parts(value: Any) -> Iterator[RequiredLevel]:
         for field, level in _fields(type(value)):
             item = getattr(value, field.name)
             if level and item != _default(field):
-                yield RequiredLevel(level, field.encode_name)
+                # The API's names for durations have no unit suffix.
+                yield RequiredLevel(level, field.encode_name[:-1] if field.name.endswith("_s") else field.encode_name)
             yield from _parts(item)
     elif isinstance(value, list | tuple):
         for item in value:

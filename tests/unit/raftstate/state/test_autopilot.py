@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from raftstate.model.autopilot import AutopilotConfig
 from raftstate.state import commands as c
+from raftstate.state.levels import required_level
 from raftstate.state.machine import StateMachine
 from raftstate.state.refusal import INVALID
 from tests.support.state_log import Log
@@ -19,6 +20,11 @@ def test_settings_are_defaults_until_they_are_set() -> None:
     assert found.index == found.value.modify_index > 0
     assert log.do(c.SetAutopilot(AutopilotConfig(), cas_index=0)) is False
     assert log.do(c.SetAutopilot(AutopilotConfig(max_trailing_logs=9), cas_index=found.index)) is True
+
+
+def test_a_setting_that_older_servers_lack_is_named_as_in_the_api() -> None:
+    command = c.SetAutopilot(AutopilotConfig(server_stabilization_time_s=10))
+    assert required_level(command).feature == "ServerStabilizationTime"
 
 
 def test_settings_out_of_bounds_are_refused() -> None:
