@@ -232,12 +232,17 @@ def _primary_not_linked(name: str, status: ReplicationStatus, join_error: str) -
     if not status["Epoch"]:  # after a promotion, the setting is ignored
         remedy += "Check primary_datacenter, which cannot name a datacenter that still runs Consul. "
     remedy += f"To link them, run on a server of {name}: lictor join -wan ADDRESS"
-    if _was_replicating(status):
-        remedy += (
-            f"; or, to continue without {primary}, make {name} a primary: lictor operator federation promote "
-            f"-datacenter {shlex.quote(name)}"
-        )
-    return Problem("replication-failing", DEGRADED, text, remedy)
+    return Problem("replication-failing", DEGRADED, text, remedy + _promotion_advice(name, status))
+
+
+def _promotion_advice(name: str, status: ReplicationStatus) -> str:
+    """Return the alternative to repairing replication; empty if the secondary has no copy to promote."""
+    if not _was_replicating(status):
+        return ""
+    return (
+        f"; or, to continue without {status['PrimaryDatacenter']}, make {name} a primary: lictor operator federation "
+        f"promote -datacenter {shlex.quote(name)}"
+    )
 
 
 def _replication(name: str, status: ReplicationStatus) -> Iterator[Problem]:
@@ -263,7 +268,7 @@ def _replication(name: str, status: ReplicationStatus) -> Iterator[Problem]:
             DEGRADED,
             _failing_text(name, status),
             f"correct that error; replication is retried automatically. To check: lictor operator federation status "
-            f"{flags}",
+            f"{flags}" + _promotion_advice(name, status),
         )
     elif lag_ms is None or lag_ms > LAG_MS_MAX:
         progress = "has not finished its initial sync" if lag_ms is None else f"is {duration_text(lag_ms)} behind"

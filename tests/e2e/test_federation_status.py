@@ -24,7 +24,7 @@ REPAIRS = {
     Advice("datacenters._link_down", "force-leave"),
     Advice("datacenters._link_down", "operator federation promote"),
     Advice("datacenters._primary_not_linked", "join"),
-    Advice("datacenters._primary_not_linked", "operator federation promote"),
+    Advice("datacenters._promotion_advice", "operator federation promote"),
     Advice("datacenters._replication", "operator federation promote"),
     Advice("datacenters._replication", "operator federation replicate"),
 }

@@ -27,6 +27,14 @@ def test_lag_is_a_problem_of_the_secondary_and_its_primary(lag_ms: int | None, i
     assert problems("dc3", "dc2", LagMs=lag_ms) == []
 
 
+@pytest.mark.parametrize("lag_ms", [5000, None])
+def test_promotion_is_offered_to_a_failing_secondary_that_has_a_copy(lag_ms: int | None) -> None:
+    federation: Any = {"Datacenter": "dc2", "Links": [LINK | {"Datacenter": "dc1"}], "JoinError": ""}
+    status: Any = {"State": "failing", "PrimaryDatacenter": "dc1", "LagMs": lag_ms, "LastErrorMessage": "no leader"}
+    (problem,) = Datacenters(federation, {"dc2": status}).problems()
+    assert ("federation promote -datacenter dc2" in problem.remedy) == (lag_ms is not None)
+
+
 def test_a_failing_join_is_only_a_warning_while_the_links_work() -> None:
     assert problems("dc2", "dc1", "10.1.0.11: connection refused") == [("wan-join", INFO)]
 
