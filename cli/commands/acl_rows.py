@@ -98,8 +98,18 @@ def resolve_id_prefix(ids: list[str], what: str, prefix: str) -> str:
     return matches[0]
 
 
-def links(args: Args, prefix: str = "") -> dict[str, list[Any]]:
-    """Return the links that a token's or role's flags describe; ``prefix`` is a prefix of the flag names."""
+def links(args: Args) -> dict[str, list[Any]]:
+    """Return the links that a token's or role's flags describe."""
+    return _without_empty(_links_by_kind(args))
+
+
+def _without_empty(by_kind: dict[str, list[Any]]) -> dict[str, list[Any]]:
+    """Omit unused kinds of links, because older releases of Consul reject the ones that they do not know."""
+    return {kind: rows for kind, rows in by_kind.items() if rows}
+
+
+def _links_by_kind(args: Args, prefix: str = "") -> dict[str, list[Any]]:
+    """``prefix`` is a prefix of the flag names."""
 
     def named(what: str) -> list[Any]:
         by_name, by_id = args.texts(f"{prefix}{what}-name"), args.texts(f"{prefix}{what}-id")
@@ -119,11 +129,13 @@ def changed_links(args: Args, old: dict[str, Any]) -> dict[str, list[Any]]:
 
     With Consul's ``-merge-policies`` and similar flags, a plain flag also adds instead of replacing.
     """
-    replacements, additions = links(args), links(args, "append-")
+    replacements, additions = _links_by_kind(args), _links_by_kind(args, "append-")
     for name, flag in MERGES.items():
         if args.boolean(flag):
             additions[name], replacements[name] = replacements[name] + additions[name], []
-    return {name: _append_missing(replacements[name] or old.get(name, []), additions[name]) for name in replacements}
+    return _without_empty(
+        {name: _append_missing(replacements[name] or old.get(name) or [], additions[name]) for name in replacements}
+    )
 
 
 def _append_missing(present: list[Any], added: list[Any]) -> list[Any]:

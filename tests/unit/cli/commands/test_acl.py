@@ -112,8 +112,6 @@ def test_an_update_replaces_or_appends_given_fields_and_keeps_the_rest() -> None
         "Policies": [{"Name": "b"}],
         "Roles": [{"ID": "2", "Name": "r"}, {"Name": "s"}],
         "ServiceIdentities": [{"ServiceName": "web"}],
-        "NodeIdentities": [],
-        "TemplatedPolicies": [],
     }
 
 
