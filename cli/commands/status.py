@@ -247,8 +247,7 @@ def force_leave(args: Args) -> None:
         echo(f"Removed from the federation: {name if is_one_server else f'datacenter {datacenter}'}")
         return
     params = {"prune": ""} if args.boolean("prune") else {}
-    if Api.of(args).put(f"/v1/agent/force-leave/{quote(name)}", params=params).headers.get("X-Lictor-Still-Member"):
-        raise CliError(f"node {name!r} is alive: stop its agent first")
+    Api.of(args).put(f"/v1/agent/force-leave/{quote(name)}", params=params)
     echo(f"Removed from the cluster: {name}")
 
 

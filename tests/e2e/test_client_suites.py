@@ -179,6 +179,12 @@ def test_force_leave_of_a_live_node_warns_and_keeps_it(server: Server, capsys: p
     assert server.is_ready()
 
 
+def test_force_leave_of_a_live_node_still_fails_for_the_cli_of_older_releases(server: Server) -> None:
+    headers = {"X-Consul-Token": TOKEN, "X-Lictor-Request-Id": "force-leave-1"}
+    response = server.send("PUT", f"agent/force-leave/{NODE}", **headers)
+    assert (response.status, response.text) == (500, f"node {NODE!r} is alive: stop its agent first")
+
+
 def test_a_coordinate_wakes_a_query_that_waits_with_the_index_of_its_node(server: Server) -> None:
     assert server.put("catalog/register", {"Node": "placed", "Address": "127.0.0.3"}).json
     index = server.get("catalog/node/placed").index

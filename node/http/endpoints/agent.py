@@ -23,7 +23,7 @@ from node.http.reading import filtered
 from node.http.respond import empty, filtered_by_acls, json_response
 from node.http.responses.agent import ALIVE, FAILED, AgentHost, AgentSelf, AgentVersion, Coordinate, MemberRow
 from node.http.wan_members import wan_members
-from node.http.writing import body_as, write
+from node.http.writing import body_as, request_id, write
 from node.operator_rpcs import (
     A,
     GetFederation,
@@ -346,6 +346,8 @@ async def force_leave(ctx: Context, request: web.Request) -> web.StreamResponse:
     if catalog.raw is None:
         raise HttpError(500, f"agent: No node found with name '{name}'")
     if name == ctx.agent.options.node or await _stays_alive(ctx, name):
+        if request_id(request):  # Lictor's CLI; up to 0.3.0, it reports any 200 as a removal
+            raise HttpError(500, f"node {name!r} is alive: stop its agent first")
         warn(f"node {name!r} is alive and stays a member: run `lictor leave` on it, or stop its agent first")
         return empty({STILL_MEMBER_HEADER: "its agent is running"})
     await write(ctx, request, commands.DeregisterNode(node=name))
