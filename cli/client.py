@@ -1,7 +1,7 @@
 """The HTTP API client that every command uses.
 
 It retries for a bounded time during a leader election, and tags each write with ``X-Lictor-Request-Id``. The cluster
-applies each request id only once, so retries are safe.
+applies each request id only once, so retries are safe. Consul ignores the id, so it gets each write only once.
 """
 
 from __future__ import annotations
@@ -42,6 +42,8 @@ DEFAULT_WAIT_S = 10.0
 TIMED_OUT = "timed out"
 FEDERATION_CHANGE_S = 30.0
 """How long a join, a promotion or the start of replication may wait for other datacenters."""
+IDENTITY_PROVIDER_S = 30.0
+"""How long a login, or the validation of an auth method, may wait for the identity provider."""
 GRACE_S = 2.0
 """Extra time beyond our own deadline. The agent waits for a leader too, and its error is more useful than a timeout.
 """
@@ -234,7 +236,7 @@ class Api:
         """Send a write, retrying until it is confirmed or the deadline passes. The request id makes retries safe.
 
         Set `once` if a second attempt would undo the first: the write is then not retried if it may have been
-        applied. ``takes_s`` is how long the agent itself may wait for other datacenters; it is added to the timeout.
+        applied. ``takes_s`` is how long the agent itself may wait for other systems; it is added to the timeout.
         """
         payload = body if isinstance(body, bytes) or body is None else json.dumps(body).encode()
         request, accepted = Request(method, path, params, payload), (200, 404) if allow_404 else (200,)
@@ -285,6 +287,8 @@ class Api:
             remaining_s = max(deadline - started_at, attempt_s_min)
             problem: CliError
             try:
+                if unconfirmed is not None and not self._is_lictor:
+                    raise unconfirmed
                 with self._exchange(request, timeout_s=remaining_s + blocking_wait_s + GRACE_S) as (_, response):
                     content = response.read()
             except NoAgent as error:
@@ -293,7 +297,7 @@ class Api:
                 problem = OutcomeUnknown(f"{error}; an earlier attempt of this write may have been applied")
             except _ConnectionLost as error:
                 maybe_applied = maybe_applied or is_write
-                problem = self._connection_lost_error(request.method, str(error))
+                problem = unconfirmed or self._connection_lost_error(request.method, str(error))
             else:
                 if response.status in accepted:
                     return Response(response.status, response.headers, content)
@@ -321,6 +325,16 @@ class Api:
                 unconfirmed, request = problem, replace(request, may_be_applied=True)
             time.sleep(backoff_s * random.uniform(0.5, 1.0))
             backoff_s = min(backoff_s * 1.6, 0.5)
+
+    @cached_property
+    def _is_lictor(self) -> bool:
+        """Whether the agent is Lictor's, not Consul's. Raises the errors of `_exchange` while that is unknown."""
+        local = replace(self, datacenter="", query={})
+        with local._exchange(Request("GET", VERSION_PATH), timeout_s=GRACE_S) as (_, response):
+            status, body = response.status, response.read()
+        if status == 429 or status >= 500:
+            raise _ConnectionLost(f"status {status}")
+        return b'"lictor"' in body if status == 200 else status != 404
 
     def _connection_lost_error(self, method: str, reason: str) -> CliError:
         if method == "GET" and self.is_reachable():

@@ -204,6 +204,7 @@ class HeartbeatReply(_Body, frozen=True):
     """Version of the trusted node CAs; empty if the servers issue no node certificates."""
     external: str = ""
     """Version of the external node checks assigned to the agent; empty if it has none."""
+    acl_enabled: bool = False
 
 
 T = TypeVar("T")

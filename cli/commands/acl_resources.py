@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from cli.client import API_FLAGS, READ_FLAGS, Api, quote
+from cli.client import API_FLAGS, IDENTITY_PROVIDER_S, READ_FLAGS, Api, quote
 from cli.commands.acl_rows import (
     APPEND,
     DESCRIPTION,
@@ -60,6 +60,8 @@ class ObjectType:
     """What is deleted together with the object."""
     purpose: str = ""
     """Appended to the summary of the create command."""
+    validation_s: float = 0.0
+    """How long the servers may need to validate the object."""
 
     @property
     def command_name(self) -> str:
@@ -93,7 +95,8 @@ class ObjectType:
 
     def create_row(self, args: Args) -> None:
         """Create an object."""
-        print_row(Api.of(args).put(f"/v1/acl/{self.command_name}", self.body(args, {})).json(), args)
+        path = f"/v1/acl/{self.command_name}"
+        print_row(Api.of(args).put(path, self.body(args, {}), takes_s=self.validation_s).json(), args)
 
     def list_rows(self, args: Args) -> None:
         """List the objects; binding rules can be filtered by auth method."""
@@ -111,7 +114,7 @@ class ObjectType:
             raise UsageError("give -id or -name")
         api = Api.of(args)
         old = self._lookup(api, args)
-        print_row(api.put(self._path(old), self.body(args, old)).json(), args)
+        print_row(api.put(self._path(old), self.body(args, old), takes_s=self.validation_s).json(), args)
 
     def delete_row(self, args: Args) -> None:
         """Delete an object."""
@@ -237,6 +240,7 @@ METHODS = ObjectType(
     "-name ci",
     dependents="binding rules and tokens",
     purpose=", which lets clients log in with a JWT, OIDC or a Kubernetes service account",
+    validation_s=IDENTITY_PROVIDER_S,
 )
 RULES = ObjectType(
     "binding rule",

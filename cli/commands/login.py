@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
-from cli.client import API_FLAGS, Api
+from cli.client import API_FLAGS, IDENTITY_PROVIDER_S, Api
 from cli.commands.files import read_text
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag
@@ -64,7 +64,7 @@ def _login_with_jwt(args: Args, api: Api) -> Any:
     if not bearer:
         raise UsageError(f"no bearer token found in {args.text('bearer-token-file')}")
     body = {"AuthMethod": args.text("method"), "BearerToken": bearer, "Meta": args.pairs("meta")}
-    return api.write("POST", "/v1/acl/login", body).json()
+    return api.write("POST", "/v1/acl/login", body, takes_s=IDENTITY_PROVIDER_S).json()
 
 
 class _CallbackServer(HTTPServer):
@@ -126,7 +126,9 @@ def _login_with_oidc(args: Args, api: Api) -> Any:
             "ClientNonce": nonce,
             "Meta": args.pairs("meta"),
         }
-        address = api.write("POST", "/v1/acl/oidc/auth-url", auth_request).json()["AuthURL"]
+        address = api.write("POST", "/v1/acl/oidc/auth-url", auth_request, takes_s=IDENTITY_PROVIDER_S).json()[
+            "AuthURL"
+        ]
         server.state = parse_qs(urlsplit(address).query)["state"][0]
         note("Complete the login with your provider. If no browser opens, go to:")
         echo(address)
@@ -140,7 +142,7 @@ def _login_with_oidc(args: Args, api: Api) -> Any:
     if server.failure:
         raise CliError(f"the provider rejected the login: {server.failure}")
     callback_request = {"AuthMethod": method, "State": server.state, "Code": server.code, "ClientNonce": nonce}
-    return api.write("POST", "/v1/acl/oidc/callback", callback_request).json()
+    return api.write("POST", "/v1/acl/oidc/callback", callback_request, takes_s=IDENTITY_PROVIDER_S).json()
 
 
 @commands.add("logout", *API_FLAGS, example="-token-file token")

@@ -75,6 +75,7 @@ log = logging.getLogger("lictor.rpc")
 OPERATOR_TIMEOUT_S = 35.0
 SLOW_RPCS = (
     "raft.", "ca.", REPORT, PROBE, "federation.join", "replication.promote", "replication.start", "peering.establish",
+    "acl.login", "acl.oidc_",
 )  # fmt: skip
 """Prefixes of the operator RPCs for which a server may take longer than for a query."""
 QUORUM_LOST_AFTER_S = 3.0
@@ -85,6 +86,19 @@ UNPACED_QUERIES = frozenset(
     {"connect.linked_trust", "connect.revocations", "connect.roots", "intentions.match", "intentions.peers"}
 )
 """Subscriptions that revoke access. After a reconnect they do not wait for the others."""
+
+
+ACL_MISMATCH = (
+    "the servers have ACLs enabled, but this agent does not, so it ignores tokens and sends every request as "
+    "anonymous. Enable ACLs in its configuration (acl_enabled, or Consul's acl.enabled), and restart it"
+)
+
+
+def _is_slow(rpc_name: str, params: Mapping[str, Any]) -> bool:
+    """Whether an operator RPC may take longer than a query. Validating an auth method calls its provider."""
+    if rpc_name == WriteAcl.rpc_name:
+        return bool(msgspec.msgpack.decode(params["command"])[0] == "UpsertAuthMethod")
+    return rpc_name.startswith(SLOW_RPCS)
 
 
 class RpcBackend:
@@ -98,6 +112,8 @@ class RpcBackend:
         self._seen_index = 0
         self.cache = QueryCache(self._query_stale)
         self.subscriptions = Subscriptions()
+        self.lacks_acls = False
+        """Whether the servers have ACLs enabled while this agent does not."""
 
     def at(self, datacenter: str) -> Backend:
         """See Backend.at."""
@@ -152,6 +168,11 @@ class RpcBackend:
                     and self.link.leaderless_s() > QUORUM_LOST_AFTER_S
                 ):
                     break  # until then, keep retrying: only this server may be partitioned
+            except Refused as error:
+                if self.lacks_acls and str(error).startswith("Permission denied"):
+                    text = f"{str(error).removesuffix('.')}. Note: {ACL_MISMATCH}"
+                    raise Refused(text, reason=error.reason, http_status=error.http_status) from None
+                raise
             except Busy as error:
                 last_error = error
                 busy_count += 1
@@ -355,7 +376,7 @@ class RpcBackend:
         body = encode(OperatorRequest(rpc_name, params, token=self._token()))
         response = await self._retry(
             lambda connection, remaining_s: connection.call(protocol.OPERATOR, body, remaining_s),
-            OPERATOR_TIMEOUT_S if rpc_name.startswith(SLOW_RPCS) else QUERY_TIMEOUT_S,
+            OPERATOR_TIMEOUT_S if _is_slow(rpc_name, params) else QUERY_TIMEOUT_S,
             write=rpc_name.startswith(
                 ("raft.add", "raft.remove", "raft.transfer", "ca.", "node_ca.rotate", "acl.", "batch.")
             ),

@@ -294,6 +294,7 @@ class ServerRpc:
                 status.cluster_id,
                 time.time(),
                 self._reports.trust(),
+                acl_enabled=self._access is not None,
             )
             self._packed_reply = encode(self._reply)
         if external := self.external(call.peer.node):

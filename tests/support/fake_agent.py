@@ -10,10 +10,11 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from cli.client import REQUEST_ID_HEADER
+from cli.client import REQUEST_ID_HEADER, VERSION_PATH
 
 Reply = tuple[int, bytes] | tuple[int, bytes, dict[str, str]]
 """Status, body and headers of an answer."""
+LICTOR_VERSION: Reply = (200, b'{"SHA": "lictor"}')
 
 
 class Server(http.server.ThreadingHTTPServer):
@@ -36,15 +37,20 @@ class FakeAgent:
 
 
 @contextmanager
-def agent(script: Callable[[int, str], Reply | None]) -> Iterator[FakeAgent]:
-    """Run a fake agent. A reply of None closes the connection without a response."""
+def agent(script: Callable[[int, str], Reply | None], version: Reply | None = None) -> Iterator[FakeAgent]:
+    """Run a fake agent. A reply of None closes the connection without a response.
+
+    If ``version`` is given, it is the reply to requests for the agent's version, which are then not recorded.
+    """
     fake = FakeAgent(script)
 
     class Handler(http.server.BaseHTTPRequestHandler):
         def _answer(self) -> None:
-            fake.bodies.append(self.rfile.read(int(self.headers.get("Content-Length") or 0)))
-            fake.requests.append((self.command, self.path, self.headers.get(REQUEST_ID_HEADER, "")))
-            reply = fake.script(len(fake.requests), self.path)
+            reply = version
+            if reply is None or self.path != VERSION_PATH:
+                fake.bodies.append(self.rfile.read(int(self.headers.get("Content-Length") or 0)))
+                fake.requests.append((self.command, self.path, self.headers.get(REQUEST_ID_HEADER, "")))
+                reply = fake.script(len(fake.requests), self.path)
             if reply is None:
                 self.connection.shutdown(socket.SHUT_RDWR)
                 self.close_connection = True

@@ -14,7 +14,7 @@ from cli.errors import CliError, NoAgent, NoLeader, OutcomeUnknown, Rejected, Us
 from cli.flags import Args
 from cli.main import main
 from node.errors import UnknownOutcome
-from tests.support.fake_agent import Reply, agent
+from tests.support.fake_agent import LICTOR_VERSION, Reply, agent
 from tests.support.promises import Since
 
 
@@ -43,12 +43,25 @@ def test_losing_the_agent_during_a_snapshot_is_not_an_internal_error() -> None:
 
 
 def test_a_write_is_retried_with_the_same_request_id() -> None:
-    with agent(lambda n, _: None if n < 3 else (200, b"true")) as fake:
+    with agent(lambda n, _: None if n < 3 else (200, b"true"), LICTOR_VERSION) as fake:
         assert Api(fake.address).put("/v1/kv/a", b"x").json() is True
     assert len(fake.requests) == 3
     ids = {request[2] for request in fake.requests}
     assert len(ids) == 1
     assert len(ids.pop()) >= 16
+
+
+@pytest.mark.parametrize("version", [(404, b""), (200, b'{"SHA": "0123abcd", "HumanVersion": "1.20.0"}')])
+def test_an_unconfirmed_write_is_not_repeated_to_a_consul_agent(version: Reply) -> None:
+    with agent(lambda n, _: None if n == 1 else (200, b"true"), version) as fake, pytest.raises(OutcomeUnknown):
+        Api(fake.address).put("/v1/kv/a", b"x")
+    assert len(fake.requests) == 1
+
+
+def test_an_unconfirmed_write_is_not_repeated_until_the_agent_is_identified() -> None:
+    with agent(lambda n, _: None if n == 1 else (200, b"true"), (502, b"")) as fake, pytest.raises(OutcomeUnknown):
+        Api(fake.address, wait_s=0.5).put("/v1/kv/a", b"x")
+    assert len(fake.requests) == 1
 
 
 def test_two_writes_have_two_request_ids() -> None:

@@ -10,9 +10,13 @@ import pytest
 
 from node.client.backend import RpcBackend
 from node.errors import Busy, NodeError, Refused, UnknownOutcome, Unreachable
+from node.login import fetch
+from node.operator_rpcs import Login, LoginCallback, LoginUrl, OperatorRpc, WriteAcl, call_operator
 from node.protocol import OperatorRequest
 from node.simulated_partitions import FaultFilter
-from raftstate.state.commands import KVSet
+from raftstate.model.auth_method import AuthMethod
+from raftstate.model.wire import to_msgpack
+from raftstate.state.commands import KVSet, UpsertAuthMethod
 from tests.support.promises import PATIENCE_S
 
 
@@ -25,12 +29,14 @@ class Link:
     def __init__(self, *script: NodeError) -> None:
         self.script = list(script)
         self.bodies: list[bytes] = []
+        self.timeout_s = 0.0
 
     async def connection(self, timeout_s: float) -> Link:
         return self
 
     async def call(self, method: str, body: bytes, timeout_s: float) -> bytes:
         self.bodies.append(body)
+        self.timeout_s = timeout_s
         raise self.script.pop(0) if len(self.script) > 1 else self.script[0]
 
 
@@ -63,6 +69,22 @@ async def test_a_transfer_to_a_named_server_is_sent_again() -> None:
     link = Link(Unreachable(), Refused("the second attempt"))
     with pytest.raises(Refused):
         await backend_on(link).operator("raft.transfer_leader", {"id": "server-2"})
+
+
+@pytest.mark.parametrize(
+    "rpc",
+    [
+        Login("k8s", "jwt"),
+        LoginUrl("sso", "http://localhost/"),
+        LoginCallback("sso", "state", "code"),
+        WriteAcl("token", to_msgpack(UpsertAuthMethod(AuthMethod("sso", "oidc"))), "id"),
+    ],
+)
+async def test_a_server_has_time_to_report_an_identity_provider_that_does_not_respond(rpc: OperatorRpc[Any]) -> None:
+    link = Link(Refused("the provider did not respond"))
+    with pytest.raises(Refused, match="the provider"):
+        await call_operator(backend_on(link), rpc)
+    assert link.timeout_s > 3 * fetch.TIMEOUT_S  # discovery, the code exchange and the keys
 
 
 @pytest.mark.parametrize("params", [None, {"request_id": ""}])
