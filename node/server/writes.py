@@ -25,7 +25,7 @@ from raftstate.clock import utc_now
 from raftstate.errors import RaftError
 from raftstate.metrics import timing
 from raftstate.model.wire import to_msgpack
-from raftstate.state.commands import CatalogRegister, KVSet
+from raftstate.state.commands import CatalogRegister, KVSet, ReplicateObjects
 from raftstate.state.envelope import Envelope, encode_envelope
 from raftstate.state.refusal import Refused
 
@@ -297,7 +297,10 @@ class ServerWrites:
             encode(_RawEnvelope(request.request_id, self._now(), request.command)),
             self._loop.time(),
         )
-        return self._reply(request.command, await self._replica.apply(envelope, remaining_s), started_at)
+        # The primary's limit has already bounded these objects. Rejecting one here would stall replication.
+        any_size = _name(request.command) == ReplicateObjects.tag()
+        applied = await self._replica.apply(envelope, remaining_s, any_size=any_size)
+        return self._reply(request.command, applied, started_at)
 
     def _reply(self, command: Command | msgspec.Raw, applied: Any, started_at: float) -> ApplyReply:
         name = _name(command)

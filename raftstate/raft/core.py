@@ -298,11 +298,11 @@ class RaftCore(SnapshotTransfer):
         """Whether a leadership transfer is in progress."""
         return self._transfer is not None
 
-    def propose(self, command: bytes, done: ProposeDone) -> int:
+    def propose(self, command: bytes, done: ProposeDone, *, any_size: bool = False) -> int:
         """Like `Replication.propose`, but also raises TooBusy during a leadership transfer."""
         if self._transfer is not None and self.is_leader:
             raise TooBusy("leadership is being transferred: try again after a short wait")
-        return super().propose(command, done)
+        return super().propose(command, done, any_size=any_size)
 
     def _send_timeout_now_if_caught_up(self) -> None:
         if self._transfer is None or not self.is_leader or self._timeout_now_sent:

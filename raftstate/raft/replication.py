@@ -42,15 +42,16 @@ class Replication(FollowerReplication):
 
     # -- leader: accepting proposals -------------------------------------------------------------------------------
 
-    def propose(self, command: bytes, done: ProposeDone) -> int:
+    def propose(self, command: bytes, done: ProposeDone, *, any_size: bool = False) -> int:
         """Append a command to the log and return its index. `done` is called once it is committed and applied here.
 
+        `any_size` lifts `command_bytes_max`, for a command whose size the caller has bounded.
         Raises NotLeader, TooBusy or CommandTooLarge, in which case nothing was proposed.
         """
         self.activate_clock()
         self.require_leader()
         size = len(command)
-        if size > self.config.command_bytes_max:
+        if size > self.config.command_bytes_max and not any_size:
             raise CommandTooLarge(
                 f"the command has {size} bytes, but the limit is {self.config.command_bytes_max}: split it"
             )

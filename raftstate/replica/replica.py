@@ -188,12 +188,12 @@ class Replica:
 
     # -- writes ----------------------------------------------------------------------------------------------------
 
-    async def apply(self, envelope: bytes, timeout_s: float = 10.0) -> Any:
+    async def apply(self, envelope: bytes, timeout_s: float = 10.0, *, any_size: bool = False) -> Any:
         """Replicate a command; return the Applied once it is committed and applied here.
 
         Raises NotLeader, TooBusy, CommandTooLarge (nothing was proposed), UnknownOutcome, Stopped.
         """
-        return await self._propose(lambda core, done: core.propose(envelope, done), timeout_s)
+        return await self._propose(lambda core, done: core.propose(envelope, done, any_size=any_size), timeout_s)
 
     def submit(self, envelope: bytes, on_outcome: OnOutcome, timeout_s: float = 10.0) -> None:
         """Like `apply`, for a caller without a task: ``on_outcome`` is called in a later loop iteration.

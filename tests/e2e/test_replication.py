@@ -406,3 +406,13 @@ async def test_promotion(tmp_path: Path) -> None:
         assert {row["Name"] for row in await dc3.get("/v1/acl/policies")} >= set(acknowledged)
         for datacenter in (dc1, dc2, dc3):
             assert await datacenter.get(f"{FEDERATION}/discarded") == []
+
+
+async def test_an_object_replicates_although_it_exceeds_the_command_limit_of_the_secondary(tmp_path: Path) -> None:
+    settings = SETTINGS | {"dc2": f"{PRIMARY_IS_DC1}\n[limits]\ncommand_bytes_max = 4096"}
+    async with federation(tmp_path, datacenters=2, settings=settings) as fed:
+        await reaches(fed["dc2"], "replicating")
+        large = defaults("large") | {"Meta": {f"key-{number}": "x" * 500 for number in range(20)}}
+        await fed["dc1"].put("/v1/config", large)
+        await responds(fed["dc2"], "/v1/config/service-defaults/large", 200)
+        assert (await fed["dc2"].request("PUT", "/v1/kv/large", "x" * 5000)).status == 413
