@@ -191,8 +191,8 @@ def _not_joined(federation: FederationStatus) -> Problem:
         f"{federation['JoinError']}",
         "if the error names a fix, apply it; the join is retried automatically. Otherwise, check the addresses in "
         "retry_join_wan (federation.retry_join), that those servers are running and reachable, and that both "
-        "datacenters have the same encrypt key (federation.key_file). Consul's servers cannot be joined: see "
-        "docs/getting-started/migrate-from-consul.md",
+        "datacenters have the same encrypt key (federation.key_file). Delete the addresses of removed datacenters. "
+        "Consul's servers cannot be joined: see docs/getting-started/migrate-from-consul.md",
     )
 
 

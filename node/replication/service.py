@@ -207,7 +207,7 @@ class Replication:
                 return await call_operator(self.local.backend, rpcs.GetLeaderReplicationStatus())
         except (NodeError, TimeoutError):
             status = self.status()
-            status["State"], status["LastErrorMessage"] = rpcs.FAILING, "this datacenter has no leader"
+            status["State"], status["LastErrorMessage"] = rpcs.FAILING, "the secondary datacenter has no leader"
             return status
 
     async def get_leader_status(self, request: rpcs.GetLeaderReplicationStatus) -> rpcs.ReplicationStatus:
