@@ -57,7 +57,7 @@ class Leader:
     async def run(self, here: Callable[[float], Awaitable[Any]], *_: Any, **__: Any) -> Any:
         return await here(5.0)
 
-    async def apply(self, envelope: bytes, timeout_s: float) -> Applied:
+    async def apply(self, envelope: bytes, timeout_s: float, *, any_size: bool) -> Applied:
         await asyncio.sleep(0)
         self.log.index += 1
         return self.machine.apply(self.log.index, envelope)
