@@ -35,7 +35,11 @@ def start(federation: Datacenters, targets: Sequence[Target], *, wait: bool = Tr
     """Start the nodes that are not running, and return them."""
     supervisors = federation.supervisors.values()
     try:
-        started = {item: item.start(name for owner, name in targets if owner is item) for item in supervisors}
+        any_runs = any(item.state(name) != DEAD for item in supervisors for name in item.names)
+        started = {
+            item: item.start((name for owner, name in targets if owner is item), others_run=any_runs)
+            for item in supervisors
+        }
         can_form_cluster = not federation.partitioned_nodes() and not any(
             item.missing_servers() for item in supervisors
         )

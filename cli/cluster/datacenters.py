@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import Any
 
 from cli.cluster.layout import FEDERATION_KEY, RPC_PORT, Layout, Plan, write_plan
-from cli.cluster.processes import RUNNING
+from cli.cluster.processes import DEAD, RUNNING
 from cli.cluster.supervisor import READY_TIMEOUT_S, Supervisor, remove
 from cli.errors import CliError, UsageError
 from raftstate.model.address import host_port
@@ -80,7 +80,7 @@ class Datacenters:
             raise UsageError("lictor cluster partition: at least one node must stay on the other side")
         for target in nodes:
             supervisor, name = target
-            if supervisor.state(name) == RUNNING:
+            if supervisor.state(name) != DEAD:
                 others = [other for other in nodes if (other in isolated) != (target in isolated)]
                 supervisor.block(name, [other[1] if other[0] is supervisor else full_name(other) for other in others])
         for supervisor in self.supervisors.values():

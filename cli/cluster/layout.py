@@ -76,6 +76,10 @@ class Layout:
         """The file that lists the nodes isolated by `lictor cluster partition`, one per line."""
         return self.directory / "run" / "partition"
 
+    def pending_block(self, name: str) -> Path:
+        """Return the file with the peers that a paused node must ignore once it is resumed."""
+        return self.directory / "run" / f"{name}.block"
+
     def load(self) -> ClusterConfig:
         """Read the cluster's file. Raises :class:`CliError`."""
         if names := list(self.datacenters):

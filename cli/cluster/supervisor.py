@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 import signal
 import time
@@ -122,19 +123,21 @@ class Supervisor:
 
     # -- starting and stopping --------------------------------------------------------------------------------------
 
-    def start(self, names: Iterable[str], prefix: Sequence[str] = ()) -> list[str]:
+    def start(self, names: Iterable[str], prefix: Sequence[str] = (), *, others_run: bool = False) -> list[str]:
         """Start the given nodes that are not running, and return their names. Raises if a port is in use.
 
-        ``prefix`` is prepended to their command, such as ``env NAME=VALUE``.
+        ``prefix`` is prepended to their command, such as ``env NAME=VALUE``. ``others_run``: whether nodes of
+        another datacenter are running, which keep up a partition.
         """
         from node.tls.certificates import ensure_local_pki
 
         dead_nodes = [name for name in names if self.state(name) == DEAD]
-        if all(self.state(name) == DEAD for name in self.names):
+        if not others_run and all(self.state(name) == DEAD for name in self.names):
             self.layout.partition.unlink(missing_ok=True)  # the partition ended when the processes exited
         require_free_ports(self.config.nodes[name] for name in dead_nodes)
         ensure_local_pki(self.config)
         for name in dead_nodes:
+            self.layout.pending_block(name).unlink(missing_ok=True)
             arguments = ["agent", "-config", str(self.layout.config.absolute()), "-node", name]
             spawn(arguments, self.layout.log(name), self.layout.pid(name), (*prefix, *self.program))
         return dead_nodes
@@ -185,6 +188,9 @@ class Supervisor:
     def resume(self, name: str) -> None:
         """Resume a paused process and its children (SIGCONT)."""
         self._signal(name, signal.SIGCONT, RUNNING)
+        if (pending := self.layout.pending_block(name)).exists():
+            peers, one_way = json.loads(pending.read_text())
+            self.block(name, peers, one_way=one_way)
 
     def _signal(self, name: str, number: signal.Signals, state: str) -> None:
         processes = self._process_tree(name)
@@ -212,7 +218,7 @@ class Supervisor:
         if not others:
             raise UsageError("lictor cluster partition: at least one node must stay on the other side")
         for name in self.names:
-            if self.state(name) == RUNNING and (name in isolated or not one_way):
+            if self.state(name) != DEAD and (name in isolated or not one_way):
                 self.block(name, others if name in isolated else sorted(isolated), one_way=one_way)
         self.layout.partition.write_text("\n".join(sorted(isolated)))
 
@@ -226,17 +232,25 @@ class Supervisor:
     def heal(self) -> None:
         """Undo every partition."""
         for name in self.names:
-            if self.state(name) == RUNNING:
+            if self.state(name) != DEAD:
                 self.block(name, [])
         self.layout.partition.unlink(missing_ok=True)
 
     def block(self, name: str, peers: Sequence[str], *, one_way: bool = False) -> None:
-        """Set the peers that a node must ignore. This retries, because a new process may not be listening yet."""
+        """Set the peers that a node must ignore; a paused node gets them from `resume`.
+
+        This retries, because a new process may not be listening yet.
+        """
+        pending = self.layout.pending_block(name)
+        if self.state(name) == PAUSED:
+            pending.write_text(json.dumps([list(peers), one_way]))
+            return
         deadline = time.monotonic() + LISTEN_TIMEOUT_S
         while True:
             try:
                 body = {"Peers": list(peers), "OneWay": one_way}
                 self.api(name, 3.0).put("/v1/operator/debug/partition", body)
+                pending.unlink(missing_ok=True)
                 return
             except NoAgent:
                 if self.state(name) != RUNNING or time.monotonic() > deadline:

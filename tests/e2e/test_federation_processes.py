@@ -52,7 +52,12 @@ def test_cluster_up_runs_two_datacenters(tmp_path: Path, capsys: pytest.CaptureF
         assert wait_until(lambda: links() == ["down", "down"], PATIENCE_S)
         assert main(["kv", "get", "-http-addr", first, "-datacenter", "dc2", "greeting"]) != 0
         assert "No path to datacenter 'dc2'" in capsys.readouterr().err
+        cluster("kill", "dc2")
+        cluster("start", "dc2")
+        assert "lictor cluster heal" in cluster("status")
+        cluster("pause", "server-1.dc1")
         cluster("heal")
+        cluster("resume")
         assert wait_until(lambda: links() == ["up", "up"], PATIENCE_S)
 
         assert "NODE.DATACENTER" in cluster("kill", "leader", exit_code=2)
