@@ -119,7 +119,9 @@ def update(args: Args) -> None:
     api = Api.of(args)
     path = f"/v1/acl/token/{quote(_accessor(args, api))}"
     old = api.get(path).json()
-    body = {**changed_links(args, old), "Description": args.text("description", old["Description"])}
+    body: dict[str, Any] = {**changed_links(args, old), "Description": args.text("description", old["Description"])}
+    if old.get("Local"):  # Consul reads an omitted field as false
+        body["Local"] = True
     print_row(api.put(path, body).json(), args)
 
 

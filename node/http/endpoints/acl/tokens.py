@@ -13,10 +13,12 @@ import msgspec
 from aiohttp import web
 
 from node.acl_tokens import NOT_FOUND, hash_secret, using_token
+from node.errors import Refused
 from node.http.acl.middleware import request_token
 from node.http.context import ACL_READ, ACL_WRITE, OPEN, OPEN_UNFILTERED, Context, Routes
 from node.http.endpoints.acl.crud import (
     decrypt_secrets,
+    has_content,
     id_from_path,
     policy_names,
     replace,
@@ -46,6 +48,7 @@ from raftstate.model.durations import input_duration_s
 from raftstate.model.input_warnings import warn
 from raftstate.model.wire import Wire
 from raftstate.state import commands as c
+from raftstate.state.refusal import REUSED
 
 routes = Routes("tokens", when_enabled, read=ACL_READ, write=ACL_WRITE)
 TTL_MIN_S, TTL_MAX_S = 60.0, 24 * 3600.0
@@ -214,9 +217,30 @@ async def create(ctx: Context, request: web.Request) -> web.StreamResponse:
         raise BadRequest("AuthMethod field is disallowed outside of login: POST /v1/acl/login")
     row = await _row(ctx, body, accessor, hash_secret(secret), local=body.local is True)
     row = msgspec.structs.replace(row, expiration_time=_expiration(body))
-    if not await write(ctx, request, c.UpsertToken(row, cas_index=0), secret):
-        raise HttpError(400, f"Invalid Token: AccessorID {accessor} is already in use")
-    return await respond_with_token(ctx, request, accessor, secret)
+    return await _create(ctx, request, row, secret, is_generated=not body.secret_id)
+
+
+async def _create(ctx: Context, request: web.Request, row: Token, secret: str, *, is_generated: bool) -> web.Response:
+    """Store a new token, and respond with it. ``is_generated``: whether this attempt generated the secret.
+
+    A retry with the same request id may have another secret and expiration time. It gets the first attempt's token.
+    """
+    try:
+        is_created = await write(ctx, request, c.UpsertToken(row, cas_index=0), secret)
+    except Refused as error:
+        if error.reason != REUSED:
+            raise
+        result = await ctx.backend.query("acl.token", {"accessor_id": row.accessor_id})
+        stored = result.decode(Token) if result.raw is not None else None
+        varying = ["secret_hash"] if is_generated else []
+        if stored is not None and stored.expiration_time and row.expiration_time:
+            varying.append("expiration_time")
+        if not has_content(stored, row, *varying):
+            raise
+        return await respond_with_token(ctx, request, row.accessor_id)
+    if not is_created:
+        raise HttpError(400, f"Invalid Token: AccessorID {row.accessor_id} is already in use")
+    return await respond_with_token(ctx, request, row.accessor_id, secret)
 
 
 async def _row(ctx: Context, body: TokenBody, accessor: str, secret_hash: str, *, local: bool) -> Token:
@@ -316,8 +340,7 @@ async def clone(ctx: Context, request: web.Request) -> web.StreamResponse:
         create_index=0,
         modify_index=0,
     )
-    await replace(ctx, request, f"Token {row.accessor_id}", c.UpsertToken(row, cas_index=0), secret)
-    return await respond_with_token(ctx, request, row.accessor_id, secret)
+    return await _create(ctx, request, row, secret, is_generated=True)
 
 
 @routes.add("GET", "/v1/acl/token/{id}", response=TokenRow)
@@ -349,7 +372,7 @@ async def update(ctx: Context, request: web.Request) -> web.StreamResponse:
     # If the request includes the secret of a token written by an older version, it is stored encrypted and can be
     # shown in later reads.
     command = c.UpsertToken(row, cas_index=old.modify_index if is_stored else 0)
-    await replace(ctx, request, f"Token {accessor}", command, secret)
+    await replace(ctx, request, f"Token {accessor}", command, secret, is_stored=has_content(old, row))
     return await respond_with_token(ctx, request, accessor)
 
 
