@@ -163,6 +163,12 @@ class TokenResolver:
         """Returns what is cached on disk for a hash; used only while no server responds."""
         self._failed_at = -math.inf
 
+    def set_default(self, *, allow: bool) -> None:
+        """Change the default policy of all tokens."""
+        if (default := WRITE if allow else DENY) != self.default:
+            self.default = default
+            self._cache.clear()
+
     async def resolve(self, secret: str) -> Principal:
         """Return the principal of a secret; the anonymous principal for an empty one. Raises Refused (403)."""
         if len(secret) > SECRET_CHARS_MAX:

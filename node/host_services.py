@@ -18,11 +18,12 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from node.acl_tokens import AccessControl, AgentTokens, create_token_resolver
+from node.acl_tokens import AccessControl, AgentTokens, TokenResolver, create_token_resolver
 from node.agent.agent import LocalAgent
 from node.agent.options import AgentOptions
 from node.agent.renaming import Certificate
 from node.backend import Backend
+from node.client.access_settings import AccessSettings
 from node.config import ClusterConfig, DnsSettings, NodeConfig, is_loopback
 from node.dns.answers import served_domains
 from node.dns.server import DnsServer
@@ -75,10 +76,11 @@ class HostServices:
         node_warnings: NodeWarnings | None = None,
         certificate: Certificate | None = None,
         configured_scripts: frozenset[tuple[str, ...]] = frozenset(),
+        access_settings: AccessSettings | None = None,
     ) -> None:
         """``node_warnings``: the state of the node's certificate and clock. ``certificate``: see `NodeRenamer`.
 
-        ``configured_scripts`` is explained in `AgentOptions`.
+        ``configured_scripts`` is explained in `AgentOptions`. Only a client agent has ``access_settings``.
         """
         self.config, self.node, self.backend = config, node, backend
         self._on_stop, self._on_reload = on_stop, on_reload
@@ -112,6 +114,9 @@ class HostServices:
             ),
         )
         self.agent.renamer.certificate = certificate
+        self._access_settings = access_settings
+        if access_settings is not None:
+            self.agent.mesh_reports.differing_settings = lambda: access_settings.differing
         self.share_grpc_tls: Callable[[Callable[[socket.socket], None]], bool] = lambda accept: False
         """On a server, `PeeringPort.share_with_xds`."""
         self._https: ssl.SSLContext | None = None
@@ -130,6 +135,7 @@ class HostServices:
         if config.acl_enabled:
             agent_tokens = await asyncio.to_thread(AgentTokens, node.data_dir / "agent" / "acl-tokens.json")
             self.access = AccessControl(create_token_resolver(config, backend), agent_tokens)
+            self._follow_servers_acl_policy(self.access.tokens)
             agent.sync.default_token = partial(agent_tokens.secret_for, "config_file_service_registration")
             agent.renamer.token = agent.sync.default_token
             await agent.sidecar_tokens.start(self.access, agent.cache)
@@ -148,6 +154,12 @@ class HostServices:
         await self._serve_http(backend, agent, self.access)
         await self._serve_dns(backend, agent, self.access)
         await self._serve_xds(agent, self.access)
+
+    def _follow_servers_acl_policy(self, tokens: TokenResolver) -> None:
+        """On a client agent, allow by default only as long as the servers do."""
+        if (settings := self._access_settings) is not None and self.config.acl_default_policy == "allow":
+            settings.on_acl_policy = lambda: tokens.set_default(allow=not settings.servers_deny)
+            settings.on_acl_policy()
 
     @staticmethod
     async def _report_warnings(agent: LocalAgent, node_warnings: NodeWarnings) -> None:

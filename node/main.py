@@ -161,6 +161,7 @@ class NodeProcess:
             node_warnings=self.member.node_warnings,
             certificate=client.certificate if not node.is_server else None,
             configured_scripts=await self._configured_scripts(),
+            access_settings=client.access_settings if not node.is_server else None,
         )
         _set_reported_options(
             services.agent.options, config, self._consul.agent if self._consul is not None else None

@@ -204,7 +204,10 @@ class HeartbeatReply(_Body, frozen=True):
     """Version of the trusted node CAs; empty if the servers issue no node certificates."""
     external: str = ""
     """Version of the external node checks assigned to the agent; empty if it has none."""
-    acl_enabled: bool = False
+    acl_default_policy: str = ""
+    """The server's setting; empty if it has ACLs disabled."""
+    default_intention_policy: str = ""
+    """The server's setting; empty from servers of older releases."""
 
 
 T = TypeVar("T")

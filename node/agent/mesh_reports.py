@@ -12,7 +12,7 @@ import contextlib
 import logging
 import time
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import msgspec
 
@@ -64,6 +64,8 @@ class MeshReports:
         self._since = time.time()
         self._extra_report: asyncio.Task[None] | None = None
         self._watched = False
+        self.differing_settings: Callable[[], dict[str, str]] = dict
+        """Returns `AgentTraffic.differing_settings`."""
         traffic.on_calls, traffic.on_failure = self._queue_calls, self._report_now
 
     async def run(self) -> None:
@@ -143,7 +145,8 @@ class MeshReports:
     def report(self) -> AgentTraffic:
         """Return the next report."""
         pairs = self._traffic.pairs(time.time())
-        return AgentTraffic(pairs, tuple(self._sidecars()), self._since, self._traffic.egress(time.time()))
+        egress = self._traffic.egress(time.time())
+        return AgentTraffic(pairs, tuple(self._sidecars()), self._since, egress, self.differing_settings())
 
     def _sidecars(self) -> list[SidecarState]:
         states = []

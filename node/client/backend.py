@@ -88,12 +88,6 @@ UNPACED_QUERIES = frozenset(
 """Subscriptions that revoke access. After a reconnect they do not wait for the others."""
 
 
-ACL_MISMATCH = (
-    "the servers have ACLs enabled, but this agent does not, so it ignores tokens and sends every request as "
-    "anonymous. Enable ACLs in its configuration (acl_enabled, or Consul's acl.enabled), and restart it"
-)
-
-
 def _is_slow(rpc_name: str, params: Mapping[str, Any]) -> bool:
     """Whether an operator RPC may take longer than a query. Validating an auth method calls its provider."""
     if rpc_name == WriteAcl.rpc_name:
@@ -112,8 +106,8 @@ class RpcBackend:
         self._seen_index = 0
         self.cache = QueryCache(self._query_stale)
         self.subscriptions = Subscriptions()
-        self.lacks_acls = False
-        """Whether the servers have ACLs enabled while this agent does not."""
+        self.denial_note: Callable[[], str] = lambda: ""
+        """Returns what to add to the servers' "Permission denied" errors."""
 
     def at(self, datacenter: str) -> Backend:
         """See Backend.at."""
@@ -169,8 +163,8 @@ class RpcBackend:
                 ):
                     break  # until then, keep retrying: only this server may be partitioned
             except Refused as error:
-                if self.lacks_acls and str(error).startswith("Permission denied"):
-                    text = f"{str(error).removesuffix('.')}. Note: {ACL_MISMATCH}"
+                if str(error).startswith("Permission denied") and (note := self.denial_note()):
+                    text = f"{str(error).removesuffix('.')}. {note}"
                     raise Refused(text, reason=error.reason, http_status=error.http_status) from None
                 raise
             except Busy as error:

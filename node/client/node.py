@@ -6,7 +6,8 @@ import logging
 import ssl
 from collections.abc import Callable
 
-from node.client.backend import ACL_MISMATCH, RpcBackend
+from node.client.access_settings import AccessSettings
+from node.client.backend import RpcBackend
 from node.client.certificate import ClientCertificate
 from node.client.known_servers import KnownServers
 from node.client.server_link import ServerLink
@@ -44,7 +45,8 @@ class ClientNode:
             blocked=self.faults.blocks,
         )
         self.backend = RpcBackend(self.link, node=node.name, faults=self.faults, datacenter=config.datacenter)
-        self._has_acls = config.acl_enabled  # a reload does not change it
+        self.access_settings = AccessSettings(config)
+        self.backend.denial_note = self.access_settings.denial_note
         self.clock = HostClock(node.name)
         self.renewal = CertificateRenewal(
             self._files,
@@ -80,10 +82,7 @@ class ClientNode:
     def _on_heartbeat_reply(self, reply: HeartbeatReply, sent_s: float, received_s: float) -> None:
         self.renewal.announce(reply.trust)
         self.on_assigned_checks(reply.external)
-        lacks_acls = reply.acl_enabled and not self._has_acls
-        if lacks_acls and not self.backend.lacks_acls:
-            log.warning(ACL_MISMATCH)
-        self.backend.lacks_acls = lacks_acls
+        self.access_settings.compare(reply)
         if reply.now:  # 0 from servers of older releases
             self.clock.compare(reply.now, sent_s, received_s)
 

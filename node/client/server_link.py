@@ -222,11 +222,12 @@ class ServerLink:
             self._failures = [f"lost the connection to server {connection.peer.node}"]
             self._lost.clear()
             self._connection = connection
+            # The heartbeat goes first, because its reply has the ACL policy for the requests that are waiting.
+            heartbeat_task = self._tasks.spawn(self._heartbeat_loop(connection))
             self._connected.set()
             self._responded = False
             if not rejections:
                 log.info("rpc: connected to server %s", connection.peer.node)
-            heartbeat_task = self._tasks.spawn(self._heartbeat_loop(connection))
             if not connection.closed:
                 await self._lost.wait()
             heartbeat_task.cancel()

@@ -36,7 +36,8 @@ class Problem(Wire, frozen=True):
     cause: str
     """From `node.mesh.why.CAUSES`, or ``quorum``, ``server``, ``left-out``, ``silent``, ``warning``, ``audited``,
     ``tested``, ``older``, ``exposed-key``, ``missing-entry``, ``failures``, ``protocol``,
-    ``timeout``, ``egress``, ``non-voter``, ``unknown``, or one of `node.diagnosis.datacenters`."""
+    ``timeout``, ``egress``, ``non-voter``, ``access-settings``, ``unknown``, or one of
+    `node.diagnosis.datacenters`."""
     level: int
     text: str
     remedy: str = ""

@@ -164,6 +164,8 @@ class AgentTraffic(_Row, frozen=True):
     since: float = 0.0
     """When the agent started recording, as Unix time."""
     egress: tuple[EgressTraffic, ...] = ()
+    differing_settings: dict[str, str] = {}
+    """The agent's value of each access setting that its servers have set differently."""
 
 
 class AgentProbeRequest(_Row, frozen=True):

@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from node.mesh import credentials, older
+from node.mesh import access_settings, credentials, older
 from node.mesh.instance_status import remote_app_remedy
 from node.mesh.older import unapplied_settings
 from node.mesh.problems import (
@@ -103,6 +103,7 @@ def mesh_warnings(mesh: Mesh, found: Mapping[Key, Problem]) -> Iterator[Problem]
         yield Problem("older", INFO, text, "upgrade that host, and restart its sidecars", service, node=node)
     yield from _active_tests(mesh.traffic["Sidecars"])
     yield from _external(mesh)
+    yield from _differing_settings(mesh)
     down = {check.node for check in mesh.checks if check.check_id == SERF_HEALTH}
     for node in mesh.traffic["Silent"]:
         if node not in down and node not in mesh.lost_quorum:
@@ -114,6 +115,17 @@ def mesh_warnings(mesh: Mesh, found: Mapping[Key, Problem]) -> Iterator[Problem]
             text = f"calls from {source} to {destination} are allowed only by audit mode: {pair['AuditedBy']['Text']}"
             remedy = allow_remedy(mesh, source, destination)
             yield Problem("audited", INFO, text, remedy, destination, source)
+
+
+def _differing_settings(mesh: Mesh) -> Iterator[Problem]:
+    """Yield the access settings in which agents differ from the servers. Stricter ones are only warnings."""
+    nodes: dict[tuple[str, str], list[str]] = {}
+    for row in mesh.traffic.get("DifferingSettings", ()):
+        nodes.setdefault((row["Setting"], row["Value"]), []).append(row["Node"])
+    for (setting, value), names in sorted(nodes.items()):
+        effect, remedy = access_settings.describe(setting, value)
+        text = f"on {join_names(sorted(names))}, {effect}"
+        yield Problem("access-settings", INFO if value == "deny" else DEGRADED, text, remedy)
 
 
 def _external(mesh: Mesh) -> Iterator[Problem]:

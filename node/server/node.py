@@ -197,6 +197,8 @@ class ServerNode:
         self.rpc.methods.add(CERTIFICATE, self.certificates.renew)
         self.external = components.make_external_checks(core)
         self.rpc.external = self.external.version
+        self.rpc.acl_default_policy = config.acl_default_policy if config.acl_enabled else ""
+        self.rpc.default_intention_policy = config.default_intention_policy
         self.rpc.clock.node = node.name
         self.node_warnings = NodeWarnings(self.renewal, self.rpc.clock)
         local = self._make_local_cluster(cluster_key, tokens)

@@ -95,6 +95,8 @@ class ServerRpc:
         """Whether more agents are connecting than this server can handle."""
         self.external: Callable[[str], str] = lambda node: ""
         """Returns the version of the external node checks assigned to an agent; see `ExternalChecks`."""
+        self.acl_default_policy = self.default_intention_policy = ""
+        """Sent to agents; see `HeartbeatReply`."""
         self._tasks = Tasks("server rpc")
         self.methods = Methods()
         for name, unary in (
@@ -294,7 +296,8 @@ class ServerRpc:
                 status.cluster_id,
                 time.time(),
                 self._reports.trust(),
-                acl_enabled=self._access is not None,
+                acl_default_policy=self.acl_default_policy,
+                default_intention_policy=self.default_intention_policy,
             )
             self._packed_reply = encode(self._reply)
         if external := self.external(call.peer.node):

@@ -158,20 +158,6 @@ def test_an_agent_without_a_secret_joins_only_a_development_server(tmp_path: Pat
         assert has_members(api, "dev")
 
 
-def test_a_client_without_acls_reports_that_its_servers_have_them(tmp_path: Path) -> None:
-    http, rpc, join, client_http = free_ports(4)
-    token = "11111111-2222-3333-4444-555555555555"
-    dev = ("-dev", f"-http-port={http}", f"-server-port={rpc}", f"-serf-lan-port={join}", "-grpc-port=-1",
-           f'-hcl=acl {{ enabled = true, default_policy = "deny", tokens {{ master = "{token}" }} }}')  # fmt: skip
-    client = ("-node=client", f"-http-port={client_http}", f"-retry-join=127.0.0.1:{join}")
-    log, api = tmp_path / "client.log", Api(f"127.0.0.1:{client_http}", wait_s=PATIENCE_S, token=token)
-    advice = "the servers have ACLs enabled, but this agent does not"
-    with agent(tmp_path / "dev", *dev), agent(tmp_path / "client", *client):
-        assert wait_until(lambda: advice in log.read_text() and api.is_reachable(), 2 * PATIENCE_S), log.read_text()
-        with pytest.raises(CliError, match=f"Permission denied.*{advice}"):
-            api.put("/v1/kv/key", b"value")
-
-
 def test_an_agent_can_leave_as_soon_as_it_has_joined(tmp_path: Path) -> None:
     http, rpc, join, client_http = free_ports(4)
     ports = (f"-http-port={http}", f"-server-port={rpc}", f"-serf-lan-port={join}", "-grpc-port=-1")

@@ -86,6 +86,9 @@ class FilteredTraffic(MeshView):
             ],
             "Silent": [node for node in value["Silent"] if self._may_read("node", node)],
             "Egress": [row for row in value.get("Egress", ()) if self._may_read("service", row["Source"])],
+            "DifferingSettings": [
+                row for row in value.get("DifferingSettings", ()) if self._may_read("node", row["Node"])
+            ],
         }
         self.filtered = any(len(rows) < len(value.get(name, ())) for name, rows in visible.items())
         return index, value | visible

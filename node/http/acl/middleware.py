@@ -42,7 +42,6 @@ def create_acl_middleware(ctx: Context, control: AccessControl, routes: Mapping[
 
     ``routes``: see `routes_by_name`.
     """
-    default = "deny" if control.tokens.default == DENY else "allow"
 
     @web.middleware
     async def enforce(request: web.Request, handler: Next) -> web.StreamResponse:
@@ -81,7 +80,7 @@ def create_acl_middleware(ctx: Context, control: AccessControl, routes: Mapping[
         if is_anonymous(principal):
             mask_filtering(request, response, principal.authorizer)
         if "X-Consul-Index" in response.headers:
-            response.headers[DEFAULT_POLICY_HEADER] = default
+            response.headers[DEFAULT_POLICY_HEADER] = "deny" if control.tokens.default == DENY else "allow"
         content = cast(Any, request.content)
         if isinstance(content, Body) and content.recorded_query is not None:
             content.still_authorized = partial(control.has_same_principal, principal, secret, secret_hash)

@@ -123,6 +123,14 @@ class EgressRow(TypedDict):
     BlockedText: str
 
 
+class DifferingSetting(TypedDict):
+    """An access setting of a client agent that its servers have set differently."""
+
+    Node: str
+    Setting: str
+    Value: str
+
+
 class MeshTraffic(TypedDict):
     """``/v1/mesh/traffic``."""
 
@@ -131,6 +139,7 @@ class MeshTraffic(TypedDict):
     Silent: list[str]
     """The nodes whose agents have not reported recently."""
     Egress: NotRequired[list[EgressRow]]
+    DifferingSettings: NotRequired[list[DifferingSetting]]
 
 
 class MeshStatus(TypedDict):
