@@ -114,7 +114,10 @@ class Source:
         outcome: Any = None
         if request.fingerprints:
             # A retry would be translated to other indexes, and would no longer look like the same command.
-            request_id += f"/{hashlib.sha256(request.command).hexdigest()[:16]}"
+            # The index of an ACL update is the one that the agent has just read, so it differs in a client's retry.
+            is_acl_update = isinstance(command, c.UpsertToken | c.UpsertPolicy | c.UpsertRole)
+            content = encode(msgspec.structs.replace(command, cas_index=0)) if is_acl_update else request.command
+            request_id += f"/{hashlib.sha256(content).hexdigest()[:16]}"
             outcome = local.store.requests.rows.get(request_id)
         if outcome is None:
             command = global_writes.with_own_indexes(local.store, self._sealing.seal(command), request.fingerprints)

@@ -105,6 +105,17 @@ async def test_a_global_token_works_and_stops_working_within_a_second(fed: Feder
     assert await responds(fed["dc2"], "/v1/catalog/nodes", 403, **as_token) < 1
 
 
+@pytest.mark.parametrize("kind", ["policy", "role", "token"])
+async def test_a_retried_acl_update_does_not_overwrite_a_later_change(fed: Federation, kind: str) -> None:
+    dc2, body = fed["dc2"], {} if kind == "token" else {"Name": "retried"}
+    row = await dc2.put(f"/v1/acl/{kind}", body)
+    path = f"/v1/acl/{kind}/{row.get('ID') or row['AccessorID']}"
+    for description in ("first", "second", "first"):
+        await dc2.put(path, body | {"Description": description}, request_id=f"{kind}-{description}")
+    assert (await fed["dc1"].get(path))["Description"] == "second"
+    await dc2.request("DELETE", path)
+
+
 @pytest.mark.parametrize("node", ["server-1", "server-2", "client-1"])
 async def test_an_unconfirmed_global_write_is_marked_as_unknown(
     fed: Federation, monkeypatch: pytest.MonkeyPatch, node: str

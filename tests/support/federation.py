@@ -86,11 +86,19 @@ class Datacenter:
         return member.backend
 
     async def request(
-        self, method: str, path: str, body: Any = None, *, node: str = "server-1", token: str | None = None
+        self,
+        method: str,
+        path: str,
+        body: Any = None,
+        *,
+        node: str = "server-1",
+        token: str | None = None,
+        request_id: str = "",
     ) -> Response:
         """Send a request with a body of bytes or JSON. The default token is this datacenter's management token."""
         data = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
         headers = {"X-Consul-Token": secret} if (secret := self.token if token is None else token) else {}
+        headers |= {"X-Lictor-Request-Id": request_id} if request_id else {}
         url = f"http://{self.config.node(node).http_endpoint}{path}"
         async with self._session.request(method, url, data=data, headers=headers) as response:
             return Response(response.status, response.headers, await response.read())

@@ -53,6 +53,8 @@ from raftstate.state.refusal import REUSED
 routes = Routes("tokens", when_enabled, read=ACL_READ, write=ACL_WRITE)
 TTL_MIN_S, TTL_MAX_S = 60.0, 24 * 3600.0
 """Consul's limits on a token's TTL (``acl.token_ttl`` is not configurable here)."""
+TTL_TOLERANCE_S = 15.0
+"""The agent sets a token's expiration time, and the leader its creation time, possibly after an election."""
 
 RESERVED = "00000000-0000-0000-0000-0000000000"
 """The ID prefix of built-in objects."""
@@ -233,7 +235,7 @@ async def _create(ctx: Context, request: web.Request, row: Token, secret: str, *
         result = await ctx.backend.query("acl.token", {"accessor_id": row.accessor_id})
         stored = result.decode(Token) if result.raw is not None else None
         varying = ["secret_hash"] if is_generated else []
-        if stored is not None and stored.expiration_time and row.expiration_time:
+        if stored is not None and _expires_alike(stored, row):
             varying.append("expiration_time")
         if not has_content(stored, row, *varying):
             raise
@@ -241,6 +243,17 @@ async def _create(ctx: Context, request: web.Request, row: Token, secret: str, *
     if not is_created:
         raise HttpError(400, f"Invalid Token: AccessorID {row.accessor_id} is already in use")
     return await respond_with_token(ctx, request, row.accessor_id, secret)
+
+
+def _expires_alike(stored: Token, row: Token) -> bool:
+    """Whether a token that is being created has the expiration time, or the TTL, of a stored one."""
+    if not (stored.expiration_time and stored.create_time and row.expiration_time):
+        return False
+    expires, created, requested = map(
+        datetime.datetime.fromisoformat, (stored.expiration_time, stored.create_time, row.expiration_time)
+    )
+    ttl_difference = (expires - created) - (requested - utc_now())
+    return abs((expires - requested).total_seconds()) < 1 or abs(ttl_difference.total_seconds()) < TTL_TOLERANCE_S
 
 
 async def _row(ctx: Context, body: TokenBody, accessor: str, secret_hash: str, *, local: bool) -> Token:

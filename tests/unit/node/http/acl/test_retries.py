@@ -36,6 +36,7 @@ async def test_a_token_is_created_once(tmp_path: Path, body: dict[str, Any]) -> 
         await check_retry(node, "token", body | {"Description": "deploy"})
         assert [row["Description"] for row in await get(node, "/v1/acl/tokens")].count("deploy") == 1
         assert (await send(node, "token", body | {"Description": "deploy", "SecretID": ACCESSOR}))[0] == 409
+        assert (await send(node, "token", body | {"Description": "deploy", "ExpirationTTL": "2h"}))[0] == 409
 
 
 @pytest.mark.parametrize("suffix", ["", "/clone"])
