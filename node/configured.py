@@ -143,7 +143,7 @@ class ConfiguredAgent:
 
     async def _write_autopilot(self, settings: Mapping[str, Any]) -> None:
         configured = msgspec.convert(settings, AutopilotConfig)
-        if (await self._backend.apply(SetAutopilot(configured, 0))).value:
+        if (await self._backend.apply(SetAutopilot(configured, 0))).unwrap():
             log.info("autopilot: stored the configured settings, because the cluster had none")
             return
         stored = (await self._backend.query("operator.autopilot", {})).decode(AutopilotConfig)

@@ -22,6 +22,7 @@ from node.consul_config.keys import KEYS
 from node.consul_config.parsed_config import ParsedConfig, classify_keys
 from node.errors import ConfigErrors
 from node.host.log_files import LogFile
+from raftstate.model.autopilot import SERVERS_MAX, THRESHOLD_S_MAX, TRAILING_LOGS_MAX
 
 DEV = {"server": True, "bind_addr": "127.0.0.1", "ports": {"grpc": 8502}}
 """The defaults of ``-dev``, as in Consul."""
@@ -35,12 +36,13 @@ COMMAND_OVERHEAD_BYTES = 64 * 1024
 _UNBOUNDED = {"limits.http_max_conns_per_client": 1_000_000}
 """Keys for which 0 or -1 means no limit, and their maximum in Lictor."""
 _AUTOPILOT = {
-    "cleanup_dead_servers": "CleanupDeadServers",
-    "max_trailing_logs": "MaxTrailingLogs",
-    "min_quorum": "MinQuorum",
-    "last_contact_threshold": "LastContactThresholdS",
-    "server_stabilization_time": "ServerStabilizationTimeS",
+    "cleanup_dead_servers": ("CleanupDeadServers", 0, 1),
+    "max_trailing_logs": ("MaxTrailingLogs", 1, TRAILING_LOGS_MAX),
+    "min_quorum": ("MinQuorum", 0, SERVERS_MAX),
+    "last_contact_threshold": ("LastContactThresholdS", 0, THRESHOLD_S_MAX),
+    "server_stabilization_time": ("ServerStabilizationTimeS", 0, THRESHOLD_S_MAX),
 }
+"""For each key: the stored field, and its minimum and maximum."""
 _FAMILY_TAGS = {
     "advertise_addr_ipv4": "lan_ipv4",
     "advertise_addr_ipv6": "lan_ipv6",
@@ -464,12 +466,18 @@ class _Translation:
         )
 
     def _autopilot(self) -> dict[str, Any]:
-        parsed = self._parsed
-        return {
-            field: parsed.seconds(key, "0s") if KEYS[key].kind == "duration" else parsed.values[key]
-            for name, field in _AUTOPILOT.items()
-            if (key := f"autopilot.{name}") in parsed.values
-        }
+        parsed, settings = self._parsed, {}
+        for name, (field, lowest, highest) in _AUTOPILOT.items():
+            if (key := f"autopilot.{name}") not in parsed.values:
+                continue
+            is_duration = KEYS[key].kind == "duration"
+            value = parsed.seconds(key, "0s") if is_duration else parsed.values[key]
+            if lowest <= value <= highest:
+                settings[field] = value
+            else:
+                bounds = f"0s to {highest / 3600:g}h" if is_duration else f"{lowest} to {highest}"
+                self._warnings.append(f"{key} must be from {bounds}, so its default is used")
+        return settings
 
     def _entries(self) -> Sequence[Mapping[str, Any]]:
         rows = self._parsed.rows("config_entries.bootstrap")

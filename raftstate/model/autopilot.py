@@ -7,6 +7,10 @@ from typing import ClassVar
 
 from raftstate.model.wire import Row
 
+TRAILING_LOGS_MAX = 1_000_000_000
+SERVERS_MAX = 99
+THRESHOLD_S_MAX = 24 * 3600.0
+
 
 class AutopilotConfig(Row, frozen=True):
     """The replicated autopilot configuration.

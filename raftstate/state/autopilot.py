@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-from raftstate.model.autopilot import AutopilotConfig
+from raftstate.model.autopilot import SERVERS_MAX, THRESHOLD_S_MAX, TRAILING_LOGS_MAX, AutopilotConfig
 from raftstate.state.commands import SetAutopilot
 from raftstate.state.names import require_text
 from raftstate.state.refusal import INVALID, Refused
 from raftstate.state.result import ReadResult
 from raftstate.state.step import Step, cas_matches
 from raftstate.state.store import Store
-
-TRAILING_LOGS_MAX = 1_000_000_000
-SERVERS_MAX = 99
-THRESHOLD_S_MAX = 24 * 3600.0
 
 
 def put(step: Step, command: SetAutopilot) -> bool:

@@ -58,3 +58,18 @@ async def test_autopilot_settings_that_differ_from_the_stored_ones_are_reported(
             await agent.initialize_cluster(agent_of({"autopilot": {"max_trailing_logs": count}}, dev=True))
             assert ("the configured settings have no effect" in caplog.text) == is_reported
         await agent.close()
+
+
+@pytest.mark.parametrize(
+    "invalid", [{"server_stabilization_time": "48h"}, {"last_contact_threshold": "48h"}, {"max_trailing_logs": 0}]
+)
+async def test_an_autopilot_setting_out_of_range_does_not_affect_the_others(
+    tmp_path: Path, invalid: dict[str, Any]
+) -> None:
+    configuration = agent_of({"autopilot": {"cleanup_dead_servers": False, **invalid}}, dev=True)
+    assert any(warning.startswith(f"autopilot.{next(iter(invalid))} ") for warning in configuration.warnings)
+    async with serving(tmp_path) as node:
+        agent = await configured(node)
+        await agent.initialize_cluster(configuration)
+        assert not (await node.backend.query("operator.autopilot", {})).raw.cleanup_dead_servers
+        await agent.close()
