@@ -206,8 +206,12 @@ class Replication:
             async with asyncio.timeout(STATUS_TIMEOUT_S):
                 return await call_operator(self.local.backend, rpcs.GetLeaderReplicationStatus())
         except (NodeError, TimeoutError):
-            status = self.status()
+            status, leader = self.status(), self.local.backend.replica.leader
             status["State"], status["LastErrorMessage"] = rpcs.FAILING, "the secondary datacenter has no leader"
+            if leader is not None:
+                status["LastErrorMessage"] = (
+                    f"its leader {leader} runs a release older than 0.4.0, or does not respond"
+                )
             return status
 
     async def get_leader_status(self, request: rpcs.GetLeaderReplicationStatus) -> rpcs.ReplicationStatus:
