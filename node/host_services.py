@@ -23,7 +23,7 @@ from node.agent.agent import LocalAgent
 from node.agent.options import AgentOptions
 from node.agent.renaming import Certificate
 from node.backend import Backend
-from node.client.access_settings import AccessSettings
+from node.client.access_settings import AccessSettings, access_defaults
 from node.config import ClusterConfig, DnsSettings, NodeConfig, is_loopback
 from node.dns.answers import served_domains
 from node.dns.server import DnsServer
@@ -115,8 +115,7 @@ class HostServices:
         )
         self.agent.renamer.certificate = certificate
         self._access_settings = access_settings
-        if access_settings is not None:
-            self.agent.mesh_reports.differing_settings = lambda: access_settings.differing
+        self.agent.mesh_reports.access_defaults = access_defaults(config, is_server=node.is_server)
         self.share_grpc_tls: Callable[[Callable[[socket.socket], None]], bool] = lambda accept: False
         """On a server, `PeeringPort.share_with_xds`."""
         self._https: ssl.SSLContext | None = None

@@ -12,7 +12,7 @@ import contextlib
 import logging
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 import msgspec
 
@@ -24,6 +24,7 @@ from node.agent.streams.probes import SidecarProbes
 from node.agent.streams.traffic import REPORT_INTERVAL_S, TrafficReports
 from node.backend import Backend
 from node.errors import BadRequest, NodeError, Refused
+from node.mesh.access_settings import AccessDefaults
 from node.mesh.reports import (
     CALLS,
     CALLS_MAX,
@@ -64,8 +65,7 @@ class MeshReports:
         self._since = time.time()
         self._extra_report: asyncio.Task[None] | None = None
         self._watched = False
-        self.differing_settings: Callable[[], dict[str, str]] = dict
-        """Returns `AgentTraffic.differing_settings`."""
+        self.access_defaults: AccessDefaults | None = None
         traffic.on_calls, traffic.on_failure = self._queue_calls, self._report_now
 
     async def run(self) -> None:
@@ -146,7 +146,7 @@ class MeshReports:
         """Return the next report."""
         pairs = self._traffic.pairs(time.time())
         egress = self._traffic.egress(time.time())
-        return AgentTraffic(pairs, tuple(self._sidecars()), self._since, egress, self.differing_settings())
+        return AgentTraffic(pairs, tuple(self._sidecars()), self._since, egress, self.access_defaults)
 
     def _sidecars(self) -> list[SidecarState]:
         states = []

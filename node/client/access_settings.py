@@ -10,44 +10,46 @@ import logging
 from collections.abc import Callable
 
 from node.config import ClusterConfig
-from node.mesh.access_settings import ACL_ENABLED, INTENTION_POLICY, describe
+from node.mesh.access_settings import ACL_ENABLED, AccessDefaults, describe, differing
 from node.protocol import HeartbeatReply
 
 log = logging.getLogger("lictor.client")
 
 
+def access_defaults(config: ClusterConfig, *, is_server: bool) -> AccessDefaults:
+    """Return the access settings in a node's configuration."""
+    acl_policy = config.acl_default_policy if config.acl_enabled else ""
+    return AccessDefaults(is_server, acl_policy, config.default_intention_policy)
+
+
 class AccessSettings:
-    """The settings that a client agent was started with, and how they differ from its servers'."""
+    """The settings that a client agent was started with, and how they differ from its current server's."""
 
     def __init__(self, config: ClusterConfig) -> None:
-        self._config = config
-        self.differing: dict[str, str] = {}
-        """The agent's value of each setting that the servers have set differently."""
+        self._own = access_defaults(config, is_server=False)
+        self._differing: dict[str, str] = {}
         self.servers_deny = False
-        """Whether the servers' default ACL policy is deny. The agent then applies it too."""
+        """Whether the server's default ACL policy is deny. The agent then applies it too."""
         self.on_acl_policy: Callable[[], None] = lambda: None
         """Called when `servers_deny` changes."""
 
     def compare(self, reply: HeartbeatReply) -> None:
-        """Take the servers' settings from a heartbeat. Servers of older releases send none."""
-        config, differing = self._config, {}
+        """Take the server's settings from a heartbeat. Servers of older releases send none."""
         if not reply.default_intention_policy:
             return
-        if reply.acl_default_policy and not config.acl_enabled:
-            differing[ACL_ENABLED] = "false"
-        if reply.default_intention_policy != config.default_intention_policy:
-            differing[INTENTION_POLICY] = config.default_intention_policy
-        for setting in differing.keys() - self.differing.keys():
-            log.warning("on this agent, %s. To fix it, %s", *describe(setting, differing[setting]))
-        self.differing = differing
-        if self.servers_deny != (servers_deny := reply.acl_default_policy == "deny"):
-            if servers_deny and config.acl_enabled and config.acl_default_policy == "allow":
+        server = AccessDefaults(True, reply.acl_default_policy, reply.default_intention_policy)
+        previous, self._differing = self._differing, dict(differing(self._own, server))
+        for setting in self._differing.keys() - previous.keys():
+            log.warning("on this agent, %s. To fix it, %s", *describe(setting, self._differing[setting]))
+        if self.servers_deny != (servers_deny := server.acl_policy == "deny"):
+            if servers_deny and self._own.acl_policy == "allow":
                 log.warning("the default ACL policy is deny on the servers, so this agent applies deny, not allow")
             self.servers_deny = servers_deny
             self.on_acl_policy()
 
     def denial_note(self) -> str:
         """Return why the servers may have denied a request although its token allows it; usually empty."""
-        if ACL_ENABLED not in self.differing:
+        if ACL_ENABLED not in self._differing:
             return ""
-        return "On this agent, {}. To fix it, {}".format(*describe(ACL_ENABLED, "false"))
+        _, remedy = describe(ACL_ENABLED, "false")
+        return f"ACLs are disabled on this agent, so it does not forward tokens. To fix it, {remedy}"

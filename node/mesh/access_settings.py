@@ -1,21 +1,68 @@
-"""Describes the access settings in which a client agent differs from its servers. Pure."""
+"""Finds and describes the access settings in which agents differ from the servers. Pure."""
 
 from __future__ import annotations
 
-ACL_ENABLED, INTENTION_POLICY = "acl_enabled", "default_intention_policy"
+from collections.abc import Iterator, Mapping
+
+import msgspec
+
+ACL_ENABLED, ACL_POLICY, INTENTION_POLICY = "acl_enabled", "acl_default_policy", "default_intention_policy"
+
+
+class AccessDefaults(msgspec.Struct, frozen=True, array_like=True):
+    """What an agent allows when no rule or intention matches: ``allow`` or ``deny``."""
+
+    is_server: bool
+    acl_policy: str
+    """Empty if ACLs are disabled."""
+    intention_policy: str
+
+
+def differences(agents: Mapping[str, AccessDefaults]) -> list[dict[str, str]]:
+    """Return the settings of each node that differ from the strictest ones among the servers."""
+    servers = [agent for agent in agents.values() if agent.is_server]
+    if not servers:
+        return []
+    strictest = AccessDefaults(
+        True,
+        max((server.acl_policy for server in servers), key=_strictness),
+        max((server.intention_policy for server in servers), key=_strictness),
+    )
+    return [
+        {"Node": node, "Setting": setting, "Value": value}
+        for node, agent in sorted(agents.items())
+        for setting, value in differing(agent, strictest)
+    ]
+
+
+def _strictness(policy: str) -> tuple[bool, bool]:
+    return policy == "deny", bool(policy)
+
+
+def differing(agent: AccessDefaults, server: AccessDefaults) -> Iterator[tuple[str, str]]:
+    """Yield the settings and values in which an agent differs from a server. A client follows its ACL policy."""
+    if server.acl_policy and not agent.acl_policy:
+        yield ACL_ENABLED, "false"
+    elif agent.is_server and (agent.acl_policy, server.acl_policy) == ("allow", "deny"):
+        yield ACL_POLICY, "allow"
+    if agent.intention_policy != server.intention_policy:
+        yield INTENTION_POLICY, "allow" if agent.intention_policy == "allow" else "deny"
 
 
 def describe(setting: str, value: str) -> tuple[str, str]:
     """Return the effect of an agent's differing setting, and the remedy."""
     if setting == ACL_ENABLED:
         return (
-            "ACLs are disabled, although they are enabled on the servers. Tokens are ignored there: anyone can read "
-            "everything except KV entries and tokens, and writes are anonymous",
+            "ACLs are disabled, although a server has them enabled. Tokens are ignored there: a client agent lets "
+            "anyone read all but KV entries and tokens, and a server allows every request",
             "enable ACLs in the agent's configuration (acl_enabled, or Consul's acl.enabled), and restart it",
         )
-    own, servers = ("allow", "deny") if value == "allow" else ("deny", "allow")
+    remedy = f"give every agent the same {setting}, and restart those that you change"
+    if setting == ACL_POLICY:
+        effect = f"{setting} is allow, but another server has deny. Requests without a token are allowed there"
+        return effect, f"{remedy}. In a Consul configuration, it is acl.default_policy"
     return (
-        f"{INTENTION_POLICY} is {own}, but it is {servers} on the servers. Sidecars there {own} calls that no "
-        "intention matches, whatever other agents report",
-        f'set {INTENTION_POLICY} = "{servers}" in the agent\'s configuration, and restart it',
+        f"{setting} is {value}, but a server has {'deny' if value == 'allow' else 'allow'}. Sidecars there {value} "
+        "calls that no intention matches, whatever other agents report",
+        remedy,
     )

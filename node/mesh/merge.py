@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from node.mesh import older
-from node.mesh.access_settings import ACL_ENABLED, INTENTION_POLICY
+from node.mesh.access_settings import differences
 from node.mesh.caller_side import pairs_by_key, reports_calls
 from node.mesh.pairs import errors_per_s, refusals_per_s
 from node.mesh.reports import AgentTraffic, PairTraffic
@@ -65,12 +65,9 @@ def traffic_of(reports: Sequence[tuple[str, AgentTraffic]], silent: Iterable[str
         "Sidecars": sorted(sidecars, key=lambda item: (item["Service"], item["Instance"], item["Node"])),
         "Silent": sorted(silent),
         "Egress": _egress_rows(reports),
-        "DifferingSettings": [
-            {"Node": node, "Setting": setting, "Value": report.differing_settings[setting]}
-            for node, report in reports
-            for setting in (ACL_ENABLED, INTENTION_POLICY)
-            if setting in report.differing_settings
-        ],
+        "DifferingSettings": differences(
+            {node: report.access_defaults for node, report in reports if report.access_defaults is not None}
+        ),
     }
 
 

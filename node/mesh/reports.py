@@ -7,6 +7,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from node.errors import BadRequest
+from node.mesh.access_settings import AccessDefaults
 from raftstate.model.external import ExternalState
 from raftstate.model.intention import ENFORCE
 from raftstate.model.observations import Dependencies, ProxyObservations
@@ -164,8 +165,8 @@ class AgentTraffic(_Row, frozen=True):
     since: float = 0.0
     """When the agent started recording, as Unix time."""
     egress: tuple[EgressTraffic, ...] = ()
-    differing_settings: dict[str, str] = {}
-    """The agent's value of each access setting that its servers have set differently."""
+    access_defaults: AccessDefaults | None = None
+    """None from agents of older releases."""
 
 
 class AgentProbeRequest(_Row, frozen=True):

@@ -67,4 +67,4 @@ def test_a_client_without_acls_is_reported(tmp_path: Path) -> None:
 def test_a_client_with_the_same_settings_is_not_reported(tmp_path: Path) -> None:
     with cluster(tmp_path, '-hcl=acl { enabled = true, default_policy = "deny" }') as (server, _):
         assert reported(server) == []
-        assert "on the servers" not in (tmp_path / "client.log").read_text()
+        assert "on this agent" not in (tmp_path / "client.log").read_text()

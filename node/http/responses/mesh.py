@@ -124,7 +124,7 @@ class EgressRow(TypedDict):
 
 
 class DifferingSetting(TypedDict):
-    """An access setting of a client agent that its servers have set differently."""
+    """An access setting in which an agent differs from the strictest server."""
 
     Node: str
     Setting: str
