@@ -116,8 +116,11 @@ async def test_the_catalog_is_reconciled_in_both_directions(tmp_path: Path) -> N
         async def port_is_back() -> bool:
             return (await services_of(made))["echo-server-1"]["Port"] == 8080
 
+        async def node_is_alive() -> bool:
+            return (await statuses(made)).get("serfHealth") == "passing"
+
         await until(port_is_back)
-        assert (await statuses(made))["serfHealth"] == "passing"
+        await until(node_is_alive)
     await made.close()
 
 
