@@ -184,7 +184,8 @@ class ObjectType(Generic[Row, Body]):
             is_stored = secret in (await decrypt_secrets(ctx, request, sealed)).values()
         await replace(ctx, request, f"{self.what.capitalize()} {key}", command, secret, is_stored=is_stored)
         stored_row = await self._stored_row(ctx, key)
-        assert stored_row is not None
+        if stored_row is None:
+            raise HttpError(409, f"{self.what.capitalize()} {key} was written, but it has been deleted since")
         return json_response((await self.render(ctx, request, [stored_row], False))[0])
 
 

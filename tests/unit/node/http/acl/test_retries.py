@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.acl import ROOT, guarded
+from tests.support.acl import ROOT, ask, guarded
 from tests.support.http_api import Node
 from tests.unit.node.http.acl.support_acl_api import get, put
 from tests.unit.node.http.acl.test_kubernetes_login import api_server
@@ -51,6 +51,14 @@ async def test_a_policy_or_role_is_updated_once(tmp_path: Path, kind: str) -> No
     async with guarded(tmp_path) as node:
         row = await put(node, f"/v1/acl/{kind}", {"Name": "web"})
         await check_retry(node, f"{kind}/{row['ID']}", {"Name": "web", "Description": "changed"})
+
+
+async def test_a_retry_does_not_recreate_a_deleted_policy(tmp_path: Path) -> None:
+    async with guarded(tmp_path) as node:
+        await send(node, "policy", {"Name": "web"})
+        await ask(node, "DELETE", f"/v1/acl/policy/{(await get(node, '/v1/acl/policy/name/web'))['ID']}", ROOT)
+        status, text = await send(node, "policy", {"Name": "web"})
+        assert (status, "has been deleted since" in text) == (409, True)
 
 
 async def test_a_write_with_another_secret_is_no_retry(tmp_path: Path) -> None:
