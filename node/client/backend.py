@@ -91,7 +91,7 @@ UNPACED_QUERIES = frozenset(
 def _is_slow(rpc_name: str, params: Mapping[str, Any]) -> bool:
     """Whether an operator RPC may take longer than a query. Validating an auth method calls its provider."""
     if rpc_name == WriteAcl.rpc_name:
-        return bool(msgspec.msgpack.decode(params["command"])[0] == "UpsertAuthMethod")
+        return protocol.command_name(params["command"]) == "UpsertAuthMethod"
     return rpc_name.startswith(SLOW_RPCS)
 
 
