@@ -23,7 +23,7 @@ from node.agent.agent import LocalAgent
 from node.agent.options import AgentOptions
 from node.agent.renaming import Certificate
 from node.backend import Backend
-from node.client.access_settings import AccessSettings, access_defaults
+from node.client.access_settings import AccessSettings
 from node.config import ClusterConfig, DnsSettings, NodeConfig, is_loopback
 from node.dns.answers import served_domains
 from node.dns.server import DnsServer
@@ -33,6 +33,7 @@ from node.http.context import LOCAL_NAMES, HttpOptions
 from node.http.front.guards import FrontOptions
 from node.http.listen_addresses import serve_containers, start_sites
 from node.installation import envoy_install_command
+from node.mesh.access_settings import access_defaults
 from node.reload import Changes
 from node.server_names import SERVER_SERVICE
 from node.tasks import Tasks

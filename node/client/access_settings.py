@@ -10,16 +10,10 @@ import logging
 from collections.abc import Callable
 
 from node.config import ClusterConfig
-from node.mesh.access_settings import ACL_ENABLED, AccessDefaults, describe, differing
+from node.mesh.access_settings import ACL_ENABLED, AccessDefaults, access_defaults, describe, differing
 from node.protocol import HeartbeatReply
 
 log = logging.getLogger("lictor.client")
-
-
-def access_defaults(config: ClusterConfig, *, is_server: bool) -> AccessDefaults:
-    """Return the access settings in a node's configuration."""
-    acl_policy = config.acl_default_policy if config.acl_enabled else ""
-    return AccessDefaults(is_server, acl_policy, config.default_intention_policy)
 
 
 class AccessSettings:

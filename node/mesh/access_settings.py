@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING
 
 import msgspec
+
+if TYPE_CHECKING:
+    from node.config import ClusterConfig
 
 ACL_ENABLED, ACL_POLICY, INTENTION_POLICY = "acl_enabled", "acl_default_policy", "default_intention_policy"
 
@@ -16,6 +20,12 @@ class AccessDefaults(msgspec.Struct, frozen=True, array_like=True):
     acl_policy: str
     """Empty if ACLs are disabled."""
     intention_policy: str
+
+
+def access_defaults(config: ClusterConfig, *, is_server: bool) -> AccessDefaults:
+    """Return the access settings in a node's configuration."""
+    acl_policy = config.acl_default_policy if config.acl_enabled else ""
+    return AccessDefaults(is_server, acl_policy, config.default_intention_policy)
 
 
 def differences(agents: Mapping[str, AccessDefaults]) -> list[dict[str, str]]:

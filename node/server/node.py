@@ -16,6 +16,7 @@ from node.config import SERVER, ClusterConfig, NodeConfig
 from node.errors import OlderRelease, PkiError
 from node.federation.local_cluster import LocalCluster
 from node.host.data_dir import node_id
+from node.mesh.access_settings import access_defaults
 from node.operator_rpcs import (
     ExecuteQuery,
     OpenKeys,
@@ -197,8 +198,7 @@ class ServerNode:
         self.rpc.methods.add(CERTIFICATE, self.certificates.renew)
         self.external = components.make_external_checks(core)
         self.rpc.external = self.external.version
-        self.rpc.acl_default_policy = config.acl_default_policy if config.acl_enabled else ""
-        self.rpc.default_intention_policy = config.default_intention_policy
+        self.rpc.access_defaults = access_defaults(config, is_server=True)
         self.rpc.clock.node = node.name
         self.node_warnings = NodeWarnings(self.renewal, self.rpc.clock)
         local = self._make_local_cluster(cluster_key, tokens)

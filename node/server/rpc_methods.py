@@ -17,6 +17,7 @@ from node.backend import READ_MODES, QueryResult, ReadMode
 from node.config import SERVER
 from node.errors import BadRequest, NodeError, Refused
 from node.external.rpcs import AGENT_RPCS
+from node.mesh.access_settings import AccessDefaults
 from node.mesh.reports import REPORT, TAP
 from node.operator_rpcs import Block, CreateJoinToken, OpenKeys, ShareLimits
 from node.protocol import (
@@ -95,7 +96,7 @@ class ServerRpc:
         """Whether more agents are connecting than this server can handle."""
         self.external: Callable[[str], str] = lambda node: ""
         """Returns the version of the external node checks assigned to an agent; see `ExternalChecks`."""
-        self.acl_default_policy = self.default_intention_policy = ""
+        self.access_defaults = AccessDefaults(True, "", "")
         """Sent to agents; see `HeartbeatReply`."""
         self._tasks = Tasks("server rpc")
         self.methods = Methods()
@@ -296,8 +297,8 @@ class ServerRpc:
                 status.cluster_id,
                 time.time(),
                 self._reports.trust(),
-                acl_default_policy=self.acl_default_policy,
-                default_intention_policy=self.default_intention_policy,
+                acl_default_policy=self.access_defaults.acl_policy,
+                default_intention_policy=self.access_defaults.intention_policy,
             )
             self._packed_reply = encode(self._reply)
         if external := self.external(call.peer.node):
