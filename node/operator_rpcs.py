@@ -492,6 +492,8 @@ class WriteAcl(OperatorRpc[Outcome], frozen=True):
     request_id: str
     secret: str = ""
     """The secret of the token that the command writes."""
+    digest: str = ""
+    """Identifies the client's request, if a retry of it has another command (`raftstate.state.request_ids`)."""
 
 
 class WriteBatch(OperatorRpc[Outcome], frozen=True):

@@ -18,6 +18,7 @@ from node.http.protocols import validate_protocols
 from node.http.write_permissions import authorize_command
 from node.input.consul_json import BadJson, loads
 from raftstate.model.input_warnings import warn
+from raftstate.state.request_ids import digest_of_request
 
 T = TypeVar("T")
 REQUEST_ID_HEADER = "X-Lictor-Request-Id"
@@ -35,6 +36,15 @@ def request_id(request: web.Request) -> str | None:
             f"Invalid {REQUEST_ID_HEADER}: must be 8 to 128 characters, using only letters, digits and . _ : -"
         )
     return provided
+
+
+def request_digest(request: web.Request) -> str:
+    """Return a digest of a request that has an ID, after its body was read. See `raftstate.state.request_ids`."""
+    if REQUEST_ID_HEADER not in request.headers:
+        return ""
+    return digest_of_request(
+        f"{request.method} {request.rel_url.raw_path} ".encode() + request.get(REQUEST_BODY, b"")
+    )
 
 
 async def write(ctx: Context, request: web.Request, command: Any, *, step: str = "") -> Any:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import time
 from typing import Any
 
@@ -23,6 +22,7 @@ from raftstate.model.replication import ObjectChange, ObjectKey
 from raftstate.state import commands as c
 from raftstate.state import global_objects
 from raftstate.state.replication import STATE
+from raftstate.state.request_ids import digest_of_request, with_digest
 
 PAGE_BYTES_MAX = 1024 * 1024
 WAIT_S_MAX = 10.0
@@ -110,18 +110,10 @@ class Source:
             if isinstance(command, c.DeleteToken):
                 return encode(WriteReply(False, None, 0))  # the caller cannot see this datacenter's local tokens
             raise Refused(f"{command.tag()} does not change a global object")
-        request_id = f"{caller}/{request.request_id}"
-        outcome: Any = None
-        if request.fingerprints:
-            # A retry would be translated to other indexes, and would no longer look like the same command.
-            # The index of an ACL update is the one that the agent has just read, so it differs in a client's retry.
-            is_acl_update = isinstance(command, c.UpsertToken | c.UpsertPolicy | c.UpsertRole)
-            content = encode(msgspec.structs.replace(command, cas_index=0)) if is_acl_update else request.command
-            request_id += f"/{hashlib.sha256(content).hexdigest()[:16]}"
-            outcome = local.store.requests.rows.get(request_id)
-        if outcome is None:
-            command = global_writes.with_own_indexes(local.store, self._sealing.seal(command), request.fingerprints)
-            outcome = await local.backend.apply(command, request_id=request_id)
+        # The conditions of a retry are translated to other indexes, so it is identified by the original command.
+        request_id = with_digest(request.request_id, digest_of_request(request.command))
+        command = global_writes.with_own_indexes(local.store, self._sealing.seal(command), request.fingerprints)
+        outcome = await local.backend.apply(command, request_id=request_id)
         if (refusal := outcome.refusal) is not None:
             return encode(WriteReply(None, (refusal.code, refusal.message, refusal.http_status), 0))
         await local.backend.catch_up(outcome.index)

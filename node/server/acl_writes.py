@@ -26,6 +26,7 @@ from node.operator_rpcs import OpenSecrets, Outcome, WriteAcl, call_operator
 from node.server.token_secrets import TokenSecrets, auth_method_secret_name, query_secret_name
 from raftstate.acl import WRITE
 from raftstate.state import commands as c
+from raftstate.state.request_ids import with_digest
 
 log = logging.getLogger("lictor.acl")
 
@@ -42,9 +43,9 @@ _decoder = msgspec.msgpack.Decoder(AclCommand)
 _encoder = msgspec.msgpack.Encoder()
 
 
-def encode_write(token: str, command: AclCommand, request_id: str, secret: str = "") -> WriteAcl:
+def encode_write(token: str, command: AclCommand, request_id: str, secret: str = "", digest: str = "") -> WriteAcl:
     """Return the RPC request for a write. ``secret``: the secret of the token that the command writes."""
-    return WriteAcl(token, _encoder.encode(command), request_id, secret)
+    return WriteAcl(token, _encoder.encode(command), request_id, secret, digest)
 
 
 def decode_write(request: WriteAcl, secrets: TokenSecrets) -> AclCommand:
@@ -116,7 +117,7 @@ class AclWrites:
         if isinstance(command, c.UpsertAuthMethod | c.UpsertBindingRule) and self._validate is not None:
             await self._validate(command)
         with using_token(token):  # a secondary datacenter forwards it to the primary
-            applied = await self._apply(command, request_id=request.request_id or None)
+            applied = await self._apply(command, request_id=with_digest(request.request_id, request.digest) or None)
         if isinstance(command, c.BootstrapACL) and applied.value is True:
             await asyncio.to_thread(self._reset_file.unlink, missing_ok=True)
         return to_outcome(applied)
@@ -151,10 +152,17 @@ async def open_secrets(backend: Backend, token: str, sealed: Mapping[str, bytes]
 
 
 async def write_acl(
-    backend: Backend, token: str, command: AclCommand, request_id: str | None = None, secret: str = ""
+    backend: Backend,
+    token: str,
+    command: AclCommand,
+    request_id: str | None = None,
+    secret: str = "",
+    digest: str = "",
 ) -> Any:
     """Write an ACL command from any node, and return its result. Raises Refused.
 
-    ``secret``: the secret of the token that the command writes.
+    See `WriteAcl` for ``secret`` and ``digest``.
     """
-    return unwrap_outcome(await call_operator(backend, encode_write(token, command, request_id or "", secret)))
+    return unwrap_outcome(
+        await call_operator(backend, encode_write(token, command, request_id or "", secret, digest))
+    )

@@ -28,6 +28,7 @@ from raftstate.model.wire import to_msgpack
 from raftstate.state.commands import CatalogRegister, KVSet, ReplicateObjects
 from raftstate.state.envelope import Envelope, encode_envelope
 from raftstate.state.refusal import Refused
+from raftstate.state.request_ids import DIGEST_LEVEL, split_digest
 
 if TYPE_CHECKING:
     from node.replication.forwarding import WriteForwarder
@@ -113,6 +114,8 @@ class ServerWrites:
     ) -> Applied:
         """See Backend.apply."""
         await self._require_level(command)
+        if request_id and self.level is not None and self.level.current < DIGEST_LEVEL:
+            request_id, _ = split_digest(request_id)
         return await self._apply(command, request_id or self._new_request_id(), timeout_s)
 
     async def _apply(

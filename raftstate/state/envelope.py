@@ -26,6 +26,7 @@ from raftstate.state.commands import (
     UpsertToken,
 )
 from raftstate.state.families import handlers
+from raftstate.state.request_ids import HASH_BYTES
 
 C = TypeVar("C", bound=Command)
 
@@ -72,7 +73,7 @@ def command_fingerprint(data: bytes, envelope: Envelope[Any]) -> bytes:
     start = 1 + _text_bytes(envelope.request_id) + _text_bytes(envelope.at)
     # Copying a short slice is cheaper than creating a view.
     command = data[start:] if len(data) < _COPY_BYTES_MAX else memoryview(data)[start:]
-    return blake2b(command, digest_size=8).digest()
+    return blake2b(command, digest_size=HASH_BYTES).digest()
 
 
 _COPY_BYTES_MAX = 4096

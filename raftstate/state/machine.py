@@ -16,6 +16,7 @@ from raftstate.state.federation_restore import keep_federation
 from raftstate.state.levels import keep_level
 from raftstate.state.refusal import INTERNAL, MALFORMED, REUSED, Refusal, Refused
 from raftstate.state.replication import track_changes
+from raftstate.state.request_ids import SEPARATOR, is_retry, split_digest
 from raftstate.state.request_table import Request
 from raftstate.state.requests import parse_time_us
 from raftstate.state.snapshot import Restorer, Snapshot
@@ -86,8 +87,11 @@ class StateMachine:
         fingerprint = b""
         if request_id:
             fingerprint = command_fingerprint(data, envelope)
+            if SEPARATOR in request_id:
+                request_id, digest = split_digest(request_id)
+                fingerprint += digest
             if (previous := store.requests.rows.get(request_id)) is not None:
-                if previous.fingerprint and previous.fingerprint != fingerprint:
+                if not is_retry(previous.fingerprint, fingerprint):
                     return Applied(
                         index, None, Refusal(REUSED, _REUSED % (request_id[:128], previous.index)), _NO_KEYS
                     )

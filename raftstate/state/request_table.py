@@ -25,7 +25,7 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
     value: Any = None
     refusal: Refusal | None = None
     fingerprint: bytes = b""
-    """The command's fingerprint. Older releases stored none; an empty fingerprint matches any command."""
+    """See `request_ids.is_retry`. Older releases stored none; an empty fingerprint matches any command."""
 
 
 class Requests(Table[str, Request]):

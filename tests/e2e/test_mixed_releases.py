@@ -27,6 +27,7 @@ from raftstate.model.levels import LEVEL
 from raftstate.model.wire import to_msgpack
 from raftstate.state import commands as c
 from raftstate.state.machine import StateMachine
+from raftstate.state.request_ids import with_digest
 from tests.support.cluster import Cluster, make_config
 from tests.support.newer import KIND, new_field, new_kind
 from tests.support.promises import PATIENCE_S
@@ -180,6 +181,8 @@ async def test_rolling_upgrade_under_writes(
             await rejected_for_old_servers(client, list(old))
             for server in running.servers.values():
                 await rejected_for_old_servers(server.backend, list(old))
+                request_id = with_digest(server.node.name, "a-digest-that-old-servers-must-not-see")
+                (await server.backend.apply(c.KVSet("retried"), request_id=request_id)).unwrap()
 
             last = await client.apply(c.KVSet("last"), timeout_s=PATIENCE_S)
             state = await state_of_all(list(running.servers.values()), last.index)

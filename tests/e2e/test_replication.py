@@ -112,8 +112,21 @@ async def test_a_retried_acl_update_does_not_overwrite_a_later_change(fed: Feder
     path = f"/v1/acl/{kind}/{row.get('ID') or row['AccessorID']}"
     for description in ("first", "second", "first"):
         await dc2.put(path, body | {"Description": description}, request_id=f"{kind}-{description}")
+    await fed["dc1"].put(path, body | {"Description": "first"}, request_id=f"{kind}-first")
+    reused = await dc2.request("PUT", path, body | {"Description": "third"}, request_id=f"{kind}-first")
+    assert reused.status == 409
     assert (await fed["dc1"].get(path))["Description"] == "second"
     await dc2.request("DELETE", path)
+
+
+async def test_a_check_and_set_is_applied_once_per_request_id(fed: Federation) -> None:
+    dc2, entry = fed["dc2"], defaults("retried")
+    await dc2.put("/v1/config", entry)
+    path = f"/v1/config?cas={(await dc2.get('/v1/config/service-defaults/retried'))['ModifyIndex']}"
+    for _ in range(2):
+        assert await dc2.put(path, entry | {"Meta": {"a": "1"}}, request_id="check-and-set") is True
+    assert (await dc2.request("PUT", path, entry | {"Meta": {"a": "2"}}, request_id="check-and-set")).status == 409
+    await dc2.request("DELETE", "/v1/config/service-defaults/retried")
 
 
 @pytest.mark.parametrize("node", ["server-1", "server-2", "client-1"])

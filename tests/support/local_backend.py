@@ -32,6 +32,7 @@ from raftstate.replica.watch import Watches
 from raftstate.state.commands import UpsertAuthMethod, UpsertBindingRule
 from raftstate.state.envelope import Envelope, MalformedCommand, decode_envelope, encode_envelope
 from raftstate.state.machine import StateMachine
+from raftstate.state.request_ids import with_digest
 from raftstate.storage.snapshot_format import SnapshotDecoder, SnapshotHeader
 from tests.support.state_log import at_level
 
@@ -168,7 +169,7 @@ class LocalBackend:
             command = decode_write(asked, self.secrets)
             if isinstance(command, UpsertAuthMethod | UpsertBindingRule):
                 await self.logins.check(command)
-            return acl_outcome(await self.apply(command, request_id=asked.request_id or None))
+            return acl_outcome(await self.apply(command, request_id=with_digest(asked.request_id, asked.digest)))
         if rpc_name == "acl.secrets":
             return self.secrets.open(rpcs.decode_rpc(rpcs.OpenSecrets, params or {}).sealed)
         if rpc_name == rpcs.SealKey.rpc_name:

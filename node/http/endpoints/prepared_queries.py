@@ -23,7 +23,7 @@ from node.http.responses.catalog import HealthRow
 from node.http.responses.common import Created, FreshnessRow, ResponseBody
 from node.http.shapes import peer_health_shape
 from node.http.write_permissions import authorize_command
-from node.http.writing import body_as, request_id, write
+from node.http.writing import body_as, request_digest, request_id, write
 from node.queries.failover import Execution, execute_on_server
 from node.queries.prepared_queries import (
     NOT_FOUND,
@@ -147,7 +147,9 @@ async def _write(ctx: Context, request: web.Request, body: QueryBody, command: c
     """Write a query. If it has a token, it is sent to a server, which encrypts the secret."""
     if body.token:
         await authorize_command(ctx, request, command)
-        query_id = await write_acl(ctx.unfiltered, request_token(request), command, request_id(request), body.token)
+        query_id = await write_acl(
+            ctx.unfiltered, request_token(request), command, request_id(request), body.token, request_digest(request)
+        )
     else:
         query_id = await write(ctx, request, command)
     return str(query_id)

@@ -6,11 +6,9 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
-import msgspec
 from aiohttp import web
 
 from node.acl_tokens import ANONYMOUS_NAME
-from node.errors import Refused
 from node.http.acl.middleware import request_token
 from node.http.context import Context, Handler, Routes
 from node.http.errors import BadRequest, HttpError, NotFound
@@ -18,15 +16,13 @@ from node.http.ids import new_id, uuid_of
 from node.http.permit import PRINCIPAL
 from node.http.reading import query_response, read
 from node.http.respond import json_response
-from node.http.writing import body_as, request_id
+from node.http.writing import body_as, request_digest, request_id
 from node.server.acl_writes import AclCommand, open_secrets, write_acl
-from node.server.token_secrets import auth_method_secret_name
 from raftstate.acl import WRITE
 from raftstate.model.acl import ANONYMOUS_ID, Policy, Role
-from raftstate.state.refusal import REUSED
+from raftstate.state.commands import BootstrapACL
 
 DISABLED = "ACL support disabled"
-_SET_BY_SERVERS = ("create_index", "modify_index", "create_time", "sealed_secret")
 
 
 def when_enabled(handler: Handler) -> Handler:
@@ -45,34 +41,23 @@ async def write(ctx: Context, request: web.Request, command: AclCommand, secret:
 
     ``secret`` is the secret of the token being written.
     """
-    return await write_acl(ctx.unfiltered, request_token(request), command, request_id(request), secret)
+    # A bootstrap's caller has no token, so its retry must have the same secret to get the first result.
+    digest = "" if isinstance(command, BootstrapACL) else request_digest(request)
+    return await write_acl(ctx.unfiltered, request_token(request), command, request_id(request), secret, digest)
 
 
-async def replace(
-    ctx: Context, request: web.Request, what: str, command: AclCommand, secret: str = "", *, is_stored: bool
-) -> None:
+async def replace(ctx: Context, request: web.Request, what: str, command: AclCommand, secret: str = "") -> None:
     """Write a row with check-and-set, so that a concurrently deleted row is not recreated.
 
-    ``is_stored``: whether the row already has this content. A retry differs from the first attempt in its index, so
-    this is how it is told from another write with the same request id.
     Raises HttpError if the row has changed since it was read.
     """
-    try:
-        is_written = await write(ctx, request, command, secret)
-    except Refused as error:
-        if error.reason == REUSED and is_stored:
-            return
-        raise
-    if not is_written:
+    if not await write(ctx, request, command, secret):
         raise HttpError(409, f"{what}: it has changed since you read it. Read it again, and repeat the change")
 
 
-def has_content(stored: Any, row: Any, *ignored: str) -> bool:
-    """Whether a stored row equals a submitted one, apart from the ignored fields and those that the servers set."""
-    if stored is None:
-        return False
-    kept = {name: getattr(stored, name) for name in (*_SET_BY_SERVERS, *ignored) if hasattr(stored, name)}
-    return bool(stored == msgspec.structs.replace(row, **kept))
+def deleted_since(what: str) -> HttpError:
+    """Return the error for a write, usually a retry, whose row no longer exists."""
+    return HttpError(409, f"{what} was written, but it has been deleted since")
 
 
 async def decrypt_secrets(ctx: Context, request: web.Request, sealed: Mapping[str, bytes]) -> dict[str, str]:
@@ -178,14 +163,10 @@ class ObjectType(Generic[Row, Body]):
     async def _put(self, ctx: Context, request: web.Request, body: Body, key: str, old: Any) -> web.Response:
         row, secret = await self.from_body(ctx, body, key, old)
         command = self.upsert(row, cas_index=old.modify_index if old else 0)
-        is_stored = has_content(old, row)
-        if is_stored and secret:  # only auth methods have one
-            sealed = {auth_method_secret_name(old.name): old.sealed_secret} if old.sealed_secret else {}
-            is_stored = secret in (await decrypt_secrets(ctx, request, sealed)).values()
-        await replace(ctx, request, f"{self.what.capitalize()} {key}", command, secret, is_stored=is_stored)
+        await replace(ctx, request, f"{self.what.capitalize()} {key}", command, secret)
         stored_row = await self._stored_row(ctx, key)
         if stored_row is None:
-            raise HttpError(409, f"{self.what.capitalize()} {key} was written, but it has been deleted since")
+            raise deleted_since(f"{self.what.capitalize()} {key}")
         return json_response((await self.render(ctx, request, [stored_row], False))[0])
 
 

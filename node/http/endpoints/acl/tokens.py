@@ -13,12 +13,11 @@ import msgspec
 from aiohttp import web
 
 from node.acl_tokens import NOT_FOUND, hash_secret, using_token
-from node.errors import Refused
 from node.http.acl.middleware import request_token
 from node.http.context import ACL_READ, ACL_WRITE, OPEN, OPEN_UNFILTERED, Context, Routes
 from node.http.endpoints.acl.crud import (
     decrypt_secrets,
-    has_content,
+    deleted_since,
     id_from_path,
     policy_names,
     replace,
@@ -48,13 +47,10 @@ from raftstate.model.durations import input_duration_s
 from raftstate.model.input_warnings import warn
 from raftstate.model.wire import Wire
 from raftstate.state import commands as c
-from raftstate.state.refusal import REUSED
 
 routes = Routes("tokens", when_enabled, read=ACL_READ, write=ACL_WRITE)
 TTL_MIN_S, TTL_MAX_S = 60.0, 24 * 3600.0
 """Consul's limits on a token's TTL (``acl.token_ttl`` is not configurable here)."""
-TTL_TOLERANCE_S = 15.0
-"""The agent sets a token's expiration time, and the leader its creation time, possibly after an election."""
 
 RESERVED = "00000000-0000-0000-0000-0000000000"
 """The ID prefix of built-in objects."""
@@ -219,41 +215,20 @@ async def create(ctx: Context, request: web.Request) -> web.StreamResponse:
         raise BadRequest("AuthMethod field is disallowed outside of login: POST /v1/acl/login")
     row = await _row(ctx, body, accessor, hash_secret(secret), local=body.local is True)
     row = msgspec.structs.replace(row, expiration_time=_expiration(body))
-    return await _create(ctx, request, row, secret, is_generated=not body.secret_id)
+    return await _create(ctx, request, row, secret)
 
 
-async def _create(ctx: Context, request: web.Request, row: Token, secret: str, *, is_generated: bool) -> web.Response:
-    """Store a new token, and respond with it. ``is_generated``: whether this attempt generated the secret.
-
-    A retry with the same request id may have another secret and expiration time. It gets the first attempt's token.
-    """
-    try:
-        is_created = await write(ctx, request, c.UpsertToken(row, cas_index=0), secret)
-    except Refused as error:
-        if error.reason != REUSED:
-            raise
-        result = await ctx.backend.query("acl.token", {"accessor_id": row.accessor_id})
-        stored = result.decode(Token) if result.raw is not None else None
-        varying = ["secret_hash"] if is_generated else []
-        if stored is not None and _expires_alike(stored, row):
-            varying.append("expiration_time")
-        if not has_content(stored, row, *varying):
-            raise
-        return await respond_with_token(ctx, request, row.accessor_id)
-    if not is_created:
+async def _create(ctx: Context, request: web.Request, row: Token, secret: str) -> web.Response:
+    """Store a new token, and respond with it."""
+    if not await write(ctx, request, c.UpsertToken(row, cas_index=0), secret):
         raise HttpError(400, f"Invalid Token: AccessorID {row.accessor_id} is already in use")
-    return await respond_with_token(ctx, request, row.accessor_id, secret)
-
-
-def _expires_alike(stored: Token, row: Token) -> bool:
-    """Whether a token that is being created has the expiration time, or the TTL, of a stored one."""
-    if not (stored.expiration_time and stored.create_time and row.expiration_time):
-        return False
-    expires, created, requested = map(
-        datetime.datetime.fromisoformat, (stored.expiration_time, stored.create_time, row.expiration_time)
-    )
-    ttl_difference = (expires - created) - (requested - utc_now())
-    return abs((expires - requested).total_seconds()) < 1 or abs(ttl_difference.total_seconds()) < TTL_TOLERANCE_S
+    result = await ctx.backend.query("acl.token", {"accessor_id": row.accessor_id})
+    if result.raw is None:
+        raise deleted_since(f"Token {row.accessor_id}")
+    stored = result.decode(Token)
+    # A retry has generated a secret of its own, but gets that of the first attempt.
+    known_secret = secret if stored.secret_hash == row.secret_hash else ""
+    return json_response(await _token_response(ctx, request, _require_unexpired(stored), known_secret))
 
 
 async def _row(ctx: Context, body: TokenBody, accessor: str, secret_hash: str, *, local: bool) -> Token:
@@ -353,7 +328,7 @@ async def clone(ctx: Context, request: web.Request) -> web.StreamResponse:
         create_index=0,
         modify_index=0,
     )
-    return await _create(ctx, request, row, secret, is_generated=True)
+    return await _create(ctx, request, row, secret)
 
 
 @routes.add("GET", "/v1/acl/token/{id}", response=TokenRow)
@@ -385,7 +360,7 @@ async def update(ctx: Context, request: web.Request) -> web.StreamResponse:
     # If the request includes the secret of a token written by an older version, it is stored encrypted and can be
     # shown in later reads.
     command = c.UpsertToken(row, cas_index=old.modify_index if is_stored else 0)
-    await replace(ctx, request, f"Token {accessor}", command, secret, is_stored=has_content(old, row))
+    await replace(ctx, request, f"Token {accessor}", command, secret)
     return await respond_with_token(ctx, request, accessor)
 
 

@@ -49,6 +49,24 @@ def test_the_refusal_says_what_to_do() -> None:
     assert "use a new id" in refusal.message
 
 
+@pytest.mark.parametrize(
+    ("first", "second", "value", "expected"),
+    [
+        ("r#a", "r#a", b"2", (10, True)),
+        ("r#a", "r#b", b"1", (10, True)),
+        ("r", "r#a", b"1", (10, True)),
+        ("r#a", "r", b"1", (10, True)),
+        ("r#a", "r#b", b"2", REUSED),
+        ("r", "r#a", b"2", REUSED),
+        ("r#a", "r", b"2", REUSED),
+    ],
+)
+def test_a_retry_has_the_same_command_or_digest(first: str, second: str, value: bytes, expected: object) -> None:
+    machine, at = StateMachine(), "2026-01-01T00:00:00+00:00"
+    send(machine, 10, first, at, c.KVSet("k", b"1"))
+    assert send(machine, 11, second, at, c.KVSet("k", value)) == expected
+
+
 def test_the_binding_survives_a_snapshot() -> None:
     machine, again = StateMachine(), StateMachine()
     at = "2026-01-01T00:00:00+00:00"

@@ -36,7 +36,7 @@ async def test_a_token_is_created_once(tmp_path: Path, body: dict[str, Any]) -> 
         await check_retry(node, "token", body | {"Description": "deploy"})
         assert [row["Description"] for row in await get(node, "/v1/acl/tokens")].count("deploy") == 1
         assert (await send(node, "token", body | {"Description": "deploy", "SecretID": ACCESSOR}))[0] == 409
-        assert (await send(node, "token", body | {"Description": "deploy", "ExpirationTTL": "2h"}))[0] == 409
+        assert (await send(node, "token", body | {"Description": "deploy", "ExpirationTTL": "1h1s"}))[0] == 409
 
 
 @pytest.mark.parametrize("suffix", ["", "/clone"])
@@ -58,6 +58,14 @@ async def test_a_retry_does_not_recreate_a_deleted_policy(tmp_path: Path) -> Non
         await send(node, "policy", {"Name": "web"})
         await ask(node, "DELETE", f"/v1/acl/policy/{(await get(node, '/v1/acl/policy/name/web'))['ID']}", ROOT)
         status, text = await send(node, "policy", {"Name": "web"})
+        assert (status, "has been deleted since" in text) == (409, True)
+
+
+async def test_a_retry_does_not_recreate_a_deleted_token(tmp_path: Path) -> None:
+    async with guarded(tmp_path) as node:
+        await send(node, "token", {"AccessorID": ACCESSOR})
+        await ask(node, "DELETE", f"/v1/acl/token/{ACCESSOR}", ROOT)
+        status, text = await send(node, "token", {"AccessorID": ACCESSOR})
         assert (status, "has been deleted since" in text) == (409, True)
 
 
