@@ -147,10 +147,12 @@ class ConfiguredAgent:
             log.info("autopilot: stored the configured settings, because the cluster had none")
             return
         stored = (await self._backend.query("operator.autopilot", {})).decode(AutopilotConfig)
-        if msgspec.convert(msgspec.to_builtins(stored) | dict(settings), AutopilotConfig) != stored:
+        actual, wanted = msgspec.to_builtins(stored), msgspec.to_builtins(configured)
+        if differing := [name for name in settings if actual.get(name) != wanted.get(name)]:
             log.warning(
-                "autopilot: the configured settings have no effect, because the cluster has stored different ones. "
-                "To change those, run: lictor operator autopilot set-config"
+                "autopilot: the cluster has stored other values for %s, so the configured ones have no effect. "
+                "To change the stored values, run: lictor operator autopilot set-config",
+                ", ".join(differing),
             )
 
     async def _write_entry(self, entry: dict[str, Any]) -> None:
