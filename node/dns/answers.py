@@ -110,6 +110,8 @@ class Zone:
         question = _Question(reply, request.q.qtype, domain, limit_answers, cname_depth, edns.client or client)
         if not labels:
             exists = await self._apex(question)
+        elif question.kind in (QTYPE.SOA, QTYPE.NS) and _is_subdomain(labels):
+            exists = True  # resolvers that minimize query names (RFC 9156) may stop at an NXDOMAIN
         else:
             exists = (
                 len(labels) <= LABELS_MAX and bool(_NAME.fullmatch(name)) and await self._lookup(question, labels)
@@ -371,6 +373,11 @@ class _Question:
     def wants(self, kind: int) -> bool:
         """Whether a record of this type answers the question."""
         return self.kind in (kind, QTYPE.ANY)
+
+
+def _is_subdomain(labels: list[str]) -> bool:
+    """Whether a name has the form ``dc2``, ``service`` or ``service.dc2``, and so may have names below it."""
+    return len(labels) == 1 or (len(labels) == 2 and labels[0] in _LOOKUP_TYPES and labels[1] not in _LOOKUP_TYPES)
 
 
 def _soa(domain: str) -> bytes:

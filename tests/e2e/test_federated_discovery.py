@@ -59,6 +59,8 @@ async def test_the_results_are_those_of_consul(tmp_path: Path) -> None:
             assert await dc1.dig(name) == ["192.0.2.1"]
         assert await dc1.dig("_web._v1.dc2.consul", "SRV") == await dc1.dig("v1.web.service.dc2.consul", "SRV")
         assert await dc1.dig("none.query.dc2.consul") == "NXDOMAIN"
+        for name in ("dc2.consul", "service.dc2.consul"):
+            assert [await dc1.dig(name, kind) for kind in ("SOA", "NS", "A")] == [[], [], "NXDOMAIN"]
         response = await fed["dc1"].request("GET", "/v1/catalog/nodes?dc=dc2")
         assert response.headers["X-Consul-Translate-Addresses"] == "true"
 
