@@ -82,10 +82,11 @@ async def test_a_link_is_delayed_in_both_directions() -> None:
 
 
 ABANDONED = """
-import time
+import subprocess, time
 from tests.support.hosts import Network
 network = Network()
-process = network.add("a").start("sleep", "600")
+process = network.add("a").start("sh", "-c", "echo; exec sleep 600", stdout=subprocess.PIPE)
+process.stdout.readline()  # the janitor finds only processes that have entered their namespace
 print(network.name, network.directory, process.pid, flush=True)
 time.sleep(600)
 """
