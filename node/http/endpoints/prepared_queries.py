@@ -135,6 +135,8 @@ async def _row(ctx: Context, body: QueryBody, id: str) -> PreparedQuery:
         )
     if body.token and ctx.access is None:
         raise BadRequest("Token: ACL support disabled, so a query cannot have its own token; omit the field")
+    if not all(target.datacenter or target.peer for target in body.service.failover.targets):
+        raise BadRequest("Invalid prepared query: each of Service.Failover.Targets needs a Datacenter or a Peer")
     row = PreparedQuery(id, body.service, body.name, body.session, template=body.template, dns_ttl=body.dns.ttl)
     try:
         check_template(row)
