@@ -34,6 +34,8 @@ log = logging.getLogger("lictor.join")
 
 TOKEN_TTL_S = 600
 RETRY_S = 1.0
+_NOT_INHERITED = ("acl_key_list_policy", "peering_enabled")
+"""Settings of the cluster at the time of the join, which must not outlast their removal from the configuration."""
 
 
 class ConsulStart:
@@ -102,6 +104,8 @@ class ConsulStart:
                 "node as before"
             )
         cluster_tables = self._cluster_tables()
+        for key in _NOT_INHERITED:
+            cluster_tables.get("cluster", {}).pop(key, None)
         if not agent.server and not cluster_tables:
             # A client's file must list a server. This placeholder is used until the real servers are known.
             cluster_tables["nodes"] = {"unknown": {"role": SERVER, "http_port": 0, "dns_port": 0}}

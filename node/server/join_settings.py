@@ -17,7 +17,7 @@ def join_settings(config: ClusterConfig, level: int, *, is_server: bool) -> str:
         "acl_default_policy": config.acl_default_policy,
         "leaf_ttl": format_duration(config.leaf_ttl_s),
     }
-    if level >= 2 and config.acl_key_list_policy:  # the servers enforce it for older agents
+    if level >= 2 and is_server and config.acl_key_list_policy:  # the servers enforce it for client agents
         cluster["acl_key_list_policy"] = True
     if level >= 2 and not config.peering_enabled:
         cluster["peering_enabled"] = False

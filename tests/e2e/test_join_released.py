@@ -38,3 +38,6 @@ async def test_a_host_of_the_previous_release_gets_only_settings_that_it_knows(t
         current = await join(("127.0.0.1", server.node.rpc_port), parse_token(token), "new-server")
         assert "primary_datacenter" in current.reply.settings
         assert "acl_key_list_policy" in current.reply.settings
+        token = (await server.backend.operator("join.token", {"role": "client"}))["Token"]
+        client = await join(("127.0.0.1", server.node.rpc_port), parse_token(token), "new-client")
+        assert "acl_key_list_policy" not in client.reply.settings  # it would outlast the servers' setting
