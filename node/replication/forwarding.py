@@ -13,6 +13,7 @@ from node.replication.messages import WRITE, WriteReply, WriteRequest
 from node.replication.sealing import Sealing
 from raftstate.model.replication import ReplicationState
 from raftstate.state import commands as c
+from raftstate.state.request_ids import split_digest
 
 PRIMARY_UNAVAILABLE = "primary-unavailable"
 """The reason code of a write that was not applied, because the primary cannot be used."""
@@ -37,6 +38,9 @@ class WriteForwarder:
         await local.catch_up()
         if not global_writes.is_global_write(local.store, command):
             return None
+        if split_digest(request_id)[0] in local.store.requests.rows:
+            return None  # the state machine returns the earlier outcome, or rejects the reuse of the ID
+        global_writes.require_no_local_token(local.store, command)
         await local.wait_until(lambda state: not state.is_secondary or _has_started(state), START_TIMEOUT_S)
         state = local.state
         if not state.is_secondary:

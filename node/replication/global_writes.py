@@ -22,7 +22,10 @@ from raftstate.state.batch import name_of
 from raftstate.state.global_objects import LOCAL_KINDS, without_indexes
 from raftstate.state.store import Store
 
-AclWrite = c.UpsertToken | c.DeleteToken | c.UpsertPolicy | c.DeletePolicy | c.UpsertRole | c.DeleteRole
+AclWrite = (
+    c.UpsertToken | c.DeleteToken | c.UpsertPolicy | c.DeletePolicy | c.UpsertRole | c.DeleteRole
+    | c.DeleteGlobalLoginTokens
+)  # fmt: skip
 GlobalWrite = (
     AclWrite | c.SetConfigEntry | c.DeleteConfigEntry | c.UpsertIntention | c.DeleteIntention | c.SetEntryJwt
     | c.Batch | c.BootstrapACL
@@ -63,6 +66,19 @@ def is_global_write(store: Store, command: Any) -> bool:
             return True in examples
         case _:
             return command.tag() in TAGS
+
+
+def require_no_local_token(store: Store, command: Any) -> None:
+    """In a secondary: reject a global token that would replace a local one when it replicates. Raises Refused."""
+    if isinstance(command, c.UpsertToken):
+        token, tokens = command.token, store.tokens
+        others = {
+            "AccessorID": tokens.rows.get(token.accessor_id),
+            "SecretID": tokens.by_secret_hash.get(token.secret_hash),
+        }
+        for field, other in others.items():
+            if other is not None and other.local:
+                raise Refused(f"Invalid Token: {field} is already in use by a local token", http_status=400)
 
 
 def map_changes(command: Any, change: Callable[[Any], Any]) -> Any:

@@ -25,6 +25,7 @@ from node.host.text_files import NotText, read_text
 from node.operator_rpcs import OpenSecrets, Outcome, WriteAcl, call_operator
 from node.server.token_secrets import TokenSecrets, auth_method_secret_name, query_secret_name
 from raftstate.acl import WRITE
+from raftstate.model.auth_method import GLOBAL
 from raftstate.state import commands as c
 from raftstate.state.request_ids import with_digest
 
@@ -117,10 +118,20 @@ class AclWrites:
         if isinstance(command, c.UpsertAuthMethod | c.UpsertBindingRule) and self._validate is not None:
             await self._validate(command)
         with using_token(token):  # a secondary datacenter forwards it to the primary
+            if isinstance(command, c.DeleteAuthMethod):
+                await self._delete_tokens_in_primary(command.name)
             applied = await self._apply(command, request_id=with_digest(request.request_id, request.digest) or None)
         if isinstance(command, c.BootstrapACL) and applied.value is True:
             await asyncio.to_thread(self._reset_file.unlink, missing_ok=True)
         return to_outcome(applied)
+
+    async def _delete_tokens_in_primary(self, method_name: str) -> None:
+        """In a former primary, delete an auth method's global tokens, which the new primary stores now."""
+        state = await self._run_query("replication.state", {})
+        if state is not None and state["IsSecondary"]:
+            method = await self._run_query("acl.auth_method", {"name": method_name})
+            if method is not None and method["TokenLocality"] == GLOBAL:
+                (await self._apply(c.DeleteGlobalLoginTokens(method_name))).unwrap()
 
     async def secrets(self, request: OpenSecrets) -> dict[str, str]:
         """Decrypt secrets, by name, for a caller who may write tokens; other callers get none."""

@@ -7,18 +7,19 @@ from __future__ import annotations
 
 import re
 
-from raftstate.model.auth_method import BIND_TYPES, AuthMethod, BindingRule
+from raftstate.model.auth_method import BIND_TYPES, GLOBAL, AuthMethod, BindingRule
 from raftstate.state import acl
 from raftstate.state.commands import (
     DeleteAuthMethod,
     DeleteBindingRule,
+    DeleteGlobalLoginTokens,
     DeleteToken,
     UpsertAuthMethod,
     UpsertBindingRule,
 )
 from raftstate.state.names import require_description, require_name, require_text
 from raftstate.state.refusal import INVALID, Refused
-from raftstate.state.replication_tables import is_secondary
+from raftstate.state.replication_tables import replication_state
 from raftstate.state.result import ReadResult
 from raftstate.state.step import Step, cas_matches
 from raftstate.state.store import Store
@@ -68,15 +69,36 @@ def upsert_method(step: Step, command: UpsertAuthMethod) -> bool:
 def delete_method(step: Step, command: DeleteAuthMethod) -> bool:
     """Delete an auth method with its binding rules and the tokens that it issued."""
     store, name = step.store, command.name
-    if not step.remove(store.of(AuthMethods), name, METHODS):
+    if (deleted := store.of(AuthMethods).rows.get(name)) is None:
         return False
+    step.remove(store.of(AuthMethods), name, METHODS)
     for id in [row.id for row in store.of(BindingRules).rows.values() if row.auth_method == name]:
         store.of(BindingRules).remove(id)
+    includes_global = _deletes_global_tokens(store, deleted)
     for token in [row for row in store.tokens.rows.values() if row.auth_method == name]:
-        # In a secondary datacenter, global tokens were issued by the primary's method of the same name.
-        if token.local or not is_secondary(store):
+        if token.local or includes_global:
             acl.delete(step, DeleteToken(token.accessor_id))
     return True
+
+
+def _deletes_global_tokens(store: Store, deleted: AuthMethod) -> bool:
+    """After a promotion, a global token may come from another datacenter's method of the same name."""
+    state = replication_state(store)
+    return state is None or (not state.is_secondary and (not state.primary.epoch or deleted.token_locality == GLOBAL))
+
+
+def delete_global_tokens(step: Step, command: DeleteGlobalLoginTokens) -> int:
+    """Delete the global tokens that auth methods of a name issued."""
+    accessors = global_tokens(step.store, command.auth_method)
+    for accessor_id in accessors:
+        acl.delete(step, DeleteToken(accessor_id))
+    return len(accessors)
+
+
+def global_tokens(store: Store, auth_method: str) -> list[str]:
+    """Return the accessor IDs of the global tokens that auth methods of a name issued."""
+    rows = (row for row in store.tokens.rows.values() if row.auth_method and not row.local)
+    return sorted(row.accessor_id for row in rows if row.auth_method == auth_method)
 
 
 def upsert_rule(step: Step, command: UpsertBindingRule) -> bool:

@@ -420,6 +420,14 @@ class DeleteAuthMethod(Command, frozen=True):
     name: str
 
 
+class DeleteGlobalLoginTokens(Command, frozen=True):
+    """Delete the global tokens of a former primary's auth method. Result: how many there were."""
+
+    since_level: ClassVar[int] = 2
+
+    auth_method: str
+
+
 class UpsertBindingRule(Command, frozen=True):
     """Write a binding rule. Result: whether it was written (False if ``cas_index`` did not match)."""
 

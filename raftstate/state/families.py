@@ -176,6 +176,7 @@ FAMILIES: dict[str, Family] = {
         commands={
             c.UpsertAuthMethod: auth_methods.upsert_method, c.DeleteAuthMethod: auth_methods.delete_method,
             c.UpsertBindingRule: auth_methods.upsert_rule, c.DeleteBindingRule: auth_methods.delete_rule,
+            c.DeleteGlobalLoginTokens: auth_methods.delete_global_tokens,
         },
         queries={
             "acl.auth_method": auth_methods.method, "acl.auth_methods": auth_methods.methods,

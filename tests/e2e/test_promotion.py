@@ -19,6 +19,7 @@ from raftstate.model.replication import Primary
 from tests.e2e.test_replication import FEDERATION, SETTINGS, defaults, lictor, reaches, responds, until
 from tests.support.federation import federation
 from tests.support.promises import PATIENCE_S
+from tests.support.provider import Signer
 from tests.support.rpc import eventually
 
 ENTRIES = "/v1/config/service-defaults"
@@ -160,3 +161,27 @@ async def test_a_promotion_does_not_age_the_last_success(tmp_path):
         dc3.servers["server-1"].faults.block(["*.dc2"])
         await lictor(dc2, "operator federation promote")
         assert (await reaches(dc3, "failing", "dc2"))["LastSuccess"] > first
+
+
+async def test_deleting_an_auth_method_revokes_its_own_global_tokens_after_a_promotion(tmp_path):
+    signer = Signer()
+    async with federation(tmp_path, acl=True, settings=SETTINGS) as fed:
+        dc1, dc2 = fed["dc1"], fed["dc2"]
+        await reaches(dc2, "replicating")
+        method = {"Name": "ci", "Type": "jwt", "Config": {"JWTValidationPubKeys": [signer.pem()]}}
+        await dc1.put("/v1/acl/auth-method", method | {"TokenLocality": "global"})
+        await dc1.put("/v1/acl/binding-rule", {"AuthMethod": "ci", "BindType": "service", "BindName": "web"})
+        login = await dc1.request("POST", "/v1/acl/login", {"AuthMethod": "ci", "BearerToken": signer.token()})
+        secret = login.json()["SecretID"]
+        await dc2.put("/v1/acl/auth-method", method, token=dc1.token)
+        while (await dc2.request("PUT", f"{FEDERATION}/promote", token=dc1.token)).status == 409:
+            pass  # the request itself waits for the handover
+        await reaches(dc1, "replicating", "dc2")
+
+        unrelated = await dc2.request("DELETE", "/v1/acl/auth-method/ci", token=dc1.token)
+        assert "1 global token(s)" in unrelated.headers["X-Lictor-Warning"]
+        assert (await dc2.request("GET", "/v1/acl/token/self", token=secret)).status == 200
+        deleted = await dc1.request("DELETE", "/v1/acl/auth-method/ci")
+        assert (deleted.status, deleted.headers.get("X-Lictor-Warning")) == (200, None)
+        for datacenter in (dc1, dc2):
+            assert (await datacenter.request("GET", "/v1/acl/token/self", token=secret)).status == 403

@@ -119,6 +119,20 @@ async def test_a_retried_acl_update_does_not_overwrite_a_later_change(fed: Feder
     await dc2.request("DELETE", path)
 
 
+async def test_a_global_token_does_not_replace_a_local_one(fed: Federation) -> None:
+    dc1, dc2 = fed["dc1"], fed["dc2"]
+    local = await dc2.put("/v1/acl/token", {"Local": True}, request_id="local-or-global")
+    assert (await dc2.request("PUT", "/v1/acl/token", {}, request_id="local-or-global")).status == 409
+    for field in ("AccessorID", "SecretID"):
+        assert (await dc2.request("PUT", "/v1/acl/token", {field: local[field]})).status == 400
+    other = await dc1.put("/v1/acl/token", {}, request_id="local-or-global")
+    await responds(dc2, "/v1/acl/token/self", 200, token=other["SecretID"])
+    await dc2.get("/v1/acl/token/self", token=local["SecretID"])
+    for _ in range(2):
+        response = await dc2.request("DELETE", f"/v1/acl/token/{local['AccessorID']}", request_id="delete-local")
+        assert response.status == 200
+
+
 async def test_a_check_and_set_is_applied_once_per_request_id(fed: Federation) -> None:
     dc2, entry = fed["dc2"], defaults("retried")
     await dc2.put("/v1/config", entry)

@@ -276,6 +276,7 @@ BY_HAND: dict[type[c.Command], st.SearchStrategy[Any]] = {
         _cas,
     ),
     c.DeleteAuthMethod: st.builds(c.DeleteAuthMethod, _method),
+    c.DeleteGlobalLoginTokens: st.builds(c.DeleteGlobalLoginTokens, _method),
     c.DeleteBindingRule: st.builds(c.DeleteBindingRule, st.sampled_from(("b1", "b2"))),
     c.DeletePreparedQuery: st.builds(c.DeletePreparedQuery, st.sampled_from(("q1", "q2"))),
     c.ForgetRequests: st.builds(c.ForgetRequests, st.sampled_from(("2026-01-01T00:00:20Z", "when"))),

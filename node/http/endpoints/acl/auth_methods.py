@@ -17,10 +17,11 @@ from node.http.errors import BadRequest
 from node.http.responses.acl import AuthMethodRow, BindingRuleRow
 from node.input.consul_json import Duration
 from node.server.token_secrets import auth_method_secret_name
-from raftstate.model.acl import TemplateVariables
+from raftstate.model.acl import TemplateVariables, Token
 from raftstate.model.auth_method import KUBERNETES, AuthMethod, BindingRule, MethodConfig, is_jwt
 from raftstate.model.clean import Name
 from raftstate.model.durations import format_duration
+from raftstate.model.input_warnings import warn
 from raftstate.model.wire import from_fields_of
 from raftstate.state import commands as c
 
@@ -129,6 +130,18 @@ async def _rules(
     return [from_fields_of(BindingRuleRow, row, bind_vars=row.bind_vars or UNSET) for row in rules]
 
 
+async def _warn_of_remaining_tokens(ctx: Context, name: str) -> None:
+    """Warn of global tokens that name a deleted auth method. Only federated datacenters can have any."""
+    if (await ctx.backend.query("replication.state")).raw is None:
+        return
+    tokens = (await ctx.backend.query("acl.list")).decode(list[Token])
+    if count := sum(token.auth_method == name for token in tokens):
+        warn(
+            f"{count} global token(s) from an auth method named {name} remain valid, because another datacenter's "
+            "method may have issued them. To review them: lictor acl token list"
+        )
+
+
 add_endpoints(
     routes,
     ObjectType(
@@ -142,6 +155,7 @@ add_endpoints(
         upsert=c.UpsertAuthMethod,
         delete=c.DeleteAuthMethod,
         key="name",
+        after_delete=_warn_of_remaining_tokens,
     ),
     listing="All auth methods, without their configuration",
     deletion="Delete an auth method, its binding rules and the tokens that it issued",

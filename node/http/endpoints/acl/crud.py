@@ -111,6 +111,8 @@ class ObjectType(Generic[Row, Body]):
     """The field that identifies a row: ``id``, or ``name`` for rows without an ID."""
     readable_by_name: bool = False
     """Whether rows with an id can be read by their names too."""
+    after_delete: Callable[[Context, str], Awaitable[None]] | None = None
+    """Called with the key of a deleted row."""
 
     def _key_params(self, request: web.Request) -> dict[str, str]:
         """Return the key or name in the path as query parameters. Raises BadRequest."""
@@ -157,7 +159,10 @@ class ObjectType(Generic[Row, Body]):
 
     async def remove(self, ctx: Context, request: web.Request) -> web.StreamResponse:
         """Delete a row."""
-        await write(ctx, request, self.delete(self._key_params(request)[self.key]))
+        key = self._key_params(request)[self.key]
+        await write(ctx, request, self.delete(key))
+        if self.after_delete is not None:
+            await self.after_delete(ctx, key)
         return json_response(True)
 
     async def _put(self, ctx: Context, request: web.Request, body: Body, key: str, old: Any) -> web.Response:

@@ -209,13 +209,18 @@ async def create(ctx: Context, request: web.Request) -> web.StreamResponse:
         if existing.raw is not None and existing.decode(Token).accessor_id != accessor:  # differs only in case
             raise BadRequest(f"Invalid Token: AccessorID {accessor} is already in use")
     else:
-        accessor = new_id(request, "acl token")
+        accessor = _new_accessor(request, local=body.local is True)
     secret = _validate_uuid(body.secret_id, "SecretID") if body.secret_id else str(uuid.uuid4())
     if body.auth_method:
         raise BadRequest("AuthMethod field is disallowed outside of login: POST /v1/acl/login")
     row = await _row(ctx, body, accessor, hash_secret(secret), local=body.local is True)
     row = msgspec.structs.replace(row, expiration_time=_expiration(body))
     return await _create(ctx, request, row, secret)
+
+
+def _new_accessor(request: web.Request, *, local: bool) -> str:
+    """Local and global tokens are stored in different datacenters, so one request ID must not give both the same."""
+    return new_id(request, "local acl token" if local else "acl token")
 
 
 async def _create(ctx: Context, request: web.Request, row: Token, secret: str) -> web.Response:
@@ -320,7 +325,7 @@ async def clone(ctx: Context, request: web.Request) -> web.StreamResponse:
     secret = str(uuid.uuid4())
     row = msgspec.structs.replace(
         old,
-        accessor_id=new_id(request, "acl token"),
+        accessor_id=_new_accessor(request, local=old.local),
         secret_hash=hash_secret(secret),
         sealed_secret=b"",
         description=body.description or old.description,
