@@ -158,8 +158,13 @@ class HostServices:
     def _follow_servers_acl_policy(self, tokens: TokenResolver) -> None:
         """On a client agent, allow by default only as long as the servers do."""
         if (settings := self._access_settings) is not None and self.config.acl_default_policy == "allow":
-            settings.on_acl_policy = lambda: tokens.set_default(allow=not settings.servers_deny)
-            settings.on_acl_policy()
+
+            def follow() -> None:
+                tokens.set_default(allow=not settings.servers_deny)
+                self.agent.sidecar_tokens.recheck()
+
+            settings.on_acl_policy = follow
+            follow()
 
     @staticmethod
     async def _report_warnings(agent: LocalAgent, node_warnings: NodeWarnings) -> None:

@@ -43,6 +43,8 @@ class SidecarTokens:
         """By sidecar: why its token was rejected."""
         self._watch_tasks: dict[str, asyncio.Task[None]] = {}
         self._tasks = Tasks("sidecar tokens")
+        self._access: AccessControl | None = None
+        """Set once a token is watched."""
 
     async def start(self, access: AccessControl, cached: Container[str]) -> None:
         """Read the files, and watch the tokens of the sidecars that are ``cached``."""
@@ -73,6 +75,14 @@ class SidecarTokens:
         )
         self._write(sidecar_id)
 
+    def recheck(self) -> None:
+        """Check the accepted tokens again, after the agent's default token or the default policy has changed."""
+        if (access := self._access) is None:
+            return
+        for token in [token for token in self._tokens.values() if token.sidecar_id not in self._errors]:
+            self._follow_default(access, token.sidecar_id)
+            self._start_watch(access, self._tokens[token.sidecar_id])
+
     def forget(self, sidecar_id: str) -> None:
         """Stop watching a sidecar's token, and remove its file."""
         if (task := self._watch_tasks.pop(sidecar_id, None)) is not None:
@@ -94,6 +104,7 @@ class SidecarTokens:
     def _start_watch(self, access: AccessControl, token: TokenFile) -> None:
         if (task := self._watch_tasks.get(token.sidecar_id)) is not None:
             task.cancel()
+        self._access = access
         self._tokens[token.sidecar_id] = token
         self._errors.pop(token.sidecar_id, None)
         self._watch_tasks[token.sidecar_id] = self._tasks.spawn(self._watch(access, token.sidecar_id))
@@ -108,6 +119,14 @@ class SidecarTokens:
         token = self._tokens[sidecar_id]
         self._files.put(FOLDER, sidecar_id, lambda: token)
 
+    def _follow_default(self, access: AccessControl, sidecar_id: str) -> bool:
+        """Switch a sidecar that has no token to the agent's current default token; return whether that is new."""
+        token, hashed = self._tokens[sidecar_id], access.hash_for("")
+        if not token.is_default or token.secret_hash == hashed:
+            return False
+        self._update(sidecar_id, secret_hash=hashed, accessor_id="", grants=self._saved_grants(hashed))
+        return True
+
     async def _watch(self, access: AccessControl, sidecar_id: str) -> None:
         permissions = self._tokens[sidecar_id].needs
         while True:
@@ -117,10 +136,11 @@ class SidecarTokens:
                 lambda grants: self._update(sidecar_id, grants=grants, accessor_id=grants.accessor_id),
             )
             self._update(sidecar_id, grants=None)
-            token = self._tokens[sidecar_id]
-            if not token.is_default or token.secret_hash == access.hash_for(""):
+            if not self._follow_default(access, sidecar_id):
                 break
-            self._update(sidecar_id, secret_hash=access.hash_for(""))  # the agent's default token was rotated
+        token = self._tokens[sidecar_id]
+        if (principal := access.tokens.last_known(token.secret_hash)) is not None:
+            token = msgspec.structs.replace(token, accessor_id=principal.accessor_id)
         self._errors[sidecar_id] = f"{_describe(token)} {reason}"
         self._on_rejected(sidecar_id, self._errors[sidecar_id])
 
@@ -129,4 +149,4 @@ def _describe(token: TokenFile) -> str:
     if token.accessor_id == ANONYMOUS_ID:
         return "it has no ACL token, and the anonymous token"
     label = "the agent's default ACL token" if token.is_default else "its ACL token"
-    return f"{label} (accessor ID {token.accessor_id})"
+    return f"{label} (accessor ID {token.accessor_id})" if token.accessor_id else label

@@ -65,6 +65,12 @@ class StreamHealth:
         self._set_check(stream_check_id(sidecar_id), CRITICAL, f"the sidecar gets no configuration: {error}")
         self._publish(sidecar_id)
 
+    def lacks_reason(self, sidecar_id: str) -> bool:
+        """Return whether a sidecar's stream check is critical, and no check names its ACL token."""
+        check = self._local.checks.get(stream_check_id(sidecar_id))
+        is_critical = check is not None and check.row.status == CRITICAL
+        return is_critical and _token_check_id(sidecar_id) not in self._local.checks
+
     async def await_exit(self, sidecar_id: str, pid: str) -> None:
         """Report when a sidecar whose token was rejected exits. It has no stream, so its process is polled.
 

@@ -235,6 +235,15 @@ class SidecarStreams:
             sidecar.feed.suspend(token_error)
             self._tasks.spawn(self.health.await_exit(sidecar_id, sidecar.owner.pid))
 
+    def report_denied(self, sidecar_id: str, pid: str, error: str) -> None:
+        """Report that a running sidecar may not open its stream again.
+
+        The request was not authorized, so it only explains a check that is critical already.
+        """
+        if self._connected.get(sidecar_id) is None and self.health.lacks_reason(sidecar_id):
+            self.health.token_rejected(sidecar_id, error)
+            self._tasks.spawn(self.health.await_exit(sidecar_id, pid))
+
     def end_all(self) -> None:
         """End all streams for an agent shutdown. The sidecars keep running, and their checks keep their status."""
         self._shutting_down = True

@@ -385,4 +385,5 @@ async def token(ctx: Context, request: web.Request) -> web.StreamResponse:
         await asyncio.to_thread(ctx.access.agent_tokens.set, kind, body.token)
     except KeyError:
         raise NotFound(f"Token {kind[:40]!r} is unknown; known: {', '.join(ctx.access.agent_tokens.KINDS)}") from None
+    ctx.agent.sidecar_tokens.recheck()
     return empty()

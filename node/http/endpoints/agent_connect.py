@@ -10,9 +10,11 @@ import msgspec
 from aiohttp import web
 
 from node.access.permissions import service_write
+from node.acl_tokens import is_anonymous
 from node.agent.definitions import ServiceDefinition
 from node.agent.remote_upstreams import with_registered_clusters
 from node.agent.sidecars import SidecarFeed
+from node.errors import Refused
 from node.http.acl.middleware import request_token
 from node.http.acl.registration_permissions import SERVICE_WRITE, registration_permissions
 from node.http.context import BODY, OPEN, Context, Routes, requires_write
@@ -141,7 +143,7 @@ async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
     if definition.id and definition.id != sidecar_id:
         raise BadRequest(f"the ID in the body ({definition.id!r}) does not match the ID in the path ({sidecar_id!r})")
     definition = msgspec.structs.replace(definition, id=sidecar_id)
-    require_permissions(request, *registration_permissions(ctx.agent, definition))
+    _authorize_stream(ctx, request, definition)
     supports_clusters = request.headers.get(CLUSTERS_HEADER, "") == "1"
     if not supports_clusters and (registered := ctx.local.services.get(sidecar_id)) is not None:
         definition = with_registered_clusters(definition, registered.row.proxy)
@@ -174,6 +176,26 @@ async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
             await response.prepare(request)
             await _send_updates(request, response, feed)
     return response
+
+
+def _authorize_stream(ctx: Context, request: web.Request, definition: ServiceDefinition) -> None:
+    """Raise Refused unless the token may run the sidecar. For a running sidecar, its checks report that too."""
+    try:
+        require_permissions(request, *registration_permissions(ctx.agent, definition))
+    except Refused:
+        if STARTING_HEADER not in request.headers:
+            ctx.agent.streams.report_denied(definition.id, _pid(request), _denial(request))
+        raise
+
+
+def _denial(request: web.Request) -> str:
+    principal = request[PRINCIPAL]
+    if request_token(request):
+        return f"its ACL token (accessor ID {principal.accessor_id}) lacks the required permissions"
+    fallback = "the anonymous token" if is_anonymous(principal) else "the agent's default token"
+    return (
+        f"it has no ACL token, and {fallback} lacks the required permissions. It keeps enforcing its last intentions"
+    )
 
 
 @routes.add("PUT", "/v1/agent/connect/answer/{id:.*}", access=SERVICE_WRITE, body=SidecarAck)

@@ -94,6 +94,44 @@ async def test_the_agents_default_token_can_be_rotated_and_its_deletion_is_repor
         assert "lictor acl set-agent-token default" in warning
 
 
+@pytest.mark.parametrize("rules", [None, 'key "a" { policy = "read" }'])
+async def test_a_default_token_that_is_cleared_or_narrowed_is_reported(tmp_path: Path, rules: str | None) -> None:
+    async with guarded(tmp_path) as node:
+        access_of(node).agent_tokens.set("default", await token_with(node.backend, RULES))
+        stream = await opened(node, "")
+        secret = await token_with(node.backend, rules) if rules else ""
+        assert (await ask(node, "PUT", "/v1/agent/token/default", ROOT, json={"Token": secret}))[0] == 200
+        error = (await last_line(stream))["TokenError"]
+        assert (row_of(node, secret).accessor_id if secret else "it has no ACL token") in error
+        assert node.agent.local.checks[CHECK].row.output == error
+
+
+async def test_a_sidecar_without_a_token_is_suspended_when_the_default_policy_becomes_deny(tmp_path: Path) -> None:
+    async with guarded(tmp_path) as node:
+        access_of(node).tokens.set_default(allow=True)
+        stream = await opened(node, "")
+        await eventually(lambda: node.agent.sidecar_tokens._saved_grants(""))
+        access_of(node).tokens.set_default(allow=False)
+        node.agent.sidecar_tokens.recheck()
+        assert "it has no ACL token" in (await last_line(stream))["TokenError"]
+
+
+async def test_a_running_sidecar_that_may_not_reconnect_is_reported(tmp_path: Path) -> None:
+    path = "/v1/agent/connect/proxy/web-sidecar-proxy/stream"
+    async with guarded(tmp_path) as node:
+        stream = await opened(node, ROOT)
+        await node.stream(path, SIDECAR, 403)
+        assert CHECK not in node.agent.local.checks  # the request is not from the connected sidecar
+        stream.close()
+        await eventually(lambda: not len(node.agent.streams))
+        await node.stream(path, SIDECAR, 403, **{"X-Lictor-Starting": "1"})
+        assert CHECK not in node.agent.local.checks  # that process exits with the error
+        await node.stream(path, SIDECAR, 403)
+        output = node.agent.local.checks[CHECK].row.output
+        assert "it has no ACL token" in output
+        assert "last intentions" in output
+
+
 async def test_a_restarted_agent_knows_only_the_tokens_of_its_sidecars_until_they_are_deleted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
