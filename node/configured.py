@@ -23,9 +23,11 @@ from node.errors import NodeError
 from node.host.files import read_json_file, update_private
 from node.http.endpoints.config import checked_entry
 from node.http.errors import HttpError
+from node.replication.roles import effective_state
 from node.tasks import Tasks
 from raftstate.model.autopilot import AutopilotConfig
 from raftstate.model.input_warnings import WarningsTo, lenient
+from raftstate.model.replication import ReplicationState
 from raftstate.state.commands import SetAutopilot, SetConfigEntry
 
 log = logging.getLogger("lictor.configuration")
@@ -84,6 +86,7 @@ class ConfiguredAgent:
                     self._tokens.set(kind, "")  # unless it has been replaced through the API
             for kind, secret in configuration.tokens.items():
                 self._tokens.set(kind, secret)
+            self._agent.sidecar_tokens.recheck()
         for script in scripts_of(configuration) - self._agent.options.configured_scripts:
             self._agent.options.configured_scripts |= {script}
         before = self._registered
@@ -137,7 +140,7 @@ class ConfiguredAgent:
         """Write the initial entries and settings of a new cluster, without overwriting existing ones."""
         with using_token(configuration.initial_token or configuration.tokens.get("default", "")):
             for entry in configuration.entries:
-                await self._run_or_log("config_entries.bootstrap", self._write_entry(dict(entry)))
+                await self._run_or_log("config_entries.bootstrap", self._write_entry(dict(entry), configuration))
             if configuration.autopilot:
                 await self._run_or_log("autopilot", self._write_autopilot(configuration.autopilot))
 
@@ -155,7 +158,13 @@ class ConfiguredAgent:
                 ", ".join(differing),
             )
 
-    async def _write_entry(self, entry: dict[str, Any]) -> None:
+    async def _write_entry(self, entry: dict[str, Any], configuration: ConsulAgent) -> None:
+        """Write an entry if it is missing, and this datacenter is currently the primary."""
+        result = await self._backend.query("replication.state")
+        stored = None if result.raw is None else result.decode(ReplicationState)
+        primary = configuration.tables["cluster"].get("primary_datacenter", "")
+        if effective_state(stored, self._agent.options.datacenter, primary).is_secondary:
+            return
         kind, name, valid_entry = checked_entry(entry)
         command = SetConfigEntry(kind=kind, name=name, entry=valid_entry, cas_index=0)
         (await self._backend.apply(await with_sealed_keys(self._backend, command))).unwrap()

@@ -171,10 +171,12 @@ class _Translation:
         """Return the initial configuration entries. As in Consul, only the primary datacenter writes them."""
         entries = tuple(self._entries())
         primary = self._parsed.text("primary_datacenter") or self._datacenter
-        if not entries or primary.lower() == self._datacenter.lower():
-            return entries
-        self._warnings.append(f"config_entries.bootstrap has no effect: entries are replicated from {primary}")
-        return ()
+        if entries and primary.lower() != self._datacenter.lower():
+            self._warnings.append(
+                "config_entries.bootstrap has no effect unless this datacenter is promoted: "
+                f"primary_datacenter is {primary}"
+            )
+        return entries
 
     def _node(self) -> str:
         name = self._parsed.text("node_name", self._host.name)

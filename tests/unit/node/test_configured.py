@@ -9,6 +9,8 @@ from typing import Any
 import pytest
 
 from node.configured import ConfiguredAgent
+from raftstate.model.replication import Primary, ReplicationState
+from raftstate.state.commands import SetReplicationState
 from tests.support.http_api import Node, eventually, serving
 from tests.unit.node.consul_config.test_translate import agent_of
 
@@ -46,6 +48,24 @@ async def test_a_check_for_a_service_in_the_same_files_is_added_immediately(tmp_
     async with serving(tmp_path) as node:
         agent = await configured(node, {"check": DEPTH}, {"service": {"name": "worker", "port": 81}})
         assert "depth" in node.agent.local.checks
+        await agent.close()
+
+
+@pytest.mark.parametrize(
+    ("configured_primary", "promoted", "is_written"),
+    [("dc1", "", True), ("dc2", "", False), ("dc1", "dc2", False), ("dc2", "dc1", True)],
+)
+async def test_only_the_current_primary_writes_the_initial_entries(
+    tmp_path: Path, configured_primary: str, promoted: str, is_written: bool
+) -> None:
+    async with serving(tmp_path) as node:
+        if promoted:
+            state = ReplicationState(Primary(promoted, 1, configured_primary), is_secondary=promoted != "dc1")
+            await node.backend.apply(SetReplicationState(state))
+        agent, index = await configured(node), node.backend.machine.store.index
+        config = {"primary_datacenter": configured_primary, "config_entries": {"bootstrap": [{"Kind": "mesh"}]}}
+        await agent.initialize_cluster(agent_of(config, dev=True))
+        assert (node.backend.machine.store.index > index) == is_written
         await agent.close()
 
 

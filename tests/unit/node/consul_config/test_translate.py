@@ -297,13 +297,13 @@ def test_full_host_names_are_node_names(name: str) -> None:
 
 
 @pytest.mark.parametrize("key", ["primary_datacenter", "acl_datacenter"])
-def test_only_the_primary_datacenter_writes_the_initial_entries(key: str) -> None:
+def test_a_secondary_is_warned_about_its_initial_entries(key: str) -> None:
     acl = {"enabled": True, "enable_token_replication": True, "tokens": {"replication": "secret"}}
     config = {key: "dc1", "acl": acl, "config_entries": {"bootstrap": [{"Kind": "mesh"}]}}
     primary, secondary = (agent_of(config | {"datacenter": name}, dev=True) for name in ("dc1", "dc2"))
     assert (loaded(primary).primary_datacenter, loaded(secondary).primary_datacenter) == ("dc1", "dc1")
-    assert (len(primary.entries), len(secondary.entries)) == (1, 0)
-    assert any("replicated from dc1" in text for text in secondary.warnings)
+    assert not primary.warnings
+    assert any("unless this datacenter is promoted" in text for text in secondary.warnings)
     assert "primary_datacenter" not in join_settings(loaded(secondary), 2, is_server=False)
     assert "primary_datacenter" in join_settings(loaded(secondary), 2, is_server=True)
 
