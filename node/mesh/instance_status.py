@@ -15,6 +15,8 @@ from raftstate.model.wire import Wire
 
 OUTPUT_CHARS = 300
 HUNG = "its process is stopped or hung"
+KEEPS_SERVING = "It keeps enforcing its last intentions"
+"""Ends the token error of a sidecar that does not fail closed."""
 """The suffix of the health check's output when a sidecar is connected but does not respond."""
 NOT_REGISTERED = "none is registered"
 """The sidecar problem of an instance that has no sidecar in the catalog."""
@@ -205,7 +207,7 @@ def token_reason(subject: str, node: str, error: str) -> Reason:
     return Reason(
         "sidecar",
         f"{subject} no longer receives configuration: {error}",
-        f"on {node}: restart it with a valid ACL token, or restore its current token's permissions",
+        f"on {node}: restart it with a valid ACL token, or restore the permissions of the token that it used",
     )
 
 

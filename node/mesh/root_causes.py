@@ -11,6 +11,7 @@ import msgspec
 
 from node.mesh.attribution import Attribution
 from node.mesh.instance_status import (
+    KEEPS_SERVING,
     InstanceStatus,
     blockers,
     exited_app,
@@ -187,7 +188,7 @@ def _service_problem(
     else:
         more = f" (and {len(failing) - 1} more with a problem)" if len(failing) > 1 else ""
         impact = f"nobody can call {service}"
-        if cause == "unhealthy":
+        if cause == "unhealthy" or why.endswith(KEEPS_SERVING):
             impact = f"no instance of {service} is healthy"  # sidecars still call them
         elif cause == "sidecar" and not has_port:
             impact = f"{service} cannot reach its upstreams"

@@ -25,6 +25,7 @@ from node.http.permit import PERMISSIONS, PRINCIPAL, TOKEN_WATCHED, require_perm
 from node.http.respond import empty, json_response, query_headers
 from node.http.responses.connect import Authorization, Roots
 from node.http.writing import body_as
+from node.mesh.instance_status import KEEPS_SERVING
 from proxy.authz import compile_policy
 from raftstate.acl import ALLOW_ALL
 from raftstate.model.certificates import Leaf, Revocation
@@ -193,9 +194,7 @@ def _denial(request: web.Request) -> str:
     if request_token(request):
         return f"its ACL token (accessor ID {principal.accessor_id}) lacks the required permissions"
     fallback = "the anonymous token" if is_anonymous(principal) else "the agent's default token"
-    return (
-        f"it has no ACL token, and {fallback} lacks the required permissions. It keeps enforcing its last intentions"
-    )
+    return f"it has no ACL token, and {fallback} lacks the required permissions. {KEEPS_SERVING}"
 
 
 @routes.add("PUT", "/v1/agent/connect/answer/{id:.*}", access=SERVICE_WRITE, body=SidecarAck)

@@ -130,6 +130,8 @@ async def test_a_running_sidecar_that_may_not_reconnect_is_reported(tmp_path: Pa
         output = node.agent.local.checks[CHECK].row.output
         assert "it has no ACL token" in output
         assert "last intentions" in output
+        await eventually(lambda: not node.agent.sync.pending)
+        assert "no instance of web is healthy" in (await ask(node, "GET", "/v1/mesh/status", ROOT))[1]
 
 
 async def test_a_restarted_agent_knows_only_the_tokens_of_its_sidecars_until_they_are_deleted(
