@@ -163,7 +163,7 @@ class ConfiguredAgent:
         result = await self._backend.query("replication.state")
         stored = None if result.raw is None else result.decode(ReplicationState)
         primary = configuration.tables["cluster"].get("primary_datacenter", "")
-        if effective_state(stored, self._agent.options.datacenter, primary).is_secondary:
+        if effective_state(stored, self._agent.options.datacenter.lower(), primary.lower()).is_secondary:
             return
         kind, name, valid_entry = checked_entry(entry)
         command = SetConfigEntry(kind=kind, name=name, entry=valid_entry, cas_index=0)

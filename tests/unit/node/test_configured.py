@@ -53,7 +53,7 @@ async def test_a_check_for_a_service_in_the_same_files_is_added_immediately(tmp_
 
 @pytest.mark.parametrize(
     ("configured_primary", "promoted", "is_written"),
-    [("dc1", "", True), ("dc2", "", False), ("dc1", "dc2", False), ("dc2", "dc1", True)],
+    [("DC1", "", True), ("dc2", "", False), ("dc1", "dc2", False), ("dc2", "dc1", True)],
 )
 async def test_only_the_current_primary_writes_the_initial_entries(
     tmp_path: Path, configured_primary: str, promoted: str, is_written: bool
