@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from msgspec.structs import replace
 
 from node.errors import Busy
+from node.replication.buckets import differing
 from node.replication.messages import ChangesRequest, Page
 from raftstate.model.replication import ObjectChange, ObjectKey, Primary
 
@@ -22,8 +23,8 @@ class Update:
     primary: Primary
     cluster: str
     index: int
-    is_full: bool
-    """Whether ``objects`` has all objects, rather than the changed ones."""
+    buckets: frozenset[int] | None
+    """After a full comparison, the buckets that differ. ``objects`` has all of their objects. None otherwise."""
     objects: dict[ObjectKey, Any]
     """None for a deleted object."""
 
@@ -32,27 +33,37 @@ async def fetch(
     get_page: Callable[[ChangesRequest], Awaitable[Page]],
     request: ChangesRequest,
     decode_row: Callable[[ObjectChange], Any],
+    own_digests: Callable[[], Awaitable[Sequence[int]]],
 ) -> Update:
-    """Return what has changed since ``request.since``, or everything if the primary's history is too short. Raises
-    NodeError.
+    """Return what has changed since ``request.since``, or what differs if the primary's history is too short.
 
     Objects may change between two pages. So a pass of several pages is followed by another one that reads what has
-    changed meanwhile, until a pass fits in one page.
+    changed meanwhile, until a pass fits in one page. Raises NodeError.
     """
     objects: dict[ObjectKey, Any] = {}
-    is_full = False
-    for _ in range(PASSES_MAX):
-        first = page = await get_page(request)
-        if first.is_full:
-            objects, is_full = {}, True
-        objects.update((change.key, decode_row(change)) for change in page.changes)
-        if not first.has_more:
-            return Update(first.primary, first.cluster, first.index, is_full, objects)
-        request = replace(request, wait_s=0.0, since=0 if first.is_full else request.since)
-        while page.has_more:
-            page = await get_page(replace(request, after=page.changes[-1].key))
-            if (page.cluster, page.is_full) != (first.cluster, first.is_full):
+    buckets: frozenset[int] | None = None
+
+    async def read_rest(request: ChangesRequest, cluster: str) -> None:
+        while True:
+            page = await get_page(request)
+            if page.cluster != cluster or page.digests or not page.index:
                 raise Busy("the primary's change history expired during the synchronization")
             objects.update((change.key, decode_row(change)) for change in page.changes)
+            if not page.has_more:
+                return
+            request = replace(request, after=page.changes[-1].key)
+
+    for _ in range(PASSES_MAX):
+        first = await get_page(request)
+        request = replace(request, wait_s=0.0)
+        objects.update((change.key, decode_row(change)) for change in first.changes)
+        if first.digests:
+            objects.clear()
+            if buckets := differing(await own_digests(), first.digests):
+                await read_rest(replace(request, buckets=buckets), first.cluster)
+        elif first.has_more:
+            await read_rest(replace(request, after=first.changes[-1].key), first.cluster)
+        else:
+            return Update(first.primary, first.cluster, first.index, buckets, objects)
         request = replace(request, cluster=first.cluster, since=first.index)
     raise Busy("the primary's global objects change faster than they can be read")

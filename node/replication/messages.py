@@ -21,13 +21,15 @@ class ChangesRequest(msgspec.Struct, frozen=True):
     cluster: str = ""
     """The ID of the cluster that the caller last replicated from. ``since`` is an index in that cluster's log."""
     since: int = 0
-    """Return only the objects that changed after this index, or all objects if the history is too short."""
+    """Return only the objects that changed after this index, or `Page.digests` if the history is too short."""
     after: ObjectKey = ()
     """The last key of the previous page."""
     wait_s: float = 0.0
     """How long to wait for a change."""
     epoch: int = 0
     """The epoch of the primary, according to the caller."""
+    buckets: frozenset[int] = frozenset()
+    """If set, return all objects in these buckets instead."""
 
 
 class Page(msgspec.Struct, frozen=True):
@@ -37,12 +39,13 @@ class Page(msgspec.Struct, frozen=True):
     """The primary, according to the responding datacenter."""
     cluster: str
     index: int
-    is_full: bool
-    """Whether the pages list all objects, rather than the changed ones."""
-    changes: tuple[ObjectChange, ...]
-    has_more: bool
+    """0 if the responding datacenter is not the primary."""
+    changes: tuple[ObjectChange, ...] = ()
+    has_more: bool = False
     waited_s: float = 0.0
     """How long after the request's arrival the objects were read."""
+    digests: tuple[int, ...] = ()
+    """Sent instead of changes that are not known; see `node.replication.buckets`."""
 
 
 class WriteRequest(msgspec.Struct, frozen=True):

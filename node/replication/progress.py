@@ -25,8 +25,8 @@ class Progress:
     is_failing: bool = False
     is_link_down: bool = False
     """Whether the last error was that there is no link."""
-    is_link_back: bool = False
-    """Whether the link has returned since such an error, and the missed changes are being read."""
+    is_recovering: bool = False
+    """Whether the cause of the last error has gone, and the missed changes are being read."""
     conflicts: list[str] = field(default_factory=list)
     attempted: asyncio.Event = field(default_factory=asyncio.Event)
     """Set once the first attempt has ended."""

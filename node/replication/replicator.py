@@ -6,17 +6,19 @@ import asyncio
 import logging
 import time
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any
 
 from node.errors import BadRequest, Busy, NodeError, NoPath, Refused
 from node.protocol import ApplyReply, decode, encode
-from node.replication import diff, roles
+from node.replication import buckets, diff, roles
 from node.replication.fetch import Update, fetch
 from node.replication.links import Links
 from node.replication.local import LocalDatacenter
 from node.replication.messages import CHANGES, ChangesRequest, Page
 from node.replication.progress import POLL_WAIT_S, Progress, timestamp
 from node.replication.sealing import Sealing
+from node.rpc.client import ClientConnection
 from raftstate.errors import RaftError
 from raftstate.model.replication import ObjectChange, ObjectKey, ReplicationState
 from raftstate.state import global_objects
@@ -26,6 +28,8 @@ from raftstate.state.replication_tables import DiscardedChanges
 log = logging.getLogger("lictor.replication")
 
 CALL_TIMEOUT_S = 5.0
+SYNC_TIMEOUT_S = 60.0
+"""The timeout of a call for which the primary may have to read all of its objects."""
 RETRY_S = 0.25
 REJECTED_RETRY_S = 5.0
 """The longer pause after a full sync is rejected, which only an operator can resolve."""
@@ -58,6 +62,10 @@ class Replicator:
         self._batch_bytes_max = min(BATCH_BYTES_MAX, command_bytes_max // 2)
         self._replace = replace
         self._has_read_all = False
+        self._synced_on: ClientConnection | None = None
+        """The connection of the last success. The primary's indexes are trusted only on that one: between two
+        connections, its disks may have been rolled back, so that the same index stands for other changes."""
+        self._is_awaiting_promotion = False
         self.progress = Progress()
 
     async def run(self) -> None:
@@ -83,50 +91,54 @@ class Replicator:
         if not state.is_secondary:
             return
         source = state.primary.datacenter
-        update, read_at = await self._fetch(state)
-        self._has_read_all = update.is_full
+        connection = await self._links.connect(source)
+        update, read_at = await self._fetch(connection, state)
+        self._has_read_all = update.buckets is not None
         is_newer = roles.supersedes(update.primary, state.primary)
         is_handover = is_newer and update.primary.datacenter == local.name
         if is_newer and not is_handover:  # the source has stepped down, so there is nobody else to follow
             following = roles.following(state, update.primary, timestamp())
             await self._apply(SetReplicationState(following, state.modify_index))
             return
-        if roles.supersedes(state.primary, update.primary):
+        self._is_awaiting_promotion = roles.supersedes(state.primary, update.primary)
+        if self._is_awaiting_promotion:
             raise Busy(f"{source} has not completed its promotion; if this persists, run the promotion there again")
         if update.primary.datacenter != source and not is_handover:
             raise Refused(f"{source} is not a primary: it replicates from {update.primary.datacenter}")
         changes = await self._differences(update)
         if roles.is_new_source(state, update.cluster):
             state = await self._start(state, update, changes)
-        if update.objects or update.is_full:
+        if update.objects or self._has_read_all:
             await self._store(state, changes, update.index, read_at)
         if progress.is_failing or not progress.last_success:
             log.info("replication: up to date with the primary datacenter %s", source)
-        progress.index = update.index
+        progress.index, self._synced_on = update.index, connection
         progress.last_success, progress.is_failing, progress.conflicts = read_at, False, []
         if is_handover:
             promoted = roles.promoted(local.state, update.primary, update.index)
             await self._apply(SetReplicationState(promoted, local.state.modify_index))
 
-    async def _fetch(self, state: ReplicationState) -> tuple[Update, str]:
+    async def _fetch(self, connection: ClientConnection, state: ReplicationState) -> tuple[Update, str]:
         """Return the primary's changes, and a time up to which they are complete."""
         local = self._local
-        since = 0 if state.is_switching else self.progress.index or state.source_index
-        wait_s = POLL_WAIT_S if self.progress.last_success and not self.progress.is_failing else 0.0
-        connection = await self._links.connect(state.primary.datacenter)
-        self.progress.is_link_back, read_at = self.progress.is_link_down, ""
+        since = self.progress.index if connection is self._synced_on and not state.is_switching else 0
+        wait_s = POLL_WAIT_S if since and not self.progress.is_failing else 0.0
+        self.progress.is_recovering, read_at = self.progress.is_link_down, ""
 
         async def get_page(request: ChangesRequest) -> Page:
             nonlocal read_at
             sent_at = time.monotonic()
-            page = decode(await connection.call(CHANGES, encode(request), request.wait_s + CALL_TIMEOUT_S), Page)
+            timeout_s = request.wait_s + CALL_TIMEOUT_S if request.wait_s else SYNC_TIMEOUT_S
+            page = decode(await connection.call(CHANGES, encode(request), timeout_s), Page)
+            self.progress.is_recovering |= self._is_awaiting_promotion and page.index > 0
             read_at = timestamp(max(0.0, time.monotonic() - sent_at - page.waited_s))
             return page
 
         request = ChangesRequest(
             local.acl_enabled, local.token(), state.source_cluster, since, wait_s=wait_s, epoch=state.primary.epoch
         )
-        return await fetch(get_page, request, self._decode_row), read_at
+        own_digests = partial(buckets.digests, local.store, self._sealing.unseal)
+        return await fetch(get_page, request, self._decode_row, own_digests), read_at
 
     def _decode_row(self, change: ObjectChange) -> Any:
         table = global_objects.TABLES.get(change.key[0]) if len(change.key) > 1 else None
@@ -138,7 +150,10 @@ class Replicator:
 
     async def _differences(self, update: Update) -> dict[ObjectKey, Any]:
         store = self._local.store
-        keys = list(update.objects.keys() | global_objects.global_keys(store) if update.is_full else update.objects)
+        keys = list(update.objects)
+        if update.buckets:
+            own_keys = (key for key in global_objects.global_keys(store) if key not in update.objects)
+            keys += [key for key in own_keys if buckets.bucket_of(key) in update.buckets]
         changes: dict[ObjectKey, Any] = {}
         for start in range(0, len(keys), _KEYS_PER_YIELD):
             if start:
@@ -188,7 +203,9 @@ class Replicator:
 
     def _record_error(self, error: Exception) -> None:
         progress, message = self.progress, str(error)
-        progress.is_link_down, progress.is_link_back = isinstance(error, NoPath), False
-        if not progress.is_failing or message != progress.error_message:
+        is_link_down = isinstance(error, NoPath)  # its message names whichever server failed last
+        is_repeated = message == progress.error_message or (is_link_down and progress.is_link_down)
+        progress.is_link_down, progress.is_recovering = is_link_down, False
+        if not (progress.is_failing and is_repeated):
             log.warning("replication: cannot replicate from %s: %s", self._local.state.primary.datacenter, message)
         progress.last_error, progress.error_message, progress.is_failing = timestamp(), message, True

@@ -237,7 +237,7 @@ def _phase(state: ReplicationState, progress: Progress) -> str:
     if progress.conflicts:
         return rpcs.BLOCKED
     if progress.is_failing:
-        return rpcs.SYNCING if progress.is_link_back else rpcs.FAILING
+        return rpcs.SYNCING if progress.is_recovering else rpcs.FAILING
     return rpcs.REPLICATING if progress.last_success else rpcs.SYNCING
 
 

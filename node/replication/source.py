@@ -7,13 +7,14 @@ import time
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from node.access.commands import required_permissions
 from node.access.permissions import Permission, denial_message, first_missing
 from node.acl_tokens import TokenResolver, hash_secret
 from node.errors import NoLeader, Refused
 from node.protocol import decode, encode
-from node.replication import diff, global_writes
+from node.replication import buckets, diff, global_writes
 from node.replication.local import LocalDatacenter
 from node.replication.messages import ChangesRequest, Page, WriteReply, WriteRequest
 from node.replication.sealing import Sealing
@@ -68,28 +69,33 @@ class Source:
         state = local.state
         is_handover = state.primary.datacenter == caller and state.primary.epoch > request.epoch
         if state.is_secondary and not is_handover:
-            return encode(Page(state.primary, local.cluster_id, 0, False, (), False))
-        return encode(self._page(request, time.monotonic() - arrived_at))
+            return encode(Page(state.primary, local.cluster_id, 0))
+        if (keys := self._requested_keys(request)) is None:
+            page = Page(state.primary, local.cluster_id, local.store.index)
+            return encode(replace(page, digests=await buckets.digests(local.store, self._sealing.unseal)))
+        return encode(self._page(sorted(key for key in keys if key > request.after), time.monotonic() - arrived_at))
 
     def _changed_keys(self, request: ChangesRequest) -> set[ObjectKey] | None:
         store = self._local.store
-        is_known = request.since > 0 and request.cluster == self._local.cluster_id
+        is_known = request.since > 0 and request.cluster == self._local.cluster_id and not request.buckets
         return store.global_changes.since(request.since, store.index) if is_known else None
 
-    def _page(self, request: ChangesRequest, waited_s: float) -> Page:
+    def _requested_keys(self, request: ChangesRequest) -> set[ObjectKey] | None:
+        if not request.buckets:
+            return self._changed_keys(request)
+        keys = global_objects.global_keys(self._local.store)
+        return {key for key in keys if key > request.after and buckets.bucket_of(key) in request.buckets}
+
+    def _page(self, keys: list[ObjectKey], waited_s: float) -> Page:
         local, store = self._local, self._local.store
-        changed = self._changed_keys(request)
-        keys = sorted(
-            key for key in (global_objects.global_keys(store) if changed is None else changed) if key > request.after
-        )
         changes: list[ObjectChange] = []
         size = 0
         for key in keys:
             changes.append(diff.as_change(key, self._sealing.unseal(global_objects.global_row(store, key))))
             if (size := size + diff.size_of(changes[-1])) >= PAGE_BYTES_MAX:
                 break
-        is_full, has_more = changed is None, len(changes) < len(keys)
-        return Page(local.state.primary, local.cluster_id, store.index, is_full, tuple(changes), has_more, waited_s)
+        has_more = len(changes) < len(keys)
+        return Page(local.state.primary, local.cluster_id, store.index, tuple(changes), has_more, waited_s)
 
     async def write(self, caller: str, body: bytes) -> bytes:
         """Authorize and apply a forwarded write."""

@@ -16,6 +16,7 @@ from node.replication.promotion import Promotions
 from node.replication.source import Source
 from node.rpc.client import ClientConnection
 from raftstate.model.replication import Primary
+from raftstate.state.replication_tables import is_secondary
 from tests.e2e.test_replication import FEDERATION, SETTINGS, defaults, lictor, reaches, responds, until
 from tests.support.federation import federation
 from tests.support.promises import PATIENCE_S
@@ -61,7 +62,7 @@ async def test_a_slow_primary_still_hands_over_every_write(tmp_path, monkeypatch
             pending = await dc2.request("PUT", f"{FEDERATION}/promote", node="client-1")
             assert (pending.status, pending.headers["X-Lictor-Reason"]) == (409, "promotion-pending")
         announcements.set()
-        await reaches(dc1, "failing", "dc2")
+        await eventually(lambda: is_secondary(dc1.servers["server-1"].replica.machine.store))
         changes.set()
         await reaches(dc1, "replicating", "dc2")
         await responds(dc2, f"{ENTRIES}/late", 200)

@@ -288,6 +288,7 @@ async def test_a_new_leader_continues_and_a_change_reads_only_that_object(
 
     monkeypatch.setattr(source.Source, "_page", record)
     await (await fed["dc2"].leader()).hand_over(PATIENCE_S)
+    await reaches(fed["dc2"], "replicating")
     await fed["dc1"].put("/v1/config", defaults("after-transfer"))
     await responds(fed["dc2"], "/v1/config/service-defaults/after-transfer", 200)
     assert set(sent) == {("config-entries", "service-defaults", "after-transfer")}

@@ -10,9 +10,13 @@ from node.replication.messages import ChangesRequest, Page
 from raftstate.model.replication import ObjectChange, Primary
 
 
-def page(index: int, *, full: bool, more: bool, **rows: bytes) -> Page:
+def page(index: int, *, more: bool = False, digests: tuple[int, ...] = (), **rows: bytes) -> Page:
     changes = tuple(ObjectChange(("t", key), row) for key, row in rows.items())
-    return Page(Primary("dc1"), "one", index, full, changes, more)
+    return Page(Primary("dc1"), "one", index, changes, more, digests=digests)
+
+
+async def own_digests() -> tuple[int, ...]:
+    return 1, 2, 3
 
 
 async def read(*pages: Page, since: int = 0) -> tuple[Update, list[ChangesRequest]]:
@@ -22,21 +26,30 @@ async def read(*pages: Page, since: int = 0) -> tuple[Update, list[ChangesReques
         requests.append(request)
         return pages[len(requests) - 1]
 
-    return await fetch(get_page, ChangesRequest(True, since=since), lambda change: change.row or None), requests
+    update = await fetch(get_page, ChangesRequest(True, since=since), lambda change: change.row or None, own_digests)
+    return update, requests
 
 
-async def test_changes_between_pages_are_included() -> None:
+async def test_the_buckets_that_differ_are_read_with_the_changes_between_their_pages() -> None:
     update, requests = await read(
-        page(5, full=True, more=True, a=b"1", b=b"1"),
-        page(7, full=True, more=False, c=b"2"),
-        page(8, full=False, more=False, a=b"", c=b"3"),
+        page(5, digests=(1, 9, 3)),
+        page(6, more=True, a=b"1", b=b"1"),
+        page(7, c=b"2"),
+        page(8, a=b"", c=b"3"),
         since=2,
     )
-    assert [(item.since, item.after) for item in requests] == [(2, ()), (0, ("t", "b")), (5, ())]
-    assert (update.index, update.is_full) == (8, True)
+    assert [(item.buckets, item.after) for item in requests[1:3]] == [({1}, ()), ({1}, ("t", "b"))]
+    assert (requests[3].since, requests[3].buckets) == (5, set())
+    assert (update.index, update.buckets) == (8, {1})
     assert update.objects == {("t", "a"): None, ("t", "b"): b"1", ("t", "c"): b"3"}
 
 
-async def test_changes_are_not_mixed_with_the_rest_of_a_full_listing() -> None:
+async def test_changes_during_a_comparison_that_finds_no_difference_are_included() -> None:
+    update, _ = await read(page(5, digests=(1, 2, 3)), page(6, a=b""))
+    assert (update.index, update.buckets, update.objects) == (6, set(), {("t", "a"): None})
+
+
+@pytest.mark.parametrize("rest", [page(9, digests=(1, 2, 3)), page(0)])
+async def test_a_listing_that_the_primary_cannot_continue_is_abandoned(rest: Page) -> None:
     with pytest.raises(Busy):
-        await read(page(5, full=False, more=True, a=b"1"), page(9, full=True, more=False, b=b"1"), since=2)
+        await read(page(5, more=True, a=b"1"), rest, since=2)
