@@ -44,7 +44,9 @@ from raftstate.chain.kinds import UNSUPPORTED_KINDS
 
 _UNSUPPORTED_STATUSES = (400, 404, 405, 501)
 """The statuses that a cluster returns for an unknown endpoint or entry kind."""
-_UNSUPPORTED_ERROR = re.compile(r"invalid config entry kind|must be enabled|can't find (method|service)", re.I)
+_UNSUPPORTED_ERROR = re.compile(
+    r"invalid config entry kind|must be enabled|can't find (method|service)|token replication is required", re.I
+)
 """Consul also reports an unknown or disabled feature with status 500. Any other such response is a failure."""
 
 Source = Api | Mapping[str, Any]

@@ -222,6 +222,15 @@ async def test_follow_mode_does_not_break_a_lock(tmp_path: Path) -> None:
         assert (changes, sorted(item.name for item in skipped)) == ([], ["app/bytes", "app/limit"])
 
 
+def test_a_secondary_without_token_replication_has_no_auth_methods() -> None:
+    def script(n: int, path: str) -> Reply:
+        is_rejected = path.startswith(("/v1/acl/auth-methods", "/v1/acl/binding-rules"))
+        return (500, b"Token replication is required for auth methods to function") if is_rejected else (404, b"")
+
+    with agent(script) as old:
+        assert read_content(Api(old.address)).skipped == []
+
+
 async def test_what_an_older_consul_hides_is_reported_and_not_deleted(tmp_path: Path) -> None:
     is_narrow = False
 
