@@ -101,6 +101,8 @@ class Overloaded(Unreachable):
     """A server is up but overloaded: retry later, with jitter."""
 
 
+OTHER_CLUSTER = "belongs to another cluster"
+"""Part of the `OtherCluster` error for a server whose cluster ID is not the expected one."""
 NO_LINK = "has no link to this datacenter"
 """Part of the `OtherCluster` error for a server of another datacenter."""
 

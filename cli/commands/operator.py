@@ -120,6 +120,7 @@ def recover(args: Args) -> None:
 def _force_members(config: ClusterConfig, node: NodeConfig, peers: str) -> None:
     from node.server.forced_recovery import force_members, parse_peers
     from node.state_ownership import certified_name
+    from raftstate.state.links import Links
 
     result = force_members(config, node, parse_peers(peers, config))
     state, recovery = result.state, result.recovery
@@ -130,6 +131,10 @@ def _force_members(config: ClusterConfig, node: NodeConfig, peers: str) -> None:
     if others:
         echo(f"Run the same command on {' and '.join(others)} before you start any of them.")
     echo(f"Then start {node.name}, and see: lictor operator raft list-peers")
+    if any(not link.removed for link in state.machine.store.of(Links).rows.values()):
+        echo("The other datacenters know only the old cluster ID.")
+        echo(f"Run in one of them: lictor force-leave -wan {config.datacenter}")
+        echo("Then link this one again: lictor join -wan ADDRESS")
 
 
 @commands.add(

@@ -6,7 +6,7 @@ import shlex
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 
-from node.errors import NO_LINK
+from node.errors import NO_LINK, OTHER_CLUSTER
 from node.federation.api import UP
 from node.mesh.problems import DEGRADED, INFO, STOPPED, Problem, join_names
 from node.operator_rpcs import FederationStatus, LinkStatus
@@ -86,7 +86,7 @@ class Datacenters:
             is_primary = link["Datacenter"] == primary
             if not (link["Dialable"] or self.federation["Dialable"]):
                 yield _both_behind_nat(own, link["Datacenter"], is_primary=is_primary)
-            elif link["InboundOnly"] and not link.get("Remedy"):
+            elif link["InboundOnly"] and not link.get("Remedy") and NO_LINK not in link["LastError"]:
                 yield _one_way(own, link["Datacenter"], link["LastError"])
             elif link["ReturnError"]:
                 yield _one_way(link["Datacenter"], own, link["ReturnError"])
@@ -126,24 +126,30 @@ def _link_down(own: str, link: LinkStatus, *, is_primary: bool) -> Problem:
     if NO_LINK in link["LastError"]:
         remedy = (
             f"if {own} has joined recently, {name} has not learned of it yet: restore the links from {name} to the "
-            "other datacenters. "
+            f"other datacenters. If {own} was rebuilt or recovered from a lost quorum, {_rejoin_advice(own, name)}"
         )
+    elif OTHER_CLUSTER in link["LastError"]:
+        remedy = f"if {name} was recovered from a lost quorum, {_rejoin_advice(name, own)}"
     elif link["Dialable"]:
         addresses = join_names([server["Address"] for server in link["Servers"]]) if link["Servers"] else "them"
         remedy += f"the network between those of {own} and {addresses}. "
     else:
         remedy += f"that they can reach those of {own}: {name} has dialable = false, so it opens the connections. "
+    remedy += f"{'If' if remedy.endswith('. ') else 'if'} {name} was rebuilt or will not come back, "
     if is_primary:
         text += ". Because it is the primary, replication and writes of ACLs, entries and intentions fail too"
-        remedy += (
-            f"If it was rebuilt or will not come back, make {own} the primary: lictor operator federation promote "
-            f"{flags}"
-        )
+        remedy += f"make {own} the primary: lictor operator federation promote {flags}"
     else:
-        remedy += (
-            f"If it was rebuilt or will not come back, run in {own}: lictor force-leave -wan {shlex.quote(name)}"
-        )
+        remedy += f"run in {own}: lictor force-leave -wan {shlex.quote(name)}"
     return Problem("link-down", STOPPED, text, link.get("Remedy") or remedy)
+
+
+def _rejoin_advice(changed: str, other: str) -> str:
+    """Return how to link a datacenter again whose cluster ID has changed."""
+    return (
+        f"it has a new cluster ID, so run in {other}: lictor force-leave -wan {shlex.quote(changed)}; then run in "
+        f"{changed}: lictor join -wan ADDRESS; "
+    )
 
 
 def _one_way(caller: str, unreachable: str, error: str) -> Problem:

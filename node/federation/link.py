@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable
 
 from node.config import SERVER
-from node.errors import NodeError, NoPath, OtherCluster, PkiError, Refused, TimedOut, Unreachable
+from node.errors import OTHER_CLUSTER, NodeError, NoPath, OtherCluster, PkiError, Refused, TimedOut, Unreachable
 from node.federation.api import DOWN, UP
 from node.federation.messages import PING, REMOVED, RETURN_ERROR_CHARS_MAX, Pong, peer_name
 from node.federation.one_way import OneWayDetector
@@ -278,7 +278,7 @@ class OutgoingLink:
                 return
             raise
         if pong.cluster_id != self.row.cluster_id:
-            raise OtherCluster(f"{connection.peer.node} at {remote.server.address} belongs to another cluster")
+            raise OtherCluster(f"{connection.peer.node} at {remote.server.address} {OTHER_CLUSTER}")
         sample_s = time.perf_counter() - started_s
         remote.rtt_s += (sample_s - remote.rtt_s) * (RTT_WEIGHT if remote.connection is not None else 1.0)
         previous, remote.pong, self._up_at, self.was_removed = remote.pong, pong, loop.time(), False

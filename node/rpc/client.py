@@ -14,6 +14,7 @@ from typing import Any, NamedTuple, TypeVar
 from node.config import SERVER
 from node.errors import (
     NO_LINK,
+    OTHER_CLUSTER,
     BadRequest,
     NodeError,
     OtherCluster,
@@ -400,7 +401,7 @@ async def handshake(
         if error.reason == BUSY_ALERT:
             raise Overloaded(f"{server_label} has too many connections") from None
         if error.reason == OTHER_CLUSTER_ALERT:
-            cause = "belongs to another cluster" if protocol == ALPN_RPC else NO_LINK
+            cause = OTHER_CLUSTER if protocol == ALPN_RPC else NO_LINK
             cause = "does not know this peering, or is a mesh gateway without a route for it" if sni else cause
             raise OtherCluster(f"{server_label} {cause}") from None
         raise Unreachable(f"{server_label} cannot be reached: {_cause(error)}") from None

@@ -24,6 +24,8 @@ REPAIRS = {
     Advice("datacenters._link_down", "force-leave"),
     Advice("datacenters._link_down", "operator federation promote"),
     Advice("datacenters._primary_not_linked", "join"),
+    Advice("datacenters._rejoin_advice", "force-leave"),
+    Advice("datacenters._rejoin_advice", "join"),
     Advice("datacenters._promotion_advice", "operator federation promote"),
     Advice("datacenters._replication", "operator federation promote"),
     Advice("datacenters._replication", "operator federation replicate"),
@@ -41,12 +43,12 @@ async def lictor(datacenter: Datacenter, *words: str, code: int = 0) -> str:
     return output.getvalue()
 
 
-async def problems(datacenter: Datacenter, *causes: str) -> list[dict[str, Any]]:
-    """Wait until exactly these problems are reported, and return them."""
+async def problems(datacenter: Datacenter, *causes: str, remedy: str = "") -> list[dict[str, Any]]:
+    """Wait until exactly these problems are reported, with this text in their remedies, and return them."""
     deadline = asyncio.get_running_loop().time() + PATIENCE_S
     while True:
         found: list[dict[str, Any]] = (await datacenter.get("/v1/mesh/status"))["Troubles"]
-        if tuple(problem["Cause"] for problem in found) == causes:
+        if tuple(problem["Cause"] for problem in found if remedy in problem["Remedy"]) == causes:
             return found
         assert asyncio.get_running_loop().time() < deadline, found
         await asyncio.sleep(0.05)
@@ -100,6 +102,28 @@ async def test_a_link_that_goes_down_is_reported_until_it_is_removed(tmp_path: P
         await problems(dc2)
         assert (await dc2.get("/v1/mesh/status"))["Datacenters"] == []
         assert await gauges(dc2) == {}
+
+
+@pytest.mark.parametrize("recovered", ["dc1", "dc2"])
+async def test_a_datacenter_joins_again_after_a_lost_quorum(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], recovered: str
+) -> None:
+    async with federation(tmp_path, settings=dict.fromkeys(("dc1", "dc2"), PRIMARY_IS_DC1)) as fed:
+        lost, other = fed[recovered], fed["dc2" if recovered == "dc1" else "dc1"]
+        await lost.stop()
+        flags = ("-config", str(lost.config.path), "-node", "server-1", "-peers", "server-1")
+        assert await asyncio.to_thread(main, ["operator", "raft", "recover", *flags]) == 0
+        assert f"lictor force-leave -wan {recovered}" in capsys.readouterr().out
+        await lost.start()
+        for datacenter in (lost, other):
+            (problem,) = await problems(datacenter, "link-down", remedy="new cluster ID")
+            force_leave, join, *_ = commands_in(problem["Remedy"])
+            assert (force_leave[-1], join[-1]) == (recovered, "ADDRESS")
+        await lictor(other, *force_leave)
+        await lictor(lost, *join[:-1], other.config.node("server-1").rpc_endpoint)
+        await problems(lost)
+        await problems(other)
+        await fed["dc2"].put("/v1/config", {"Kind": "service-defaults", "Name": "web"})
 
 
 FAILING = "replication-failing"
