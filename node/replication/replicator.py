@@ -30,6 +30,8 @@ log = logging.getLogger("lictor.replication")
 CALL_TIMEOUT_S = 5.0
 SYNC_TIMEOUT_S = 60.0
 """The timeout of a call for which the primary may have to read all of its objects."""
+HANDOVER_S = 10.0
+"""How long a new primary may take to complete its promotion before that counts as an error."""
 RETRY_S = 0.25
 REJECTED_RETRY_S = 5.0
 """The longer pause after a full sync is rejected, which only an operator can resolve."""
@@ -66,6 +68,7 @@ class Replicator:
         """The connection of the last success. The primary's indexes are trusted only on that one: between two
         connections, its disks may have been rolled back, so that the same index stands for other changes."""
         self._is_awaiting_promotion = False
+        self._started_at = time.monotonic()
         self.progress = Progress()
 
     async def run(self) -> None:
@@ -102,6 +105,9 @@ class Replicator:
             return
         self._is_awaiting_promotion = roles.supersedes(state.primary, update.primary)
         if self._is_awaiting_promotion:
+            if time.monotonic() < self._started_at + HANDOVER_S:
+                await asyncio.sleep(RETRY_S)
+                return
             raise Busy(f"{source} has not completed its promotion; if this persists, run the promotion there again")
         if update.primary.datacenter != source and not is_handover:
             raise Refused(f"{source} is not a primary: it replicates from {update.primary.datacenter}")

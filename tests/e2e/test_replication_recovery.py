@@ -50,5 +50,5 @@ async def test_a_promotion_does_not_transfer_identical_objects_again(tmp_path, m
 
         monkeypatch.setattr(source.Source, "_page", record)
         await dc2.put(f"{FEDERATION}/promote", token=dc1.token)
-        await reaches(dc1, "replicating", "dc2")
+        assert (await reaches(dc1, "replicating", "dc2"))["LastErrorMessage"] == ""
         assert sent == []
