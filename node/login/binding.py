@@ -17,6 +17,7 @@ from raftstate.acl import BadTemplate, rules_of
 from raftstate.model.acl import NodeIdentity, ServiceIdentity, TemplatedPolicy, TemplateVariables
 from raftstate.model.auth_method import (
     BIND_TYPES,
+    KUBERNETES,
     NODE,
     POLICY,
     ROLE,
@@ -121,6 +122,11 @@ def check_rule(rule: BindingRule, method: AuthMethod) -> None:
                     expected = " nor ".join(f"{root}.NAME" for root in roots)
                     negation = "neither" if len(roots) > 1 else "not"
                     raise BadFilter(f"{'.'.join(comparison.path)[:80]!r} is {negation} {expected}")
+                if method.type == KUBERNETES and not tests_presence and comparison.path[1] not in declared.values:
+                    fields = ", ".join(declared.values)
+                    raise BadFilter(
+                        f"a service account has no field {comparison.path[1][:80]!r}: use one of {fields}"
+                    )
             compile_filter(rule.selector)(roots)
     except BadFilter as error:
         raise BadRequest(f"invalid Binding Rule: Selector is invalid: {error}") from None

@@ -110,3 +110,10 @@ def test_a_valid_rule_is_accepted() -> None:
         rule("policy", "a/b"),
     ):
         check_rule(one, METHOD)
+
+
+def test_a_selector_may_name_only_the_fields_of_a_service_account() -> None:
+    method = AuthMethod("k8s", "kubernetes")
+    check_rule(BindingRule("r", "k8s", "service", "web", selector="serviceaccount.name != default"), method)
+    with pytest.raises(BadRequest, match="namespace, name, uid"):
+        check_rule(BindingRule("r", "k8s", "service", "web", selector="serviceaccount.nam != default"), method)
