@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Iterable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +20,7 @@ from node.backend import Backend
 from node.certificate_keys import with_sealed_keys
 from node.consul_config.agent import ConsulAgent
 from node.consul_config.definitions import ConfiguredCheck
-from node.errors import NodeError
+from node.errors import BadRequest, NodeError
 from node.host.files import read_json_file, update_private
 from node.http.endpoints.config import checked_entry
 from node.http.errors import HttpError
@@ -160,8 +161,10 @@ class ConfiguredAgent:
 
     async def _write_entry(self, entry: dict[str, Any], configuration: ConsulAgent) -> None:
         """Write an entry if it is missing, and this datacenter is currently the primary."""
-        result = await self._backend.query("replication.state")
-        stored = None if result.raw is None else result.decode(ReplicationState)
+        stored = None
+        with suppress(BadRequest):  # a leader that runs 0.3.0 does not know the query
+            if (result := await self._backend.query("replication.state")).raw is not None:
+                stored = result.decode(ReplicationState)
         primary = configuration.tables["cluster"].get("primary_datacenter", "")
         if effective_state(stored, self._agent.options.datacenter.lower(), primary.lower()).is_secondary:
             return

@@ -132,8 +132,6 @@ async def _rules(
 
 async def _warn_of_remaining_tokens(ctx: Context, name: str) -> None:
     """Warn of global tokens that name a deleted auth method. Only federated datacenters can have any."""
-    if (await ctx.backend.query("replication.state")).raw is None:
-        return
     tokens = (await ctx.backend.query("acl.list")).decode(list[Token])
     if count := sum(token.auth_method == name for token in tokens):
         warn(
