@@ -262,8 +262,8 @@ def _replication(name: str, status: ReplicationStatus) -> Iterator[Problem]:
         yield Problem(
             "replication-blocked",
             DEGRADED,
-            f"{subject} is blocked: it would overwrite {status['ConflictCount']} object(s) of {name} that are "
-            f"missing or different in {primary}",
+            f"{subject} is blocked: it would overwrite {status['ConflictCount']} object(s) of {name} that differ "
+            f"from those of {primary}",
             f"list them (with ACLs, use a token of {name}): lictor operator federation status {flags}; copy those "
             f"that you need to {primary}, then overwrite the rest: lictor operator federation replicate -replace "
             f"{flags}" + (alternative if status["LastSuccess"] else ""),

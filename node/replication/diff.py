@@ -9,7 +9,8 @@ from raftstate.model.acl import Bootstrap
 from raftstate.model.equality import is_identical
 from raftstate.model.replication import ObjectChange, ObjectKey
 from raftstate.model.wire import to_msgpack
-from raftstate.state.global_objects import TABLES, global_row, is_equivalent, name_of, row_key, table_of
+from raftstate.state.entry_jwt import EntryJwt
+from raftstate.state.global_objects import TABLES, global_row, is_equivalent, name_of, row_key, table_of, watch_key
 from raftstate.state.store import Store
 
 Objects = Mapping[ObjectKey, Any]
@@ -30,6 +31,16 @@ def conflicts(store: Store, changes: Objects) -> list[str]:
     pairs = ((table_of(store, key[0]).rows.get(row_key(key)), new) for key, new in changes.items())
     rows = (old for old, new in pairs if not is_equivalent(old, new))
     return sorted(name_of(row) for row in rows if row is not None and not isinstance(row, Bootstrap))
+
+
+def undeletions(store: Store, changes: Objects) -> list[str]:
+    """Return the names of the objects that were deleted in the store, and that the changes would bring back.
+
+    Once old tombstones have been reaped, that includes every new object of their type.
+    """
+    rows = (new for key, new in changes.items() if new is not None and global_row(store, key) is None)
+    deleted = (row for row in rows if not isinstance(row, Bootstrap | EntryJwt) and store.changed_at(watch_key(row)))
+    return sorted(f"{name_of(row)} (deleted here)" for row in deleted)
 
 
 def batches(changes: Objects, bytes_max: int) -> Iterator[tuple[ObjectChange, ...]]:

@@ -170,10 +170,14 @@ class Replicator:
     async def _start(self, state: ReplicationState, update: Update, changes: diff.Objects) -> ReplicationState:
         """Start replicating from a cluster for the first time. Raises Refused if that would lose objects."""
         local = self._local
-        self.progress.conflicts = [] if state.is_switching or self._replace else diff.conflicts(local.store, changes)
+        self.progress.conflicts = []
+        if not (state.is_switching or self._replace):
+            self.progress.conflicts += diff.conflicts(local.store, changes)
+            if state.source_cluster:  # the new source may have lost deletions that the previous one had sent
+                self.progress.conflicts += diff.undeletions(local.store, changes)
         if count := len(self.progress.conflicts):
             raise Refused(
-                f"this datacenter has {count} global object(s) that are missing or different in the primary "
+                f"this datacenter has {count} global object(s) that differ from those of the primary "
                 f"datacenter {state.primary.datacenter}. `lictor operator federation status` lists them; to "
                 "overwrite them, run `lictor operator federation replicate -replace`",
                 http_status=409,

@@ -5,7 +5,8 @@ from __future__ import annotations
 import shutil
 
 from node.replication import source
-from tests.e2e.test_replication import FEDERATION, SETTINGS, defaults, reaches, responds
+from node.server.forced_recovery import force_members, parse_peers
+from tests.e2e.test_replication import FEDERATION, SETTINGS, defaults, lictor, reaches, responds
 from tests.support.federation import federation
 
 ENTRIES = "/v1/config/service-defaults"
@@ -34,6 +35,28 @@ async def test_a_secondary_follows_a_primary_whose_disk_was_rolled_back(tmp_path
         await dc2.start()
         await responds(dc2, f"{ENTRIES}/last", 200)
         assert [entry["Name"] for entry in await dc2.get(ENTRIES)] == ["last"]
+
+
+async def test_a_deletion_that_a_recovered_primary_has_lost_blocks_replication(tmp_path):
+    async with federation(tmp_path / "federation", settings=SETTINGS) as fed:
+        dc1, dc2 = fed["dc1"], fed["dc2"]
+        node = dc1.config.node("server-1")
+        await dc1.put("/v1/config", defaults("revoked"))
+        await responds(dc2, f"{ENTRIES}/revoked", 200)
+        await dc1.stop()
+        shutil.copytree(node.data_dir, tmp_path / "survivor")
+        await dc1.start()
+        await dc1.request("DELETE", f"{ENTRIES}/revoked")
+        await responds(dc2, f"{ENTRIES}/revoked", 404)
+        await dc1.stop()
+        shutil.rmtree(node.data_dir)
+        shutil.copytree(tmp_path / "survivor", node.data_dir)
+        force_members(dc1.config, node, parse_peers("server-1", dc1.config))
+        await dc1.start()
+        await lictor(dc2, "force-leave -wan dc1")
+        await lictor(dc1, f"join -wan {dc2.config.node('server-1').rpc_endpoint}")
+        assert (await reaches(dc2, "blocked"))["Conflicts"] == ["service-defaults revoked (deleted here)"]
+        assert await dc2.get(ENTRIES) == []
 
 
 async def test_a_promotion_does_not_transfer_identical_objects_again(tmp_path, monkeypatch):
