@@ -93,7 +93,8 @@ def starting(
     """Return the state in which the first synchronization from a cluster runs."""
     after = 0
     if state.is_switching and primary.previous_cluster == own_cluster:
-        after = primary.previous_index
+        # If its log is shorter than what was replicated from it, its disks were rolled back.
+        after = primary.previous_index if primary.previous_index <= applied_index else 0
     elif state.is_switching and primary.previous_cluster == state.source_cluster:
         after = applied_index if 0 < state.source_index <= primary.previous_index else 0
     return replace(

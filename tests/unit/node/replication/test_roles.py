@@ -34,11 +34,12 @@ def test_a_promotion_does_not_overwrite_a_secondary_that_never_replicated() -> N
 
 
 def test_which_changes_may_be_unknown_to_a_new_primary() -> None:
-    def unreplicated(own_cluster: str, source_index: int) -> tuple[int, int]:
+    def unreplicated(own_cluster: str, source_index: int, applied_index: int = 90) -> tuple[int, int]:
         state = roles.following(replace(FOLLOWING, source_index=source_index), PROMOTED, NOW)
-        return roles.starting(state, PROMOTED, "two", own_cluster, 90).unreplicated
+        return roles.starting(state, PROMOTED, "two", own_cluster, applied_index).unreplicated
 
     assert unreplicated("one", 0) == (50, 90), "the previous primary"
+    assert unreplicated("one", 0, 40) == (0, 40), "the previous primary, from an older disk image"
     assert unreplicated("three", 50) == (90, 90), "a secondary that was not ahead of the new primary"
     assert unreplicated("three", 51) == (0, 90)
 
