@@ -98,6 +98,13 @@ def _matches(selector: str, row: dict[str, Any]) -> bool:
         return False  # the method's claims have changed since the rule was written
 
 
+def unknown_fields(selector: str, method: AuthMethod) -> list[str]:
+    """Return the fields in a selector that the method's identities never have. Raises BadFilter."""
+    roots = empty_identity(method).selectable()
+    paths = (comparison.path for comparison in comparisons(selector))
+    return [".".join(path) for path in paths if len(path) == 2 and path[1] not in roots.get(path[0], ())]
+
+
 def check_rule(rule: BindingRule, method: AuthMethod) -> None:
     """Raise BadRequest for a rule that can never bind anything with this method."""
     if rule.bind_type not in BIND_TYPES:
@@ -122,11 +129,8 @@ def check_rule(rule: BindingRule, method: AuthMethod) -> None:
                     expected = " nor ".join(f"{root}.NAME" for root in roots)
                     negation = "neither" if len(roots) > 1 else "not"
                     raise BadFilter(f"{'.'.join(comparison.path)[:80]!r} is {negation} {expected}")
-                if method.type == KUBERNETES and not tests_presence and comparison.path[1] not in declared.values:
-                    fields = ", ".join(declared.values)
-                    raise BadFilter(
-                        f"a service account has no field {comparison.path[1][:80]!r}: use one of {fields}"
-                    )
+            if method.type == KUBERNETES and (unknown := unknown_fields(rule.selector, method)):
+                raise BadFilter(f"{unknown[0][:80]!r} does not exist: use one of {', '.join(declared.values)}")
             compile_filter(rule.selector)(roots)
     except BadFilter as error:
         raise BadRequest(f"invalid Binding Rule: Selector is invalid: {error}") from None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
 import msgspec
@@ -16,11 +17,13 @@ from node.http.endpoints.acl.shapes import HIDDEN
 from node.http.errors import BadRequest
 from node.http.responses.acl import AuthMethodRow, BindingRuleRow
 from node.input.consul_json import Duration
+from node.login.binding import unknown_fields
 from node.server.token_secrets import auth_method_secret_name
 from raftstate.model.acl import TemplateVariables, Token
 from raftstate.model.auth_method import KUBERNETES, AuthMethod, BindingRule, MethodConfig, is_jwt
 from raftstate.model.clean import Name
 from raftstate.model.durations import format_duration
+from raftstate.model.filter import BadFilter
 from raftstate.model.input_warnings import warn
 from raftstate.model.wire import from_fields_of
 from raftstate.state import commands as c
@@ -118,8 +121,23 @@ async def _rule_from_body(
         raise BadRequest("Invalid Binding Rule: no AuthMethod is set")
     if not body.bind_type:
         raise BadRequest("Invalid Binding Rule: no BindType is set")
+    if body.selector:
+        await _warn_of_unmapped_claims(ctx, body.selector, method)
     variables = body.bind_vars if body.bind_vars is not None and body.bind_vars.name else None
     return BindingRule(id, method, body.bind_type, body.bind_name, variables, body.selector, body.description), ""
+
+
+async def _warn_of_unmapped_claims(ctx: Context, selector: str, method_name: str) -> None:
+    """This is no error, because the mapping may be added later. The server rejects invalid rules."""
+    result = await ctx.backend.query("acl.auth_method", {"name": method_name})
+    if result.raw is None or (method := result.decode(AuthMethod)).type == KUBERNETES:
+        return
+    with suppress(BadFilter):
+        for name in dict.fromkeys(unknown_fields(selector, method)):
+            warn(
+                f"Selector: {name[:80]!r} is not in the auth method's ClaimMappings or ListClaimMappings, so a "
+                "negated test of it matches every login"
+            )
 
 
 async def _rules(

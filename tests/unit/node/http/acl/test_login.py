@@ -213,3 +213,15 @@ async def test_deleting_a_method_deletes_its_rules_and_tokens(tmp_path: Path) ->
         assert await get(node, "/v1/acl/binding-rules") == []
         assert (await ask(node, "GET", f"/v1/acl/binding-rule/{rule['ID']}", ROOT))[0] == 404
         assert (await ask(node, "GET", "/v1/acl/token/self", token["SecretID"]))[0] == 403
+
+
+@pytest.mark.parametrize(("field", "is_reported"), [("team", False), ("taem", True)])
+async def test_a_selector_with_an_unmapped_claim_gets_a_warning(
+    tmp_path: Path, field: str, is_reported: bool
+) -> None:
+    async with guarded(tmp_path) as node:
+        config = {"JWTValidationPubKeys": [Signer().pem()], "ClaimMappings": {"team": "team"}}
+        await put(node, "/v1/acl/auth-method", {"Name": "sso", "Type": "jwt", "Config": config})
+        rule = {"AuthMethod": "sso", "BindType": "service", "BindName": "web", "Selector": f"value.{field} != ops"}
+        status, _, headers = await ask(node, "PUT", "/v1/acl/binding-rule", ROOT, json=rule)
+        assert (status, "matches every login" in headers.get("X-Lictor-Warning", "")) == (200, is_reported)
