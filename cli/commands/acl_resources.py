@@ -273,7 +273,7 @@ _RULE_FLAGS = (
     Flag("bind-vars", "a variable of a templated policy, such as name=${value.team}", "KEY=VALUE", many=True),
     Flag(
         "selector",
-        "which logins the rule matches: an expression over value.CLAIM and list.CLAIM (default: all)",
+        "which logins the rule matches, by value.CLAIM, list.CLAIM or serviceaccount.FIELD (default: all)",
         "EXPRESSION",
     ),
     DESCRIPTION,
