@@ -26,7 +26,7 @@ from raftstate.model.auth_method import (
     AuthMethod,
     BindingRule,
 )
-from raftstate.model.filter import BadFilter, comparisons, compile_filter
+from raftstate.model.filter import BadFilter, Comparison, comparisons, compile_filter
 from raftstate.model.placeholders import BadPlaceholder, fill
 
 _IDENTITY = re.compile(r"[a-z0-9]([a-z0-9_-]{0,254}[a-z0-9])?")
@@ -93,15 +93,25 @@ def bind(
 
 def _matches(selector: str, row: dict[str, Any]) -> bool:
     try:
-        return not selector or compile_filter(selector)(row)
+        return not selector or (not has_list_pattern(selector) and compile_filter(selector)(row))
     except BadFilter:
         return False  # the method's claims have changed since the rule was written
+
+
+def has_list_pattern(selector: str) -> bool:
+    """Whether a selector applies ``matches`` to a list claim, which makes it invalid. Raises BadFilter."""
+    return any(item.path[0] == "list" and item.operator == "matches" for item in comparisons(selector))
+
+
+def _tests_presence(comparison: Comparison) -> bool:
+    """Whether a comparison has the form ``"team" in value``."""
+    return len(comparison.path) == 1 and comparison.operator == "contains"
 
 
 def unknown_fields(selector: str, method: AuthMethod) -> list[str]:
     """Return the fields in a selector that the method's identities never have. Raises BadFilter."""
     roots = empty_identity(method).selectable()
-    paths = (comparison.path for comparison in comparisons(selector))
+    paths = ((*item.path, item.text) if _tests_presence(item) else item.path for item in comparisons(selector))
     return [".".join(path) for path in paths if len(path) == 2 and path[1] not in roots.get(path[0], ())]
 
 
@@ -121,11 +131,9 @@ def check_rule(rule: BindingRule, method: AuthMethod) -> None:
     try:
         if rule.selector:
             for comparison in comparisons(rule.selector):
-                tests_presence = len(comparison.path) == 1 and comparison.operator in (
-                    "contains",
-                    "empty",
-                )  # "team" in value
-                if comparison.path[0] not in roots or not (tests_presence or len(comparison.path) == 2):
+                tests_root = len(comparison.path) == 1 and comparison.operator in ("contains", "empty")
+                is_valid = len(comparison.path) == 2 or (tests_root and method.type != KUBERNETES)
+                if comparison.path[0] not in roots or not is_valid:
                     expected = " nor ".join(f"{root}.NAME" for root in roots)
                     negation = "neither" if len(roots) > 1 else "not"
                     raise BadFilter(f"{'.'.join(comparison.path)[:80]!r} is {negation} {expected}")

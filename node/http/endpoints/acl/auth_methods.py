@@ -17,7 +17,7 @@ from node.http.endpoints.acl.shapes import HIDDEN
 from node.http.errors import BadRequest
 from node.http.responses.acl import AuthMethodRow, BindingRuleRow
 from node.input.consul_json import Duration
-from node.login.binding import unknown_fields
+from node.login.binding import has_list_pattern, unknown_fields
 from node.server.token_secrets import auth_method_secret_name
 from raftstate.model.acl import TemplateVariables, Token
 from raftstate.model.auth_method import KUBERNETES, AuthMethod, BindingRule, MethodConfig, is_jwt
@@ -122,17 +122,19 @@ async def _rule_from_body(
     if not body.bind_type:
         raise BadRequest("Invalid Binding Rule: no BindType is set")
     if body.selector:
-        await _warn_of_unmapped_claims(ctx, body.selector, method)
+        await _warn_of_selector(ctx, body.selector, method)
     variables = body.bind_vars if body.bind_vars is not None and body.bind_vars.name else None
     return BindingRule(id, method, body.bind_type, body.bind_name, variables, body.selector, body.description), ""
 
 
-async def _warn_of_unmapped_claims(ctx: Context, selector: str, method_name: str) -> None:
-    """This is no error, because the mapping may be added later. The server rejects invalid rules."""
+async def _warn_of_selector(ctx: Context, selector: str, method_name: str) -> None:
+    """Warn of mistakes that 0.3.0 accepted. The server rejects all others."""
     result = await ctx.backend.query("acl.auth_method", {"name": method_name})
     if result.raw is None or (method := result.decode(AuthMethod)).type == KUBERNETES:
         return
     with suppress(BadFilter):
+        if has_list_pattern(selector):
+            warn('Selector: matches cannot be applied to a list, so the rule matches no login. Use: "a" in list.NAME')
         for name in dict.fromkeys(unknown_fields(selector, method)):
             warn(
                 f"Selector: {name[:80]!r} is not in the auth method's ClaimMappings or ListClaimMappings, so a "

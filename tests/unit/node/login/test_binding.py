@@ -117,3 +117,11 @@ def test_a_selector_may_name_only_the_fields_of_a_service_account() -> None:
     check_rule(BindingRule("r", "k8s", "service", "web", selector="serviceaccount.name != default"), method)
     with pytest.raises(BadRequest, match="namespace, name, uid"):
         check_rule(BindingRule("r", "k8s", "service", "web", selector="serviceaccount.nam != default"), method)
+    with pytest.raises(BadRequest, match=r"serviceaccount\.NAME"):
+        check_rule(BindingRule("r", "k8s", "service", "web", selector='"default" not in serviceaccount'), method)
+
+
+@pytest.mark.parametrize("selector", ['list.groups not matches "^guest"', 'not list.groups matches "^guest"'])
+def test_a_regular_expression_for_a_list_admits_nobody(selector: str) -> None:
+    rule, guest = BindingRule("r", "sso", "service", "web", selector=selector), Identity({}, {"groups": ["guests"]})
+    assert not bind([rule], guest, roles={}, policies={}, datacenter="dc1")

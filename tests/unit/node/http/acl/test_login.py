@@ -215,13 +215,19 @@ async def test_deleting_a_method_deletes_its_rules_and_tokens(tmp_path: Path) ->
         assert (await ask(node, "GET", "/v1/acl/token/self", token["SecretID"]))[0] == 403
 
 
-@pytest.mark.parametrize(("field", "is_reported"), [("team", False), ("taem", True)])
-async def test_a_selector_with_an_unmapped_claim_gets_a_warning(
-    tmp_path: Path, field: str, is_reported: bool
-) -> None:
+@pytest.mark.parametrize(
+    ("selector", "warning"),
+    [
+        ('value.team != ops and "team" in value and "a" not in list.groups', ""),
+        ("value.taem != ops", "matches every login"),
+        ('"taem" not in value', "matches every login"),
+        ('list.groups not matches "^guest"', "matches no login"),
+    ],
+)
+async def test_a_selector_that_cannot_work_gets_a_warning(tmp_path: Path, selector: str, warning: str) -> None:
     async with guarded(tmp_path) as node:
-        config = {"JWTValidationPubKeys": [Signer().pem()], "ClaimMappings": {"team": "team"}}
-        await put(node, "/v1/acl/auth-method", {"Name": "sso", "Type": "jwt", "Config": config})
-        rule = {"AuthMethod": "sso", "BindType": "service", "BindName": "web", "Selector": f"value.{field} != ops"}
+        await with_method(node, JWTValidationPubKeys=[Signer().pem()])
+        rule = {"AuthMethod": "ci", "BindType": "service", "BindName": "web", "Selector": selector}
         status, _, headers = await ask(node, "PUT", "/v1/acl/binding-rule", ROOT, json=rule)
-        assert (status, "matches every login" in headers.get("X-Lictor-Warning", "")) == (200, is_reported)
+        assert (status, "X-Lictor-Warning" in headers) == (200, bool(warning))
+        assert warning in headers.get("X-Lictor-Warning", "")
