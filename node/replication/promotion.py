@@ -160,6 +160,8 @@ class Promotions:
                 await self._follow(primary)
             elif primary is not None and primary.datacenter == name:
                 await self._return_to(primary)
+            elif primary is not None and roles.resuming(self._local.state, primary) is not None:
+                await self._local.update(partial(roles.resuming, announced=primary))
         return dict(zip(names, responses, strict=True))
 
     async def _call(self, datacenter: str, primary: Primary, timeout_s: float) -> Primary:

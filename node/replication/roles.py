@@ -59,6 +59,15 @@ def returning(state: ReplicationState, primary: Primary) -> ReplicationState:
     return replace(state, primary=primary, is_switching=False)
 
 
+def resuming(state: ReplicationState, announced: Primary) -> ReplicationState | None:
+    """Return the state of a primary that learns of its own later promotion, which an older backup did not have."""
+    own = state.primary
+    is_own = (announced.datacenter, announced.origin) == (own.datacenter, own.origin)
+    if state.is_secondary or not is_own or not supersedes(announced, own):
+        return None
+    return replace(state, primary=announced, has_copy=True)
+
+
 def successor(state: ReplicationState, datacenter: str, epoch: int, members: Mapping[str, str]) -> Primary:
     """Return the primary that a promotion of this secondary announces. ``members``: see `should_follow`."""
     current = state.primary

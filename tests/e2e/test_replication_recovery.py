@@ -59,6 +59,26 @@ async def test_a_deletion_that_a_recovered_primary_has_lost_blocks_replication(t
         assert await dc2.get(ENTRIES) == []
 
 
+async def test_a_primary_that_has_forgotten_its_promotion_replicates_again(tmp_path):
+    async with federation(tmp_path / "federation", settings=SETTINGS) as fed:
+        dc1, dc2 = fed["dc1"], fed["dc2"]
+        data_dir = dc1.config.node("server-1").data_dir
+        await reaches(dc2, "replicating")
+        await dc1.stop()
+        shutil.copytree(data_dir, tmp_path / "disk")
+        await dc1.start()
+        for promoted, other in ((dc2, dc1), (dc1, dc2)):
+            await lictor(promoted, "operator federation promote")
+            await reaches(other, "replicating", promoted.name)
+        await dc1.stop()
+        shutil.rmtree(data_dir)
+        shutil.copytree(tmp_path / "disk", data_dir)
+        await dc1.start()
+        await dc1.put("/v1/config", defaults("afterwards"))
+        await responds(dc2, f"{ENTRIES}/afterwards", 200)
+        assert (await reaches(dc1, "primary"))["Epoch"] == 2
+
+
 async def test_a_promotion_does_not_transfer_identical_objects_again(tmp_path, monkeypatch):
     async with federation(tmp_path, acl=True, settings=SETTINGS) as fed:
         dc1, dc2 = fed["dc1"], fed["dc2"]
