@@ -256,8 +256,9 @@ def _replication(name: str, status: ReplicationStatus) -> Iterator[Problem]:
     subject = f"replication from {primary} to datacenter {name}"
     if status["State"] == BLOCKED:
         alternative = (
-            f". Or, if {primary} was rebuilt or is out of date, overwrite its objects with those of {name}: lictor "
-            f"operator federation promote {flags}"
+            f". Either copy may be the newer one, and an outdated one brings back revoked access. Only if {primary} "
+            f"has lost changes from before {status['LastSuccess'][:19]}Z, when {name} last replicated, overwrite its "
+            f"objects with those of {name} instead: lictor operator federation promote {flags}"
         )
         yield Problem(
             "replication-blocked",
