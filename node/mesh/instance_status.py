@@ -15,9 +15,9 @@ from raftstate.model.wire import Wire
 
 OUTPUT_CHARS = 300
 HUNG = "its process is stopped or hung"
+"""The suffix of the health check's output when a sidecar is connected but does not respond."""
 KEEPS_SERVING = "It keeps enforcing its last intentions"
 """Ends the token error of a sidecar that does not fail closed."""
-"""The suffix of the health check's output when a sidecar is connected but does not respond."""
 NOT_REGISTERED = "none is registered"
 """The sidecar problem of an instance that has no sidecar in the catalog."""
 NODE_MAINTENANCE, SERVICE_MAINTENANCE = "_node_maintenance", "_service_maintenance:"

@@ -89,16 +89,11 @@ def _deletes_global_tokens(store: Store, deleted: AuthMethod) -> bool:
 
 def delete_global_tokens(step: Step, command: DeleteGlobalLoginTokens) -> int:
     """Delete the global tokens that auth methods of a name issued."""
-    accessors = global_tokens(step.store, command.auth_method)
+    rows = (row for row in step.store.tokens.rows.values() if row.auth_method and not row.local)
+    accessors = sorted(row.accessor_id for row in rows if row.auth_method == command.auth_method)
     for accessor_id in accessors:
         acl.delete(step, DeleteToken(accessor_id))
     return len(accessors)
-
-
-def global_tokens(store: Store, auth_method: str) -> list[str]:
-    """Return the accessor IDs of the global tokens that auth methods of a name issued."""
-    rows = (row for row in store.tokens.rows.values() if row.auth_method and not row.local)
-    return sorted(row.accessor_id for row in rows if row.auth_method == auth_method)
 
 
 def upsert_rule(step: Step, command: UpsertBindingRule) -> bool:
