@@ -33,6 +33,8 @@ class QueryFailoverTarget(Wire, frozen=True):
 class QueryFailover(Wire, frozen=True):
     """The datacenters to try, in order, if the query's own has no matching instance."""
 
+    misplaced_fields: ClassVar[Mapping[str, str]] = {"datacenter": "list it in Datacenters or Targets"}
+
     nearest_n: int = 0
     """How many datacenters are chosen by round-trip time. They come before `datacenters`."""
     datacenters: tuple[str, ...] = ()

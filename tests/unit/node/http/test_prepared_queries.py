@@ -77,6 +77,7 @@ async def test_queries_are_created_read_updated_and_deleted(tmp_path: Path) -> N
             "Targets cannot be populated",
         ),
         ({"Name": "q", "Service": {"Service": "web", "Failover": {"Targets": [{}]}}}, "needs a Datacenter or a Peer"),
+        ({"Name": "q", "Service": {"Service": "web", "Failover": {"Datacenter": "a"}}}, "list it in Datacenters"),
         ({"Name": "q", "Service": {"Service": "web", "Peer": "p"}}, "Peer"),
         ({"Name": "q", "Service": {"Service": "web", "Tag": "v1"}}, "Tag"),
         ({"Name": "q", "Service": {"Service": "web"}, "DNS": {"TTL": "soon"}}, "Bad DNS TTL 'soon'"),
