@@ -24,17 +24,21 @@ from node.errors import BadRequest, NodeError
 from node.host.files import read_json_file, update_private
 from node.http.endpoints.config import checked_entry
 from node.http.errors import HttpError
+from node.levels import wait_for_level
 from node.replication.roles import effective_state
 from node.tasks import Tasks
 from raftstate.model.autopilot import AutopilotConfig
 from raftstate.model.input_warnings import WarningsTo, lenient
+from raftstate.model.levels import NO_LEVEL
 from raftstate.model.replication import ReplicationState
-from raftstate.state.commands import SetAutopilot, SetConfigEntry
+from raftstate.state.commands import Command, SetAutopilot, SetConfigEntry
+from raftstate.state.levels import required_level
 
 log = logging.getLogger("lictor.configuration")
 
 APPLIED = ("services", "checks", "tokens", "watches")
 """The parts of a Consul configuration that apply to a running agent, besides the keys of ``cluster.toml``."""
+SERVERS_WAIT_S = 60.0
 
 
 class Registered(msgspec.Struct, frozen=True):
@@ -140,14 +144,14 @@ class ConfiguredAgent:
     async def initialize_cluster(self, configuration: ConsulAgent) -> None:
         """Write the initial entries and settings of a new cluster, without overwriting existing ones."""
         with using_token(configuration.initial_token or configuration.tokens.get("default", "")):
-            for entry in configuration.entries:
-                await self._run_or_log("config_entries.bootstrap", self._write_entry(dict(entry), configuration))
+            if configuration.entries:
+                await self._run_or_log("config_entries.bootstrap", self._write_entries(configuration))
             if configuration.autopilot:
                 await self._run_or_log("autopilot", self._write_autopilot(configuration.autopilot))
 
     async def _write_autopilot(self, settings: Mapping[str, Any]) -> None:
         configured = msgspec.convert(settings, AutopilotConfig)
-        if (await self._backend.apply(SetAutopilot(configured, 0))).unwrap():
+        if await self._write(SetAutopilot(configured, 0)):
             log.info("autopilot: stored the configured settings, because the cluster had none")
             return
         stored = (await self._backend.query("operator.autopilot", {})).decode(AutopilotConfig)
@@ -159,8 +163,8 @@ class ConfiguredAgent:
                 ", ".join(differing),
             )
 
-    async def _write_entry(self, entry: dict[str, Any], configuration: ConsulAgent) -> None:
-        """Write an entry if it is missing, and this datacenter is currently the primary."""
+    async def _write_entries(self, configuration: ConsulAgent) -> None:
+        """Write the entries that are missing, if this datacenter is currently the primary."""
         stored = None
         with suppress(BadRequest):  # a leader that runs 0.3.0 does not know the query
             if (result := await self._backend.query("replication.state")).raw is not None:
@@ -168,9 +172,19 @@ class ConfiguredAgent:
         primary = configuration.tables["cluster"].get("primary_datacenter", "")
         if effective_state(stored, self._agent.options.datacenter.lower(), primary.lower()).is_secondary:
             return
+        for entry in configuration.entries:
+            await self._run_or_log("config_entries.bootstrap", self._write_entry(dict(entry)))
+
+    async def _write_entry(self, entry: dict[str, Any]) -> None:
         kind, name, valid_entry = checked_entry(entry)
         command = SetConfigEntry(kind=kind, name=name, entry=valid_entry, cas_index=0)
-        (await self._backend.apply(await with_sealed_keys(self._backend, command))).unwrap()
+        await self._write(await with_sealed_keys(self._backend, command))
+
+    async def _write(self, command: Command) -> Any:
+        """Apply a command, after the servers of a new cluster have reported whether they support it."""
+        if (needed := required_level(command)) != NO_LEVEL:
+            await wait_for_level(self._backend, needed, SERVERS_WAIT_S)
+        return (await self._backend.apply(command)).unwrap()
 
     @staticmethod
     async def _run_or_log(what: str, work: Awaitable[Any]) -> None:

@@ -9,6 +9,8 @@ from typing import Any
 import pytest
 
 from node.configured import ConfiguredAgent
+from node.levels import level_error
+from node.operator_rpcs import RaiseFeatureLevel
 from raftstate.model.replication import Primary, ReplicationState
 from raftstate.state.commands import SetReplicationState
 from tests.support.http_api import Node, eventually, serving
@@ -77,6 +79,30 @@ async def test_autopilot_settings_that_differ_from_the_stored_ones_are_reported(
         for count, is_reported in ((100, False), (100, False), (200, True)):
             await agent.initialize_cluster(agent_of({"autopilot": {"max_trailing_logs": count}}, dev=True))
             assert ("has stored other values for MaxTrailingLogs, so" in caplog.text) == is_reported
+        await agent.close()
+
+
+async def test_the_initial_settings_wait_for_servers_that_are_still_starting(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with serving(tmp_path) as node:
+        agent, operator, apply = await configured(node), node.backend.operator, node.backend.apply
+        starting = ["server-3"]
+
+        async def operator_of_a_new_cluster(name: str, params: Any) -> Any:
+            if starting and name == RaiseFeatureLevel.rpc_name:
+                raise level_error("it", {starting.pop(): None})
+            return await operator(name, params)
+
+        async def apply_in_a_new_cluster(command: Any) -> Any:
+            if starting:
+                raise level_error("it", dict.fromkeys(starting))
+            return await apply(command)
+
+        monkeypatch.setattr(node.backend, "operator", operator_of_a_new_cluster)
+        monkeypatch.setattr(node.backend, "apply", apply_in_a_new_cluster)
+        await agent.initialize_cluster(agent_of({"autopilot": {"server_stabilization_time": "5s"}}, dev=True))
+        assert (await node.backend.query("operator.autopilot", {})).raw.server_stabilization_time_s == 5
         await agent.close()
 
 
