@@ -93,14 +93,14 @@ def bind(
 
 def _matches(selector: str, row: dict[str, Any]) -> bool:
     try:
-        return not selector or (not has_list_pattern(selector) and compile_filter(selector)(row))
+        return not selector or compile_filter(selector, is_undefined=is_list_pattern)(row)
     except BadFilter:
         return False  # the method's claims have changed since the rule was written
 
 
-def has_list_pattern(selector: str) -> bool:
-    """Whether a selector applies ``matches`` to a list claim, which makes it invalid. Raises BadFilter."""
-    return any(item.path[0] == "list" and item.operator == "matches" for item in comparisons(selector))
+def is_list_pattern(comparison: Comparison) -> bool:
+    """Whether a comparison applies ``matches`` to a whole list claim, which has no defined result."""
+    return comparison.operator == "matches" and comparison.path[0] == "list"
 
 
 def _tests_presence(comparison: Comparison) -> bool:

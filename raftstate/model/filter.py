@@ -70,19 +70,24 @@ class BadFilter(ValueError):
     """The expression is malformed or compares incompatible types; the message says where."""
 
 
-def compile_filter(expression: str, omitted: OmittedFields = ()) -> Predicate:
-    """Return the predicate of an expression. Raises :class:`BadFilter`."""
-    if len(expression) > MAX_EXPRESSION:
-        raise BadFilter(f"filter is longer than {MAX_EXPRESSION} characters")
-    return _compile(expression, omitted)
-
-
 class Comparison(NamedTuple):
     """One comparison of an expression; the operator is ``equal``, ``matches``, ``contains`` or ``empty``."""
 
     path: tuple[str, ...]
     operator: str
     text: str = ""
+
+
+def compile_filter(
+    expression: str, omitted: OmittedFields = (), is_undefined: Callable[[Comparison], bool] | None = None
+) -> Predicate:
+    """Return the predicate of an expression. Raises :class:`BadFilter`.
+
+    A comparison that ``is_undefined`` fails closed: like SQL's NULL, neither it nor its negation is true.
+    """
+    if len(expression) > MAX_EXPRESSION:
+        raise BadFilter(f"filter is longer than {MAX_EXPRESSION} characters")
+    return _compile(expression, omitted, is_undefined)
 
 
 def comparisons(expression: str) -> list[Comparison]:
@@ -120,7 +125,7 @@ def _comparisons(parsed: Any) -> list[Comparison]:
 
 
 @lru_cache(maxsize=256)
-def _compile(expression: str, omitted: OmittedFields) -> Predicate:
+def _compile(expression: str, omitted: OmittedFields, is_undefined: Callable[[Comparison], bool] | None) -> Predicate:
     parser = _parser()
     import lark
 
@@ -131,23 +136,24 @@ def _compile(expression: str, omitted: OmittedFields) -> Predicate:
         raise BadFilter(f"filter expression is malformed at column {column}: {expression[:200]!r}") from error
     except lark.exceptions.LarkError as error:
         raise BadFilter(f"filter expression is malformed: {expression[:200]!r}") from error
-    return _predicate(tree, 0, dict(omitted))
+    zero_types = dict(omitted)
 
+    def build(tree: Any, depth: int, *, is_negated: bool) -> Predicate:
+        if depth > MAX_DEPTH:
+            raise BadFilter(f"filter is nested deeper than {MAX_DEPTH}")
+        kind = tree.data
+        if kind in ("any_of", "all_of"):
+            parts = [build(child, depth + 1, is_negated=is_negated) for child in tree.children]
+            combine = any if kind == "any_of" else all
+            return lambda row: combine(part(row) for part in parts)
+        if kind == "negate":
+            return _not(build(tree.children[0], depth + 1, is_negated=not is_negated))
+        predicate = _comparison(kind.removeprefix("not_"), tree.children, zero_types)
+        if is_undefined is not None and is_undefined(_comparisons(tree)[0]):
+            return lambda _: is_negated
+        return _not(predicate) if kind.startswith("not_") else predicate
 
-def _predicate(tree: Any, depth: int, omitted: dict[tuple[str, ...], str]) -> Predicate:
-    if depth > MAX_DEPTH:
-        raise BadFilter(f"filter is nested deeper than {MAX_DEPTH}")
-    kind = tree.data
-    if kind in ("any_of", "all_of"):
-        parts = [_predicate(child, depth + 1, omitted) for child in tree.children]
-        if kind == "any_of":
-            return lambda row: any(part(row) for part in parts)
-        return lambda row: all(part(row) for part in parts)
-    if kind == "negate":
-        return _not(_predicate(tree.children[0], depth + 1, omitted))
-    if kind.startswith("not_"):
-        return _not(_comparison(kind[4:], tree.children, omitted))
-    return _comparison(kind, tree.children, omitted)
+    return build(tree, 0, is_negated=False)
 
 
 def _not(inner: Predicate) -> Predicate:

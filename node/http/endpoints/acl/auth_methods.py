@@ -17,13 +17,13 @@ from node.http.endpoints.acl.shapes import HIDDEN
 from node.http.errors import BadRequest
 from node.http.responses.acl import AuthMethodRow, BindingRuleRow
 from node.input.consul_json import Duration
-from node.login.binding import has_list_pattern, unknown_fields
+from node.login.binding import is_list_pattern, unknown_fields
 from node.server.token_secrets import auth_method_secret_name
 from raftstate.model.acl import TemplateVariables, Token
 from raftstate.model.auth_method import KUBERNETES, AuthMethod, BindingRule, MethodConfig, is_jwt
 from raftstate.model.clean import Name
 from raftstate.model.durations import format_duration
-from raftstate.model.filter import BadFilter
+from raftstate.model.filter import BadFilter, comparisons
 from raftstate.model.input_warnings import warn
 from raftstate.model.wire import from_fields_of
 from raftstate.state import commands as c
@@ -72,6 +72,8 @@ async def _method_from_body(
         max_token_ttl_s=body.max_token_ttl,
         token_locality=body.token_locality,
     )
+    if old is not None and method_type != KUBERNETES:
+        await _warn_of_rules(ctx, row)
     return row, "" if secret == HIDDEN else secret
 
 
@@ -133,13 +135,25 @@ async def _warn_of_selector(ctx: Context, selector: str, method_name: str) -> No
     if result.raw is None or (method := result.decode(AuthMethod)).type == KUBERNETES:
         return
     with suppress(BadFilter):
-        if has_list_pattern(selector):
-            warn('Selector: matches cannot be applied to a list, so the rule matches no login. Use: "a" in list.NAME')
-        for name in dict.fromkeys(unknown_fields(selector, method)):
-            warn(
-                f"Selector: {name[:80]!r} is not in the auth method's ClaimMappings or ListClaimMappings, so a "
-                "negated test of it matches every login"
-            )
+        if any(map(is_list_pattern, comparisons(selector))):
+            warn('Selector: matches cannot be applied to a list, so that test admits no login. Use: "a" in list.NAME')
+        _warn_of_unmapped_claims("Selector", selector, method)
+
+
+async def _warn_of_rules(ctx: Context, method: AuthMethod) -> None:
+    """Warn of the binding rules that an updated auth method leaves with unmapped claims."""
+    result = await ctx.backend.query("acl.binding_rules", {"auth_method": method.name})
+    for rule in result.decode(list[BindingRule]):
+        with suppress(BadFilter):
+            _warn_of_unmapped_claims(f"binding rule {rule.id}", rule.selector, method)
+
+
+def _warn_of_unmapped_claims(where: str, selector: str, method: AuthMethod) -> None:
+    for name in dict.fromkeys(unknown_fields(selector, method)):
+        warn(
+            f"{where}: {name[:80]!r} is not in the auth method's ClaimMappings or ListClaimMappings, so a negated "
+            "test of it matches every login"
+        )
 
 
 async def _rules(

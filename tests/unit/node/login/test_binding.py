@@ -125,3 +125,20 @@ def test_a_selector_may_name_only_the_fields_of_a_service_account() -> None:
 def test_a_regular_expression_for_a_list_admits_nobody(selector: str) -> None:
     rule, guest = BindingRule("r", "sso", "service", "web", selector=selector), Identity({}, {"groups": ["guests"]})
     assert not bind([rule], guest, roles={}, policies={}, datacenter="dc1")
+
+
+@pytest.mark.parametrize(
+    ("selector", "is_admitted"),
+    [
+        ('value.team == a or list.groups matches "x"', True),
+        ('value.team == a or list.groups not matches "x"', True),
+        ('not (value.team == b and list.groups matches "x")', True),
+        ('value.team == b or list.groups not matches "x"', False),
+        ('not (value.team == b or list.groups matches "x")', False),
+        ('not list.groups not matches "x"', False),
+    ],
+)
+def test_the_rest_of_a_selector_applies_despite_a_regular_expression_for_a_list(selector, is_admitted) -> None:
+    rule = BindingRule("r", "sso", "service", "web", selector=selector)
+    identity = Identity({"team": "a"}, {"groups": ["x"]})
+    assert bool(bind([rule], identity, roles={}, policies={}, datacenter="dc1")) == is_admitted

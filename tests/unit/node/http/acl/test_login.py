@@ -221,7 +221,7 @@ async def test_deleting_a_method_deletes_its_rules_and_tokens(tmp_path: Path) ->
         ('value.team != ops and "team" in value and "a" not in list.groups', ""),
         ("value.taem != ops", "matches every login"),
         ('"taem" not in value', "matches every login"),
-        ('list.groups not matches "^guest"', "matches no login"),
+        ('list.groups not matches "^guest"', "admits no login"),
     ],
 )
 async def test_a_selector_that_cannot_work_gets_a_warning(tmp_path: Path, selector: str, warning: str) -> None:
@@ -231,3 +231,15 @@ async def test_a_selector_that_cannot_work_gets_a_warning(tmp_path: Path, select
         status, _, headers = await ask(node, "PUT", "/v1/acl/binding-rule", ROOT, json=rule)
         assert (status, "X-Lictor-Warning" in headers) == (200, bool(warning))
         assert warning in headers.get("X-Lictor-Warning", "")
+
+
+async def test_removing_a_claim_mapping_that_a_rule_uses_gets_a_warning(tmp_path: Path) -> None:
+    async with guarded(tmp_path) as node:
+        method = await with_method(node, JWTValidationPubKeys=[Signer().pem()])
+        status, _, headers = await ask(node, "PUT", "/v1/acl/auth-method/ci", ROOT, json=method)
+        assert (status, headers.get("X-Lictor-Warning")) == (200, None)
+        method["Config"]["ClaimMappings"] = {}
+        status, _, headers = await ask(node, "PUT", "/v1/acl/auth-method/ci", ROOT, json=method)
+        (rule,) = await get(node, "/v1/acl/binding-rules")
+        assert status == 200
+        assert f"binding rule {rule['ID']}: 'value.team' is not in" in headers["X-Lictor-Warning"]
