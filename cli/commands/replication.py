@@ -9,6 +9,8 @@ from cli.commands.rows import Columns, print_if_json, print_rows
 from cli.errors import CliError, Rejected
 from cli.flags import Args, Commands, Flag
 from cli.output import echo, note, one_line, print_table
+from node.diagnosis.datacenters import blocked_remedy
+from node.replication_rpcs import BLOCKED, FAILING, ReplicationStatus
 from raftstate.model.reason_codes import PROMOTION_PENDING
 
 _PATH = "/v1/operator/federation"
@@ -21,6 +23,7 @@ returns, it becomes a secondary, and `lictor operator federation discarded` list
 REPLICATE_DETAILS = """
 A new secondary does not replicate while it has policies, roles, global tokens, configuration entries or intentions
 that the primary lacks. With -replace they are overwritten, and `lictor operator federation discarded` lists them.
+If the primary was rebuilt, this datacenter's copy may be newer: `lictor operator federation promote` keeps it.
 """
 
 commands = Commands()
@@ -51,22 +54,29 @@ def _link_error(link: dict[str, Any]) -> str:
     return f"it cannot connect to this datacenter: {link['ReturnError']}" if link["ReturnError"] else "-"
 
 
-def _print_replication(datacenter: str, replication: dict[str, Any]) -> None:
+def _print_replication(datacenter: str, replication: ReplicationStatus) -> None:
     lag = "unknown" if replication["LagMs"] is None else f"{replication['LagMs'] / 1000:.1f}s"
     row = (datacenter, replication["PrimaryDatacenter"], replication["Epoch"], replication["State"], lag)
     print_table(("Datacenter", "Primary", "Epoch", "Replication", "Lag"), [row])
-    if replication["State"] in ("failing", "blocked"):
-        error = one_line(replication["LastErrorMessage"])
-        echo(f"\nReplication is {replication['State']}: {error}{_conflicts(replication)}")
+    if replication["State"] == FAILING:
+        echo(f"\nReplication is failing: {one_line(replication['LastErrorMessage'])}")
+    elif replication["State"] == BLOCKED:
+        echo(f"\nReplication is blocked: {_conflicts(datacenter, replication)}")
     if count := replication["DiscardedChanges"]:
         echo(f"\nReplication has overwritten {count} change(s). See: lictor operator federation discarded")
 
 
-def _conflicts(replication: dict[str, Any]) -> str:
-    lines = [one_line(name) for name in replication["Conflicts"]]
-    if omitted := replication["ConflictCount"] - len(lines):
-        lines.append(f"and {omitted} more")
-    return "".join(f"\n  {line}" for line in lines)
+def _conflicts(datacenter: str, replication: ReplicationStatus) -> str:
+    """Return the objects that block replication, and the ways to unblock it."""
+    names = [one_line(name) for name in replication["Conflicts"]]
+    if omitted := replication["ConflictCount"] - len(names):
+        names.append(f"and {omitted} more")
+    lines = (
+        f"it would overwrite these objects, which differ from those of {replication['PrimaryDatacenter']}:",
+        *(f"  {name}" for name in names),
+        f"To unblock it, {blocked_remedy(datacenter, replication)}",
+    )
+    return "\n".join(lines)
 
 
 @commands.add("operator federation promote", *_FLAGS, example="-http-addr 10.2.0.11:8500", details=PROMOTE_DETAILS)
@@ -82,8 +92,8 @@ def promote(args: Args) -> None:
     elif count := result["ConflictCount"]:
         echo(
             f"Replication was blocked, because {count} global object(s) of {previous} differ. This datacenter's copy "
-            f"overwrites all of {previous}'s; to list the changes: lictor operator federation discarded -datacenter "
-            f"{previous}"
+            f"overwrites all of {previous}'s; to list the changes that {previous} loses: lictor operator federation "
+            f"discarded -datacenter {previous}"
         )
     elif previous:
         since = f" after {result['LastSuccess']}" if result["LastSuccess"] else ""
@@ -114,10 +124,13 @@ def _promotion(api: Api) -> Any:
 def replicate(args: Args) -> None:
     """Retry replication from the primary datacenter now."""
     params = {"replace": "true"} if args.boolean("replace") else {}
-    result = Api.of(args).put(f"{_PATH}/replicate", params=params, takes_s=FEDERATION_CHANGE_S).json()
+    api = Api.of(args)
+    result = api.put(f"{_PATH}/replicate", params=params, takes_s=FEDERATION_CHANGE_S).json()
     primary, as_json = result["PrimaryDatacenter"], print_if_json(args, result)
-    if result["State"] in ("failing", "blocked"):
-        raise CliError(f"cannot replicate from {primary}: {result['LastErrorMessage']}{_conflicts(result)}")
+    if result["State"] == FAILING:
+        raise CliError(f"cannot replicate from {primary}: {result['LastErrorMessage']}")
+    if result["State"] == BLOCKED:
+        raise CliError(f"replication is blocked: {_conflicts(api.get(_PATH).json()['Datacenter'], result)}")
     if not as_json:
         echo(f"{'Replicating from' if result['State'] == 'replicating' else 'Still synchronizing with'} {primary}.")
         if count := result["DiscardedChanges"]:

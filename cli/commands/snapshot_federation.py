@@ -14,8 +14,9 @@ def warn_after_restore(api: Api, source_before: str | None, *, has_links: bool) 
     if source := source_before if source is None else source:
         note(
             f"Warning: this datacenter replicates from {one_line(source)}, which overwrites the restored policies, "
-            "roles, global tokens, configuration entries and intentions. `lictor operator federation discarded` "
-            "lists the overwritten ones. To roll them back everywhere, restore a snapshot in the primary."
+            "roles, global tokens, configuration entries and intentions once it is reachable. `lictor operator "
+            "federation discarded` lists the overwritten ones. To roll them back everywhere, restore a snapshot in "
+            "the primary."
         )
     if has_links and _has_no_links(api):
         note(

@@ -251,23 +251,33 @@ def _promotion_advice(name: str, status: ReplicationStatus) -> str:
     )
 
 
+def blocked_remedy(name: str, status: ReplicationStatus) -> str:
+    """Return the options of a secondary whose replication is blocked."""
+    primary, flags = status["PrimaryDatacenter"], f"-datacenter {shlex.quote(name)}"
+    accept = (
+        f"copy the objects that you need to {primary}, then overwrite the rest: lictor operator federation replicate "
+        f"-replace {flags}"
+    )
+    if not status["LastSuccess"]:
+        return accept
+    return (
+        f"find out which copy is newer, because an outdated one brings back revoked access. If {primary} has lost "
+        f"changes from before {status['LastSuccess'][:19]}Z, when {name} last replicated, overwrite its objects with "
+        f"those of {name}: lictor operator federation promote {flags}; otherwise, {accept}"
+    )
+
+
 def _replication(name: str, status: ReplicationStatus) -> Iterator[Problem]:
     primary, lag_ms, flags = status["PrimaryDatacenter"], status["LagMs"], f"-datacenter {shlex.quote(name)}"
     subject = f"replication from {primary} to datacenter {name}"
     if status["State"] == BLOCKED:
-        alternative = (
-            f". Either copy may be the newer one, and an outdated one brings back revoked access. Only if {primary} "
-            f"has lost changes from before {status['LastSuccess'][:19]}Z, when {name} last replicated, overwrite its "
-            f"objects with those of {name} instead: lictor operator federation promote {flags}"
-        )
         yield Problem(
             "replication-blocked",
             DEGRADED,
             f"{subject} is blocked: it would overwrite {status['ConflictCount']} object(s) of {name} that differ "
             f"from those of {primary}",
-            f"list them (with ACLs, use a token of {name}): lictor operator federation status {flags}; copy those "
-            f"that you need to {primary}, then overwrite the rest: lictor operator federation replicate -replace "
-            f"{flags}" + (alternative if status["LastSuccess"] else ""),
+            f"list them (with ACLs, use a token of {name}): lictor operator federation status {flags}; "
+            + blocked_remedy(name, status),
         )
     elif status["State"] == FAILING:
         yield Problem(

@@ -108,7 +108,7 @@ class Replicator:
             if time.monotonic() < self._started_at + HANDOVER_S:
                 await asyncio.sleep(RETRY_S)
                 return
-            raise Busy(f"{source} has not completed its promotion; if this persists, run the promotion there again")
+            raise _not_promoted_error(state)
         if update.primary.datacenter != source and not is_handover:
             raise Refused(f"{source} is not a primary: it replicates from {update.primary.datacenter}")
         changes = await self._differences(update)
@@ -177,9 +177,8 @@ class Replicator:
                 self.progress.conflicts += diff.undeletions(local.store, changes)
         if count := len(self.progress.conflicts):
             raise Refused(
-                f"this datacenter has {count} global object(s) that differ from those of the primary "
-                f"datacenter {state.primary.datacenter}. `lictor operator federation status` lists them; to "
-                "overwrite them, run `lictor operator federation replicate -replace`",
+                f"this datacenter has {count} global object(s) that differ from those of the primary datacenter "
+                f"{state.primary.datacenter}. For the list and your options, run `lictor operator federation status`",
                 http_status=409,
             )
         self.progress.index = 0
@@ -219,3 +218,13 @@ class Replicator:
         if not (progress.is_failing and is_repeated):
             log.warning("replication: cannot replicate from %s: %s", self._local.state.primary.datacenter, message)
         progress.last_error, progress.error_message, progress.is_failing = timestamp(), message, True
+
+
+def _not_promoted_error(state: ReplicationState) -> Busy:
+    source = state.primary.datacenter
+    if state.is_switching or not state.source_cluster:
+        return Busy(f"{source} has not completed its promotion; if this persists, run the promotion there again")
+    return Busy(
+        f"{source} no longer acts as the primary, probably because it was rebuilt from data that is older than its "
+        "promotion; if this persists, promote the secondary that has the newest copy"
+    )

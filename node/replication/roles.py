@@ -40,9 +40,12 @@ def should_follow(current: Primary, announced: Primary, members: Mapping[str, st
 def following(state: ReplicationState, primary: Primary, now: str) -> ReplicationState:
     """Return the state of a datacenter that has learned of another one's promotion.
 
-    If it was already the primary or a replica, its global objects may be overwritten without confirmation. The
-    exception is a copy that is newer than that of a primary which has left the federation, perhaps long ago.
+    If it was already the primary or a replica, its global objects may be overwritten without confirmation. That
+    does not apply to a primary which left the federation with an older copy, perhaps long ago. Nor does it apply to
+    the current primary: it is promoted again after being rebuilt from an old backup.
     """
+    if primary.datacenter == state.primary.datacenter:
+        return replace(state, primary=primary)
     was_in_replication = not state.is_secondary or state.is_switching or bool(state.source_cluster)
     is_ahead = primary.previous_cluster == state.source_cluster and state.source_index > primary.previous_index
     is_switching = was_in_replication and not (is_ahead and primary.separated_from)

@@ -111,6 +111,44 @@ async def test_the_documented_recovery_of_a_promoted_primary(tmp_path: Path) -> 
         assert (await names(dc1), await discarded(dc1)) == (["old"], ["service-defaults new"])
 
 
+@pytest.mark.parametrize("promoted", ["dc2", "dc3"])
+async def test_a_primary_rebuilt_from_before_its_promotion_does_not_overwrite_a_newer_copy(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, promoted: str
+) -> None:
+    monkeypatch.setattr("node.replication.replicator.HANDOVER_S", 0.0)
+    monkeypatch.setattr("node.replication.handover.FAILING_S", 0.0)
+    async with federation(tmp_path, datacenters=3, settings=SETTINGS) as fed:
+        dc2, dc3 = fed["dc2"], fed["dc3"]
+        await dc2.put("/v1/config", defaults("revoked"))
+        await responds(dc3, f"{ENTRIES}/revoked", 200)
+        await lictor(dc2, f"snapshot save {tmp_path}/dc2.snap")
+        await fed["dc1"].stop()
+        await lictor(dc2, "force-leave -wan dc1")
+        await lictor(dc2, "operator federation promote")
+        await reaches(dc3, "replicating", "dc2")
+        await dc3.request("DELETE", f"{ENTRIES}/revoked")
+        await dc2.stop()
+        rebuilt = await rebuild(fed, "dc2", like=dc2)
+        await lictor(rebuilt, f"snapshot restore -foreign {tmp_path}/dc2.snap")
+        await lictor(dc3, "force-leave -wan dc2")
+        await lictor(rebuilt, f"join -wan {dc3.config.servers()[0].rpc_endpoint}")
+
+        async def names_the_cause() -> bool:
+            return "older than its promotion" in await lictor(dc3, "operator federation status")
+
+        await until(names_the_cause)
+        if promoted == "dc2":
+            await lictor(rebuilt, "operator federation promote")
+            assert (await reaches(dc3, "blocked", "dc2"))["Conflicts"] == ["service-defaults revoked (deleted here)"]
+            assert "federation promote -datacenter dc3" in await lictor(dc3, "operator federation status")
+            assert "federation promote -datacenter dc3" in await lictor(
+                dc3, "operator federation replicate", fails=True
+            )
+        await lictor(dc3, "operator federation promote")
+        await reaches(rebuilt, "replicating", "dc3")
+        assert (await names(rebuilt), await names(dc3)) == ([], [])
+
+
 async def test_the_primary_stays_the_primary_with_the_snapshot_of_a_secondary(tmp_path: Path) -> None:
     async with federation(tmp_path, settings=SETTINGS) as fed:
         await fed["dc2"].put("/v1/config", defaults("old"))

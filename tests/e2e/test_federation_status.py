@@ -27,8 +27,8 @@ REPAIRS = {
     Advice("datacenters._rejoin_advice", "force-leave"),
     Advice("datacenters._rejoin_advice", "join"),
     Advice("datacenters._promotion_advice", "operator federation promote"),
-    Advice("datacenters._replication", "operator federation promote"),
-    Advice("datacenters._replication", "operator federation replicate"),
+    Advice("datacenters.blocked_remedy", "operator federation promote"),
+    Advice("datacenters.blocked_remedy", "operator federation replicate"),
 }
 INSPECTIONS = {"operator federation status", "status"}
 """What this file covers, for ``tests/gate/test_advice.py``."""

@@ -339,9 +339,10 @@ async def test_a_new_secondary_with_its_own_objects_asks_before_it_replaces_them
         secondary.config = replace(secondary.config, primary_datacenter="dc1")
         await secondary.start()
         assert (await reaches(secondary, "blocked"))["Conflicts"] == ["service-defaults own", "service-defaults web"]
-        assert "-replace`\n  service-defaults own" in await lictor(
-            secondary, "operator federation replicate", fails=True
-        )
+        output = await lictor(secondary, "operator federation replicate", fails=True)
+        assert "\n  service-defaults own" in output
+        assert "replicate -replace" in output
+        assert "promote" not in output
         assert "not completed a replication" in await lictor(secondary, "operator federation promote", fails=True)
         assert (await secondary.get("/v1/config/service-defaults/web"))["Protocol"] == "grpc"
 

@@ -33,6 +33,12 @@ def test_a_promotion_does_not_overwrite_a_secondary_that_never_replicated() -> N
     assert roles.following(roles.effective_state(None, "dc1", "dc1"), PROMOTED, NOW).is_switching
 
 
+def test_another_promotion_of_the_same_primary_does_not_allow_it_to_overwrite_a_replica() -> None:
+    again = replace(FOLLOWING.primary, epoch=2)
+    assert not roles.following(FOLLOWING, again, NOW).is_switching
+    assert roles.following(replace(FOLLOWING, is_switching=True), again, NOW).is_switching
+
+
 def test_which_changes_may_be_unknown_to_a_new_primary() -> None:
     def unreplicated(own_cluster: str, source_index: int, applied_index: int = 90) -> tuple[int, int]:
         state = roles.following(replace(FOLLOWING, source_index=source_index), PROMOTED, NOW)
