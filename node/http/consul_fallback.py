@@ -27,8 +27,11 @@ _GATEWAY_ERRORS = (502, 503, 504)
 _LOCAL_PARAMETERS = ("dc", "datacenter", "token")
 _DATACENTER_IN_BODY = ("/v1/catalog/register", "/v1/catalog/deregister", "/v1/coordinate/update")
 """The writes whose body can name a datacenter. Consul's catalog ignores ``?dc=`` in them."""
-_AGENT_DATACENTER_ONLY = ("/v1/acl/token", "/v1/acl/auth-method", "/v1/acl/binding-rule", "/v1/acl/bootstrap")
-"""Prefixes of the writes that Consul 1.7 applies in the agent's own datacenter, whatever the request names."""
+_AGENT_DATACENTER_ONLY = (
+    "/v1/acl/token", "/v1/acl/auth-method", "/v1/acl/binding-rule", "/v1/acl/bootstrap",
+    "/v1/acl/create", "/v1/acl/update", "/v1/acl/clone", "/v1/acl/destroy",
+)  # fmt: skip
+"""Prefixes of the writes that Consul 1.7 may apply in another datacenter than the one that the request names."""
 _LICTOR_ONLY = (
     "/v1/batch", "/v1/connect/revocations", "/v1/discovery/", "/v1/mesh", "/v1/operator/acme",
     "/v1/operator/federation", "/v1/operator/join-token", "/v1/operator/node-ca",

@@ -116,7 +116,15 @@ async def test_no_write_lands_in_the_fallback_agents_datacenter(consul: tuple[Ag
             assert await dc2.call("GET", "/v1/catalog/node/y") is None
         for body in ({"Node": "y", "Address": "10.2.0.8", "DATACENTER": "dc1"}, []):
             assert await new.call("PUT", "/v1/catalog/register?dc=dc2", body) == 400
-        for path in ("token", "token/id/clone", "auth-method", "binding-rule/id", "bootstrap"):
+        for path in (
+            "token",
+            "token/id/clone",
+            "auth-method",
+            "binding-rule/id",
+            "bootstrap",
+            "create",
+            "destroy/id",
+        ):
             response = await datacenter.request("PUT", f"/v1/acl/{path}?dc=dc2", {})
             assert (response.status, "a Consul agent in dc2" in response.text) == (400, True)
 
