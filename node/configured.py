@@ -20,6 +20,7 @@ from node.backend import Backend
 from node.certificate_keys import with_sealed_keys
 from node.consul_config.agent import ConsulAgent
 from node.consul_config.definitions import ConfiguredCheck
+from node.consul_config.translate import AUTOPILOT_KEYS
 from node.errors import BadRequest, NodeError
 from node.host.files import read_json_file, update_private
 from node.http.endpoints.config import checked_entry
@@ -156,7 +157,11 @@ class ConfiguredAgent:
             return
         stored = (await self._backend.query("operator.autopilot", {})).decode(AutopilotConfig)
         actual, wanted = msgspec.to_builtins(stored), msgspec.to_builtins(configured)
-        if differing := [name for name in settings if actual.get(name) != wanted.get(name)]:
+        if differing := [
+            key
+            for key, (field, *_) in AUTOPILOT_KEYS.items()
+            if field in settings and actual.get(field) != wanted.get(field)
+        ]:
             log.warning(
                 "autopilot: the cluster has stored other values for %s, so the configured ones have no effect. "
                 "To change the stored values, run: lictor operator autopilot set-config",

@@ -35,7 +35,7 @@ COMMAND_OVERHEAD_BYTES = 64 * 1024
 """Space reserved for a Raft command's overhead, on top of the largest value."""
 _UNBOUNDED = {"limits.http_max_conns_per_client": 1_000_000}
 """Keys for which 0 or -1 means no limit, and their maximum in Lictor."""
-_AUTOPILOT = {
+AUTOPILOT_KEYS = {
     "cleanup_dead_servers": ("CleanupDeadServers", 0, 1),
     "max_trailing_logs": ("MaxTrailingLogs", 1, TRAILING_LOGS_MAX),
     "min_quorum": ("MinQuorum", 0, SERVERS_MAX),
@@ -469,7 +469,7 @@ class _Translation:
 
     def _autopilot(self) -> dict[str, Any]:
         parsed, settings = self._parsed, {}
-        for name, (field, lowest, highest) in _AUTOPILOT.items():
+        for name, (field, lowest, highest) in AUTOPILOT_KEYS.items():
             if (key := f"autopilot.{name}") not in parsed.values:
                 continue
             is_duration = KEYS[key].kind == "duration"

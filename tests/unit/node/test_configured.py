@@ -78,7 +78,7 @@ async def test_autopilot_settings_that_differ_from_the_stored_ones_are_reported(
         agent = await configured(node)
         for count, is_reported in ((100, False), (100, False), (200, True)):
             await agent.initialize_cluster(agent_of({"autopilot": {"max_trailing_logs": count}}, dev=True))
-            assert ("has stored other values for MaxTrailingLogs, so" in caplog.text) == is_reported
+            assert ("has stored other values for max_trailing_logs, so" in caplog.text) == is_reported
         await agent.close()
 
 
