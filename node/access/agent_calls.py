@@ -9,16 +9,16 @@ A call from another datacenter has an empty node name, and only the permissions 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any
 
 import msgspec
 
 from node import operator_rpcs as rpcs
 from node import peering_rpcs as peering
-from node.access.commands import RunQuery, list_permissions, required_permissions
+from node.access.commands import RunQuery, list_permissions, reads_tree, required_permissions
 from node.access.permissions import ANY, Permission, denial_message, first_missing
-from node.access.readable import visible_keys
+from node.access.readable import visible_keys, visible_txn_outcome
 from node.acl_tokens import TokenResolver, lookup_key
 from node.errors import Refused
 from node.external.rpcs import AGENT_RPCS, ListExternal
@@ -56,7 +56,7 @@ _READ_RPCS = frozenset(
 _KV_PREFIX_QUERIES = frozenset({"kv.list", "kv.keys", "kv.locked"})
 
 ResultFilter = Callable[[Any], Any]
-"""Returns the part of a query's value that the caller may read."""
+"""Returns the part of a query's or a command's value that the caller may read."""
 
 
 class RpcAuthorizer:
@@ -85,10 +85,10 @@ class RpcAuthorizer:
         """Whether a call with this token can be checked without waiting."""
         return self._tokens.resolve_nowait(lookup_key(token or "")) is not None
 
-    async def write(self, node: str, token: str | None, command: Any) -> None:
-        """Authorize a command. Raises Refused (403)."""
+    async def write(self, node: str, token: str | None, command: Any) -> ResultFilter | None:
+        """Authorize a command; return a filter for its value, if parts of it may be hidden. Raises Refused (403)."""
         if not self.is_checked(token):
-            return
+            return None
         if isinstance(command, c.UpsertPreparedQuery) and command.query.token_hash:
             # Otherwise a caller could use a token by its hash alone, without knowing its secret.
             raise Refused("a prepared query with a token must be written with acl.write", http_status=403)
@@ -105,6 +105,9 @@ class RpcAuthorizer:
         if self._key_list_policy and isinstance(command, c.Txn):
             permissions = [*permissions, *(need for op in command.ops for need in list_permissions(op))]
         await self._require(node, token, permissions)
+        if isinstance(command, c.Txn) and any(map(reads_tree, command.ops)):
+            return partial(visible_txn_outcome, (await self._tokens.resolve(token or "")).authorizer)
+        return None
 
     async def _run_query_without_checks(self, query: str, params: dict[str, Any]) -> Any:
         """Run a query as if the node had no checks, so that an agent needs no permission to replace its own."""

@@ -7,7 +7,7 @@ service requires the permission for the name under which it is registered.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from typing import Any
+from typing import Any, TypeGuard
 
 from node.access.permissions import BELOW, Permission, intention_permission, node_write, service_write
 from raftstate.acl import LIST, READ, WRITE, Authorizer
@@ -257,12 +257,17 @@ async def _txn(command: c.Txn, run_query: RunQuery) -> list[Permission]:
 
 
 _DELETES = frozenset({"delete", "delete-cas"})
-_KV_READS = frozenset({"get", "get-or-empty", "check-index", "check-session", "check-not-exists"})
+_KV_READS = frozenset({"get", "get-or-empty", "get-tree", "check-index", "check-session", "check-not-exists"})
+
+
+def reads_tree(op: c.TxnOp) -> TypeGuard[c.TxnKV]:
+    """Whether an operation returns keys that it does not name, so that its results must be filtered."""
+    return isinstance(op, c.TxnKV) and op.verb == "get-tree"
 
 
 def list_permissions(op: c.TxnOp) -> list[Permission]:
     """Return what an operation also requires if ``acl.enable_key_list_policy`` is set."""
-    return [Permission("key", LIST, op.key)] if isinstance(op, c.TxnKV) and op.verb == "get-tree" else []
+    return [Permission("key", LIST, op.key)] if reads_tree(op) else []
 
 
 async def txn_permissions(op: c.TxnOp, run_query: RunQuery) -> list[Permission]:
@@ -271,8 +276,6 @@ async def txn_permissions(op: c.TxnOp, run_query: RunQuery) -> list[Permission]:
         case c.TxnKV():
             if op.verb in _KV_READS:
                 return [Permission("key", READ, op.key)]
-            if op.verb == "get-tree":
-                return [Permission("key", READ, op.key, BELOW)]
             return [Permission("key", WRITE, op.key, BELOW if op.verb == "delete-tree" else "one")]
         case c.TxnNode():
             access = READ if op.verb == "get" else WRITE

@@ -76,6 +76,10 @@ def denial_message(principal: Principal, permission: Permission) -> str:
     text = f"Permission denied: {who} lacks permission '{permission.resource}:{access_keyword(permission.access)}'"
     if permission.resource not in SINGLETON_RESOURCES and (permission.name or permission.scope == ONE):
         text += f" on {json.dumps(permission.name, ensure_ascii=False)}"
+    if permission.scope == BELOW and principal.authorizer.allows(
+        permission.resource, permission.name, permission.access
+    ):
+        text += ": it is needed for everything under that prefix, but a more specific rule restricts it"
     if anonymous:
         text += ". The anonymous token is used implicitly when a request does not specify a token."
     return text

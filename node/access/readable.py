@@ -159,6 +159,14 @@ def visible_keys(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
     return lambda row: token.allows("key", row if isinstance(row, str) else _field(row, "key"), READ)
 
 
+def visible_txn_outcome(token: Authorizer, outcome: dict[str, Any]) -> dict[str, Any]:
+    """Return the outcome of a transaction without the KV entries that the token may not read."""
+    if not outcome["Results"]:
+        return outcome
+    is_visible = visible_keys(token, {})
+    return outcome | {"Results": [item for item in outcome["Results"] if "KV" not in item or is_visible(item["KV"])]}
+
+
 def _config(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
     def is_visible(row: Any) -> bool:
         permission = config_permission(row["Kind"], row["Name"], READ)

@@ -8,6 +8,7 @@ from aiohttp import web
 
 from node.access.commands import RunQuery, list_permissions, required_permissions, txn_permissions
 from node.access.permissions import Permission, denial_message, first_missing, is_hidden
+from node.access.readable import visible_txn_outcome
 from node.acl_tokens import Principal
 from node.errors import Refused
 from node.http.context import Context
@@ -45,6 +46,14 @@ async def denied_operations(ctx: Context, request: web.Request, ops: tuple[c.Txn
             errors.append({"OpIndex": number, "What": _denial(principal, op, missing)})
     request[COMMAND_AUTHORIZED] = not errors
     return errors
+
+
+def visible_outcome(request: web.Request, outcome: dict[str, Any]) -> dict[str, Any]:
+    """Return the outcome of a transaction without the keys that the token may not read."""
+    principal = request.get(PRINCIPAL)
+    if principal is None or principal.authorizer.allows_everything:
+        return outcome
+    return visible_txn_outcome(principal.authorizer, outcome)
 
 
 def _denial(principal: Principal, op: c.TxnOp, missing: Permission) -> str:

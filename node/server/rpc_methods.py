@@ -25,6 +25,7 @@ from node.protocol import (
     QUERIES_SERVERS_ONLY,
     SERVERS_ONLY,
     AgentsReport,
+    ApplyReply,
     ApplyRequest,
     HeartbeatReply,
     OperatorRequest,
@@ -129,9 +130,13 @@ class ServerRpc:
         """Handle a write."""
         request = decode(call.body, ApplyRequest)
         _check_servers_only(call, command_name(request.command), SERVERS_ONLY)
+        result_filter = None
         if (access := self._authorizer_for(call)) is not None:
-            await access.write(call.peer.node, request.token, _command(request.command))
-        return await self._backend.writes.apply_raw(request, call.remaining_s())
+            result_filter = await access.write(call.peer.node, request.token, _command(request.command))
+        encoded = await self._backend.writes.apply_raw(request, call.remaining_s())
+        if result_filter is None or (reply := decode(encoded, ApplyReply)).refusal is not None:
+            return encoded
+        return encode(ApplyReply(reply.index, result_filter(reply.value)))
 
     def apply_directly(self, call: Call, reply: Reply) -> bool:
         """Handle a write without a task if this server is the leader. The write then waits only to be committed."""
@@ -142,7 +147,8 @@ class ServerRpc:
         if (access := self._authorizer_for(call)) is not None:
             if not access.can_check_now(request.token):
                 return False
-            _run_synchronously(access.write(call.peer.node, request.token, _command(request.command)))
+            if _run_synchronously(access.write(call.peer.node, request.token, _command(request.command))):
+                return False  # `apply` filters the result
         return self._backend.writes.submit_raw(request, call.remaining_s(), reply.send)
 
     async def query(self, call: Call) -> bytes:
@@ -379,12 +385,12 @@ def _body(call: Call, kind: type[T]) -> T:
     return kind() if call.body == encode(True) else decode(call.body, kind)
 
 
-def _run_synchronously(check: Coroutine[Any, Any, None]) -> None:
+def _run_synchronously(check: Coroutine[Any, Any, T]) -> T:
     """Run an ACL check that never awaits, without a task. Its exceptions propagate."""
     try:
         check.send(None)
-    except StopIteration:
-        return
+    except StopIteration as finished:
+        return cast("T", finished.value)
     check.close()
     raise RuntimeError("the ACL check unexpectedly awaited")
 

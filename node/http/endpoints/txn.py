@@ -15,7 +15,7 @@ from node.http.errors import BadRequest, HttpError
 from node.http.respond import json_response
 from node.http.responses.catalog import NodeRow, ServiceRow
 from node.http.shapes import check_row, node_shape, service_shape
-from node.http.write_permissions import denied_operations
+from node.http.write_permissions import denied_operations, visible_outcome
 from node.http.writing import body_as, write
 from raftstate.model.catalog import Check, Node, ServiceInstance
 from raftstate.model.catalog import Check as CatalogCheck
@@ -154,7 +154,7 @@ async def txn(ctx: Context, request: web.Request) -> web.StreamResponse:
     ops = tuple(_command(number, operation, ctx) for number, operation in enumerate(body))
     outcome: dict[str, Any] = {"Results": None, "Errors": await denied_operations(ctx, request, ops)}
     if not outcome["Errors"]:
-        outcome = await write(ctx, request, commands.Txn(ops))
+        outcome = visible_outcome(request, await write(ctx, request, commands.Txn(ops)))
     if outcome["Results"] is not None:
         outcome["Results"] = [_result(result) for result in outcome["Results"]]
     for error in outcome["Errors"] or ():
