@@ -334,7 +334,12 @@ class Api:
             status, body = response.status, response.read()
         if status == 429 or status >= 500:
             raise _ConnectionLost(f"status {status}")
-        return b'"lictor"' in body if status == 200 else status != 404
+        return _is_lictor_version(status, body)
+
+    def runs_consul(self) -> bool:
+        """Return whether the agent is Consul's. It is asked each time, because both use the same port."""
+        response = replace(self, datacenter="", query={}).get(VERSION_PATH, accepted=(403, 404))
+        return not _is_lictor_version(response.status, response.body)
 
     def _connection_lost_error(self, method: str, reason: str) -> CliError:
         if method == "GET" and self.is_reachable():
@@ -518,3 +523,8 @@ def error_for(status: int, body: bytes, reason: str | None = None) -> CliError:
             ". To enable ACLs, set acl_enabled = true in cluster.toml, then restart each agent (docs/tasks/acl.md)"
         )
     return Rejected(text, status, reason_code(reason, text))
+
+
+def _is_lictor_version(status: int, body: bytes) -> bool:
+    """Whether a response to `VERSION_PATH` is Lictor's. Older Consul releases do not have that endpoint."""
+    return b'"lictor"' in body if status == 200 else status != 404

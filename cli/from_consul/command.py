@@ -19,7 +19,13 @@ from cli.from_consul.hidden import HIDDEN_REASON
 from cli.from_consul.importer import Importer
 from cli.from_consul.read import Source, read_unsupported
 from cli.from_consul.rows import Content, Skipped
-from cli.from_consul.scope import require_distinct, require_same_datacenter, scope_notes, without_fallback
+from cli.from_consul.scope import (
+    require_distinct,
+    require_lictor,
+    require_same_datacenter,
+    scope_notes,
+    without_fallback,
+)
 from cli.from_consul.services_back import copy_services_back
 from cli.output import Styled, echo, note, one_line, print_json, print_table
 
@@ -80,6 +86,10 @@ def run(args: Args) -> int:
     else:
         old = _source_api(args)
         require_distinct(old, new)
+    if not args.boolean("dry-run"):
+        require_lictor(new)
+    elif new.runs_consul():
+        note(f"Warning: the agent at {new.address} runs Consul, so this report does not compare with Lictor's data")
     for text in scope_notes(old, new, prune=args.boolean("prune")):
         note(f"Note: {one_line(text)}")
     if args.boolean("watch"):
@@ -115,6 +125,7 @@ def _services_back(args: Args, new: Api) -> int:
     old = _source_api(args)
     if not removes:
         require_distinct(old, new)
+        require_lictor(new)
         require_same_datacenter(old, new)
     if args.boolean("watch"):
         interval_s = args.seconds("every", DEFAULT_INTERVAL_S)

@@ -14,6 +14,7 @@ from cli.from_consul.plan import History, absent, compare, without
 from cli.from_consul.read import Source, read_content
 from cli.from_consul.renames import Renames, find_renames, renamed
 from cli.from_consul.rows import NODE, TOKEN, Content, Skipped, key_of, removed_instances
+from cli.from_consul.scope import require_lictor
 from cli.from_consul.write import write_changes, write_renames
 from cli.output import note
 
@@ -70,6 +71,7 @@ class Importer:
 
     def step(self) -> tuple[list[Change], list[Skipped]]:
         """Run one pass. Return its changes, and the skipped objects that the previous pass did not skip."""
+        require_lictor(self._new)  # its host may have been rolled back since the previous pass
         report = self.run()
         newly_skipped = [item for item in dict.fromkeys(report.skipped) if item not in self._reported]
         self._reported = set(report.skipped)

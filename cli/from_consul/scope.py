@@ -44,6 +44,15 @@ def scope_notes(old: Source, new: Api, *, prune: bool) -> Iterator[str]:
             )
 
 
+def require_lictor(new: Api) -> None:
+    """Reject a Consul agent as the destination. The default address reaches one until the host has migrated."""
+    if new.runs_consul():
+        raise UsageError(
+            f"lictor import: the agent at {new.address} runs Consul, not Lictor. Set the address of a Lictor agent "
+            "with -http-addr"
+        )
+
+
 def require_distinct(old: Api, new: Api) -> None:
     """Reject importing a cluster into itself, which happens if the environment still points at the old one."""
     ids = [_agent_config(api).get("NodeID") for api in (old, new)]

@@ -16,6 +16,7 @@ from cli.commands.apply_rows import Row
 from cli.errors import CliError, Rejected
 from cli.from_consul.hidden import PROBE_NAME, Presence, Visibility
 from cli.from_consul.rows import COPY_META, NODE, Skipped, agent_nodes, node_writes
+from cli.from_consul.scope import require_lictor
 from node.queries.wan_addresses import with_current_defaults
 from raftstate.model.catalog import NODE_WARNING
 
@@ -29,6 +30,8 @@ _RESERVED_META = ("consul-", "external-")
 
 def copy_services_back(old: Api, new: Api | None) -> tuple[list[Change], list[Skipped]]:
     """Make the copies in ``old`` match the services of ``new``; with None, remove them all. Raises CliError."""
+    if new is not None:
+        require_lictor(new)
     desired = {row.name: row for row in _desired(new)} if new is not None else {}
     response = old.get("/v1/catalog/nodes")
     nodes, is_filtered = response.json(), response.is_filtered

@@ -16,6 +16,7 @@ import pytest
 from cli.client import Api
 from cli.demo.stage import wait_until
 from cli.errors import EXIT_UNKNOWN, CliError
+from cli.from_consul.importer import Importer
 from cli.from_consul.scope import scope_notes, without_fallback
 from cli.main import main
 from tests.e2e.support_dev import LICTOR, answers, running, typed
@@ -186,6 +187,21 @@ async def test_an_import_never_writes_to_a_consul_datacenter(consul: tuple[Agent
         api.datacenter = "dc2"  # as if it had been removed from the federation during a -watch
         with pytest.raises(CliError, match="No path to datacenter 'dc2'"):
             await asyncio.to_thread(api.put, "/v1/kv/imported", b"")
+
+
+@needs_consul
+async def test_an_import_never_writes_to_a_consul_agent(consul: tuple[Agent, Agent], tmp_path: Path) -> None:
+    dc1, dc2 = consul
+    snapshot, address = str(tmp_path / "old.snap"), f"127.0.0.1:{dc1.http}"
+    await asyncio.to_thread(typed, address, [CONSUL], "snapshot", "save", snapshot)
+    with pytest.raises(AssertionError, match="runs Consul, not Lictor"):
+        await asyncio.to_thread(typed, address, LICTOR, "import", "-from", snapshot)
+    for flags in ((), ("-watch",), ("-services-back",)):
+        with pytest.raises(AssertionError, match="runs Consul, not Lictor"):
+            await run_import(dc1, dc2, *flags)
+    assert "Nothing was written" in await run_import(dc1, dc2, "-dry-run")
+    with pytest.raises(CliError, match="runs Consul, not Lictor"):  # the host is rolled back during a -watch
+        await asyncio.to_thread(Importer(Api(f"127.0.0.1:{dc2.http}"), Api(address), prune=True).step)
 
 
 @needs_consul
