@@ -28,7 +28,7 @@ from node.host.files import file_name, write_private
 from node.tasks import Tasks, wait_for_event
 from raftstate.clock import utc_now
 from raftstate.model.certificates import CARoots, Leaf
-from raftstate.model.identity import SpiffeId, is_portable
+from raftstate.model.identity import InvalidSpiffeId, SpiffeId, is_portable
 
 log = logging.getLogger("lictor.agent.leaf")
 
@@ -239,12 +239,14 @@ class LeafManager:
         path = self._directory / file_name("\0".join(key))
         try:
             service, instance, leaf = msgspec.json.decode(path.read_bytes(), type=tuple[str, str, Leaf])
+            datacenter = SpiffeId.parse(leaf.service_uri).datacenter
         except FileNotFoundError:
             return None
-        except (OSError, msgspec.DecodeError) as error:
+        except (OSError, msgspec.DecodeError, InvalidSpiffeId) as error:
             log.warning("cannot load the saved leaf certificate of %s %s, requesting a new one: %s", *key, error)
             return None
-        return leaf if (service, instance) == key else None
+        is_renamed = datacenter.lower() != self._datacenter.lower()
+        return leaf if (service, instance) == key and not is_renamed else None
 
     def _is_current(self, leaf: Leaf) -> bool:
         """Whether the leaf is valid now and signed by the active root (unless the roots are not known yet)."""
