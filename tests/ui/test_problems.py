@@ -66,6 +66,14 @@ async def test_the_ui_reports_that_a_token_is_required(browser: Browser, tmp_pat
         await context.close()
 
 
+async def test_a_cluster_without_services_shows_its_problems(empty: Node, page: Page) -> None:
+    problem = {"Cause": "link-down", "Level": 1, "Text": "the link to dc2 is down", "Remedy": "", "Service": ""}
+    status = await empty.get("/v1/mesh/status") | {"Troubles": [problem]}
+    await page.route("**/v1/mesh/status", lambda request: request.fulfill(json=status))
+    await page.goto("/ui/mesh")
+    await expect(page.get_by_role("region", name="Needs attention")).to_contain_text("link to dc2 is down")
+
+
 async def test_a_new_cluster_shows_how_to_get_started(empty: Node, page: Page) -> None:
     await page.goto("/ui/mesh")
     await expect(page.get_by_role("heading", name="No services yet")).to_be_visible()

@@ -111,7 +111,10 @@ export async function show(page) {
     leaving.update(traffic);
     modes.forEach((mode, n) => mode.setAttribute("aria-pressed", String(state.list === (n === 1))));
     const all = [...new Set([...services.keys(), ...traffic.Pairs.flatMap((pair) => [pair.Source, pair.Destination])])].sort();
-    if (!all.length) return fill(page.root, alerts, access.cut ? empty("No services yet") : start());
+    if (!all.length) {
+      drawAlerts();
+      return fill(page.root, alerts, access.cut ? empty("No services yet") : start());
+    }
     if (!content.isConnected) fill(page.root, totals, alerts, content);
     shown = { ...compose(all, traffic.Pairs, state.focus), all, unreported: unreportedServices(traffic) };
     shown.nodes = shown.nodes.map(describeNode);
