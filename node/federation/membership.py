@@ -36,7 +36,8 @@ def after_join(own: Link, rows: Rows, other: Membership, *, explicit: bool) -> L
         if existing and not (existing.removed or candidate.removed) and existing.cluster_id != candidate.cluster_id:
             raise Refused(
                 f"two different clusters are named {candidate.name}: give each datacenter its own name. If the old "
-                f"{candidate.name} was replaced, remove it first: lictor force-leave -wan {candidate.name}",
+                f"{candidate.name} was replaced, remove it first, through an agent of any other datacenter: lictor "
+                f"force-leave -wan {candidate.name}",
                 http_status=409,
             )
     old = rows.get(link.key)

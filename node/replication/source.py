@@ -107,8 +107,8 @@ class Source:
             if not local.state.is_secondary:
                 cause = f"is a new or rebuilt primary datacenter, which {caller} has not replicated from yet"
             raise Refused(
-                f"nothing was written, because {local.name} {cause}: retry once `lictor operator federation status` "
-                f"in {caller} shows that it is replicating",
+                f"nothing was written, because {local.name} {cause}: run `lictor operator federation status` in "
+                f"{caller}, resolve what it reports, and retry once it is replicating",
                 http_status=503,
             )
         await self._authorize(command, request.token)
