@@ -142,6 +142,8 @@ class Api:
     """Headers added to every request."""
     prints_json: bool = False
     """Whether the command prints JSON. If so, an empty list is valid output even if ACLs filtered the results."""
+    before_write: Callable[[], None] | None = None
+    """Runs before each attempt of a write, and may raise :class:`CliError` to prevent it."""
     unreachable_advice: str = (
         "Start one with lictor cluster up, or lictor agent -config FILE -node NAME; or set another address with "
         "-http-addr or LICTOR_HTTP_ADDR"
@@ -289,6 +291,8 @@ class Api:
             try:
                 if unconfirmed is not None and not self._is_lictor:
                     raise unconfirmed
+                if is_write and self.before_write is not None:
+                    self.before_write()
                 with self._exchange(request, timeout_s=remaining_s + blocking_wait_s + GRACE_S) as (_, response):
                     content = response.read()
             except NoAgent as error:

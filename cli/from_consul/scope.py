@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from cli.client import Api
@@ -16,7 +17,7 @@ from node.consul_fallback import FORWARDED_HEADER
 
 def without_fallback(new: Api) -> Api:
     """Return a client whose requests never reach Consul. Rejects a ``-datacenter`` that does not run Lictor."""
-    api = replace(new, headers={FORWARDED_HEADER: "1"})
+    api = replace(new, headers={FORWARDED_HEADER: "1"}, before_write=partial(require_lictor, new))
     try:
         federated = replace(api, datacenter="").get("/v1/catalog/datacenters").json() if api.datacenter else []
     except CliError:

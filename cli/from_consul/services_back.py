@@ -30,9 +30,10 @@ _RESERVED_META = ("consul-", "external-")
 
 def copy_services_back(old: Api, new: Api | None) -> tuple[list[Change], list[Skipped]]:
     """Make the copies in ``old`` match the services of ``new``; with None, remove them all. Raises CliError."""
+    desired = {}
     if new is not None:
-        require_lictor(new)
-    desired = {row.name: row for row in _desired(new)} if new is not None else {}
+        desired = {row.name: row for row in _desired(new)}
+        require_lictor(new)  # its host may have been rolled back
     response = old.get("/v1/catalog/nodes")
     nodes, is_filtered = response.json(), response.is_filtered
     copies = [node for node in nodes if COPY_META in (node.get("Meta") or {})]

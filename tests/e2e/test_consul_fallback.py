@@ -202,6 +202,8 @@ async def test_an_import_never_writes_to_a_consul_agent(consul: tuple[Agent, Age
     assert "Nothing was written" in await run_import(dc1, dc2, "-dry-run")
     with pytest.raises(CliError, match="runs Consul, not Lictor"):  # the host is rolled back during a -watch
         await asyncio.to_thread(Importer(Api(f"127.0.0.1:{dc2.http}"), Api(address), prune=True).step)
+    with pytest.raises(CliError, match="runs Consul, not Lictor"):  # or in the middle of a pass
+        await asyncio.to_thread(without_fallback(Api(address)).put, "/v1/kv/imported", b"")
 
 
 @needs_consul
