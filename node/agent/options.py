@@ -5,6 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from node.host.ipv6 import HAS_IPV6
+from raftstate.model.address import listen_address
+
 
 @dataclass
 class AgentOptions:
@@ -68,6 +71,15 @@ class AgentOptions:
     sidecar_port_min: int = 21000
     """Start of the port range that is assigned to ``Connect.SidecarService``. The default range is Consul's."""
     sidecar_port_max: int = 21255
+
+    @property
+    def address_for_proxies(self) -> str:
+        """The node address from which proxies derive where they listen by default; see `listen_address`.
+
+        It is ``::``, which includes IPv4, if only the WAN address is IPv6.
+        """
+        needs_ipv6 = HAS_IPV6 and ":" in self.wan_address and listen_address({}, "", self.address) == "0.0.0.0"
+        return "::" if needs_ipv6 else self.address
 
     def translates(self, datacenter: str) -> bool:
         """Whether the addresses of a datacenter's nodes and services are replaced with their WAN addresses."""

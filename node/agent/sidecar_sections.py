@@ -361,7 +361,7 @@ class SidecarSections:
             protocol=protocol_of(proxy.config) or default_protocol(defaults, proxy_defaults) or "tcp",
             zone=row.locality.get("Zone", "") or row.locality.get("zone", "") or self._options.zone,
             config=config,
-            listen_address=listen_address(config, row.address, self._options.address),
+            listen_address=listen_address(config, row.address, self._options.address_for_proxies),
             exposed=exposed_paths(self._exposed.paths, defaults, proxy_defaults),
             normalization=normalization_of(self._mesh.row),
             plaintext_port=(self.registered_port() or proxy.local_service_port) if permissive else 0,

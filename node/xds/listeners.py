@@ -65,10 +65,7 @@ def mesh_listener(
         **{name: value for name, value in custom_listener.items() if name not in ("name", "filter_chains")},
         **exact_balance(sidecar.config.get("balance_inbound_connections")),
         "name": types.MESH_LISTENER,
-        "address": address(
-            sidecar.listen_address or sidecar.public_address,
-            port if isinstance(port, int) and port else sidecar.public_port,
-        ),
+        "address": inbound_address(snapshot, port if isinstance(port, int) and port else sidecar.public_port),
         "traffic_direction": "INBOUND",
         "listener_filters": [_TLS_INSPECTOR],
         **(denied_calls.handshake_log() if report_denials else {}),
@@ -264,7 +261,7 @@ def exposed_listeners(snapshot: Snapshot) -> dict[str, EnvoyConfig]:
         ]
         listeners[name] = {
             "name": name,
-            "address": address(sidecar.listen_address or sidecar.public_address, port),
+            "address": inbound_address(snapshot, port),
             "traffic_direction": "INBOUND",
             "filter_chains": [{"name": "exposed", "filters": filters}],
         }
@@ -493,3 +490,20 @@ def route_table(name: str, cluster: str, extra: EnvoyConfig) -> EnvoyConfig:
 
 def _routes(name: str, routes: list[EnvoyConfig]) -> EnvoyConfig:
     return {"name": name, "virtual_hosts": [{"name": name, "domains": ["*"], "routes": routes}]}
+
+
+def accepts_both_families(snapshot: Snapshot) -> bool:
+    """Whether the mesh listener accepts IPv4 on ``::``.
+
+    With the transparent proxy on an IPv6 node, IPv4 has its own listener; see `node.xds.plaintext`.
+    """
+    sidecar = snapshot.self
+    return sidecar.listen_address == "::" and not (snapshot.is_transparent and ":" in sidecar.public_address)
+
+
+def inbound_address(snapshot: Snapshot, port: int) -> EnvoyConfig:
+    """Return the address of a listener that other hosts connect to."""
+    result = address(snapshot.self.listen_address or snapshot.self.public_address, port)
+    if accepts_both_families(snapshot):
+        result["socket_address"]["ipv4_compat"] = True
+    return result

@@ -6,11 +6,11 @@ Only filter chains and their matcher depend on the mesh's services, so a change 
 from __future__ import annotations
 
 import json
-import os
 import socket
 from collections.abc import Mapping
 from typing import Any
 
+from node.host.ipv6 import HAS_IPV6
 from node.xds import listeners, redirection, types
 from node.xds.snapshot import Snapshot
 from node.xds.types import EnvoyConfig, address, extension
@@ -23,7 +23,6 @@ LISTENER, PASSTHROUGH, REJECTED = "outbound", "passthrough", "rejected"
 CONNECTIONS_MAX = 50_000
 _NEVER_PASSED = rf"(127|0|24[0-9]|25[0-5])\..*|::1?|{VIRTUAL_V6.network_address}.*"
 """Virtual addresses without an upstream, and loopback addresses, at which the listener would connect to itself."""
-HAS_IPV6 = os.path.exists("/proc/net/if_inet6")
 
 
 def outbound_listener(

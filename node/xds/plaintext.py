@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import Any
 
+from node.host.ipv6 import HAS_IPV6
 from node.xds import claim_headers, denied_calls, forged_headers, http1, listeners, types
-from node.xds.outbound import HAS_IPV6
 from node.xds.settings import configured_timeout
 from node.xds.snapshot import Snapshot
 from node.xds.types import EnvoyConfig, address, extension, is_http
@@ -35,7 +35,8 @@ def plaintext_listeners(snapshot: Snapshot, *, report: bool) -> dict[str, EnvoyC
         found[LISTENER] = {"address": address(host, sidecar.plaintext_port), "filter_chains": [chain]}
         if host == "::":
             found[LISTENER]["address"]["socket_address"]["ipv4_compat"] = True
-    if snapshot.is_transparent and sidecar.other_family_address and HAS_IPV6:
+    lacks_family = sidecar.other_family_address and not listeners.accepts_both_families(snapshot)
+    if snapshot.is_transparent and lacks_family and HAS_IPV6:
         # The rules redirect both IP families to the mesh port, but the mesh listener has only one.
         found[OTHER_FAMILY_LISTENER] = {
             "address": address(sidecar.other_family_address, sidecar.bind_port),

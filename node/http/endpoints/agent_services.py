@@ -89,7 +89,10 @@ async def service(ctx: Context, request: web.Request) -> web.StreamResponse:
         raise NotFound(f"unknown service ID: {service_id}")
     require_permissions(request, Permission("service", READ, rendered.service))
     # A sidecar listens on the node's advertised address, but its token may lack agent:read to look that up.
-    headers = {"X-Consul-ContentHash": rendered.content_hash, "X-Lictor-Node-Address": ctx.agent.options.address}
+    headers = {
+        "X-Consul-ContentHash": rendered.content_hash,
+        "X-Lictor-Node-Address": ctx.agent.options.address_for_proxies,
+    }
     return json_response(rendered, headers=headers)
 
 

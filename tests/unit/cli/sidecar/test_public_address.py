@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
 from cli.sidecar.public_address import PublicAddress, public_address
 from raftstate.model.address import listen_address
+from tests.support.http_api import serving
 
 BIND = {"bind_address": "10.0.0.9"}
 
@@ -36,3 +39,17 @@ def test_the_registered_address_is_kept_when_the_sidecar_binds_elsewhere() -> No
     config = {"bind_address": "172.17.0.2", "bind_port": 20100}
     assert public_address(config, "10.0.0.5", 443, "10.0.0.1") == PublicAddress("172.17.0.2", 20100, "10.0.0.5", 443)
     assert public_address({}, "", 0, "10.0.0.1") == PublicAddress("0.0.0.0", 0, "", 0)
+
+
+@pytest.mark.parametrize(
+    ("lan", "wan", "expected"),
+    [("10.0.0.1", "fd00::1", "::"), ("10.0.0.1", "192.0.2.1", "0.0.0.0"), ("127.0.0.1", "fd00::1", "127.0.0.1")],
+)
+async def test_a_sidecar_also_listens_in_the_ip_family_of_the_wan_address(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, lan: str, wan: str, expected: str
+) -> None:
+    monkeypatch.setattr("node.agent.options.HAS_IPV6", True)
+    async with serving(tmp_path, address=lan, wan_address=wan) as node:
+        await node.put("/v1/agent/service/register", {"Name": "web", "Port": 80})
+        async with node.http.get(f"{node.url}/v1/agent/service/web") as response:
+            assert public_address({}, "", 0, response.headers["X-Lictor-Node-Address"]).host == expected

@@ -192,3 +192,11 @@ def test_thread_and_handshake_settings_come_from_the_entries() -> None:
     assert [one["connection_balance_config"] for one in listeners.values()] == [{"exact_balance": {}}] * 2
     (chain,) = listeners[types.MESH_LISTENER]["filter_chains"]
     assert chain["transport_socket_connect_timeout"] == "2.5s"
+
+
+@pytest.mark.parametrize(("host", "accepts_both"), [("::", True), ("0.0.0.0", False), ("fd00::1", False)])
+def test_a_listener_on_all_ipv6_addresses_also_accepts_ipv4(host: str, accepts_both: bool) -> None:
+    snapshot = make_snapshot()
+    me = msgspec.structs.replace(snapshot.self, listen_address=host)
+    listener = resources(msgspec.structs.replace(snapshot, self=me))[types.LISTENER][types.MESH_LISTENER]
+    assert listener["address"]["socket_address"].get("ipv4_compat", False) == accepts_both
