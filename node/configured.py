@@ -16,12 +16,14 @@ from node.agent.agent import LocalAgent
 from node.agent.definitions import BadDefinition
 from node.agent.local import Item
 from node.agent.registrations import NotRegistered
+from node.agent.sync import denied_services_warning
 from node.backend import Backend
 from node.certificate_keys import with_sealed_keys
 from node.consul_config.agent import ConsulAgent
-from node.consul_config.definitions import ConfiguredCheck
+from node.consul_config.definitions import ConfiguredCheck, ConfiguredService
+from node.consul_config.persisted_tokens import read_persisted_tokens
 from node.consul_config.translate import AUTOPILOT_KEYS
-from node.errors import BadRequest, NodeError
+from node.errors import BadRequest, NodeError, Refused
 from node.host.files import read_json_file, update_private
 from node.http.endpoints.config import checked_entry
 from node.http.errors import HttpError
@@ -40,6 +42,7 @@ log = logging.getLogger("lictor.configuration")
 APPLIED = ("services", "checks", "tokens", "watches")
 """The parts of a Consul configuration that apply to a running agent, besides the keys of ``cluster.toml``."""
 SERVERS_WAIT_S = 60.0
+RETRY_MIN_S, RETRY_MAX_S = 1.0, 15.0
 
 
 class Registered(msgspec.Struct, frozen=True):
@@ -61,7 +64,10 @@ class ConfiguredAgent:
         self._agent, self._backend, self._tokens = agent, backend, tokens
         self._file = _file(agent.options.data_dir)
         self._registered = registered or Registered()
+        self._is_first_start = registered is None
         self._applied: ConsulAgent | None = None
+        self._retrying: asyncio.Task[None] | None = None
+        """Registers the services that ACLs have denied."""
         self._checks_by_service: dict[str, list[ConfiguredCheck]] = {}
         """The configured checks by service ID. They are registered again each time that their service reappears."""
         self._present: set[str] = set()
@@ -85,14 +91,12 @@ class ConfiguredAgent:
 
         Rejected items are logged; the rest is still applied.
         """
-        self._applied, self._checks_by_service = configuration, {}
+        if self._retrying is not None:
+            self._retrying.cancel()
+            await self._agent.registrations.drain()
+        self._applied, self._checks_by_service, self._retrying = configuration, {}, None
         if self._tokens is not None:
-            for kind, secret_hash in self._registered.tokens.items():
-                if kind not in configuration.tokens and self._tokens.hash_for(kind) == secret_hash:
-                    self._tokens.set(kind, "")  # unless it has been replaced through the API
-            for kind, secret in configuration.tokens.items():
-                self._tokens.set(kind, secret)
-            self._agent.sidecar_tokens.recheck()
+            await self._set_tokens(self._tokens, configuration)
         for script in scripts_of(configuration) - self._agent.options.configured_scripts:
             self._agent.options.configured_scripts |= {script}
         before = self._registered
@@ -105,10 +109,7 @@ class ConfiguredAgent:
         tokens = {kind: hash_secret(secret) for kind, secret in configuration.tokens.items()}
         self._registered = Registered(tuple(services), tuple(checks), tokens)
         await asyncio.to_thread(update_private, self._file, msgspec.json.encode(self._registered))
-        for service_id, service in services.items():
-            with using_token(service.token):
-                work = self._agent.registrations.register_service(service.definition, replace_checks=True)
-                await self._run_or_log(f"service {service_id}", work)
+        denied = await self._register_services(services.values())
         node_checks = [check for check in checks.values() if not check.definition.service_id]
         for check in checks.values():
             if service_id := check.definition.service_id:
@@ -123,6 +124,46 @@ class ConfiguredAgent:
             else:
                 names = ", ".join(check.check_id() for check in service_checks)
                 log.info("configured check %s is waiting for its service %s to be registered", names, service_id)
+        if denied:
+            self._retrying = self._tasks.spawn(self._retry(denied))
+
+    async def _set_tokens(self, tokens: AgentTokens, configuration: ConsulAgent) -> None:
+        if self._is_first_start and configuration.persists_tokens and configuration.data_dir:
+            persisted = await asyncio.to_thread(read_persisted_tokens, Path(configuration.data_dir))
+            for kind, secret in persisted.items():
+                if configuration.tokens.get(kind, secret) == secret:
+                    tokens.set(kind, secret)
+                    log.info("acl: adopted the %s token that Consul had persisted", kind)
+                else:
+                    log.warning("acl: acl.tokens.%s replaces the different token that Consul had persisted", kind)
+        self._is_first_start = False
+        for kind, secret_hash in self._registered.tokens.items():
+            if kind not in configuration.tokens and tokens.hash_for(kind) == secret_hash:
+                tokens.set(kind, "")  # unless it has been replaced through the API
+        for kind, secret in configuration.tokens.items():
+            tokens.set(kind, secret)
+        self._agent.sidecar_tokens.recheck()
+
+    async def _register_services(self, services: Iterable[ConfiguredService]) -> list[ConfiguredService]:
+        """Return the services that ACLs have denied, and report them as a node warning."""
+        denied, problems = [], []
+        for service in services:
+            what = f"service {service.definition.service_id()}"
+            with using_token(service.token):
+                work = self._agent.registrations.register_service(service.definition, replace_checks=True)
+                error = await self._run_or_log(what, work)
+            if isinstance(error, Refused) and error.http_status == 403:
+                denied.append(service)
+                problems.append(f"{what} in the configuration was rejected: {error}")
+        self._agent.set_node_warning("configured-services", denied_services_warning(problems))
+        return denied
+
+    async def _retry(self, denied: list[ConfiguredService]) -> None:
+        """Keep registering services, because their token may be set or created later."""
+        pause_s = RETRY_MIN_S
+        while denied:
+            await asyncio.sleep(pause_s)
+            denied, pause_s = await self._register_services(denied), min(pause_s * 2, RETRY_MAX_S)
 
     def _changed(self, item: Item) -> None:
         """Register the checks of each newly registered service."""
@@ -192,7 +233,8 @@ class ConfiguredAgent:
         return (await self._backend.apply(command)).unwrap()
 
     @staticmethod
-    async def _run_or_log(what: str, work: Awaitable[Any]) -> None:
+    async def _run_or_log(what: str, work: Awaitable[Any]) -> Exception | None:
+        """Return the error if the work was rejected."""
         try:
             with lenient(), WarningsTo(log.debug):  # the warnings were logged when the files were read
                 await work
@@ -200,6 +242,8 @@ class ConfiguredAgent:
             pass  # it was already deregistered manually
         except (NodeError, BadDefinition, HttpError) as error:
             log.error("%s in the configuration was rejected: %s", what, error)  # noqa: TRY400 - the text says it all
+            return error
+        return None
 
 
 def read_registered(data_dir: Path) -> Registered | None:

@@ -22,6 +22,7 @@ from node.acl_tokens import AccessControl, AgentTokens, TokenResolver, create_to
 from node.agent.agent import LocalAgent
 from node.agent.options import AgentOptions
 from node.agent.renaming import Certificate
+from node.agent.sync import denied_services_warning
 from node.backend import Backend
 from node.client.access_settings import AccessSettings
 from node.config import ClusterConfig, DnsSettings, NodeConfig, is_loopback
@@ -178,9 +179,10 @@ class HostServices:
 
     @staticmethod
     async def _report_token_warnings(agent: LocalAgent, access: AccessControl) -> None:
-        """Report the agent's invalid tokens as a health check."""
+        """Report the agent's invalid tokens, and the services that ACLs deny, as health checks."""
         while True:
             if agent.sync.has_leader:  # without a leader, keep the current warning
+                agent.set_node_warning("denied-services", denied_services_warning(agent.sync.denied_services()))
                 with suppress(NodeError):
                     agent.set_node_warning("acl-token", await access.own_tokens_warning())
             await asyncio.sleep(WARNING_INTERVAL_S)

@@ -36,14 +36,15 @@ def bootstrap(args: Args) -> None:
 @commands.add(
     "acl set-agent-token",
     *API_FLAGS,
-    arguments="default|dns|replication TOKEN",
+    arguments="KIND TOKEN",
     data_after=1,
     example="dns 1f0d9a2e-7a0c-4f0e-9f0c-5a5a8d3b7c11",
 )
 def set_agent_token(args: Args) -> None:
     """Set the token that the agent uses for requests without one.
 
-    The default token is for HTTP requests, and the dns token for DNS queries. An empty TOKEN clears it.
+    KIND is default (for HTTP requests), dns, config_file_service_registration (for services that have no token) or
+    replication. An empty TOKEN clears it.
     """
     kind, token = args.positional
     Api.of(args).put(f"/v1/agent/token/{quote(kind)}", {"Token": token})

@@ -16,7 +16,7 @@ import asyncio
 import logging
 import random
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from node.acl_tokens import using_token
@@ -82,7 +82,7 @@ class AntiEntropy:
         self._waiters: dict[Item, list[asyncio.Future[NodeError | None]]] = {}
         self._pushed_index = 0
         """Index of our latest write. A view with a lower index does not show it yet."""
-        self._rejections: dict[Item, str] = {}
+        self._rejections: dict[Item, Refused] = {}
         self._retry: asyncio.TimerHandle | None = None
         self._tasks = Tasks("anti-entropy")
         self._catalog: View | None = None
@@ -144,6 +144,14 @@ class AntiEntropy:
     def has_leader(self) -> bool:
         """Whether a push can succeed now."""
         return self._backend.contact().known_leader
+
+    def denied_services(self) -> list[str]:
+        """Describe each registered service that ACLs keep out of the catalog."""
+        return [
+            f"the catalog rejected service {name}: {error}"
+            for (kind, name), error in self._rejections.items()
+            if kind == "service" and name in self._local.services and error.http_status == 403
+        ]
 
     def mark(self, item: Item) -> None:
         """Push an item's current state, or its removal, as soon as possible."""
@@ -239,8 +247,8 @@ class AntiEntropy:
 
     def _record_rejection(self, item: Item, error: Refused) -> None:
         """Record a rejection. The item is not pushed again until it changes."""
-        if self._rejections.get(item) != str(error):
-            self._rejections[item] = str(error)
+        if str(self._rejections.get(item)) != str(error):
+            self._rejections[item] = error
             log.warning("the catalog rejected %s %s: %s", item[0], item[1] or self._local.node, error)
         check = self._local.checks.get(item[1]) if item[0] == "check" else None
         if check is not None and check.row.service_id in self._local.services:
@@ -471,3 +479,14 @@ class AntiEntropy:
             and (not row.service_id or row.service_id in self._local.services)
         )
         return items
+
+
+def denied_services_warning(problems: Sequence[str]) -> str:
+    """Return the node warning for services that ACLs have denied; empty if there are none."""
+    if not problems:
+        return ""
+    others = f" (and {len(problems) - 1} more)" if len(problems) > 1 else ""
+    return (
+        f"{problems[0]}{others}. The agent keeps trying. Give the service a token with service:write, or run there: "
+        "lictor acl set-agent-token config_file_service_registration SECRET"
+    )

@@ -52,6 +52,8 @@ class ConsulAgent:
     initial_token: str = field(default="", repr=False)
     tokens: Mapping[str, str] = field(default_factory=dict, repr=False)
     """The agent's own tokens, by kind."""
+    persists_tokens: bool = False
+    """Whether a Consul agent with this configuration saves the tokens that are set through its API."""
     services: tuple[ConfiguredService, ...] = ()
     checks: tuple[ConfiguredCheck, ...] = ()
     local_scripts: bool = False

@@ -42,7 +42,7 @@ READ = """
     encrypt:str retry_join:list start_join:list retry_interval:duration retry_max:int
     acl.enabled:bool acl.default_policy:str default_intention_policy:str acl.tokens.initial_management:str
     acl.tokens.default:str acl.tokens.agent:str acl.tokens.agent_recovery:str acl.tokens.replication:str
-    acl.tokens.config_file_service_registration:str acl.tokens.dns:str
+    acl.tokens.config_file_service_registration:str acl.tokens.dns:str acl.enable_token_persistence:bool
     service:tables services:tables check:tables checks:tables config_entries.bootstrap:tables
     enable_local_script_checks:bool log_level:str log_json:bool log_file:str log_rotate_duration:duration
     log_rotate_bytes:int log_rotate_max_files:int enable_syslog:bool syslog_facility:str pid_file:str
@@ -120,7 +120,6 @@ NOT_NEEDED = {
     "ACL changes take effect within a second": """
         acl.policy_ttl:duration acl.role_ttl:duration acl.token_ttl:duration acl.down_policy:str
     """,
-    "an agent always saves its tokens, in a file with mode 0600": "acl.enable_token_persistence:bool",
     "metrics are served at /v1/agent/metrics, also in Prometheus format": """
         telemetry.prometheus_retention_time:duration telemetry.disable_hostname:bool telemetry.filter_default:bool
         telemetry.prefix_filter:list telemetry.retry_failed_connection:bool telemetry.enable_host_metrics:bool

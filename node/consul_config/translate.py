@@ -139,6 +139,7 @@ class _Translation:
             tokens={
                 kind: parsed.text(f"acl.tokens.{kind}") for kind in _TOKENS if parsed.is_set(f"acl.tokens.{kind}")
             },
+            persists_tokens=parsed.boolean("acl.enable_token_persistence"),
             services=services,
             checks=checks,
             local_scripts=parsed.boolean("enable_local_script_checks"),

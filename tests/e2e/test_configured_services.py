@@ -1,0 +1,78 @@
+"""The tokens with which a client agent registers the services of its Consul configuration."""
+
+from __future__ import annotations
+
+import json
+import uuid
+from pathlib import Path
+
+import pytest
+
+from node.configured import ConfiguredAgent, read_registered
+from tests.e2e.test_replication import until
+from tests.support.federation import Datacenter, federation
+from tests.unit.node.consul_config.test_translate import agent_of
+
+WEB = {"service": {"name": "web", "port": 80}}
+
+
+def configured_client(cluster: Datacenter) -> ConfiguredAgent:
+    services = cluster.nodes["client-1"]._services
+    registered = read_registered(services.agent.options.data_dir)
+    return ConfiguredAgent(services.agent, cluster.backend("client-1"), services.access.agent_tokens, registered)
+
+
+async def wait_for(cluster: Datacenter, *, registered: bool, reported: bool) -> None:
+    async def has_state() -> bool:
+        problems = str((await cluster.get("/v1/mesh/status"))["Troubles"])
+        instances = await cluster.get("/v1/catalog/service/web")
+        return (bool(instances), "service web" in problems) == (registered, reported)
+
+    await until(has_state)
+
+
+async def test_a_denied_service_is_reported_and_registered_once_the_agent_has_a_token(tmp_path: Path) -> None:
+    async with federation(tmp_path, datacenters=1, clients=1, acl=True) as fed:
+        cluster = fed["dc1"]
+        configured = configured_client(cluster)
+        await configured.apply(agent_of(WEB, dev=True))
+        await wait_for(cluster, registered=False, reported=True)
+        await configured.apply(agent_of({}, dev=True))
+        await wait_for(cluster, registered=False, reported=False)
+        await configured.apply(agent_of(WEB, dev=True))
+        await cluster.put("/v1/agent/token/default", {"Token": cluster.token}, node="client-1")
+        await wait_for(cluster, registered=True, reported=False)
+        await configured.close()
+
+
+async def test_a_service_that_is_denied_after_an_outage_is_reported(tmp_path: Path) -> None:
+    async with federation(tmp_path, datacenters=1, clients=1, acl=True) as fed:
+        cluster = fed["dc1"]
+        cluster.nodes["client-1"]._services.agent.options.register_wait_s = 0.0
+        configured = configured_client(cluster)
+        await cluster.stop("server-1")
+        await configured.apply(agent_of(WEB, dev=True))
+        await cluster.start("server-1")
+        await wait_for(cluster, registered=False, reported=True)
+        await configured.close()
+
+
+@pytest.mark.parametrize("persistence", [True, False])
+async def test_the_first_start_adopts_the_tokens_that_consul_persisted(tmp_path: Path, persistence: bool) -> None:
+    async with federation(tmp_path / "federation", datacenters=1, clients=1, acl=True) as fed:
+        cluster, own = fed["dc1"], str(uuid.uuid4())
+        tokens = cluster.nodes["client-1"]._services.access.agent_tokens
+        persisted = {"default": cluster.token, "dns": str(uuid.uuid4()), "agent_master": "recovery", "other": "x"}
+        (tmp_path / "acl-tokens.json").write_text(json.dumps(persisted))
+        acl = {"enabled": True, "enable_token_persistence": persistence, "tokens": {"dns": own}}
+        configuration = agent_of({"data_dir": str(tmp_path), "acl": acl}, WEB, dev=True)
+        configured = configured_client(cluster)
+        await configured.apply(configuration)
+        assert (bool(await cluster.get("/v1/catalog/service/web")), tokens.secret_for("dns")) == (persistence, own)
+        await configured.close()
+
+        tokens.set("default", "")
+        restarted = configured_client(cluster)
+        await restarted.apply(configuration)
+        assert tokens.secret_for("default") == ""
+        await restarted.close()
