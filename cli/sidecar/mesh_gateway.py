@@ -80,7 +80,7 @@ def with_addresses(definition: Mapping[str, Any], before: Mapping[str, Any], giv
     return {
         **definition,
         "Port": port,
-        **({"TaggedAddresses": {"wan": wan}} if wan else {}),
+        **({"TaggedAddresses": {**(definition.get("TaggedAddresses") or {}), "wan": wan}} if wan else {}),
         **({"Proxy": {"Config": config}} if config else {}),
     }
 

@@ -19,7 +19,7 @@ from raftstate.model.address import LOOPBACK, is_loopback
 from raftstate.model.catalog import SIDECAR_SUFFIX
 from raftstate.model.clusters import cluster_of, peer_of
 
-PRESERVED_FIELDS = ("Tags", "Meta", "Weights", "Locality")
+PRESERVED_FIELDS = ("Tags", "Meta", "Weights", "Locality", "EnableTagOverride")
 """Registration fields that the sidecar does not use, but preserves when it registers again."""
 
 
@@ -54,7 +54,15 @@ def as_proxy_service(row: Mapping[str, Any], *, with_upstreams: bool = True) -> 
 def preserved_fields(row: Mapping[str, Any]) -> dict[str, Any]:
     """Return the fields that the sidecar's own registration keeps."""
     proxy = {key: value for key in ("Mode", "TransparentProxy") if (value := (row.get("Proxy") or {}).get(key))}
-    return {key: row[key] for key in PRESERVED_FIELDS if row.get(key)} | ({"Proxy": proxy} if proxy else {})
+    fields = {key: row.get(key) for key in PRESERVED_FIELDS} | {"TaggedAddresses": _own_tags(row), "Proxy": proxy}
+    return {key: value for key, value in fields.items() if value}
+
+
+def _own_tags(row: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the tagged addresses, except those that the agent derives from an address and port that may change."""
+    derived = {"Address": row.get("Address"), "Port": row.get("Port") or 0}
+    tags = row.get("TaggedAddresses") or {}
+    return {name: tag for name, tag in tags.items() if not (name.endswith(("_ipv4", "_ipv6")) and tag == derived)}
 
 
 def _upstream(where: str, row: Mapping[str, Any]) -> UpstreamSpec:

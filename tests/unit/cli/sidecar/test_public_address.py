@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from cli.sidecar.public_address import PublicAddress, public_address
+from cli.sidecar.registered import preserved_fields
 from raftstate.model.address import listen_address
 from tests.support.http_api import serving
 
@@ -53,3 +54,12 @@ async def test_a_sidecar_also_listens_in_the_ip_family_of_the_wan_address(
         await node.put("/v1/agent/service/register", {"Name": "web", "Port": 80})
         async with node.http.get(f"{node.url}/v1/agent/service/web") as response:
             assert public_address({}, "", 0, response.headers["X-Lictor-Node-Address"]).host == expected
+
+
+async def test_a_sidecar_keeps_its_registered_wan_address_but_not_the_generated_tags(tmp_path: Path) -> None:
+    kept = {"TaggedAddresses": {"wan": {"Address": "192.0.2.1", "Port": 30001}}, "EnableTagOverride": True}
+    async with serving(tmp_path) as node:
+        sidecar = {"Address": "10.0.0.1", "Port": 20001, **kept}
+        await node.put("/v1/agent/service/register", {"Name": "web", "Connect": {"SidecarService": sidecar}})
+        preserved = preserved_fields(await node.get("/v1/agent/service/web-sidecar-proxy"))
+    assert {key: preserved.get(key) for key in kept} == kept
