@@ -163,7 +163,9 @@ class ConfiguredAgent:
         pause_s = RETRY_MIN_S
         while denied:
             await asyncio.sleep(pause_s)
-            denied, pause_s = await self._register_services(denied), min(pause_s * 2, RETRY_MAX_S)
+            # Evaluated lazily, so that a registration through the API is never replaced.
+            missing = (item for item in denied if item.definition.service_id() not in self._agent.local.services)
+            denied, pause_s = await self._register_services(missing), min(pause_s * 2, RETRY_MAX_S)
 
     def _changed(self, item: Item) -> None:
         """Register the checks of each newly registered service."""

@@ -45,6 +45,18 @@ async def test_a_denied_service_is_reported_and_registered_once_the_agent_has_a_
         await configured.close()
 
 
+async def test_a_retry_does_not_replace_a_registration_through_the_api(tmp_path: Path) -> None:
+    async with federation(tmp_path, datacenters=1, clients=1, acl=True) as fed:
+        cluster = fed["dc1"]
+        configured = configured_client(cluster)
+        await configured.apply(agent_of(WEB, dev=True))
+        await wait_for(cluster, registered=False, reported=True)
+        await cluster.put("/v1/agent/service/register", {"Name": "web", "Port": 8080}, node="client-1")
+        await wait_for(cluster, registered=True, reported=False)
+        assert (await cluster.get("/v1/agent/service/web", node="client-1"))["Port"] == 8080
+        await configured.close()
+
+
 async def test_a_service_that_is_denied_after_an_outage_is_reported(tmp_path: Path) -> None:
     async with federation(tmp_path, datacenters=1, clients=1, acl=True) as fed:
         cluster = fed["dc1"]
