@@ -91,6 +91,8 @@ class Mesh:
     """The ``ModifyIndex`` of each entry."""
     non_voters: frozenset[str] = frozenset()
     """Servers that respond, but do not vote yet."""
+    former_servers: frozenset[str] = frozenset()
+    """Servers in the catalog that are down and are not Raft peers, such as those of a restored snapshot."""
 
 
 def worst_first(problems: Iterable[Problem]) -> list[Problem]:

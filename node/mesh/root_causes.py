@@ -5,6 +5,7 @@ This module finds failed nodes and instances. `node.mesh.attribution` then assig
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Sequence
 
 import msgspec
@@ -87,6 +88,15 @@ def _start_command(mesh: Mesh, node: str) -> str:
     return f"on {node}: systemctl start lictor-agent"
 
 
+def _former_server(mesh: Mesh, node: str) -> Problem:
+    text = f"server {node} is down and is not a Raft peer, so it does not count toward the quorum"
+    remedy = (
+        f"if it is gone, or belongs to the cluster whose snapshot was restored here: lictor force-leave "
+        f"{shlex.quote(node)}; otherwise, {_start_command(mesh, node)}"
+    )
+    return Problem("server", DEGRADED, text, remedy, node=node)
+
+
 def _node_problems(mesh: Mesh) -> dict[Key, Problem]:
     problems: dict[Key, Problem] = {}
     if mesh.lost_quorum:
@@ -109,7 +119,9 @@ def _node_problems(mesh: Mesh) -> dict[Key, Problem]:
         remedy = "do not stop another server until this succeeds: lictor operator autopilot health"
         problems["node", server] = Problem("non-voter", INFO, text, remedy, node=server)
     for check in silent.values():
-        if check.node not in mesh.servers:
+        if check.node in mesh.former_servers:
+            problems["node", check.node] = _former_server(mesh, check.node)
+        elif check.node not in mesh.servers:
             text = (
                 f"the agent on {check.node} is not responding, so its services are marked critical: "
                 f"{one_line(check.output)}"

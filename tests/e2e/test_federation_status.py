@@ -22,6 +22,7 @@ from tests.support.promises import PATIENCE_S
 
 REPAIRS = {
     Advice("datacenters._link_down", "force-leave"),
+    Advice("root_causes._former_server", "force-leave"),
     Advice("datacenters._link_down", "operator federation promote"),
     Advice("datacenters._primary_not_linked", "join"),
     Advice("datacenters._rejoin_advice", "force-leave"),
@@ -248,6 +249,19 @@ async def test_a_secondary_of_a_rebuilt_primary_can_keep_its_copy(tmp_path: Path
         await lictor(dc2, *advised(problem, "operator federation promote"))
         await problems(dc2)
         assert [row["Name"] for row in await dc2.get("/v1/config/service-defaults")] == ["web"]
+
+
+async def test_a_server_from_a_restored_snapshot_is_not_counted_as_a_peer(tmp_path: Path) -> None:
+    async with federation(tmp_path, datacenters=1) as fed:
+        dc1 = fed["dc1"]
+        down = {"CheckID": "serfHealth", "Name": "Serf Health Status", "Status": "critical"}
+        rows = {"Node": "old", "Address": "127.0.0.9", "Service": {"Service": "consul", "Port": 8300}, "Check": down}
+        await dc1.put("/v1/catalog/register", rows)
+        (problem,) = await problems(dc1, "server")
+        assert "does not count toward the quorum" in problem["Text"]
+        assert (await dc1.get("/v1/mesh/status"))["Servers"] == 1
+        await lictor(dc1, *advised(problem, "force-leave"))
+        await problems(dc1)
 
 
 async def test_both_ends_report_a_link_that_works_in_one_direction(

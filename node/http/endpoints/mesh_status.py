@@ -195,6 +195,9 @@ async def _mesh(ctx: Context, lost_quorum: str) -> tuple[Mesh, dict[str, int], b
     unreachable = frozenset(
         row["Name"] for row in raft_servers if parse_duration_s(row["LastContact"]) > LAST_CONTACT_MAX_S
     )
+    down = {check.node for check in checks if check.check_id == SERF_HEALTH}
+    former = (server_nodes & down) - {row["Name"] for row in raft_servers} if raft_servers else frozenset()
+    server_nodes -= former
     server_nodes |= unreachable  # force-leave removes a server from the catalog, but not from Raft
     entries = dict(without_local_datacenter(entries, ctx.datacenter))
     allowed, per_request, explicitly_denied = await _classify_pairs(ctx, traffic["Pairs"])
@@ -216,10 +219,11 @@ async def _mesh(ctx: Context, lost_quorum: str) -> tuple[Mesh, dict[str, int], b
         explicitly_denied=explicitly_denied,
         exposed_keys=await _exposed_keys(ctx) if not lost_quorum and ctx.may_read("mesh", "") else None,
         non_voters=frozenset(row["Name"] for row in raft_servers if not row["Voter"]) - unreachable,
+        former_servers=former,
     )
     counts = {
         "Servers": len(server_nodes),
-        "Agents": len({item.node for item in agents.decode(list[Check])} - server_nodes),
+        "Agents": len({item.node for item in agents.decode(list[Check])} - server_nodes - former),
         "Services": len(
             [name for name in services.raw if name != SERVER_SERVICE and not _is_sidecar_name(name, services.raw)]
         ),
