@@ -354,6 +354,11 @@ class AgentTokens:
         "agent_master": "agent_recovery",
         "acl_replication_token": "replication",
     }
+    RECOVERY = "agent_recovery"
+    RECOVERY_WARNING = (
+        "the agent_recovery token has no effect: Lictor does not grant it any permission. For emergency access, use "
+        "a token with agent:write"
+    )
     _PREFIX = "secret:"
     """Marks a value as a secret. A value without it is a hash, as stored by older releases."""
 

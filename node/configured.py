@@ -131,7 +131,9 @@ class ConfiguredAgent:
         if self._is_first_start and configuration.persists_tokens and configuration.data_dir:
             persisted = await asyncio.to_thread(read_persisted_tokens, Path(configuration.data_dir))
             for kind, secret in persisted.items():
-                if configuration.tokens.get(kind, secret) == secret:
+                if kind == tokens.RECOVERY:
+                    log.warning("acl: %s", tokens.RECOVERY_WARNING)
+                elif configuration.tokens.get(kind, secret) == secret:
                     tokens.set(kind, secret)
                     log.info("acl: adopted the %s token that Consul had persisted", kind)
                 else:

@@ -487,6 +487,6 @@ def denied_services_warning(problems: Sequence[str]) -> str:
         return ""
     others = f" (and {len(problems) - 1} more)" if len(problems) > 1 else ""
     return (
-        f"{problems[0]}{others}. The agent keeps trying. Give the service a token with service:write, or run there: "
-        "lictor acl set-agent-token config_file_service_registration SECRET"
+        f"{problems[0]}{others}. The agent keeps trying. The service's token needs service:write. If it has "
+        "none, run there: lictor acl set-agent-token config_file_service_registration SECRET"
     )

@@ -35,7 +35,9 @@ IGNORED: dict[str, dict[str, tuple[Any, ...]]] = {
     "tokens that are set through the API are always saved in the data directory": {
         "acl.enable_token_persistence": (True,),
     },
-    "this token grants nothing while the servers are unreachable": {"acl.tokens.agent_recovery": _UNSET},
+    "this token grants no permission. For emergency access, use a token with agent:write": {
+        "acl.tokens.agent_recovery": _UNSET,
+    },
     _NO_CLIENT_CERTIFICATES: {"tls.grpc.verify_incoming": _UNSET},
     "xDS accepts TLS 1.2 and later, with OpenSSL's default cipher suites": {
         "tls.grpc.tls_min_version": _TLS_1_2_OR_OLDER,

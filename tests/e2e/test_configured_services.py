@@ -88,3 +88,20 @@ async def test_the_first_start_adopts_the_tokens_that_consul_persisted(tmp_path:
         await restarted.apply(configuration)
         assert tokens.secret_for("default") == ""
         await restarted.close()
+
+
+async def test_a_recovery_token_is_reported_as_having_no_effect(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with federation(tmp_path / "federation", datacenters=1, clients=1, acl=True) as fed:
+        cluster = fed["dc1"]
+        (tmp_path / "acl-tokens.json").write_text(json.dumps({"agent_master": "recovery"}))
+        configured = configured_client(cluster)
+        await configured.apply(
+            agent_of({"data_dir": str(tmp_path), "acl": {"enable_token_persistence": True}}, dev=True)
+        )
+        await configured.close()
+        assert "agent_recovery token has no effect" in caplog.text
+        for kind, secret, warns in (("agent_master", "x", True), ("agent_recovery", "", False), ("dns", "x", False)):
+            response = await cluster.request("PUT", f"/v1/agent/token/{kind}", {"Token": secret})
+            assert ("has no effect" in response.headers.get("X-Lictor-Warning", "")) == warns

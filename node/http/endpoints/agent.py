@@ -13,6 +13,7 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from node.access.permissions import Permission
+from node.acl_tokens import AgentTokens
 from node.errors import NodeError
 from node.http.context import AGENT_READ, AGENT_WRITE, FILTER, OPERATOR_READ, OPERATOR_WRITE, Context, Routes
 from node.http.endpoints.agent_stats import stats_of
@@ -381,6 +382,8 @@ async def token(ctx: Context, request: web.Request) -> web.StreamResponse:
         raise HttpError(401, "ACL support disabled")
     body = await body_as(ctx, request, TokenBody)
     kind = request.match_info["kind"]
+    if body.token and AgentTokens.OLD_NAMES.get(kind, kind) == AgentTokens.RECOVERY:
+        warn(AgentTokens.RECOVERY_WARNING)
     try:
         await asyncio.to_thread(ctx.access.agent_tokens.set, kind, body.token)
     except KeyError:
