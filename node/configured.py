@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -13,7 +13,7 @@ import msgspec
 
 from node.acl_tokens import AgentTokens, hash_secret, using_token
 from node.agent.agent import LocalAgent
-from node.agent.definitions import BadDefinition
+from node.agent.definitions import BadDefinition, sidecar_of
 from node.agent.local import Item
 from node.agent.registrations import NotRegistered
 from node.agent.sync import denied_services_warning
@@ -109,7 +109,7 @@ class ConfiguredAgent:
         tokens = {kind: hash_secret(secret) for kind, secret in configuration.tokens.items()}
         self._registered = Registered(tuple(services), tuple(checks), tokens)
         await asyncio.to_thread(update_private, self._file, msgspec.json.encode(self._registered))
-        denied = await self._register_services(services.values())
+        denied = await self._register_all(services.values(), self._register_service)
         node_checks = [check for check in checks.values() if not check.definition.service_id]
         for check in checks.values():
             if service_id := check.definition.service_id:
@@ -146,28 +146,44 @@ class ConfiguredAgent:
             tokens.set(kind, secret)
         self._agent.sidecar_tokens.recheck()
 
-    async def _register_services(self, services: Iterable[ConfiguredService]) -> list[ConfiguredService]:
-        """Return the services that ACLs have denied, and report them as a node warning."""
-        denied, problems = [], []
-        for service in services:
-            what = f"service {service.definition.service_id()}"
-            with using_token(service.token):
-                work = self._agent.registrations.register_service(service.definition, replace_checks=True)
-                error = await self._run_or_log(what, work)
-            if isinstance(error, Refused) and error.http_status == 403:
-                denied.append(service)
-                problems.append(f"{what} in the configuration was rejected: {error}")
-        self._agent.set_node_warning("configured-services", denied_services_warning(problems))
-        return denied
+    async def _register_service(self, service: ConfiguredService) -> str:
+        """Register a service. Return the problem if ACLs deny it, and otherwise an empty string."""
+        what = f"service {service.definition.service_id()}"
+        with using_token(service.token):
+            work = self._agent.registrations.register_service(service.definition, replace_checks=True)
+            error = await self._run_or_log(what, work)
+        is_denied = isinstance(error, Refused) and error.http_status == 403
+        return f"{what} in the configuration was rejected: {error}" if is_denied else ""
+
+    async def _register_again(self, service: ConfiguredService) -> str:
+        """Like `_register_service`, but never replace what has been registered through the API in the meantime."""
+        local, definition, service_id = self._agent.local, service.definition, service.definition.service_id()
+        if service_id in local.services:
+            return ""
+        check_ids = [check.check_id() for check in self._checks_by_service.get(service_id, ())]
+        check_ids += [check.check_id for check in definition.all_checks()]
+        in_use = []
+        if (sidecar := sidecar_of(definition, 0, "")) is not None:
+            check_ids += [check.check_id for check in sidecar.all_checks()]
+            in_use += [sidecar.id] if sidecar.id in local.services else []
+        if in_use := in_use + [check_id for check_id in check_ids if check_id in local.checks]:
+            return f"service {service_id} in the configuration must wait while the ID {in_use[0]} is in use"
+        return await self._register_service(service)
+
+    async def _register_all(
+        self, services: Iterable[ConfiguredService], register: Callable[[ConfiguredService], Awaitable[str]]
+    ) -> list[ConfiguredService]:
+        """Return the services to try again, and report their problems as a node warning."""
+        failed = [(service, problem) for service in services if (problem := await register(service))]
+        self._agent.set_node_warning("configured-services", denied_services_warning([text for _, text in failed]))
+        return [service for service, _ in failed]
 
     async def _retry(self, denied: list[ConfiguredService]) -> None:
         """Keep registering services, because their token may be set or created later."""
         pause_s = RETRY_MIN_S
         while denied:
             await asyncio.sleep(pause_s)
-            # Evaluated lazily, so that a registration through the API is never replaced.
-            missing = (item for item in denied if item.definition.service_id() not in self._agent.local.services)
-            denied, pause_s = await self._register_services(missing), min(pause_s * 2, RETRY_MAX_S)
+            denied, pause_s = await self._register_all(denied, self._register_again), min(pause_s * 2, RETRY_MAX_S)
 
     def _changed(self, item: Item) -> None:
         """Register the checks of each newly registered service."""

@@ -57,6 +57,33 @@ async def test_a_retry_does_not_replace_a_registration_through_the_api(tmp_path:
         await configured.close()
 
 
+@pytest.mark.parametrize(
+    ("id", "check_id"), [("api", "inline"), ("api", "separate"), ("api", "of-sidecar"), ("web-sidecar-proxy", "own")]
+)
+async def test_a_retry_does_not_take_an_id_that_is_in_use(tmp_path: Path, id: str, check_id: str) -> None:
+    sidecar = {"sidecar_service": {"check": {"check_id": "of-sidecar", "ttl": "1h"}}}
+    service = {"name": "web", "port": 80, "check": {"check_id": "inline", "ttl": "1h"}, "connect": sidecar}
+    check = {"id": "separate", "name": "separate", "service_id": "web", "ttl": "1h"}
+    async with federation(tmp_path, datacenters=1, clients=1, acl=True) as fed:
+        cluster = fed["dc1"]
+        configured = configured_client(cluster)
+        await configured.apply(agent_of({"service": service, "check": check}, dev=True))
+        other = {"Name": id, "Port": 8080, "Check": {"CheckID": check_id, "TTL": "1h"}}
+        await cluster.put("/v1/agent/service/register", other, node="client-1")
+        await cluster.put("/v1/agent/token/default", {"Token": cluster.token}, node="client-1")
+
+        async def was_retried() -> bool:
+            is_reported = "is in use" in str((await cluster.get("/v1/mesh/status"))["Troubles"])
+            return is_reported or bool(await cluster.get("/v1/catalog/service/web"))
+
+        await until(was_retried)
+        assert await cluster.get("/v1/catalog/service/web") == []
+        assert (await cluster.get("/v1/agent/checks", node="client-1"))[check_id]["ServiceID"] == id
+        await cluster.put(f"/v1/agent/service/deregister/{id}", node="client-1")
+        await wait_for(cluster, registered=True, reported=False)
+        await configured.close()
+
+
 async def test_a_service_that_is_denied_after_an_outage_is_reported(tmp_path: Path) -> None:
     async with federation(tmp_path, datacenters=1, clients=1, acl=True) as fed:
         cluster = fed["dc1"]
