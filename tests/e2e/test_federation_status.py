@@ -117,7 +117,8 @@ async def test_a_datacenter_joins_again_after_a_lost_quorum(
         assert f"lictor force-leave -wan {recovered}" in capsys.readouterr().out
         await lost.start()
         for datacenter in (lost, other):
-            (problem,) = await problems(datacenter, "link-down", remedy="new cluster ID")
+            # A server that is still starting rejects links as unknown, which briefly suggests another cause.
+            (problem,) = await problems(datacenter, "link-down", remedy=f"force-leave -wan {recovered}; then")
             force_leave, join, *_ = commands_in(problem["Remedy"])
             assert (force_leave[-1], join[-1]) == (recovered, "ADDRESS")
         await lictor(other, *force_leave)
