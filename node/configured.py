@@ -157,18 +157,23 @@ class ConfiguredAgent:
 
     async def _register_again(self, service: ConfiguredService) -> str:
         """Like `_register_service`, but never replace what has been registered through the API in the meantime."""
-        local, definition, service_id = self._agent.local, service.definition, service.definition.service_id()
-        if service_id in local.services:
+        service_id = service.definition.service_id()
+        if service_id in self._agent.local.services:
             return ""
-        check_ids = [check.check_id() for check in self._checks_by_service.get(service_id, ())]
-        check_ids += [check.check_id for check in definition.all_checks()]
-        in_use = []
-        if (sidecar := sidecar_of(definition, 0, "")) is not None:
-            check_ids += [check.check_id for check in sidecar.all_checks()]
-            in_use += [sidecar.id] if sidecar.id in local.services else []
-        if in_use := in_use + [check_id for check_id in check_ids if check_id in local.checks]:
-            return f"service {service_id} in the configuration must wait while the ID {in_use[0]} is in use"
+        if in_use := self._id_in_use(service):
+            return f"service {service_id} in the configuration must wait while the ID {in_use} is in use"
         return await self._register_service(service)
+
+    def _id_in_use(self, service: ConfiguredService) -> str:
+        """Return an ID of the service's sidecar or checks that is already registered; empty if there is none."""
+        local, definition = self._agent.local, service.definition
+        check_ids = [check.check_id() for check in self._checks_by_service.get(definition.service_id(), ())]
+        check_ids += [check.check_id for check in definition.all_checks()]
+        if (sidecar := sidecar_of(definition, 0, "")) is not None:
+            if sidecar.id in local.services:
+                return sidecar.id
+            check_ids += [check.check_id for check in sidecar.all_checks()]
+        return next((check_id for check_id in check_ids if check_id in local.checks), "")
 
     async def _register_all(
         self, services: Iterable[ConfiguredService], register: Callable[[ConfiguredService], Awaitable[str]]
