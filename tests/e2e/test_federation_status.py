@@ -119,6 +119,7 @@ async def test_a_datacenter_joins_again_after_a_lost_quorum(
         for datacenter in (lost, other):
             # A server that is still starting rejects links as unknown, which briefly suggests another cause.
             (problem,) = await problems(datacenter, "link-down", remedy=f"force-leave -wan {recovered}; then")
+            assert "new cluster ID" in problem["Remedy"]
             force_leave, join, *_ = commands_in(problem["Remedy"])
             assert (force_leave[-1], join[-1]) == (recovered, "ADDRESS")
         await lictor(other, *force_leave)
