@@ -10,7 +10,7 @@ import pytest
 from node.rpc.join import join
 from node.tls.join_tokens import parse_token
 from tests.support.federation import federation
-from tests.support.released import command, released
+from tests.support.released import V0_3, V0_4, Release, command, released
 
 JOIN = """
 import asyncio, pathlib, sys
@@ -22,9 +22,11 @@ asyncio.run(join_cluster(("127.0.0.1", port), token, directory.name, directory, 
 """
 
 
-@pytest.mark.asyncio
-async def test_a_host_of_the_previous_release_gets_only_settings_that_it_knows(tmp_path: Path) -> None:
-    tree = released(tmp_path / "released")
+@pytest.mark.parametrize("release", [V0_3, V0_4], ids=lambda release: release.commit)
+async def test_a_host_of_an_earlier_release_gets_only_settings_that_it_knows(
+    release: Release, tmp_path: Path
+) -> None:
+    tree = released(tmp_path / "released", release)
     settings = {"dc1": 'primary_datacenter = "dc1"\nacl_key_list_policy = true'}
     async with federation(tmp_path / "federation", datacenters=1, settings=settings) as fed:
         server = await fed["dc1"].leader()

@@ -19,12 +19,13 @@ import pytest
 
 from cli.cluster.ports import free_ports
 from cli.demo.stage import wait_until
+from cli.member_versions import display_version
 from tests.e2e.support_e2e import Mesh, cleaned, running
 from tests.support.apps import QuietHandler, serving, serving_http
 from tests.support.grpc_echo import UNARY, grpc_echo_in_thread
 from tests.support.large_entries import entry, hosts, route, rules
 from tests.support.promises import PATIENCE_S
-from tests.support.released import RELEASES, Release, released
+from tests.support.released import RELEASES, V0_3, V0_4, Release, released
 
 CURRENT_AGENT, OLD_AGENT = 0, 1
 PAYLOAD = bytes(range(256)) * 2048
@@ -84,8 +85,11 @@ def echoes(protocol: str, port: int) -> bool:
         return False
 
 
-def test_old_and_new_sidecars_call_each_other_under_either_agent(lictor: Mesh, tmp_path: Path) -> None:
-    tree = released(tmp_path)
+@pytest.mark.parametrize("release", [V0_3, V0_4], ids=lambda release: release.commit)
+def test_old_and_new_sidecars_call_each_other_under_either_agent(
+    lictor: Mesh, release: Release, tmp_path: Path
+) -> None:
+    tree = released(tmp_path, release)
     code = {"new": {}, "old": {"PYTHONPATH": str(tree)}}
     placements = {f"{age}{host}": (host, code[age]) for age in code for host in (CURRENT_AGENT, OLD_AGENT)}
     callees = {f"{protocol}{placement}": (protocol, placement) for protocol in CLIENTS for placement in placements}
@@ -142,7 +146,8 @@ def test_the_cli_works_against_an_old_agent(lictor: Mesh, release: Release, tmp_
         assert "Nothing to do" in lictor.lictor("apply", "-prune", str(file), host=OLD_AGENT).stdout
 
         def shows_mixed_versions(host: int) -> bool:
-            return "mixed versions: 0.1.0-0.3.0 on client-2; " in lictor.lictor("members", host=host).stderr
+            version = display_version(release.reported_version)
+            return f"mixed versions: {version} on client-2; " in lictor.lictor("members", host=host).stderr
 
         assert wait_until(lambda: shows_mixed_versions(CURRENT_AGENT) and shows_mixed_versions(OLD_AGENT), PATIENCE_S)
 
@@ -158,8 +163,11 @@ def status_at(port: int, host: str, path: str) -> int:
         connection.close()
 
 
-def test_old_and_new_gateways_route_by_host_under_either_agent(lictor: Mesh, tmp_path: Path) -> None:
-    tree = released(tmp_path)
+@pytest.mark.parametrize("release", [V0_3, V0_4], ids=lambda release: release.commit)
+def test_old_and_new_gateways_route_by_host_under_either_agent(
+    lictor: Mesh, release: Release, tmp_path: Path
+) -> None:
+    tree = released(tmp_path, release)
     old = {"PYTHONPATH": str(tree)}
     gateways = {"old-at-new": (CURRENT_AGENT, old), "new-at-old": (OLD_AGENT, {}), "old-at-old": (OLD_AGENT, old)}
     *listeners, app_port = free_ports(8080, len(gateways) + 1)

@@ -27,7 +27,10 @@ class Release(NamedTuple):
     reported_version: str
 
 
-RELEASES = (Release("0ee5e60", 0, "0.1.0"), Release("f33bbde", 1, "0.1.0"))
+V0_2 = Release("0ee5e60", 0, "0.1.0")
+V0_3 = Release("f33bbde", 1, "0.1.0")
+V0_4 = Release("2a80d7ce", 2, "0.4.0")
+RELEASES = (V0_2, V0_3, V0_4)
 """The releases from which a rolling upgrade is tested, oldest first."""
 
 
