@@ -2,6 +2,10 @@
 
 While the datacenter is unreachable, a watch keeps its last result and reports its age. The result was filtered
 by the token's permissions, so it is discarded when this datacenter learns that they have changed.
+
+A cluster's indexes can be compared only within one *incarnation* of it, that is, while its log only grows. A rebuild,
+a recovery or a rollback of its disks starts another one, and not all of these change an ID. A result that seems older
+than the stored one is therefore never just dropped: the cluster's leader is asked, and its result always counts.
 """
 
 from __future__ import annotations
@@ -32,6 +36,7 @@ IDLE_TIMEOUT_S = 60.0
 UNREAD_BYTES_MAX = 256 * 1024
 """It ends sooner once this much was received and then replaced since its last use."""
 RETRY_S_MIN, RETRY_S_MAX = 0.02, 1.0
+LEADER_TIMEOUT_S = 15.0
 
 
 class RemoteConnection(Protocol):
@@ -57,6 +62,9 @@ class Watch:
     def __init__(self, request: QueryRequest) -> None:
         self.request = request
         self.reply: QueryReply | None = None
+        """The result, with the indexes for this node's readers; see `_for_readers`."""
+        self._index = self._applied_index = 0
+        """The indexes with which it was received."""
         self.outage = ""
         """Why the result may be out of date; empty while the stream works."""
         self.is_link_down = False
@@ -74,14 +82,34 @@ class Watch:
         self._decoded: QueryResult | None = None
         self._changed = asyncio.Event()
 
-    def store(self, item: RemoteResult) -> None:
-        """Store an item of the stream, unless it comes from a server that is behind the previous one."""
+    def is_ahead_of(self, new: QueryReply) -> bool:
+        """Whether a result comes from a server that lags, or else from another incarnation of the cluster."""
+        return self.reply is not None and new.index < self._index and new.applied_index < self._applied_index
+
+    def _for_readers(self, new: QueryReply) -> QueryReply:
+        """Return a result that ends the blocking queries on the stored one, if it is from another incarnation.
+
+        A lower index ends them only if the applied index has not gone back too (`QueryResult.ends_wait`). The same
+        index never does, so another value gets the next one.
+        """
+        if (old := self.reply) is None:
+            return new
+        index = new.index
+        if index in (self._index, old.index):
+            index = old.index + (new.value != old.value)
+        return replace(new, index=index, applied_index=max(new.applied_index, old.applied_index, old.index))
+
+    def store(self, item: RemoteResult, *, is_confirmed: bool = False) -> None:
+        """Store an item. If it seems older, keep the value, unless ``is_confirmed`` by the cluster's leader."""
         old, new = self.reply, item.reply
         if old is not None and not (self.readers or self._is_result_read):
             self._unread_bytes += len(old.value)
         self._is_result_read = False
-        if old is None or new.index >= old.index or new.applied_index >= old.applied_index:
-            self.reply, self._decoded = new, None
+        if old is not None and self.is_ahead_of(new) and not is_confirmed:
+            self.reply = replace(old, known_leader=False)
+        else:
+            self.reply, self._decoded = self._for_readers(new), None
+            self._index, self._applied_index = new.index, new.applied_index
         self.current_at = asyncio.get_running_loop().time() - new.last_contact_ms / 1000
         self.outage, self.is_link_down = item.outage, bool(item.outage)
         self.wake()
@@ -218,8 +246,8 @@ class Watches:
                 stream = connection.stream(protocol.REMOTE_STREAM, body, resumable=True)
                 async with aclosing(cast(Any, stream)) as items:
                     async for item in items:
+                        await self._store(watch, decode(item, RemoteResult), connection)
                         failures, received = 0, True
-                        watch.store(decode(item, RemoteResult))
                         if watch.is_wasteful:
                             return None
             except (BadRequest, Refused) as error:
@@ -239,6 +267,17 @@ class Watches:
                     watch.wake()
             failures += 1
             await asyncio.sleep(min(RETRY_S_MAX, RETRY_S_MIN * 2 ** min(failures, 8)) * random.uniform(0.5, 1.0))
+
+    async def _store(self, watch: Watch, item: RemoteResult, connection: RemoteConnection) -> None:
+        """Store an item of the stream, or the leader's result if the item seems older. Raises NodeError."""
+        if not (item.reply.known_leader and watch.is_ahead_of(item.reply)):
+            watch.store(item)
+            return
+        request = RemoteRequest(self._datacenter, protocol.QUERY, encode(replace(watch.request, mode="default")))
+        item = decode(await connection.call(protocol.REMOTE, encode(request), LEADER_TIMEOUT_S), RemoteResult)
+        if item.outage:
+            raise NoPath(item.outage)
+        watch.store(item, is_confirmed=True)
 
 
 def _key(request: QueryRequest) -> tuple[str, str]:
