@@ -205,6 +205,7 @@ def service_of(
         protocol=protocol,
         endpoints=endpoints,
         by_name=destination is not None and tls is None and protocol == "tcp" and destination.has_multiple_hosts,
+        has_destination=destination is not None,
         tls=tls,
         keeps_host=link.disable_auto_host_rewrite,
         intentions=by_precedence(intentions),

@@ -80,6 +80,8 @@ class Call:
         service = self._service
         self.http = service.authorizer.needs_http(self.decision)
         app = self._connecting = AppChannel(self.stats, service.app_connections, self)
+        if isinstance(self.downstream, MuxStream):
+            app.dialed = self.downstream.dialed
         if self.http:
             app.peer, self.downstream.peer = EarlyBuffer(app), EarlyBuffer(self.downstream)
         else:

@@ -39,7 +39,7 @@ class ExternalHttpCall(Call):
     def start(self) -> None:
         http = self._service.http
         assert isinstance(http, ExternalHttp)
-        if http.cluster.is_connected():
+        if not http.cluster.needs_preconnect(self._stream.dialed):
             self._accept(http)
         else:
             buffer = EarlyBuffer(self._stream)
@@ -48,7 +48,7 @@ class ExternalHttpCall(Call):
 
     async def _preconnect(self, http: ExternalHttp, early: EarlyBuffer) -> None:
         try:
-            await http.cluster.preconnect()
+            await http.cluster.preconnect(self._stream.dialed)
         except ConnectFailed as error:
             self._preconnecting = None
             self._app_down(str(error))
@@ -61,7 +61,11 @@ class ExternalHttpCall(Call):
         traffic = self._service.traffic
         self._stream.accept()
         counters = traffic.requests_of(self.identity)
-        http.route(EgressClient(self._stream, counters, self.identity, self.end, self.stats, traffic.bad_response))
+        http.route(
+            EgressClient(
+                self._stream, http.cluster, counters, self.identity, self.end, self.stats, traffic.bad_response
+            )
+        )
 
     def end(self) -> None:
         super().end()

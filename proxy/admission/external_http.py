@@ -43,4 +43,4 @@ class ExternalHttp(AppHttp):
         """Close connections that are stale, or have been idle for too long. Called every second."""
         self.cluster.tick(now)
         self._router.pools.tick(now)
-        self._router.pools.sweep()
+        self._router.sweep(set())

@@ -38,6 +38,8 @@ class AppChannel(SocketChannel):
         """Counts the requests of a relayed call, as long as it may carry HTTP."""
         self.on_other_protocol: Callable[[], None] | None = None
         """Called if neither the caller's first bytes nor the app's response to them are HTTP."""
+        self.dialed = ""
+        """See :attr:`proxy.http.client.Client.dialed`."""
         self._stats = stats
         self._open_channels = open_channels
         self._owner = owner

@@ -16,12 +16,14 @@ from proxy.clusters.balancer import Balancer, Instance, Key, RetryBudget
 from proxy.http.options import HttpOptions, OutboundOptions
 from proxy.logs.limited_log import LimitedLog
 from proxy.mux import frames
+from proxy.mux.core import MuxStream, StreamOwner
 from proxy.mux.flow import MemoryBudget
 from proxy.mux.session import MuxSession
+from proxy.net.channel import Channel
 from proxy.net.mypyc_hints import mypyc_attr
 from proxy.net.poller import Poller
 from proxy.net.tasks import Tasks
-from raftstate.model.clusters import qualified_name
+from raftstate.model.clusters import peer_of, qualified_name
 from raftstate.model.traffic import UNREACHABLE, UNRESPONSIVE, EjectedInstance
 
 log = logging.getLogger("lictor.proxy.outbound")
@@ -72,6 +74,15 @@ class Cluster:
         Raises :class:`~proxy.errors.ConnectFailed`.
         """
         raise NotImplementedError
+
+    def open_stream(self, session: MuxSession, key: Key, dialed: str, peer: Channel, owner: StreamOwner) -> MuxStream:
+        """Open a stream to an instance. ``dialed`` is the ``HOST:PORT`` that the app dialed, if it is known.
+
+        It is left out if the discovery chain has routed the call to another service, or to a peer.
+        """
+        if dialed and (not key.gateway or peer_of(key.cluster) or key.service != self.options.http.service):
+            dialed = ""
+        return session.core.open(key.service, peer, owner, dialed)
 
     def silent_since(self, instance: Instance) -> float:
         """Return since when an unresponsive instance has not responded, in monotonic seconds."""

@@ -53,8 +53,9 @@ class Http1Source:
 class Http1Pool(Http1Source):
     """The idle connections to each instance of a cluster."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, dialed: str = "") -> None:
         self.cluster = cluster
+        self._dialed = dialed
         self.idle: dict[Key, list[tuple[float, UpstreamConnection]]] = {}
         """The idle connections to each instance, oldest first, each with the time at which it became idle."""
         self.accept_timeout_s = ACCEPT_TIMEOUT_S
@@ -109,7 +110,7 @@ class Http1Pool(Http1Source):
     def _open_stream(self, session: MuxSession, instance: Instance, handler: ResponseHandler) -> UpstreamConnection:
         server = self._new(handler)
         events = _StreamEvents(self, instance, server)
-        server.channel = session.core.open(instance.key.service, server, events)
+        server.channel = self.cluster.open_stream(session, instance.key, self._dialed, server, events)
         self.opening[events] = monotonic() + self.accept_timeout_s
         return server
 

@@ -55,9 +55,10 @@ class Http2Source:
 class Http2Pool(Http2Source):
     """The connections to each instance of a cluster."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, dialed: str = "") -> None:
         super().__init__(multiplexes=True)
         self.cluster = cluster
+        self._address = dialed
         self._waiting: list[asyncio.Future[None]] = []
         """Requests waiting for a free stream, because the cluster is at its connection limit."""
         self._connections: dict[Key, list[Http2UpstreamConnection]] = {}
@@ -131,7 +132,8 @@ class Http2Pool(Http2Source):
         """Open a connection as a stream of a session."""
         connection = self._new(instance.key, INITIAL_SIDECAR_STREAMS)
         events = _StreamEvents(self, instance, connection)
-        connection.endpoint.channel = session.core.open(instance.key.service, connection.endpoint, events)
+        endpoint = connection.endpoint
+        endpoint.channel = self.cluster.open_stream(session, instance.key, self._address, endpoint, events)
         self._opening[connection] = asyncio.get_running_loop().time() + ACCEPT_TIMEOUT_S
         connection.endpoint.flush()
         return connection
@@ -259,6 +261,10 @@ class Http2Pool(Http2Source):
         for key in keys:
             for connection in list(self._connections.get(key, ())):
                 self._retire(key, connection)
+
+    def close(self) -> None:
+        """Close each connection when its last stream ends."""
+        self.retire(list(self._connections))
 
 
 def _resolve(future: asyncio.Future[None]) -> None:

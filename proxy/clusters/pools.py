@@ -18,9 +18,10 @@ HTTP2_PROTOCOLS: Final = frozenset(("http2", "grpc"))
 class Pools:
     """Provides upstream connections in the client's HTTP version, translating where the server speaks the other."""
 
-    def __init__(self, cluster: Cluster) -> None:
-        self.http1 = Http1Pool(cluster)
-        self.http2 = Http2Pool(cluster)
+    def __init__(self, cluster: Cluster, dialed: str = "") -> None:
+        """``dialed``: the ``HOST:PORT`` of an external service that all of the connections lead to, if any."""
+        self.http1 = Http1Pool(cluster, dialed)
+        self.http2 = Http2Pool(cluster, dialed)
         self._http1_over_http2 = Http1OverHttp2(cluster, self.http2)
         self._http2_over_http1 = Http2OverHttp1(self.http1)
 
@@ -36,6 +37,11 @@ class Pools:
         """Send no more requests to instances that no longer exist."""
         self.http1.retire(keys)
         self.http2.retire(keys)
+
+    def close(self) -> None:
+        """Close the connections of pools that no client uses any more."""
+        self.http1.retire(list(self.http1.idle))
+        self.http2.close()
 
     def tick(self, now: float) -> None:
         """Time out connections that no instance accepted. Called every second."""

@@ -20,7 +20,7 @@ from proxy.clusters.gateway_dialer import ATTEMPTS_MAX, Via, explain_alert, no_g
 from proxy.errors import BadCertificate, BadConfiguration, MuxError
 from proxy.identity.contexts import build_material, explain_handshake_failure, handshake_result
 from proxy.identity.peer import Revoked, check_expected
-from proxy.mux import ALPN, frames
+from proxy.mux import ALPN_VERSIONS, frames
 from proxy.mux.probes import probe_name
 from proxy.net.descriptors import RESOURCE_ERRORS
 from proxy.net.happy_eyeballs import ATTEMPT_DELAY_S, dial, race
@@ -148,7 +148,7 @@ async def _probe(
         check_expected(handshake.identity, callee.gateway or callee.service, callee.service_id, callee.cluster)
         if reason := revoked.reason(handshake.identity) or revoked.reason(material.identity):
             return "revoked", reason
-        if handshake.alpn != ALPN:
+        if handshake.alpn not in ALPN_VERSIONS:
             return "", "it is not a Lictor sidecar, so only a real call shows whether it accepts one"
         writer.write(frames.frame(frames.OPEN, 1, probe_name(callee.service).encode()))
         code, text = await _read_result(reader)

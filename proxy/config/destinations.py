@@ -6,7 +6,7 @@ import socket
 from contextlib import suppress
 from ipaddress import ip_address
 
-from raftstate.model.address import is_ip
+from raftstate.model.address import host_port, is_ip
 from raftstate.model.transparent import VIRTUAL_V6, MeshService, TransparentConfig, restriction, upstream_name
 
 _V6_PREFIX = VIRTUAL_V6.network_address.packed[:12]
@@ -24,6 +24,8 @@ class Destinations:
         """Virtual addresses, which match every port."""
         self.by_endpoint: dict[tuple[bytes, int], str] = {}
         """The IP addresses of external services, and instances that are dialed directly."""
+        self.dialed: dict[tuple[bytes, int], str] = {}
+        """The IP addresses of external services as ``HOST:PORT``, which tells the gateway where a call must go."""
         self.hosts_by_port: dict[int, dict[str, str]] = {}
         """The hostnames and wildcards of external services."""
         self._restricted = frozenset(config.restricted)
@@ -38,7 +40,9 @@ class Destinations:
             self.by_address[ip_address(address).packed] = name
         for host in service.hosts:
             if is_ip(host):
-                self.by_endpoint.setdefault((ip_address(host).packed, service.port), name)
+                endpoint = ip_address(host).packed, service.port
+                self.by_endpoint.setdefault(endpoint, name)
+                self.dialed[endpoint] = host_port(host, service.port)
             else:
                 self.hosts_by_port.setdefault(service.port, {}).setdefault(host, name)
         for instance in service.instances:

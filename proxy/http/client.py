@@ -33,6 +33,8 @@ class Client:
         """The mesh identity that it proved by mTLS; :data:`ANONYMOUS` without one."""
         self.on_close = on_close
         """Called once, when the connection has ended."""
+        self.dialed = ""
+        """The ``HOST:PORT`` to which the app connected; empty if it named only a service."""
         self._address: str | None = None
 
     @property

@@ -25,13 +25,18 @@ from proxy.errors import BadCertificate, BadConfiguration
 from proxy.identity.peer import UNTRUSTED_ROOT, Revoked, TrustBundle, Validity, check_peer, check_trusted, identity_of
 from proxy.identity.resumption import ServerContext
 from proxy.identity.trust_domains import TrustDomains
-from proxy.mux import ALPN
+from proxy.mux import ALPN_VERSIONS
 from proxy.net.memory_file import memory_file
 from raftstate.model.certificates import Leaf
 from raftstate.model.clusters import LinkedTrust, describe_cluster
 from raftstate.model.identity import Identity
 
-_CLIENT_ALPN: Final = {(True, False): (ALPN,), (True, True): (ALPN, "h2"), (False, False): (), (False, True): ("h2",)}
+_CLIENT_ALPN: Final = {
+    (True, False): ALPN_VERSIONS,
+    (True, True): (*ALPN_VERSIONS, "h2"),
+    (False, False): (),
+    (False, True): ("h2",),
+}
 """The ALPN protocols that each context in :attr:`TlsMaterial.clients` offers, under the same keys."""
 
 
@@ -118,8 +123,8 @@ def build_material(leaf: Leaf, roots_pem: Sequence[str], linked: Sequence[Linked
     domains = TrustDomains(bundle, linked)
     roots_pem = (*roots_pem, *domains.linked_roots)
     try:
-        server = ServerContext(partial(_server_context, leaf, roots_pem, (ALPN, "http/1.1")))
-        server_http2 = ServerContext(partial(_server_context, leaf, roots_pem, (ALPN, "h2", "http/1.1")))
+        server = ServerContext(partial(_server_context, leaf, roots_pem, (*ALPN_VERSIONS, "http/1.1")))
+        server_http2 = ServerContext(partial(_server_context, leaf, roots_pem, (*ALPN_VERSIONS, "h2", "http/1.1")))
         with memory_file(_pem(leaf)) as path:
             clients = {
                 key: _context(ssl.PROTOCOL_TLS_CLIENT, path, roots_pem, alpn) for key, alpn in _CLIENT_ALPN.items()

@@ -22,6 +22,7 @@ from proxy.net.resolved_names import ResolvedNames, requested_host
 from proxy.net.tasks import Tasks
 from proxy.net.tcp import LINGER_RESET, with_socket
 from proxy.telemetry.egress import EgressTelemetry
+from raftstate.model.address import host_port
 from raftstate.model.redirection import is_probe
 from raftstate.model.transparent import (
     LOCAL_HOST,
@@ -46,7 +47,7 @@ class Egress:
         config: Configuration,
         poller: Poller,
         tasks: Tasks,
-        to_upstream: Callable[[str, AcceptedSocket], None],
+        to_upstream: Callable[[str, AcceptedSocket, str], None],
     ) -> None:
         self._config, self._poller, self._tasks, self._to_upstream = config, poller, tasks, to_upstream
         self.names = ResolvedNames()
@@ -121,7 +122,7 @@ class Egress:
                 self.block(accepted, name, port, UNREADABLE)
                 return
             if upstream:
-                self._to_upstream(upstream, accepted)
+                self._to_upstream(upstream, accepted, host_port(name, port))
                 return
         if destinations.config.mesh_destinations_only:
             self.block(accepted, names[0] if names else str(address), port, MESH_ONLY)

@@ -35,6 +35,8 @@ class HttpAppConnection(SocketChannel):
         """``serve_http`` attaches an HTTP/2 or HTTP/1.1 codec to the channel, to serve its requests."""
         super().__init__()
         self.on_close: Callable[[HttpAppConnection], None] | None = None
+        self.dialed = ""
+        """See :attr:`proxy.http.client.Client.dialed`."""
         self._telemetry = telemetry
         self._connections = connections
         self._serve_http = serve_http

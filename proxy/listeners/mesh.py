@@ -25,7 +25,7 @@ from proxy.errors import BadCertificate, StreamClosed
 from proxy.identity.contexts import HandshakeResult, explain_handshake_failure, handshake_result
 from proxy.listeners.mesh_port import MeshPort
 from proxy.logs.limited_log import BurstLog
-from proxy.mux import ALPN, frames
+from proxy.mux import ALPN_VERSIONS, frames
 from proxy.mux.core import MAX_STREAMS
 from proxy.mux.flow import MemoryBudget
 from proxy.mux.session import MuxSession
@@ -154,7 +154,7 @@ class MeshListener:
         self._metrics.count(
             "lictor_handshakes_total", direction="inbound", resumed="yes" if handshake.resumed else "no"
         )
-        if handshake.alpn == ALPN:
+        if handshake.alpn in ALPN_VERSIONS:
             self._start_session(caller, handshake, address)
         elif not caller.lost:
             self.callers[caller] = handshake

@@ -36,8 +36,8 @@ class TransparentListener:
         self.on_use: OnUse = lambda names: None
         self._used: set[str] = set()
         """The upstreams that have received a connection since the last call of ``on_use``."""
-        self._waiting: dict[str, list[tuple[float, AcceptedSocket]]] = {}
-        """By upstream, the connections that wait for it, each with its deadline."""
+        self._waiting: dict[str, list[tuple[float, AcceptedSocket, str]]] = {}
+        """By upstream, the connections that wait for it, each with its deadline and dialed host."""
 
     @property
     def live_calls(self) -> int:
@@ -56,33 +56,34 @@ class TransparentListener:
             os.close(fd)
             raise
         destinations = self._config.destinations
-        name = destinations.by_address.get(destination[0]) or destinations.by_endpoint.get(destination)
-        if name is None:
-            self.egress.accept(fd, peer, *destination, tproxy=tproxy)
-        elif (upstream := self._upstreams.get(name)) is not None:
-            self._used.add(name)
-            TcpTransport(self._poller, upstream.new_connection()).accepted(fd, peer)
+        if (name := destinations.by_address.get(destination[0])) is not None:
+            self._to_upstream(name, AcceptedSocket(fd, peer), "")
+        elif (name := destinations.by_endpoint.get(destination)) is not None:
+            self._to_upstream(name, AcceptedSocket(fd, peer), destinations.dialed.get(destination, ""))
         else:
-            self._to_upstream(name, AcceptedSocket(fd, peer))
+            self.egress.accept(fd, peer, *destination, tproxy=tproxy)
 
-    def _to_upstream(self, name: str, accepted: AcceptedSocket) -> None:
+    def _to_upstream(self, name: str, accepted: AcceptedSocket, dialed: str) -> None:
+        """``dialed``: the ``HOST:PORT`` of an external service that the app connected to, if any."""
         if (upstream := self._upstreams.get(name)) is not None:
             self._used.add(name)
-            TcpTransport(self._poller, upstream.new_connection()).accepted(accepted.fd, accepted.address)
+            connection = upstream.new_connection()
+            connection.dialed = dialed
+            TcpTransport(self._poller, connection).accepted(accepted.fd, accepted.address)
         elif self._waiting_count >= WAITING_MAX:
             self.egress.block(accepted, name, 0, NO_UPSTREAM)
         else:
             waiting = self._waiting.setdefault(name, [])
-            waiting.append((asyncio.get_running_loop().time() + UPSTREAM_WAIT_S, accepted))
+            waiting.append((asyncio.get_running_loop().time() + UPSTREAM_WAIT_S, accepted, dialed))
             if len(waiting) == 1:
                 self.on_use((name,))
 
     def resume(self) -> None:
         """Serve the connections whose upstreams have been created."""
         for name in self._waiting.keys() & self._upstreams.keys():
-            for _, accepted in self._waiting.pop(name):
+            for _, accepted, dialed in self._waiting.pop(name):
                 with suppress(OSError):  # the client is gone
-                    self._to_upstream(name, accepted)
+                    self._to_upstream(name, accepted, dialed)
 
     def tick(self, now: float, *, sweep: bool) -> None:
         """Time out waiting connections. If ``sweep`` is set, also report which upstreams are in use."""
@@ -106,5 +107,5 @@ class TransparentListener:
         """Close the connections that no upstream has. Idempotent."""
         self.egress.close()
         while self._waiting:
-            for _, accepted in self._waiting.popitem()[1]:
+            for _, accepted, _ in self._waiting.popitem()[1]:
                 accepted.close()

@@ -106,7 +106,8 @@ class Upstream:
                 ],
             )
         if removed_keys:
-            router.pools.retire(removed_keys)
+            for pools in router.all_pools():
+                pools.retire(removed_keys)
             calls = [
                 (connection, connection.instance)
                 for connection in self.connections
@@ -206,7 +207,10 @@ class Upstream:
     def serve_http(self, channel: Channel, http2: bool) -> DownstreamConnection:
         """Serve the requests of a connection."""
         connection = RoutedHttp2Connection if http2 else RoutedHttp1Connection
-        return connection(self._manager(), Client(channel, self.http_counters), self.router)
+        client = Client(channel, self.http_counters)
+        if isinstance(channel, HttpAppConnection):
+            client.dialed = channel.dialed
+        return connection(self._manager(), client, self.router)
 
     def _removal_reason(self, instance: Instance) -> str:
         return f"{instance.key.instance} is no longer an instance of {self.name}"
@@ -239,9 +243,10 @@ class Upstream:
         self._tcp.tick(now)
         self._requests.tick(time.monotonic())
         self.http_counters.on_success = self._record_success
-        self.router.pools.tick(now)
+        for pools in self.router.all_pools():
+            pools.tick(now)
         self.router.check_queues()
 
     def sweep(self) -> None:
         """Close connections that have been idle for too long. Called every 30 seconds."""
-        self.router.pools.sweep()
+        self.router.sweep({item.dialed for item in self.connections if isinstance(item, HttpAppConnection)})

@@ -12,3 +12,7 @@ adds accept and refuse, so that a stream that was not admitted can be tried on a
 """
 
 ALPN = "lictor-mux/1"
+ALPN_DIALED = "lictor-mux/2"
+"""The same protocol, except that OPEN may also carry the host and port that the app dialed."""
+ALPN_VERSIONS = (ALPN_DIALED, ALPN)
+"""In order of preference."""

@@ -56,8 +56,8 @@ class MuxStream:
     """One stream. ``peer`` gets what is received, ``owner`` observes its state."""
 
     __slots__ = (
-        "_core", "_credit", "_header", "_header_size", "_window", "accepted", "closed", "data_sent", "fin_in",
-        "fin_out", "fin_requested", "id", "owner", "peer", "pending", "service",
+        "_core", "_credit", "_header", "_header_size", "_window", "accepted", "closed", "data_sent", "dialed",
+        "fin_in", "fin_out", "fin_requested", "id", "owner", "peer", "pending", "service",
     )  # fmt: skip
 
     def __init__(self, core: MuxCore, stream_id: int, service: str, peer: Channel, owner: StreamOwner | None) -> None:
@@ -69,6 +69,8 @@ class MuxStream:
         self._header_size = -1
         self.id = stream_id
         self.service = service
+        self.dialed = ""
+        """On the accepting side: the ``HOST:PORT`` of an external service that the caller's app dialed, if any."""
         self.peer = peer
         self.owner = owner
         self.accepted = False
@@ -280,6 +282,8 @@ class MuxCore:
         """Number of the ping that followed our GOAWAY."""
         self.on_pong: Callable[[], None] = _noop
         self.max_streams = max_streams
+        self.sends_dialed = False
+        """Whether the peer understands :attr:`MuxStream.dialed`."""
         self._acceptor = acceptor
         self._parser = frames.FrameParser()
         self._last_id = -1
@@ -340,12 +344,13 @@ class MuxCore:
             if not stream.closed and stream.send_pending(TURN_BYTES if waiting else OUT_HIGH_BYTES):
                 waiting[stream] = None
 
-    def open(self, service: str, peer: Channel, owner: StreamOwner) -> MuxStream:
+    def open(self, service: str, peer: Channel, owner: StreamOwner, dialed: str = "") -> MuxStream:
         """Open a stream (dialing side). Data may be written immediately; it is lost if the stream is refused."""
         self._last_id += 2
         stream = MuxStream(self, self._last_id, service, peer, owner)
         self.streams[stream.id] = stream
-        self.send_control(frames.frame(frames.OPEN, stream.id, service.encode()))
+        name = f"{service}\0{dialed}" if dialed and self.sends_dialed else service
+        self.send_control(frames.frame(frames.OPEN, stream.id, name.encode()))
         return stream
 
     @property
@@ -500,6 +505,8 @@ class MuxCore:
             self.send_control(frames.frame_with_code(frames.REFUSE, stream_id, frames.TOO_MANY, text))
         else:
             stream = MuxStream(self, stream_id, service, NO_PEER, None)
+            if "\0" in service:
+                stream.service, stream.dialed = service.split("\0", 1)
             self.streams[stream_id] = stream
             self._acceptor(stream)
 

@@ -41,14 +41,16 @@ _NONE_TRIED: Final[frozenset[Key]] = frozenset()
 class Attempts:
     """The attempts of one request. The request counts against the circuit breaker until :meth:`close`."""
 
-    def __init__(self, router: Router, exchange: Exchange) -> None:
-        """The router must have admitted the request (:meth:`Router.admit`)."""
+    def __init__(self, router: Router, exchange: Exchange, picker: InstancePicker | None = None) -> None:
+        """The router must have admitted the request (:meth:`Router.admit`). ``picker`` overrides the route's."""
         self._router = router
         self._cluster = cluster = router.cluster
         route = self._route = exchange.route
         self._hash = exchange.hash
         self._idempotent = exchange.idempotent
-        self._picker: InstancePicker = route.destination if isinstance(route, PlanRoute) else cluster.balancer
+        if picker is None:
+            picker = route.destination if isinstance(route, PlanRoute) else cluster.balancer
+        self._picker: InstancePicker = picker
         self._attempts_max = (route.attempts_max if route is not None else 0) or cluster.options.attempts_max
         self._timeouts = exchange.timeouts = router.timeouts(route)
         self.instance: Instance | None = None

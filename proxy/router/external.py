@@ -6,13 +6,16 @@ instead of getting a 503, so that the caller's sidecar can try another gateway.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 
+from proxy.clusters.balancer import Instance, Key
+from proxy.clusters.external.cluster import ExternalCluster
 from proxy.clusters.h1_pool import is_retiring
 from proxy.errors import ConnectFailed
 from proxy.http.client import Client
 from proxy.http.counters import HttpCounters
 from proxy.http.errors import describe_failure
+from proxy.http.exchange import Exchange
 from proxy.http.h1.parser import Message
 from proxy.http.h1.upstream import UpstreamConnection
 from proxy.http.h2.events import DataReceived
@@ -27,9 +30,26 @@ from proxy.mux.core import MuxStream
 from proxy.router.attempts import Attempts
 from proxy.router.h1 import RoutedHttp1Connection
 from proxy.router.h2 import RoutedExchange, RoutedHttp2Connection
+from proxy.router.route import InstancePicker
 from proxy.router.router import Router
 from proxy.telemetry.metrics import PairStats
 from raftstate.model.identity import Identity
+
+
+class _NoHost:
+    """The picker for a request that cannot go to any of the service's hosts."""
+
+    def __init__(self, reason: str) -> None:
+        self._reason = reason
+
+    def pick(self, now: float, exclude: Collection[Key] = (), call_hash: int | None = None) -> Instance | None:
+        return None
+
+    def find(self, key: Key) -> Instance | None:
+        return None
+
+    def unavailable_reason(self) -> str:
+        return self._reason
 
 
 class EgressClient(Client):
@@ -38,6 +58,7 @@ class EgressClient(Client):
     def __init__(
         self,
         stream: MuxStream,
+        cluster: ExternalCluster,
         counters: HttpCounters,
         identity: Identity,
         on_close: Callable[[], None],
@@ -46,9 +67,17 @@ class EgressClient(Client):
     ) -> None:
         super().__init__(stream, counters, identity, on_close)
         self.stream = stream
+        self._cluster = cluster
         self.stats = stats
         """Counts the bytes of this client's requests and responses; the connections that carry them are shared."""
         self._on_bad_response = on_bad_response
+
+    def picker_for(self, exchange: Exchange) -> InstancePicker | None:
+        """Return the picker of the one host that a request is addressed to; None if any endpoint may serve it."""
+        try:
+            return self._cluster.picker_for(self.stream.dialed, exchange.headers)
+        except OSError as error:
+            return _NoHost(str(error))
 
     def report_bad_response(self, failure: str) -> None:
         """Report that the server sent no valid response to one of the client's requests."""
@@ -63,6 +92,9 @@ class EgressHttp1Connection(RoutedHttp1Connection):
         self._caller = client
         self._bad_response = ""
         """How an endpoint failed to respond to the active request; empty if none did."""
+
+    def _picker_for(self, exchange: Exchange) -> InstancePicker | None:
+        return self._caller.picker_for(exchange)
 
     def _connect(self, message: Message) -> None:
         if self._server is not None and is_retiring(self._server.channel):
@@ -123,6 +155,9 @@ class EgressHttp2Connection(RoutedHttp2Connection):
     def __init__(self, manager: ConnectionManager, client: EgressClient, router: Router) -> None:
         self._caller = client
         super().__init__(manager, client, router)
+
+    def _picker_for(self, exchange: StreamExchange) -> InstancePicker | None:
+        return self._caller.picker_for(exchange)
 
     def _start(self, exchange: RoutedExchange, attempts: Attempts, server: Upstream) -> None:
         assert attempts.instance is not None

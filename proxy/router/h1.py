@@ -20,6 +20,7 @@ from proxy.http.manager import ConnectionManager
 from proxy.message.local_reply import BAD_REQUEST, LocalReply
 from proxy.mux.core import MuxStream
 from proxy.router.attempts import REPLAY_BYTES, Attempts
+from proxy.router.route import InstancePicker
 from proxy.router.router import Router
 
 _GRPC_NEEDS_HTTP2: Final = LocalReply(505, BAD_REQUEST, "this is a gRPC service, which requires HTTP/2")
@@ -41,7 +42,8 @@ class RoutedHttp1Connection(Http1Connection):
         super().__init__(manager, client, replay_bytes_max=REPLAY_BYTES)
         self._router = router
         self._attempts: Attempts | None = None
-        self._source: Http1Source = router.pools.http1
+        self._pools = router.pools_for(client.dialed)
+        self._source: Http1Source = self._pools.http1
         """Provides the connections for the active request."""
         self._pinned: Key | None = None
         """The instance that the client is pinned to after connection-based authentication."""
@@ -49,20 +51,25 @@ class RoutedHttp1Connection(Http1Connection):
     def _route(self, message: Message, exchange: Exchange) -> None:
         router = self._router
         protocol = exchange.route.protocol if exchange.route is not None else ""
-        self._source = router.pools.for_http1(protocol)
-        reply = _prepare_for_http2(exchange, protocol) if self._source is not router.pools.http1 else None
+        self._source = self._pools.for_http1(protocol)
+        reply = _prepare_for_http2(exchange, protocol) if self._source is not self._pools.http1 else None
+        picker = self._picker_for(exchange)
         reply = reply or router.admit(exchange.route)
         if reply is not None:
             self._reply(reply)
             return
-        self._attempts = Attempts(router, exchange)
+        self._attempts = Attempts(router, exchange, picker)
         self._start_forwarding(message, exchange)
+
+    def _picker_for(self, exchange: Exchange) -> InstancePicker | None:
+        """Return what picks the instances of a request, unless its route decides."""
+        return None
 
     def _connect(self, message: Message) -> None:
         attempts = self._attempts
         assert attempts is not None
         # A translated request is a stream of an HTTP/2 connection, whose pool applies the connection limit.
-        reply = attempts.acquire_slot(self) if self._source is self._router.pools.http1 else None
+        reply = attempts.acquire_slot(self) if self._source is self._pools.http1 else None
         if reply is not None:
             self._reply(reply)
             return

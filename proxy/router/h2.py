@@ -22,6 +22,7 @@ from proxy.http.h2.fields import FieldList
 from proxy.http.manager import ConnectionManager
 from proxy.message.local_reply import ABORTED, APP, RESPONSE_INTERRUPTED, LocalReply
 from proxy.router.attempts import REPLAY_BYTES, Attempts
+from proxy.router.route import InstancePicker
 from proxy.router.router import Router
 
 
@@ -54,16 +55,18 @@ class RoutedHttp2Connection(Http2Connection):
     def _route(self, exchange: StreamExchange) -> None:
         assert isinstance(exchange, RoutedExchange)
         router = exchange.router
+        picker = self._picker_for(exchange)
         reply = router.admit(exchange.route)
         if reply is not None:
             self._reply(exchange, reply)
             return
-        attempts = exchange.attempts = Attempts(router, exchange)
+        attempts = exchange.attempts = Attempts(router, exchange, picker)
+        pools = router.pools_for(self.client.dialed)
         if router.protocol == "tcp":  # the connection is draining after a protocol change, and TCP translates nothing
-            exchange.source = router.pools.http2
+            exchange.source = pools.http2
         else:
             protocol = exchange.route.protocol if exchange.route is not None else ""
-            exchange.source = router.pools.for_http2(protocol or router.protocol)
+            exchange.source = pools.for_http2(protocol or router.protocol)
         if not exchange.no_body:
             exchange.replay = ReplayBuffer(REPLAY_BYTES)
         if not exchange.source.multiplexes:
@@ -74,6 +77,10 @@ class RoutedHttp2Connection(Http2Connection):
             self._update_timeouts(exchange)
         else:
             self._connect(exchange, attempts)
+
+    def _picker_for(self, exchange: StreamExchange) -> InstancePicker | None:
+        """Return what picks the instances of a request, unless its route decides."""
+        return None
 
     def slot_granted(self, exchange: RoutedExchange) -> None:
         """Continue with a request that was waiting for a connection slot."""

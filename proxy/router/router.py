@@ -21,6 +21,8 @@ class Router:
         self.cluster = cluster
         self.telemetry = telemetry
         self.pools = Pools(cluster)
+        self._dialed_pools: dict[str, Pools] = {}
+        """By the external host that clients dialed. A connection to a gateway is bound to one host."""
         self.limits = CircuitBreaker(cluster)
         self._service_limits: dict[str, CircuitBreaker] = {}
         self.protocol = "tcp"
@@ -31,6 +33,26 @@ class Router:
         """Why the configuration cannot be used; empty if it can."""
         self.blocked = ""
         """Why no call may be made at all, such as the revocation of our own identity."""
+
+    def pools_for(self, dialed: str) -> Pools:
+        """Return the pools for a client; see :attr:`proxy.http.client.Client.dialed`."""
+        if not dialed:
+            return self.pools
+        pools = self._dialed_pools.get(dialed)
+        if pools is None:
+            pools = self._dialed_pools[dialed] = Pools(self.cluster, dialed)
+        return pools
+
+    def all_pools(self) -> list[Pools]:
+        """Return the pools of all clients."""
+        return [self.pools, *self._dialed_pools.values()]
+
+    def sweep(self, in_use: set[str]) -> None:
+        """Close idle connections, and the pools of the dialed hosts that are not ``in_use``."""
+        for dialed in [dialed for dialed in self._dialed_pools if dialed not in in_use]:
+            self._dialed_pools.pop(dialed).close()
+        for pools in self.all_pools():
+            pools.sweep()
 
     def unavailable(self) -> str:
         """Return why no call can be made now; empty if one can."""

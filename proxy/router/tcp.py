@@ -107,6 +107,8 @@ class AppConnection(SocketChannel):
         super().__init__()
         self.call = TcpCall(calls, self)
         self.peer = self.call
+        self.dialed = ""
+        """See :attr:`proxy.http.client.Client.dialed`."""
         self._calls = calls
         self._stats = calls.router.telemetry.stats
         self._started = time.monotonic()
@@ -273,7 +275,8 @@ class TcpCall:
             self._cluster.tasks.spawn(self._connect(instance))
             return
         stream_peer = _UnacceptedStream(self)
-        stream = self._stream = stream_peer.stream = session.core.open(instance.key.service, stream_peer, self)
+        stream = self._cluster.open_stream(session, instance.key, self.app.dialed, stream_peer, self)
+        self._stream = stream_peer.stream = stream
         for data in self._replay:
             stream.write(data)
         if self._eof:

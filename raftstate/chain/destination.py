@@ -23,9 +23,9 @@ class Destination(msgspec.Struct, frozen=True):
 
     @property
     def has_multiple_hosts(self) -> bool:
-        """Whether it covers several hostnames, so that a caller may want a specific one."""
+        """Whether it covers a hostname and other hosts, so that a caller may ask for one by name."""
         hosts = [address for address in self.addresses if not is_ip(address)]
-        return len(hosts) > 1 or any(host.startswith("*.") for host in hosts)
+        return bool(hosts) and (len(self.addresses) > 1 or hosts[0].startswith("*."))
 
 
 class BadDestination(ValueError):

@@ -17,7 +17,7 @@ class ExternalEndpoint(Wire, frozen=True):
     """An address on which an external service listens."""
 
     host: str
-    """An IP address or hostname."""
+    """An IP address, a hostname or a wildcard, ``*.DOMAIN``."""
     port: int
 
 
@@ -40,7 +40,7 @@ class ExternalService(Wire, frozen=True):
     protocol: str = "tcp"
     endpoints: tuple[ExternalEndpoint, ...] = msgspec.field(default=(), name="Places")
     by_name: bool = False
-    """Whether TLS callers choose the host by SNI. If so, an endpoint may be a wildcard, ``*.DOMAIN``."""
+    """Whether the SNI or ``Host`` in a relayed connection's first bytes may choose the endpoint."""
     tls: ExternalTls | None = None
     """None forwards the caller's bytes unchanged."""
     keeps_host: bool = False
@@ -55,6 +55,8 @@ class ExternalService(Wire, frozen=True):
     """Rate limits."""
     tests: tuple[RequestTests, ...] = ()
     """Injected faults and mirrors."""
+    has_destination: bool = False
+    """Whether it has a ``Destination``, so that a request's ``Host`` may choose the endpoint."""
 
 
 def by_name(services: Sequence[ExternalService]) -> dict[str, ExternalService]:

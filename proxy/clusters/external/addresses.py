@@ -56,9 +56,9 @@ class HostAddresses:
         self._query: asyncio.Task[OSError | None] | None = None
 
     @property
-    def is_fresh(self) -> bool:
-        """Whether addresses are known and their TTL has not expired."""
-        return bool(self.cached) and asyncio.get_running_loop().time() < self._expires_at
+    def has_expired(self) -> bool:
+        """Whether the TTL of the known addresses has expired."""
+        return not self.is_literal and bool(self.cached) and asyncio.get_running_loop().time() >= self._expires_at
 
     def tick(self, now: float) -> None:
         """Refresh the addresses when their TTL has expired. Called every second."""

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+from collections import ChainMap
 from functools import partial
 from time import monotonic
 
-from proxy.clusters.balancer import Instance, Key
+from proxy.clusters.balancer import Balancer, Instance, Key
 from proxy.clusters.cluster import Cluster
 from proxy.clusters.external.channel import ExternalChannel
 from proxy.clusters.external.connector import ExternalConnector
-from proxy.clusters.external.endpoints import authority
+from proxy.clusters.external.endpoints import SELECTED_MAX, NoSuchHost, authority
 from proxy.errors import ConnectFailed
+from proxy.message.headers import Headers
 from proxy.mux.flow import MemoryBudget
 from proxy.net.tasks import Tasks
 from proxy.telemetry.metrics import Metrics
@@ -31,7 +33,7 @@ class ExternalCluster(Cluster):
         super().__init__(connector.spec.name, tasks, memory, connector.poller)
         self.balancer = connector.endpoints.balancer
         self.balancers = {self.name: self.balancer}
-        self.keys = self.balancer.instances
+        self.keys = ChainMap(self.balancer.instances, connector.endpoints.selected)
         self._connector, self._metrics = connector, metrics
         self._channels: set[ExternalChannel] = set()
         self._spares: dict[ExternalChannel, tuple[Key, float]] = {}
@@ -43,7 +45,7 @@ class ExternalCluster(Cluster):
 
     def authority(self, instance: Instance) -> bytes:
         spec, key = self._connector.spec, instance.key
-        if spec is not self._spec:
+        if spec is not self._spec or len(self._authorities) > len(spec.endpoints) + SELECTED_MAX:
             self._spec, self._authorities = spec, {}
         if key not in self._authorities:
             self._authorities[key] = authority(spec, key.address, key.port)
@@ -57,13 +59,32 @@ class ExternalCluster(Cluster):
 
     # Connections
 
-    def is_connected(self) -> bool:
-        """Whether an open connection shows that the service is reachable."""
-        return not self._connector.status.unreachable and any(map(_is_usable, self._channels))
+    def picker_for(self, dialed: str, headers: Headers) -> Balancer | None:
+        """Return a balancer with only the host that a request is addressed to; None if any endpoint may serve it.
 
-    async def preconnect(self) -> None:
-        """Connect to any endpoint, for the next request. Raises :class:`~proxy.errors.ConnectFailed`."""
-        self._keep_spare(*await self._open(None))
+        Raises :class:`NoSuchHost`.
+        """
+        endpoints = self._connector.endpoints
+        is_host_used = self._connector.spec.has_destination and endpoints.has_choice
+        requested = (headers.first(b"host") or b"").decode("latin-1") if is_host_used else ""
+        instance = endpoints.select(dialed, requested)
+        return None if instance is None else instance.owner
+
+    def needs_preconnect(self, dialed: str) -> bool:
+        """Whether the service is not known to be reachable, and a host to try is known before the first request."""
+        is_connected = not self._connector.status.unreachable and any(map(_is_usable, self._channels))
+        return not is_connected and bool(dialed or not self._connector.endpoints.has_wildcards)
+
+    async def preconnect(self, dialed: str) -> None:
+        """Connect to the dialed host, or else to any endpoint, for the next request.
+
+        Raises :class:`~proxy.errors.ConnectFailed`.
+        """
+        try:
+            instance = self._connector.endpoints.select(dialed)
+        except NoSuchHost as error:
+            raise ConnectFailed("app-down", str(error)) from None
+        self._keep_spare(*await self._open(instance))
 
     async def connect(self, instance: Instance, *, http2: bool = False) -> ExternalChannel:
         for channel, (key, _) in self._spares.items():
@@ -77,7 +98,7 @@ class ExternalCluster(Cluster):
         raise ConnectFailed("overtaken", f"{instance.key.instance} does not accept connections")
 
     async def _open(self, first: Instance | None) -> tuple[Instance, ExternalChannel]:
-        """Connect to any endpoint. A failure is not retried, because all endpoints were tried."""
+        """See :meth:`ExternalConnector.open`. A failure is not retried, because all eligible endpoints were tried."""
         connector, channel = self._connector, ExternalChannel(self._channels)
         try:
             async with asyncio.timeout(self.options.http.dial_timeout_s):

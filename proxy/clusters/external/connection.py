@@ -8,10 +8,10 @@ from typing import Any, cast
 
 from proxy.channels.socket_channel import SocketChannel
 from proxy.clusters.external.host import ConnectedSocket
-from proxy.clusters.external.tls import sni_of
 from proxy.net.channel import READ_LIMIT_BYTES
 from proxy.net.poller import Poller
 from proxy.net.protocol import Transport, TransportProtocol
+from proxy.net.resolved_names import requested_host
 from proxy.net.tcp import TcpTransport
 from proxy.net.tls import TlsTransport
 
@@ -34,14 +34,16 @@ class PendingConnection(TransportProtocol):
         """The task that connects."""
         app.transport = cast(Transport, self)
 
-    async def read_sni(self, *, required: bool) -> str:
-        """Return the SNI in the caller's TLS ClientHello; empty if there is none.
+    async def read_host(self, *, required: bool) -> str:
+        """Return the TLS SNI or the ``Host`` header in the caller's first bytes; empty if there is none.
 
-        Unless the SNI is ``required``, wait at most :data:`SNI_TIMEOUT_S`.
+        Unless it is ``required``, wait at most :data:`SNI_TIMEOUT_S`.
         """
         try:
             async with asyncio.timeout(None if required else SNI_TIMEOUT_S):
-                while (name := sni_of(b"".join(self._buffered))) is None and not self._ended:
+                while (name := requested_host(b"".join(self._buffered))) is None:
+                    if self._ended or self._size > READ_LIMIT_BYTES:
+                        break
                     self._received.clear()
                     await self._received.wait()
         except TimeoutError:

@@ -12,7 +12,7 @@ from proxy.channels.socket_channel import SocketChannel
 from proxy.clusters.app_channel import AppChannel
 from proxy.clusters.balancer import Instance
 from proxy.clusters.external.connection import PendingConnection
-from proxy.clusters.external.endpoints import NO_ENDPOINTS, ExternalEndpoints, authority
+from proxy.clusters.external.endpoints import NO_ENDPOINTS, ExternalEndpoints, NoSuchHost, authority
 from proxy.clusters.external.host import ConnectedSocket, Host, HostFactory
 from proxy.clusters.external.origination import TlsOrigination
 from proxy.clusters.external.probe import diagnose_responses, probe_host
@@ -84,17 +84,15 @@ class ExternalConnector:
     def connect(self, channel: AppChannel) -> None:
         """Start connecting; ``channel`` gets the outcome."""
         pending = PendingConnection(channel, self.poller)
-        pending.task = self._tasks.spawn(self._connect(pending))
+        pending.task = self._tasks.spawn(self._connect(pending, channel.dialed))
 
-    async def _connect(self, pending: PendingConnection) -> None:
+    async def _connect(self, pending: PendingConnection, dialed: str) -> None:
         try:
             if self.tls is not None:
                 await self.tls.context()
-            sni = await pending.read_sni(required=not self.endpoints.hosts) if self.spec.by_name else ""
-            sni_host = self.endpoints.match(sni) if sni else None
-            if sni_host is None and not self.endpoints.hosts:
-                raise OSError(self.endpoints.unavailable_reason(sni))
-            await self._connect_to(pending, sni_host)
+            reads_host = self.spec.by_name and not dialed
+            requested = await pending.read_host(required=not self.endpoints.hosts) if reads_host else ""
+            await self._connect_to(pending, self.endpoints.select(dialed, requested))
         except OSError as error:
             self._log.warning("call", f"{self.spec.name} cannot be reached: {error}")
             pending.fail(error)
@@ -103,21 +101,21 @@ class ExternalConnector:
             raise
 
     async def open(self, channel: SocketChannel, first: Instance | None) -> tuple[Instance, ConnectionSettings]:
-        """Connect ``channel`` to any endpoint, trying ``first`` before the others. Raises OSError; has no timeout."""
+        """Connect ``channel`` to ``first``, or, unless a caller selected that, to another endpoint.
+
+        Raises OSError; has no timeout.
+        """
         pending = PendingConnection(channel, self.poller)
         try:
             if self.tls is not None:
                 await self.tls.context()
-            if not self.endpoints.hosts:
-                raise OSError(self.endpoints.unavailable_reason(""))
             sessions = self._tls_sessions
-            dialed = await self._connect_to(pending, None, first)
+            dialed = await self._connect_to(pending, first or self.endpoints.select(""))
         except OSError as error:
             self._log.warning("call", f"{self.spec.name} cannot be reached: {error}")
             raise
         finally:
             pending.release()
-        assert dialed.instance is not None
         settings = ConnectionSettings(
             dialed.instance.key, dialed.host, dialed.host.staleness_check(dialed.connected), sessions
         )
@@ -125,7 +123,7 @@ class ExternalConnector:
 
     def is_stale(self, settings: ConnectionSettings) -> bool:
         """Whether a connection's endpoint, address or TLS settings are no longer in use."""
-        if self.endpoints.hosts.get(settings.key) is not settings.host or settings.sessions is not self._tls_sessions:
+        if self.endpoints.host_of(settings.key) is not settings.host or settings.sessions is not self._tls_sessions:
             return True
         return settings.has_moved()
 
@@ -133,13 +131,11 @@ class ExternalConnector:
     def _tls_sessions(self) -> TlsSessions | None:
         return self.tls.sessions if self.tls is not None else None
 
-    async def _connect_to(
-        self, pending: PendingConnection, selected: Host | None, first: Instance | None = None
-    ) -> _EndpointConnection:
+    async def _connect_to(self, pending: PendingConnection, first: Instance | None) -> _EndpointConnection:
         """Connect to the host that the caller selected, or else to any endpoint. Raises OSError."""
         try:
-            if selected is not None:
-                dialed = await self._establish(pending, await self._dial(selected, None), None)
+            if first is not None and first.owner is not self.endpoints.balancer:
+                dialed = await self._establish(pending, await self._dial(first), None)
             else:
                 dialed = await self._connect_to_any(pending, first)
         except OSError as error:
@@ -157,7 +153,6 @@ class ExternalConnector:
                 self._attempts(first, excluded, started), NEXT_ENDPOINT_DELAY_S, _EndpointConnection.close
             )
             instance = dialed.instance
-            assert instance is not None
             for slower in started[: started.index(instance)]:
                 self.endpoints.balancer.failed(slower, self.poller.now())
             excluded.add(instance.key)
@@ -186,14 +181,16 @@ class ExternalConnector:
             first = None
             tried_keys.add(instance.key)
             started.append(instance)
-            yield self._dial(self.endpoints.hosts[instance.key], instance)
+            yield self._dial(instance)
 
-    async def _dial(self, host: Host, instance: Instance | None) -> _EndpointConnection:
+    async def _dial(self, instance: Instance) -> _EndpointConnection:
+        host = self.endpoints.host_of(instance.key)
+        if host is None:
+            raise NoSuchHost(f"{instance.key.instance} is no longer among its addresses")
         try:
             return _EndpointConnection(host, instance, await host.connect())
         except OSError as error:
-            if instance is not None:
-                self.endpoints.balancer.failed(instance, self.poller.now())
+            instance.owner.failed(instance, self.poller.now())
             raise self._explain(error, host) from None
 
     async def _establish(
@@ -265,10 +262,10 @@ class ExternalConnector:
 
 
 class _EndpointConnection(NamedTuple):
-    """A TCP connection to an endpoint. ``instance`` is None for a host that the caller selected by SNI."""
+    """A TCP connection to an endpoint."""
 
     host: Host
-    instance: Instance | None
+    instance: Instance
     connected: ConnectedSocket
 
     def close(self) -> None:

@@ -4,43 +4,62 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
+from ipaddress import ip_address
 
 from proxy.clusters.balancer import ROUND_ROBIN, Balancer, BalancerOptions, Instance
 from proxy.clusters.external.host import Host, HostFactory
+from proxy.net.resolved_names import is_hostname
 from raftstate.model.address import host_port, is_ip
 from raftstate.model.external import ExternalEndpoint, ExternalService
 from raftstate.model.sidecar import Endpoint, Key, key_of
 
 NO_ENDPOINTS = "it has no instance in the catalog, and no Destination in its service-defaults"
-WILDCARD_HOSTS_MAX = 1000
-"""How many hosts that matched a wildcard have their addresses cached."""
+SELECTED_MAX = 1000
+"""How many of the hosts that callers have selected are remembered, with their addresses and pooled connections."""
+_NEVER_EJECT = BalancerOptions(enforced_share=0.0, server_errors_to_eject=0)
+
+
+class NoSuchHost(OSError):
+    """A call cannot go to any of the service's hosts."""
 
 
 class ExternalEndpoints:
-    """A service's hosts and wildcards. Hosts are balanced and ejected like mesh instances. A caller selects a host
-    that matches a wildcard through TLS SNI.
+    """A service's hosts and wildcards.
+
+    A call that selects a host goes only to that one. Other calls are balanced across the hosts, which are ejected
+    like mesh instances.
     """
 
     def __init__(self, service: str, new_host: HostFactory) -> None:
         self.balancer = Balancer(random.random, BalancerOptions(policy=ROUND_ROBIN))
         self.hosts: dict[Key, Host] = {}
+        """The hosts of the balancer's instances."""
+        self.selected: dict[Key, Instance] = {}
+        """The hosts that callers have selected, least recently used first. Each is alone in a balancer of its own."""
+        self.has_choice = self.has_wildcards = False
         self._service, self._new_host = service, new_host
-        self._wildcards: list[ExternalEndpoint] = []
-        self._matched: dict[tuple[str, int], Host] = {}
-        """Hosts that matched a wildcard, least recently used first."""
+        self._listed: dict[str, list[ExternalEndpoint]] = {}
+        """The endpoints and wildcards by their normalized hosts."""
+        self._selected_hosts: dict[Key, Host] = {}
 
     def update(self, configured: Sequence[ExternalEndpoint], now: float) -> None:
         """Apply a new list of endpoints, keeping the addresses and health of those that stay."""
-        self._wildcards = [endpoint for endpoint in configured if _is_wildcard(endpoint.host)]
-        endpoints = [
-            Endpoint("", endpoint.host, endpoint.port, self._service, host_port(endpoint.host, endpoint.port))
-            for endpoint in configured
-            if not _is_wildcard(endpoint.host)
-        ]
+        endpoints = [_endpoint(item, self._service) for item in configured if not item.host.startswith("*.")]
         self.balancer.update(endpoints, now)
         self.hosts = {
             key: self.hosts.get(key) or self._new_host(key.address, key.port) for key in map(key_of, endpoints)
         }
+        self.has_wildcards = len(endpoints) < len(configured)
+        self.has_choice = self.has_wildcards or len(endpoints) > 1
+        self._listed = {}
+        for item in configured:
+            self._listed.setdefault(_normalized(item.host), []).append(item)
+        for key in [key for key in self.selected if not self._match(_normalized(key.address), key.port)]:
+            del self.selected[key], self._selected_hosts[key]
+
+    def host_of(self, key: Key) -> Host | None:
+        """Return the host of a balanced or selected instance; None if it is no longer in use."""
+        return self.hosts.get(key) or self._selected_hosts.get(key)
 
     def tick(self, now: float) -> None:
         """Refresh expired DNS answers. Called every second."""
@@ -53,32 +72,60 @@ class ExternalEndpoints:
             max((item.current_weight for item in self.balancer.instances.values()), default=0.0) + 1
         )
 
-    def match(self, sni: str) -> Host | None:
-        """Return the host that a caller's SNI selects. An exact match takes precedence over a wildcard."""
-        for host in self.hosts.values():
-            if _normalized(host.host) == sni:
-                return host
-        for wildcard in self._wildcards:
-            if sni.endswith(_normalized(wildcard.host).removeprefix("*")):
-                return self._wildcard_host(sni, wildcard.port)
+    def select(self, dialed: str, requested: str = "") -> Instance | None:
+        """Return the only instance that a call may go to; None if any endpoint will do. Raises :class:`NoSuchHost`.
+
+        ``dialed`` is the ``HOST:PORT`` that the caller's sidecar reports, and ``requested`` the call's SNI or
+        ``Host``. The latter overrides a dialed hostname, which the sidecar infers from a possibly shared address.
+        """
+        endpoint = self._match_requested(requested) if requested else None
+        if dialed:
+            name, port = _split(dialed)
+            if endpoint is None or not is_hostname(name):
+                endpoint = self._match(name, port)
+            if endpoint is None:
+                raise NoSuchHost(f"{dialed[:300]!r} is not among the addresses of its Destination")
+        if endpoint is None and not self.hosts:
+            names = ", ".join(self._listed)
+            text = f"the TLS SNI or Host must match one of {names}; the caller sent {requested[:300] or 'none'}"
+            raise NoSuchHost(text if names else NO_ENDPOINTS)
+        return self._instance_for(endpoint) if endpoint is not None and self.has_choice else None
+
+    def _match_requested(self, requested: str) -> ExternalEndpoint | None:
+        """A caller of an upstream's listener sends that listener's port, so only a domain name matches without it."""
+        name, port = _split(requested)
+        return self._match(name, port) or (self._match(name, 0) if "." in name and is_hostname(name) else None)
+
+    def _match(self, name: str, port: int) -> ExternalEndpoint | None:
+        """Return the endpoint for a normalized host, preferring an exact match to a wildcard. Port 0 matches any."""
+        for item in self._listed.get(name, ()) if not name.startswith("*") else ():
+            if port in (0, item.port):
+                return item
+        labels = name.split(".") if self.has_wildcards and is_hostname(name) else []
+        for start in range(1, len(labels)):
+            for item in self._listed.get(".".join(("*", *labels[start:])), ()):
+                if port in (0, item.port):
+                    return ExternalEndpoint(name, item.port)
         return None
 
-    def _wildcard_host(self, name: str, port: int) -> Host:
-        """Return a host that matches a wildcard. It is resolved on demand, not in the background."""
-        host = self._matched.pop((name, port), None)
-        if host is None or not host.is_fresh:
-            host = self._new_host(name, port)
-        self._matched[name, port] = host
-        if len(self._matched) > WILDCARD_HOSTS_MAX:
-            del self._matched[next(iter(self._matched))]
-        return host
-
-    def unavailable_reason(self, sni: str) -> str:
-        """Return why no host can be selected for a caller that sent ``sni``."""
-        if not self._wildcards:
-            return NO_ENDPOINTS
-        names = ", ".join(wildcard.host for wildcard in self._wildcards)
-        return f"the TLS SNI must match one of {names}; the caller sent {sni or 'none'}"
+    def _instance_for(self, selected: ExternalEndpoint) -> Instance:
+        """Return the instance of a selected host. One under a wildcard is resolved only on demand."""
+        endpoint = _endpoint(selected, "")  # a key of its own, because a balanced dial may end at another host
+        key = key_of(endpoint)
+        instance = self.selected.pop(key, None)
+        if instance is None:
+            balancer = Balancer(random.random, _NEVER_EJECT)
+            balancer.update([endpoint])
+            instance = balancer.instances[key]
+        self.selected[key] = instance
+        host = self._selected_hosts.get(key)
+        if host is None or host.has_expired:
+            host = self.hosts.get(key._replace(service=self._service)) or self._new_host(key.address, key.port)
+            self._selected_hosts[key] = host
+        if len(self.selected) > SELECTED_MAX:
+            oldest = next(iter(self.selected))
+            del self.selected[oldest], self._selected_hosts[oldest]
+        return instance
 
 
 def authority(spec: ExternalService, host: str, port: int) -> bytes:
@@ -97,9 +144,16 @@ def authority(spec: ExternalService, host: str, port: int) -> bytes:
     return host_port(host, port).removesuffix(":80" if spec.tls is None else ":443").encode()
 
 
-def _is_wildcard(host: str) -> bool:
-    return host.startswith("*.")
+def _endpoint(item: ExternalEndpoint, service: str) -> Endpoint:
+    return Endpoint("", item.host, item.port, service, host_port(item.host, item.port))
+
+
+def _split(authority: str) -> tuple[str, int]:
+    """Return the normalized host and the port in ``HOST[:PORT]``; 0 if there is no port."""
+    host, colon, port = authority.rpartition(":")
+    has_port = bool(colon) and len(port) <= 5 and port.isascii() and port.isdigit()
+    return _normalized((host if has_port else authority).strip("[]")), int(port) if has_port else 0
 
 
 def _normalized(host: str) -> str:
-    return host.rstrip(".").lower()
+    return str(ip_address(host)) if ":" in host and is_ip(host) else host.rstrip(".").lower()

@@ -27,8 +27,8 @@ class Host(Protocol):
     port: int
 
     @property
-    def is_fresh(self) -> bool:
-        """Whether the cached data about the host is still valid."""
+    def has_expired(self) -> bool:
+        """Whether cached data about the host is no longer valid."""
 
     def tick(self, now: float) -> None:
         """Refresh expired cached data. Called every second."""

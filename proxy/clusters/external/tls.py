@@ -8,7 +8,6 @@ from datetime import UTC, datetime
 from typing import Any
 
 from proxy.identity.certificate_files import file_stamp, no_password
-from proxy.net.hello import bytes_needed
 from proxy.net.tls_client import context_without_cas, tls_client_context
 from raftstate.model.external import ExternalTls
 from raftstate.model.plan import HTTP_PROTOCOLS
@@ -120,35 +119,6 @@ def describe_certificate(der: bytes) -> str:
     certificate = x509.load_der_x509_certificate(der)
     until = datetime.fromtimestamp(certificate.not_valid_after_utc.timestamp(), UTC)
     return f"it is for {', '.join(sorted(names_of(certificate))[:5]) or 'no name'}, until {until:%Y-%m-%d %H:%M} UTC"
-
-
-def sni_of(hello: bytes) -> str | None:
-    """Return the lowercase SNI in the first bytes of a connection.
-
-    The result is empty if the bytes are not TLS or have no SNI, and None if more bytes are needed.
-    """
-    needed_bytes = bytes_needed(hello)
-    if len(hello) < needed_bytes:
-        return None  # do not parse yet, or a caller that sends one byte at a time would be expensive
-    if needed_bytes == 1:
-        return ""
-    sni = [""]
-
-    def on_sni(_: ssl.SSLObject, name: str | None, __: ssl.SSLContext) -> int:
-        sni[0] = (name or "").lower().rstrip(".")
-        return ssl.ALERT_DESCRIPTION_UNRECOGNIZED_NAME
-
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.sni_callback = on_sni
-    incoming = ssl.MemoryBIO()
-    incoming.write(hello)
-    try:
-        context.wrap_bio(incoming, ssl.MemoryBIO(), server_side=True).do_handshake()
-    except ssl.SSLWantReadError:
-        return None
-    except ssl.SSLError:
-        pass  # expected: the callback aborts the handshake
-    return sni[0]
 
 
 def unverified_context() -> ssl.SSLContext:

@@ -82,7 +82,7 @@ class Tunnels:
 class TunneledHost:
     """A host behind the forward proxy, which resolves its name."""
 
-    is_fresh = True
+    has_expired = False
 
     def __init__(self, host: str, port: int, tunnels: Tunnels) -> None:
         self.host, self.port = host, port

@@ -120,8 +120,8 @@ async def test_connections_have_tcp_keepalive() -> None:
 def test_a_wildcard_matches_whole_labels_and_yields_to_an_exact_host(sni: str, port: int | None) -> None:
     endpoints = ExternalEndpoints("sites", EgressNetwork(Tasks("test"), frozenset, None).host)
     endpoints.update((ExternalEndpoint("*.Example.com", 1), ExternalEndpoint("exact.example.com", 2)), 0.0)
-    host = endpoints.match(sni)
-    assert (host.port if host else None) == port
+    host = endpoints.select("", sni)
+    assert (host.key.port if host else None) == port
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,185 @@
+"""A call to one host of a ``Destination`` arrives at that host, or fails."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, suppress
+
+import h2.connection
+import h2.events
+import pytest
+
+from proxy.clusters import session_pool
+from proxy.clusters.external import addresses
+from proxy.clusters.external.endpoints import SELECTED_MAX, ExternalEndpoints, NoSuchHost
+from proxy.listeners import transparent
+from proxy.net.tasks import Tasks
+from proxy.net.tcp import Address
+from raftstate.model.external import ExternalEndpoint, ExternalService
+from raftstate.model.sidecar import SidecarUpstream
+from raftstate.model.transparent import MeshService, TransparentConfig
+from tests.support.egress import Egress, egress, serving_tls
+from tests.support.sidecars import Mesh, allow, hang_up, until
+from tests.unit.proxy.clusters.external.test_kept_connections import Server
+
+PORT = 8080
+VIRTUAL, ONE, TWO = "240.0.0.9", "192.0.2.1", "192.0.2.2"
+NAMES = {"one.example": ONE, "two.example": TWO, "inside.example": "127.0.0.1"}
+
+
+class Stage:
+    """A transparent caller, a gateway, and two servers that stand for the addresses `ONE` and `TWO`."""
+
+    def __init__(self, way: Egress, protocol: str, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.way, self.protocol, self._monkeypatch = way, protocol, monkeypatch
+        self.servers = {address: Server("http2" if protocol == "http2" else "http") for address in (ONE, TWO)}
+
+    async def destination(self, *hosts: str) -> None:
+        endpoints = tuple(ExternalEndpoint(host, PORT) for host in hosts)
+        by_name = self.protocol == "tcp" and ONE not in hosts
+        intentions = (allow("web", "api"),)
+        api = ExternalService("api", self.protocol, endpoints, by_name, intentions=intentions, has_destination=True)
+        await self.way.gateway.push(external=(api,))
+        upstream = SidecarUpstream(
+            "api.virtual", "api", "", 0, self.protocol, (self.way.endpoint("api"),), on_demand=True
+        )
+        config = TransparentConfig(services=(MeshService("api", VIRTUAL, hosts=hosts, port=PORT),))
+        await self.way.caller.push(upstreams=(upstream,), transparent=config)
+
+    async def call(self, target: str, host: str = "unlisted") -> list[str]:
+        """Send a request to an address or a name that the app has resolved; return the servers that received it."""
+        for server in self.servers.values():
+            server.hosts.clear()
+        listener = self.way.caller.sidecar.roles.transparent.listener
+        packed = socket.inet_aton("192.0.2.99" if target == "inside.example" else NAMES.get(target, target))
+        listener.egress.names.add(target, [packed])
+        self._monkeypatch.setattr(transparent, "local_address", lambda *_: (packed, PORT))
+        with socket.create_server(("127.0.0.1", 0)) as intercepting:
+            reader, writer = await asyncio.open_connection(*intercepting.getsockname())
+            accepted, peer = intercepting.accept()
+        accepted.setblocking(False)
+        listener.accept(True, accepted.detach(), peer)
+        with suppress(ConnectionError):
+            await (_request_http2 if self.protocol == "http2" else _request_http1)(reader, writer, host)
+        await hang_up(writer)
+        return [address for address, server in self.servers.items() for _ in server.hosts]
+
+
+async def _request_http1(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, host: str) -> None:
+    writer.write(f"GET / HTTP/1.1\r\nHost: {host}\r\n\r\n".encode())
+    await reader.readline()
+
+
+async def _request_http2(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, host: str) -> None:
+    peer = h2.connection.H2Connection()
+    peer.initiate_connection()
+    peer.send_headers(1, [(":method", "GET"), (":scheme", "http"), (":authority", host), (":path", "/")], True)
+    writer.write(peer.data_to_send())
+    while data := await reader.read(65536):
+        if any(isinstance(event, h2.events.StreamEnded | h2.events.StreamReset) for event in peer.receive_data(data)):
+            return
+
+
+@pytest.fixture(params=["tcp", "http", "http2"])
+async def stage(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Stage]:
+    async def resolve(name: str, port: int) -> tuple[list[Address], float]:
+        return [(socket.AF_INET, (NAMES[name], port))], 60.0
+
+    async def dial(address: Address) -> socket.socket:
+        port = made.servers[ONE if address[1][0] == "127.0.0.1" else address[1][0]].port
+        if not port:
+            raise ConnectionRefusedError("refused")
+        return await real_dial((socket.AF_INET, ("127.0.0.1", port)))
+
+    real_dial = addresses.dial
+    monkeypatch.setattr(addresses, "resolve_with_ttl", resolve)
+    monkeypatch.setattr(addresses, "dial", dial)
+    async with AsyncExitStack() as stack:
+        mesh = await stack.enter_async_context(Mesh())
+        made = Stage(await stack.enter_async_context(egress(mesh)), request.param, monkeypatch)
+        for server in made.servers.values():
+            server.port = await stack.enter_async_context(serving_tls(None, server.serve))
+        yield made
+
+
+@pytest.mark.parametrize("hosts", [(ONE, TWO), ("one.example", "two.example"), ("*.example",)])
+async def test_a_call_arrives_at_the_host_that_was_dialed_or_fails(stage: Stage, hosts: tuple[str, ...]) -> None:
+    await stage.destination(*hosts)
+    one, two = hosts if len(hosts) == 2 else ("one.example", "two.example")
+    stage.servers[ONE].port, port = 0, stage.servers[ONE].port
+    assert [await stage.call(target) for target in (two, one, one)] == [[TWO], [], []]
+    stage.servers[ONE].port = port
+    assert [await stage.call(target) for target in (one, one, two, two, one)] == [[ONE], [ONE], [TWO], [TWO], [ONE]]
+
+
+async def test_a_call_to_the_service_is_balanced_unless_its_host_header_names_a_host(stage: Stage) -> None:
+    await stage.destination("one.example", "two.example")
+    assert {address for _ in range(4) for address in await stage.call(VIRTUAL)} == {ONE, TWO}
+    hosts = ("two.example", "Two.Example:21000", f"two.example:{PORT}", "one.example")
+    assert [await stage.call(VIRTUAL, host) for host in hosts] == [[TWO], [TWO], [TWO], [ONE]]
+
+
+async def test_a_wildcard_covers_no_internal_address_and_no_other_name(stage: Stage) -> None:
+    await stage.destination("*.example")
+    assert await stage.call(VIRTUAL, "two.example") == [TWO]
+    assert await stage.call("inside.example") == []
+    assert await stage.call(VIRTUAL, "two.example.org") == []
+
+
+async def test_a_gateway_that_cannot_be_told_the_dialed_host_still_serves_calls(
+    stage: Stage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(session_pool, "ALPN_DIALED", "another")
+    await stage.destination(ONE, TWO)
+    assert {address for _ in range(4) for address in await stage.call(ONE)} == {ONE, TWO}
+
+
+async def test_the_pools_of_a_dialed_host_are_freed_after_its_last_client(stage: Stage) -> None:
+    await stage.destination(ONE, TWO)
+    await stage.call(ONE)
+    upstream = stage.way.caller.sidecar.upstreams.by_name["api.virtual"]
+    await until(lambda: not upstream.connections)
+    upstream.sweep()
+    assert len(upstream.router.all_pools()) == 1
+    await until(lambda: not stage.way.gateway.sidecar.roles.live_calls())
+
+
+def endpoints_of(*hosts: str) -> ExternalEndpoints:
+    tasks = Tasks("test")
+    endpoints = ExternalEndpoints("api", lambda host, port: addresses.HostAddresses(host, port, tasks, None))
+    endpoints.update([ExternalEndpoint(host, PORT) for host in hosts], 0.0)
+    return endpoints
+
+
+@pytest.mark.parametrize(
+    ("dialed", "requested", "expected"),
+    [
+        ("[2001:db8::1]:8080", "", "2001:DB8:0::1"),
+        ("127.0.0.1:8080", "a.example", "127.0.0.1"),
+        ("a.example:8080", "x.db.example", "x.db.example"),
+        ("", "127.0.0.1:21000", None),
+        ("", "*.db.example", None),
+        ("", "a b.db.example", None),
+        ("", "db.example", None),
+    ],
+)
+def test_which_host_a_call_selects(dialed: str, requested: str, expected: str | None) -> None:
+    instance = endpoints_of("2001:DB8:0::1", "127.0.0.1", "a.example", "*.db.example").select(dialed, requested)
+    assert (instance and instance.key.address) == expected
+
+
+@pytest.mark.parametrize("dialed", ["a.example:22", "b.example:8080", "x.db.example:22", "192.0.2.1:8080", "\0"])
+def test_a_sidecar_cannot_ask_for_an_address_outside_the_destination(dialed: str) -> None:
+    with pytest.raises(NoSuchHost):
+        endpoints_of("a.example", "*.db.example").select(dialed)
+
+
+def test_selected_hosts_are_bounded_and_forgotten_with_their_wildcard() -> None:
+    endpoints = endpoints_of("*.example")
+    for number in range(SELECTED_MAX + 5):
+        endpoints.select(f"h{number}.example:{PORT}")
+    assert len(endpoints.selected) == SELECTED_MAX
+    endpoints.update([ExternalEndpoint("*.other", PORT)], 0.0)
+    assert not endpoints.selected
