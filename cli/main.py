@@ -80,7 +80,7 @@ TOP_LEVEL_COMMANDS = {
     "join-token": ("cli.commands.join_token", "Create tokens that let new hosts join the cluster"),
     "keygen": ("cli.commands.keygen", "Generate the cluster's shared secret"),
     "operator": ("cli.commands.operator", "Manage the servers: Raft peers, leadership, autopilot, federation"),
-    "upgrade": ("cli.commands.upgrade", "Run a rolling upgrade, with a health check after each node"),
+    "upgrade": ("cli.upgrade.command", "Run a rolling upgrade, with a health check after each node"),
     "snapshot": ("cli.commands.snapshot", "Save, restore and inspect the replicated state"),
     "agent": ("cli.commands.agent", "Run an agent, as a server or a client"),
     "validate": ("cli.commands.validate", "Check configuration files without starting anything"),

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from node.agent.views import ViewSet
 from raftstate.model.external import ExternalService
 from raftstate.model.gateway_trust import EVERY_SERVICE, TrustRow
-from raftstate.model.sidecar import CallerTrust
+from raftstate.model.sidecar import CallerTrust, TrustedGateway
 
 
 class CallerTrustFeed:
@@ -50,9 +50,9 @@ def _caller_trust(service: str, rows: Mapping[str, TrustRow]) -> CallerTrust:
     gateways = rows[EVERY_SERVICE].gateways
     if (row := rows.get(service)) is None:
         return CallerTrust(gateways)
-    return CallerTrust(
-        tuple(gateway for gateway in gateways if gateway.name not in row.tcp_gateways), row.claim_headers
-    )
+    trusted = {name: TrustedGateway(name) for name in row.forwarders}
+    trusted |= {gateway.name.lower(): gateway for gateway in gateways if gateway.name not in row.tcp_gateways}
+    return CallerTrust(tuple(trusted.values()), row.claim_headers)
 
 
 def _ingress_trust(gateway: str, rows: Mapping[str, TrustRow]) -> CallerTrust:

@@ -73,9 +73,12 @@ class Access:
     def denial(self, source: str, service: str, what: str) -> Finding | None:
         """Return a finding if intentions deny all calls to ``service``. ``what`` names the route or upstream."""
         targets = self.targets(service)
-        if not targets or any(self._allows(source, target) for target in targets):
+        if not targets or any(self.allows(source, target) for target in targets):
             return None
-        target = targets[-1]
+        return self.denied(source, targets[-1], f"{what} cannot be used")
+
+    def denied(self, source: str, target: str, effect: str) -> Finding:
+        """Describe why calls to a target are denied. Its level is `INFO` if an intention denies exactly them."""
         intention = self._policy.decide(Identity(service=source), target, "").intention
         command = f"lictor intentions create {shlex.quote(source)} {shlex.quote(target)}"
         if intention is None:
@@ -84,10 +87,10 @@ class Access:
             is_exact = (intention.source_name, intention.destination_name) == (source, target)
             level, reason = INFO if is_exact else REFUSED, f"the intention {describe(intention)} denies them"
             command = command.replace("create", "create -replace", 1) if is_exact else command
-        text = f"{what} cannot be used: calls from {source} to {target} are denied: {reason}"
+        text = f"{effect}: calls from {source} to {target} are denied: {reason}"
         return failing("denied", text, f"to allow these calls: {command}", level, service=target, source=source)
 
-    def _allows(self, source: str, target: str) -> bool:
+    def allows(self, source: str, target: str) -> bool:
         """Whether any instance of ``source`` may call any instance of ``target``.
 
         True if the target does not exist, because that is reported elsewhere.

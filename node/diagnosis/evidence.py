@@ -90,6 +90,10 @@ class Evidence:
         """The configuration entries."""
         return self.mesh.entries
 
+    def lookup(self, kind: str, name: str) -> Mapping[str, Any] | None:
+        """Return an entry, or None."""
+        return self.entries.get((kind, name))
+
     @cached_property
     def proxies(self) -> list[ProxyState]:
         """All sidecars and gateways that agents report."""

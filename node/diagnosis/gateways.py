@@ -111,7 +111,7 @@ class Gateways:
         if gateway.kind == INGRESS:
             services = self._evidence.mesh_services
             gateway_entries = translate_ingress(
-                gateway.name, entries[INGRESS, gateway.name], lambda *key: entries.get(key), lambda: services
+                gateway.name, entries[INGRESS, gateway.name], self._evidence.lookup, lambda: services
             )
         else:
             gateway_entries = dict(entries)

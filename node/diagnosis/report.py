@@ -27,6 +27,7 @@ from node.diagnosis.objects import (
     object_id,
     states_of,
 )
+from node.diagnosis.pitfalls import Pitfall, partly_denied_routes, unexposed_services, untrusted_forwarders
 from node.diagnosis.reachability import unreachable
 from node.diagnosis.redirection import redirection_problems, unverified_redirection
 from node.diagnosis.remote_services import unreported_calls
@@ -107,13 +108,25 @@ def diagnose(evidence: Evidence) -> Report:
     problems = with_exhausted(problems, exhausted)
     problems += redirection_problems(evidence.proxies)
     problems += closed_ports(evidence, declared)
+    problems += _not_yet_denied(partly_denied_routes(evidence, access), problems)
     problems += duplicate_destinations(evidence.entries)
     problems += blocked_egress(traffic, evidence.entries, evidence.mesh.now)
     notes = [*evidence.notes, *_unobserved(evidence), *failures.notes(streaks, evidence.entries)]
     notes += permissive_notes(traffic)
+    notes += (item.note for item in (*unexposed_services(evidence, access), *untrusted_forwarders(evidence, access)))
     unverified = evidence.unverified or unverified_redirection(evidence.proxies)
     unreported = unreported_calls(evidence.proxies)[:NOTES_MAX]
     return Report(worst_first(problems), states_of(declared.values()), notes[:NOTES_MAX], unverified, unreported)
+
+
+def _not_yet_denied(pitfalls: Iterable[Pitfall], known: Sequence[Problem]) -> list[Problem]:
+    """Return a warning for each denial that is not already a problem."""
+    denied = {(caller, item.service) for item in known if item.cause == "denied" for caller in _callers(item)}
+    return [
+        Problem("denied", INFO, item.text, item.remedy, item.service, item.source, object=object_id(*item.entry))
+        for item in pitfalls
+        if (item.source, item.service) not in denied
+    ]
 
 
 def _with_unreachable(known: Sequence[Problem], evidence: Evidence) -> list[Problem]:

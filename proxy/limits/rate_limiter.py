@@ -48,6 +48,7 @@ DEMAND_MIN: Final = 1 / 64
 VALUES_MAX: Final = 8
 """Maximum number of distinct values of a header that a limit counts by. A request with more is rejected."""
 _ROUNDING: Final = 1e-6
+_UNTRUSTED: Final = " (X-Forwarded-For is ignored, because the caller is not in the service's TrustForwardedFor)"
 _TOO_MANY_VALUES: Final = LocalReply(400, RATE_LIMIT, f"a rate-limited header has more than {VALUES_MAX} values")
 
 
@@ -102,13 +103,17 @@ class _Limit:
         self.conditions = Conditions(limit.match)
         self.by_headers_or_query = limit.match.uses_headers_or_query
         self.by_method = bool(limit.match.methods)
-        self.text = f"{_describe(limit, entry.shared)}, by {entry.display_name}"
-        """The message of a rejection. Agents before 0.4.0 parse the entry's name from the end of it."""
+        self._description, self._entry_name = _describe(limit, entry.shared), entry.display_name
         self.entry: tuple[str, ...] = entry.entry
         self.buckets: dict[str, _Bucket] = {}
         self.shares: dict[str, float] = {}
         """By bucket key: this proxy's share of the limit, if less than all of it."""
         self._header = limit.header.lower().encode()
+
+    def rejection(self, request: Request, client: str) -> str:
+        """Return the message of a rejection. Agents before 0.4.0 parse the entry's name from the end of it."""
+        is_untrusted = self._limit.per == CLIENT and not client and bool(request.values(b"x-forwarded-for"))
+        return f"{self._description}{_UNTRUSTED if is_untrusted else ''}, by {self._entry_name}"
 
     def keys(self, request: Request, caller: str, client: str) -> list[str]:
         """Return the keys of a request's buckets.
@@ -245,7 +250,7 @@ class RequestLimiter:
                     exceeded_limit, longest_wait_s = limit, wait_s
         if exceeded_limit is not None:
             retry_after = headers_of([(b"retry-after", b"%d" % ceil(min(longest_wait_s, WAIT_S_MAX)))])
-            reply = LocalReply(429, RATE_LIMIT, exceeded_limit.text, retry_after)
+            reply = LocalReply(429, RATE_LIMIT, exceeded_limit.rejection(request, client), retry_after)
             reply.entry = exceeded_limit.entry
             return reply
         for _, bucket, _ in buckets:

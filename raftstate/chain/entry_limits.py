@@ -267,6 +267,7 @@ _BY_KIND: Mapping[str, tuple[Limit, ...]] = {
     "proxy-defaults": (Limit("bytes in Config", 128 * KIB, lambda entry: _bytes(entry.get("Config"))),),
     "service-defaults": (
         Limit("Overrides", 1000, _count("UpstreamConfig", "Overrides"), "use UpstreamConfig.Defaults"),
+        Limit("TrustForwardedFor", 64, _count("TrustForwardedFor")),
     ),
     "service-router": (Limit("distinct services", 128, _distinct_services("service-router"), _UPSTREAMS_ADVICE),),
     "service-splitter": (Limit("distinct services", 128, _distinct_services("service-splitter"), _UPSTREAMS_ADVICE),),

@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from raftstate.chain.compiler import DEFAULTS
 from raftstate.chain.gateway_routes import AttachedRoutes, Entry, common_hosts
 from raftstate.chain.gateway_rules import compiled_rule
 from raftstate.chain.ingress import INGRESS, is_tcp_listener
@@ -58,6 +59,7 @@ class TrustCompiler:
         """The JWT requirements of each route that has any."""
         self._plans = ServicePlans()
         self._tcp_gateways: dict[str, set[str]] = {}
+        self._forwarders: dict[str, set[str]] = {}
         self._rows = [TrustRow()]
 
     def rows(self, source: Source, datacenter: str) -> list[TrustRow]:
@@ -73,6 +75,11 @@ class TrustCompiler:
         if others_changed:
             self._plans.refresh(source, datacenter)
             self._tcp_gateways = self._tcp_gateways_by_service(source)
+            self._forwarders = {
+                name.lower(): callers
+                for name, entry in self._entries[DEFAULTS].items()
+                if (callers := forwarders(entry))
+            }
         if self._update_requirements(routes) or others_changed:
             self._rows = self._build()
         return self._rows
@@ -98,9 +105,10 @@ class TrustCompiler:
                     by_service[target.lower()] |= names
         self._plans.retain({requirement.service for requirement in requirements})
         gateways = tuple(TrustedGateway(name, _sorted(by_gateway[name])) for name in sorted(by_gateway))
+        columns = (by_service, self._tcp_gateways, self._forwarders)
         return [TrustRow(gateways=gateways)] + [
-            TrustRow(name, (), _sorted(by_service.get(name, ())), _sorted(self._tcp_gateways.get(name, ())))
-            for name in sorted({*by_service, *self._tcp_gateways})
+            TrustRow(name, (), *(_sorted(column.get(name, ())) for column in columns))
+            for name in sorted(set[str]().union(*columns))
         ]
 
     def _services_reached_through(self, service: str) -> list[str]:
@@ -136,6 +144,11 @@ class TrustCompiler:
             if gateway not in self._listeners:
                 for tcp_listener in filter(is_tcp_listener, msgspec.convert(entry, IngressEntry).listeners):
                     yield gateway, str(tcp_listener.port), [service.name for service in tcp_listener.services]
+
+
+def forwarders(defaults: Entry) -> set[str]:
+    """Return the mesh callers whose ``X-Forwarded-For`` a ``service-defaults`` entry trusts, in lower case."""
+    return {caller.lower() for caller in defaults.get("TrustForwardedFor") or ()}
 
 
 def _listeners(gateway: Entry) -> tuple[Listener, ...]:

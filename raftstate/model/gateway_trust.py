@@ -12,7 +12,7 @@ EVERY_SERVICE = ""
 
 
 class TrustRow(Wire, frozen=True, omit_defaults=True):
-    """How ingress gateways reach one service. The row of :data:`EVERY_SERVICE` always exists."""
+    """Which callers one service trusts. The row of :data:`EVERY_SERVICE` always exists."""
 
     service: str = EVERY_SERVICE
     """In lower case."""
@@ -22,3 +22,5 @@ class TrustRow(Wire, frozen=True, omit_defaults=True):
     """The claim headers of the JWT providers that protect the service at gateways."""
     tcp_gateways: tuple[str, ...] = ()
     """Gateways with a TCP listener for the service. Their clients can send it any header."""
+    forwarders: tuple[str, ...] = ()
+    """The mesh callers in the service's ``TrustForwardedFor``."""

@@ -464,7 +464,7 @@ class Watch(Wire, frozen=True, omit_defaults=True):
 
 
 class TrustedGateway(Wire, frozen=True, omit_defaults=True):
-    """An ingress gateway, whose ``X-Forwarded-For`` can be trusted."""
+    """A caller whose ``X-Forwarded-For`` is trusted: an ingress gateway, or one in ``TrustForwardedFor``."""
 
     name: str
     claim_headers: tuple[str, ...] = ()

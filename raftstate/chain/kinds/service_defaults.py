@@ -114,7 +114,10 @@ class DefaultsEntry(Entry, frozen=True):
     destination: dict[str, Any] | None = None
     rate_limits: dict[str, Any] | None = None
     envoy_extensions: list[Any] | None = None
+    trust_forwarded_for: tuple[str, ...] | None = None
+    """A Lictor extension: the mesh callers whose ``X-Forwarded-For`` is trusted, in addition to ingress gateways."""
 
+    field_levels: ClassVar[Mapping[str, int]] = {"trust_forwarded_for": 3}
     unsupported_fields = {
         **PROXY_FIELDS,
         "BalanceInboundConnections": CONNECTION_BALANCE,
@@ -152,6 +155,9 @@ class DefaultsEntry(Entry, frozen=True):
                 yield "Destination.Addresses", f"a wildcard host requires Protocol tcp, not {self.protocol}: {reason}"
         except BadDestination as error:
             yield f"Destination.{error.field}".rstrip("."), str(error)
+        for number, caller in enumerate(self.trust_forwarded_for or ()):
+            if not caller or "*" in caller or "@" in caller:
+                yield f"TrustForwardedFor[{number}]", "must name one calling service, which cannot be in a peer"
         yield from exposed_problems({"Expose": self.expose})
         yield from tls_mode_problems(self.mutual_tls_mode)
         yield from transparent_problems(self.mode, self.transparent_proxy)
@@ -175,6 +181,7 @@ SERVICE_DEFAULTS = Kind(
             "MaxInboundConnections": "maximum concurrent connections; 0 is unlimited",
             "LocalRequestTimeoutMs": "request timeout in milliseconds",
             "RateLimits": "requests per second that each instance accepts",
+            "TrustForwardedFor": "calling services, such as a reverse proxy, whose X-Forwarded-For is trusted",
             "UpstreamConfig": "limits for its outbound calls",
             "Destination": "Addresses and Port of an external service",
         },

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from cli.commands import upgrade
-from cli.commands.upgrade import Member, upgrade_order
 from cli.main import main
+from cli.upgrade import command as upgrade
+from cli.upgrade.command import Member, upgrade_order
 from tests.support.fake_agent import FakeAgent, agent
 
 NODES = {"web": "client", "server-1": "server", "server-2": "server", "server-3": "server"}
@@ -49,6 +49,8 @@ class Cluster:
             return {"Servers": [{"Node": name, "Leader": name == "server-1"} for name in NODES if name != "web"]}
         if path == "/v1/operator/autopilot/health":
             return {"Healthy": True, "FailureTolerance": 1, "Servers": [{"Name": "server-1", "Healthy": True}]}
+        if path == "/v1/agent/self":
+            return {"Config": {"Datacenter": self.datacenter}, "DebugConfig": {}}
         node = path.rpartition("/")[2]
         return [
             {"CheckID": id, "Status": "critical", "Output": "down"} for id, at in self.critical.items() if at == node

@@ -187,3 +187,16 @@ async def test_sidecars_work_without_trust_until_the_servers_are_upgraded(
             assert stream.known.trust is None
             monkeypatch.setattr(node.backend, "subscribe", subscribe)
             await stream.until(lambda: stream.known.trust == CallerTrust())
+
+
+async def test_a_service_trusts_the_forwarded_for_of_the_callers_that_it_names(tmp_path: Path) -> None:
+    async with serving(tmp_path) as node, streaming(node, "terminating-gateway") as stream:
+        await stream.write(
+            *(entry(*key, **body) for key, body in BASE.items()),
+            entry("service-defaults", "crm", TrustForwardedFor=["Nginx", "front"]),
+            entry("http-route", "shop", **route("crm", "login")),
+            entry("terminating-gateway", "edge", Services=[{"Name": "crm"}, {"Name": "erp"}]),
+        )
+        gateway = TrustedGateway("front", USER)
+        expected = CallerTrust((gateway,), external={"crm": CallerTrust((gateway, TrustedGateway("nginx")), USER)})
+        await stream.until(lambda: stream.known.trust == expected)

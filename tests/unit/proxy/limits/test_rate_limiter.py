@@ -6,6 +6,7 @@ import asyncio
 import re
 
 import h2.events
+import pytest
 
 from proxy.authz import Request
 from proxy.limits.rate_limiter import DEMANDS_MAX, KEYS_MAX, RequestLimiter
@@ -152,3 +153,20 @@ def test_every_value_of_a_repeated_header_counts() -> None:
     assert status((b"x_key", b"2"), (b"x-key", b"a")) == 429
     assert status(*[(b"x-key", b"%d" % number) for number in range(9)]) == 400
     assert status(*[(b"x-key", b"%d" % number) for number in range(8)]) == 200
+
+
+@pytest.mark.parametrize(
+    ("client", "headers", "is_named"),
+    [
+        ("", {"x-forwarded-for": "192.0.2.1"}, True),
+        ("192.0.2.1", {"x-forwarded-for": "192.0.2.1"}, False),
+        ("", {}, False),
+    ],
+)
+def test_a_rejection_says_if_the_callers_forwarded_for_was_ignored(
+    client: str, headers: dict, is_named: bool
+) -> None:
+    one, request = limiter(RequestLimit(1, per="client")), Request.of("GET", "/", headers)
+    assert one.check(request, "front", 1.0, client) is None
+    message = one.check(request, "front", 1.0, client).message
+    assert ("TrustForwardedFor" in message, message.endswith(", by service-defaults 'api'")) == (is_named, True)

@@ -5,17 +5,22 @@ from __future__ import annotations
 import os
 import subprocess
 import time
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import msgspec
+
 from cli.client import API_FLAGS, Api, quote
 from cli.commands.lock import program
-from cli.commands.upgrade_progress import ClusterIdentity, Progress
 from cli.errors import CliError, Rejected, UsageError
 from cli.flags import Args, Commands, Flag, duration
 from cli.member_versions import mixed_versions, version_of
-from cli.output import echo, note, print_table
+from cli.output import echo, note, one_line, print_json, print_table
+from cli.upgrade.changes import Preview, preview
+from cli.upgrade.inventory import Inventory
+from cli.upgrade.progress import ClusterIdentity, Progress
+from node.version import LICTOR_VERSION
 
 PROGRESS_FILE = "lictor-upgrade.json"
 HEALTH_TIMEOUT_S = 300.0
@@ -119,7 +124,8 @@ def wait_until_healthy(api: Api, node: str, already_failing: dict[str, str], tim
 @commands.add(
     "upgrade",
     Flag("node", "only this node; may be repeated (default: all)", "NAME", many=True),
-    Flag("dry-run", "show the order, and change nothing", switch=True),
+    Flag("dry-run", "show the order, and the objects whose behavior will change", switch=True),
+    Flag("json", "with -dry-run: print JSON", switch=True),
     Flag("within", "how long a node may take to become healthy again (default 5m)", "TIME", parse=duration),
     Flag("progress", f"file that records the upgraded nodes (default {PROGRESS_FILE})", "FILE"),
     Flag("shell", "run the command in a shell (default: only if it is one string)", switch=True),
@@ -133,30 +139,37 @@ def upgrade(args: Args) -> int:
     The command runs on this host, with the node's name in $NODE, its address in $ADDRESS and `server` or `client`
     in $ROLE. It should return once the node's agent is running again. Servers go first, with the leader last among
     them. After Ctrl-C or a failure, run the same command again to resume with that node.
+
+    Before you upgrade, run the new release's lictor upgrade -dry-run against the cluster. It needs no command, and
+    changes nothing.
     """
-    command = program(args)
-    if not command:
+    command, dry_run = program(args), args.boolean("dry-run")
+    if args.boolean("json") and not dry_run:
+        raise UsageError("lictor upgrade: -json requires -dry-run")
+    if not (command or dry_run):
         raise UsageError("lictor upgrade: the command that upgrades a node is missing. See: lictor upgrade -help")
     api, timeout_s = Api.of(args), args.seconds("within", HEALTH_TIMEOUT_S)
     api.require_own_datacenter()
     members, _ = list_members(api)
     names = {member.name for member in members}
-    progress = Progress(Path(args.text("progress", PROGRESS_FILE)), command, identify_cluster(api, members), names)
     selected = args.texts("node")
     if unknown := set(selected) - names:
         raise UsageError(f"lictor upgrade: no node is named {', '.join(sorted(unknown))}. See: lictor members")
     plan = upgrade_order([member for member in members if not selected or member.name in selected])
-    rows = [
-        (n, item.name, item.role, item.address, item.version, _state(item, progress))
-        for n, item in enumerate(plan, 1)
-    ]
-    print_table(("", "Node", "Type", "Address", "Version", ""), rows)
-    echo(f"Command to run for each node in turn: {' '.join(command)}")
-    echo(
-        "Each node is upgraded once all nodes respond, the servers are healthy, and no new check fails on the "
-        "previous node."
-    )
-    if args.boolean("dry-run"):
+    path = Path(args.text("progress", PROGRESS_FILE))
+    progress = Progress(path, command, identify_cluster(api, members), names) if command else None
+    if not args.boolean("json"):
+        _print_plan(plan, command, progress.done if progress else ())
+    if dry_run or progress is None:
+        found = preview(Inventory(api), (member.version for member in members))
+        if args.boolean("json"):
+            nodes = [
+                {"Name": item.name, "Type": item.role, "Address": item.address, "Version": item.version}
+                for item in plan
+            ]
+            print_json({"Nodes": nodes, **msgspec.to_builtins(found)})
+        else:
+            _print_preview(found)
         return 0
     remaining = [item for item in plan if item.name not in progress.done]
     try:
@@ -173,13 +186,32 @@ def upgrade(args: Args) -> int:
     return 0
 
 
-def _state(target: Member, progress: Progress) -> str:
-    return (
-        "done"
-        if target.name in progress.done
-        else "leader: upgraded after the other servers"
-        if target.is_leader
-        else ""
+def _print_preview(found: Preview) -> None:
+    echo()
+    if found.changes:
+        echo(f"These objects behave differently with {LICTOR_VERSION}:")
+    elif not found.unchecked:
+        echo(f"No object behaves differently with {LICTOR_VERSION}.")
+    for item in found.changes:
+        echo(one_line(f"- {item.kind} {item.name}: {item.change}"))
+        if item.remedy:
+            echo(one_line(f"  To prepare: {item.remedy}"))
+    for reason in found.unchecked:
+        echo(one_line(f"Not everything was checked: {reason}"))
+    echo("Read the upgrade notes in CHANGELOG.md too: flags and configuration files cannot be checked from here.")
+
+
+def _print_plan(plan: Sequence[Member], command: Sequence[str], done: Container[str]) -> None:
+    def state(item: Member) -> str:
+        return "done" if item.name in done else "leader: upgraded after the other servers" if item.is_leader else ""
+
+    rows = [(n, item.name, item.role, item.address, item.version, state(item)) for n, item in enumerate(plan, 1)]
+    print_table(("", "Node", "Type", "Address", "Version", ""), rows)
+    if command:
+        echo(f"Command to run for each node in turn: {' '.join(command)}")
+    echo(
+        "Each node is upgraded once all nodes respond, the servers are healthy, and no new check fails on the "
+        "previous node."
     )
 
 

@@ -1,0 +1,1 @@
+"""``lictor upgrade``: a rolling upgrade, and a preview of what it changes."""
