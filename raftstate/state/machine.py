@@ -13,7 +13,7 @@ from raftstate.state.digest import digest_of
 from raftstate.state.envelope import MalformedCommand, command_fingerprint, decode_envelope
 from raftstate.state.families import family_tables, handlers
 from raftstate.state.federation_restore import keep_federation
-from raftstate.state.levels import keep_level
+from raftstate.state.levels import keep_level, level_of
 from raftstate.state.refusal import INTERNAL, MALFORMED, REUSED, Refusal, Refused
 from raftstate.state.replication import track_changes
 from raftstate.state.request_ids import SEPARATOR, is_retry, split_digest
@@ -32,6 +32,10 @@ REQUEST_WEIGHT_MAX = 64 * 1024 * 1024
 """The maximum total size of the remembered outcomes, in bytes."""
 REQUEST_AGE_US_MAX = 10 * 60 * 1_000_000
 _SWEEP_INTERVAL = 1_024
+CLOCK_CORRECTION_LEVEL = 3
+"""Below this feature level, log time never goes back."""
+CLOCK_JITTER_US = 5_000_000
+"""Log time ignores a step back up to this size: proposals may be reordered, and leaders' clocks differ a little."""
 
 
 class Applied(msgspec.Struct, frozen=True):
@@ -51,6 +55,16 @@ _REUSED = (
     "the request id %r was used for another command at index %d, so this one was not applied: use a new id for "
     "each write, and repeat an id only with the same content"
 )
+
+
+def _set_clock_back(store: Store, now_us: int) -> None:
+    """Follow a corrected clock. Lock delays keep their remaining time, and no request stays in the future."""
+    step_us, store.clock_us = store.clock_us - now_us, now_us
+    for key, until in list(store.lock_delays.rows.items()):
+        store.lock_delays.put(key, until - step_us)
+    for request in [request for request in store.requests.rows.values() if request.at_us > now_us]:
+        store.requests.put(request.request_id, msgspec.structs.replace(request, at_us=now_us))
+    store.undo_log.clear()  # this holds even if the command is rejected
 
 
 class StateMachine:
@@ -81,8 +95,11 @@ class StateMachine:
         except MalformedCommand as error:
             return Applied(index, None, Refusal(MALFORMED, str(error)), _NO_KEYS)
         at_us = self._time_us(envelope.at)
-        if at_us is not None and at_us > store.clock_us:
-            store.clock_us = at_us
+        if at_us is not None:
+            if at_us >= store.clock_us:
+                store.clock_us = at_us
+            elif 0 <= at_us < store.clock_us - CLOCK_JITTER_US and level_of(store) >= CLOCK_CORRECTION_LEVEL:
+                _set_clock_back(store, at_us)
         request_id = envelope.request_id
         fingerprint = b""
         if request_id:

@@ -9,6 +9,7 @@ from raftstate.model.catalog import Check, Node, ServiceInstance
 from raftstate.model.kv import ServiceCheck, Session
 from raftstate.model.wire import to_json
 from raftstate.state import commands as c
+from raftstate.state import levels
 from raftstate.state import kv_tables
 from raftstate.state.kv import KEY_MAX, VALUE_MAX
 from tests.support.state_log import Log
@@ -166,6 +167,40 @@ def test_a_leader_whose_clock_is_behind_does_not_shorten_a_delay(log: Log) -> No
     log.do(c.SessionDestroy("s1"))
     log.pass_time(-50)
     assert log.do(c.KVLock("k", b"2", "s2")) is False
+
+
+@pytest.mark.parametrize("ends_before_correction", [True, False])
+def test_a_delay_keeps_its_length_when_the_clock_is_corrected(log: Log, ends_before_correction: bool) -> None:
+    session(log, "s1", lock_delay=10_000_000_000)
+    session(log, "s2")
+    log.pass_time(7200)
+    log.do(c.KVLock("k", b"1", "s1"))
+    if ends_before_correction:
+        log.do(c.SessionDestroy("s1"))
+    log.pass_time(-7200)
+    assert log.apply(c.KVLock("k", b"2", "no such session")).refusal is not None
+    log.do(c.SessionDestroy("s1"))
+    log.pass_time(9)
+    assert log.do(c.KVLock("k", b"2", "s2")) is False
+    log.pass_time(1)
+    assert log.do(c.KVLock("k", b"2", "s2")) is True
+
+
+def test_a_lock_that_is_stuck_at_level_2_is_freed_at_level_3() -> None:
+    log = Log(level=2)
+    log.node("n1")
+    session(log, "s1", lock_delay=1_000_000_000)
+    session(log, "s2")
+    log.pass_time(7200)
+    log.do(c.KVLock("k", b"1", "s1"))
+    log.pass_time(-7200)
+    log.do(c.SessionDestroy("s1"))
+    log.pass_time(60)
+    assert log.do(c.KVLock("k", b"2", "s2")) is False, "older servers must compute the same state"
+    log.do(c.KVSet(levels.KEY, b"3"))
+    log.do(c.KVSet("other"))
+    log.pass_time(1)
+    assert log.do(c.KVLock("k", b"2", "s2")) is True
 
 
 def test_delete_behaviour_removes_the_locked_keys(log: Log) -> None:

@@ -144,6 +144,20 @@ def test_an_invalid_time_neither_stops_a_command_nor_turns_back_the_clock(at: st
     assert log.machine.store.clock_us == clock
 
 
+def test_requests_from_a_clock_that_was_ahead_expire_and_stay_in_order(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftstate.state.machine.REQUESTS_MIN", 0)
+    monkeypatch.setattr("raftstate.state.machine._SWEEP_INTERVAL", 1)
+    log = Log()
+    log.pass_time(7200)
+    log.apply(c.KVSet("k"), "ahead")
+    log.pass_time(-7200)
+    log.apply(c.KVSet("k"), "corrected")
+    assert list(log.machine.store.requests.rows) == ["ahead", "corrected"]
+    log.pass_time(601)
+    log.apply(c.KVSet("k"), "later")
+    assert list(log.machine.store.requests.rows) == ["later"]
+
+
 def saved() -> list[bytes]:
     log = Log()
     for number in range(1200):
