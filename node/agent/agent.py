@@ -52,7 +52,14 @@ class LocalAgent:
         self.store = AgentStore(directory)
         self.local = LocalState(options.node, options.datacenter)
         self.views = Views(backend)
-        self.leaves = LeafManager(backend, self.views, directory / "leaves", datacenter=options.datacenter)
+        self.leaves = LeafManager(
+            backend,
+            self.views,
+            directory / "leaves",
+            is_registered=self._has_instance,
+            retention_s=options.cache_retention_s,
+            datacenter=options.datacenter,
+        )
         self.renamer = NodeRenamer(backend, options.node, lambda: self.node_id)
         self.sync = AntiEntropy(
             backend,
@@ -193,6 +200,10 @@ class LocalAgent:
         """Report that the server rejects subscriptions, and give up unused ones. An empty text means recovery."""
         self.views.keep_idle(not problem)
         self.set_node_warning("subscriptions", problem)
+
+    def _has_instance(self, service: str, instance: str) -> bool:
+        registered = self.local.services.get(instance)
+        return registered is not None and registered.row.service == service
 
     def _new_feed(self, sidecar: ServiceDefinition) -> SidecarFeed:
         proxy = sidecar.proxy

@@ -5,6 +5,8 @@ mode 0600.
 
 A leaf is renewed at two thirds of its lifetime, with jitter to spread the load on the CA, and when the active root
 changes. If renewal fails, the old leaf stays in use.
+
+The leaf of an instance is no longer renewed once the instance is deregistered, and its file is deleted soon after.
 """
 
 from __future__ import annotations
@@ -14,6 +16,9 @@ import datetime
 import importlib
 import logging
 import random
+import time
+from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from types import ModuleType
 
@@ -42,9 +47,14 @@ CLOCK_CHECK_S = 60.0
 """How often a leaf's validity is compared with the clock."""
 ROOTS_WAIT_S = 5.0
 ENTRIES_MAX = 4096
-"""Maximum leaves per agent. Each costs a key, a CA signature and periodic renewals."""
+"""Maximum leaves that API clients can request from an agent. Each costs a key, a signature and periodic renewals."""
 IDLE_TIMEOUT_S = 3 * 24 * 3600.0
 """A leaf that has not been requested for this long is no longer renewed."""
+SWEEPS = 20
+"""How many times to scan for unused leaves during the retention period of their files."""
+
+Key = tuple[str, str]
+"""A leaf's service and instance."""
 
 
 class LeafEntry(Observable):
@@ -97,19 +107,27 @@ class LeafManager:
         views: Views,
         directory: Path,
         *,
+        is_registered: Callable[[str, str], bool],
+        retention_s: float,
         datacenter: str = "dc1",
     ) -> None:
+        """``is_registered`` takes a service and an instance. ``retention_s``: see `AgentOptions.cache_retention_s`."""
+        self._is_registered, self._retention_s = is_registered, retention_s
         self._backend, self._directory = backend, directory
         self._datacenter = datacenter
-        self._entries: dict[tuple[str, str], LeafEntry] = {}
+        self._entries: dict[Key, LeafEntry] = {}
+        self._unused_s: dict[Key, float] = {}
+        """For each leaf that may have a file: how long it has been unused while the cluster had a leader."""
         self._views = ViewSet(views, self._roots_changed)
         self._roots: View
         """Set by `start`."""
         self._tasks = Tasks("leaves")
 
     async def start(self) -> None:
-        """Start watching the root certificates."""
+        """Start watching the root certificates, and deleting unused leaves."""
         self._roots = self._views.acquire("connect.roots")
+        self._unused_s = await asyncio.to_thread(self._scan)
+        self._tasks.spawn(self._sweep())
 
     async def stop(self) -> None:
         """Stop renewing."""
@@ -120,16 +138,19 @@ class LeafManager:
         """Return the trust bundle, None while it is not known."""
         return next(iter(self._roots.typed(CARoots)), None)
 
+    def requested(self, service: str) -> LeafEntry:
+        """Return the entry of a service's leaf for an API client. Raises Busy if there are too many of them."""
+        if (service, "") not in self._entries and sum(not instance for _, instance in self._entries) >= ENTRIES_MAX:
+            raise Busy(
+                f"this agent has reached its limit of {ENTRIES_MAX} leaf certificates; request fewer services from it"
+            )
+        return self.entry(service)
+
     def entry(self, service: str, instance: str = "") -> LeafEntry:
         """Return a leaf's entry. From the first call on, the leaf is requested and renewed."""
         key = (service, instance)
         entry = self._entries.get(key)
         if entry is None:
-            if len(self._entries) >= ENTRIES_MAX:
-                raise Busy(
-                    f"this agent has reached its limit of {ENTRIES_MAX} leaf certificates; request fewer services "
-                    "from it"
-                )
             if not is_portable(service):
                 log.warning(
                     "the SPIFFE ID of %r has characters that the standard does not allow, so software other than "
@@ -138,6 +159,7 @@ class LeafManager:
                 )
             entry = self._entries[key] = LeafEntry(service, instance)
             self._tasks.spawn(self._renewal_loop(entry))
+        self._unused_s[key] = 0.0
         entry.used_at = asyncio.get_running_loop().time()
         entry.token = caller_token.get() or entry.token
         return entry
@@ -159,10 +181,60 @@ class LeafManager:
             entry.due.set()
 
     def _is_idle(self, entry: LeafEntry) -> bool:
-        return not entry.refcount and asyncio.get_running_loop().time() - entry.used_at > IDLE_TIMEOUT_S
+        if entry.refcount:
+            return False
+        if entry.instance and not self._is_registered(entry.service, entry.instance):
+            return True
+        return asyncio.get_running_loop().time() - entry.used_at > IDLE_TIMEOUT_S
+
+    async def _sweep(self) -> None:
+        """Delete the files of unused leaves after a delay, because a restarting sidecar also deregisters.
+
+        Time without a leader does not count toward the delay, since a deleted leaf could not be replaced.
+        """
+        interval_s = self._retention_s / SWEEPS
+        while True:
+            await asyncio.sleep(interval_s)
+            elapsed_s = interval_s if self._backend.contact().known_leader else 0.0
+            for key in tuple(self._unused_s):
+                entry = self._entries.get(key)
+                if entry is not None and self._is_idle(entry):
+                    entry.due.set()  # ends its task
+                if (entry is not None and entry.refcount) or self._is_registered(*key):
+                    self._unused_s[key] = 0.0
+                    continue
+                self._unused_s[key] += elapsed_s
+                is_due = self._unused_s[key] >= (self._retention_s if key[1] else IDLE_TIMEOUT_S)
+                if is_due and elapsed_s and entry is None:
+                    del self._unused_s[key]
+                    try:
+                        await asyncio.to_thread(self._path(key).unlink, missing_ok=True)
+                    except OSError as error:
+                        log.warning("cannot delete the leaf certificate and key of %s %s: %s", *key, error)
+
+    def _scan(self) -> dict[Key, float]:
+        """Return how long each saved leaf has been unused, and remove damaged files. Blocks on the disk."""
+        unused_s: dict[Key, float] = {}
+        with suppress(OSError):
+            for path in list(self._directory.iterdir()):
+                with suppress(OSError):  # it may be only temporarily unreadable
+                    try:
+                        service, instance, _ = msgspec.json.decode(
+                            path.read_bytes(), type=tuple[str, str, msgspec.Raw]
+                        )
+                    except ValueError:
+                        service = instance = ""
+                    if path == self._path((service, instance)):
+                        unused_s[service, instance] = 0.0 if instance else time.time() - path.stat().st_mtime
+                    else:
+                        path.unlink()  # damaged, or left by an interrupted write; it may hold a key
+        return unused_s
+
+    def _path(self, key: Key) -> Path:
+        return self._directory / file_name("\0".join(key))
 
     async def _renewal_loop(self, entry: LeafEntry) -> None:
-        """Request the leaf and keep renewing it. Stop once it has been unused for a long time."""
+        """Request the leaf and keep renewing it. Stop once it is no longer needed."""
         delay_s = RETRY_MIN_S
         while not self._is_idle(entry):
             entry.due.clear()
@@ -217,7 +289,12 @@ class LeafManager:
         before = entry.leaf
         index = max(before.modify_index + 1 if before else 1, self._roots.index)
         leaf: Leaf = keys.build_leaf(entry.service, chain, key, index, before.create_index if before else index)
-        path = self._directory / file_name(f"{entry.service}\0{entry.instance}")
+        if before is not None and self._is_valid(before) and not self._is_valid(leaf):
+            raise NodeError(
+                f"the new one is valid from {leaf.valid_after} to {leaf.valid_before}, so the clocks of this host "
+                "and the leader differ; keeping the current one until they agree"
+            )
+        path = self._path((entry.service, entry.instance))
         try:
             await asyncio.to_thread(write_private, path, msgspec.json.encode((entry.service, entry.instance, leaf)))
         except OSError as error:
@@ -234,11 +311,10 @@ class LeafManager:
             raise NodeError("No cluster leader: the trust domain is not known here yet; retry in a moment")
         return roots.trust_domain
 
-    def _load(self, key: tuple[str, str]) -> Leaf | None:
+    def _load(self, key: Key) -> Leaf | None:
         _leaf_keys()  # imported in this thread, not on the event loop
-        path = self._directory / file_name("\0".join(key))
         try:
-            service, instance, leaf = msgspec.json.decode(path.read_bytes(), type=tuple[str, str, Leaf])
+            service, instance, leaf = msgspec.json.decode(self._path(key).read_bytes(), type=tuple[str, str, Leaf])
             datacenter = SpiffeId.parse(leaf.service_uri).datacenter
         except FileNotFoundError:
             return None
@@ -248,9 +324,12 @@ class LeafManager:
         is_renamed = datacenter.lower() != self._datacenter.lower()
         return leaf if (service, instance) == key and not is_renamed else None
 
+    def _is_valid(self, leaf: Leaf) -> bool:
+        return _parse_time(leaf.valid_after) <= utc_now() < _parse_time(leaf.valid_before)
+
     def _is_current(self, leaf: Leaf) -> bool:
         """Whether the leaf is valid now and signed by the active root (unless the roots are not known yet)."""
-        if utc_now() >= _parse_time(leaf.valid_before) or self._valid_in_s(leaf) > 0:
+        if not self._is_valid(leaf):
             return False
         roots = self.roots()
         active = next((root for root in roots.roots if root.active), None) if roots is not None else None

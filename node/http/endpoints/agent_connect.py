@@ -80,7 +80,7 @@ async def leaf(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A service's leaf certificate and its locally generated key; a blocking query waits for renewal."""
     service = path_part(request, "service", "service name")
     options = read_options(request.query, request.headers)
-    entry = ctx.agent.leaves.entry(service)
+    entry = ctx.agent.leaves.requested(service)
     hit = entry.leaf is not None
     certificate = await entry.wait(0, LEAF_WAIT_S)
     if options.min_index:
