@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import uuid
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import replace
 from typing import Any, Protocol
 
@@ -21,7 +21,7 @@ from node.ca.policy import LeafRequest, authorize, clamp_ttl_s, parse_csr
 from node.ca.sealing import seal, unseal
 from node.ca.signing import Signer, create_root, cross_sign, new_key, rfc3339, sign_leaf
 from node.errors import NoLeader, Refused
-from node.host.x509 import key_pem
+from node.host.x509 import LONG_SKEW, SKEW, key_pem
 from raftstate.chain.ingress import CONSUL_DOMAIN, INGRESS, certificate_hosts, ingress_names
 from raftstate.chain.kinds.api_gateway import API_GATEWAY
 from raftstate.clock import utc_now
@@ -65,12 +65,13 @@ class MeshCa:
         run_query: Callable[[str, Mapping[str, Any]], Any],
         instance_of: Callable[[str, str], ServiceInstance | None],
         apply: Apply,
+        require_agreed_clock: Callable[[], Awaitable[None]],
         domains: Iterable[str] = (),
     ) -> None:
         """``domains``: the mesh's DNS domains in addition to ``consul``."""
         self._domains = tuple(dict.fromkeys(filter(None, (CONSUL_DOMAIN, *domains))))
         self._datacenter, self._trust_domain, self._leaf_ttl_s = datacenter, trust_domain, leaf_ttl_s
-        self._cluster_key = cluster_key
+        self._cluster_key, self._require_agreed_clock = cluster_key, require_agreed_clock
         self._run_query, self._instance_of, self._apply = run_query, instance_of, apply
         self._signer: Signer | None = None
         self._roots_lock = asyncio.Lock()
@@ -150,8 +151,9 @@ class MeshCa:
         """Create, activate and return a new root, cross-signed by the old one.
 
         The old root stays trusted until the last leaf that it signed has expired. The call is idempotent for the same
-        `request_id`. Raises Refused if another rotation came first.
+        `request_id`. Raises Refused if another rotation came first, or if this server's clock is wrong.
         """
+        await self._require_agreed_clock()
         async with self._roots_lock:
             root = await self._add_root(self._active_signer(), request_id)
             log.warning(
@@ -162,7 +164,8 @@ class MeshCa:
     async def _add_root(self, old: Signer | None, request_id: str | None = None) -> CARoot:
         trust_domain = self._roots().trust_domain
         now, key = utc_now(), new_key()
-        root = create_root(trust_domain, key, now)
+        # The start of a later root is also the time of the rotation, from which the old roots are retired.
+        root = create_root(trust_domain, key, now, LONG_SKEW if old is None else SKEW)
         if old is not None:
             cross_signed = cross_sign(root, old, trust_domain, now)
             root = msgspec.structs.replace(root, intermediate_certs=(cross_signed,))
@@ -185,6 +188,12 @@ class MeshCa:
             return
         active_since = x509.load_pem_x509_certificate(active.root_cert.encode()).not_valid_before_utc
         age_s = (utc_now() - active_since).total_seconds()
+        if age_s < 0:
+            log.warning(
+                "ca: the active root is not valid until %s. If this server's clock is right, sidecars reject each "
+                "other until then: run `lictor ca rotate`",
+                rfc3339(active_since),
+            )
         if len(roots) == 1 or age_s < self.leaf_ttl_s() + RETIRE_MARGIN_S:
             return
         if behind := self._clusters_without(active):

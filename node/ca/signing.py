@@ -74,13 +74,15 @@ def _ca_builder(
     )
 
 
-def create_root(trust_domain: str, key: ec.EllipticCurvePrivateKey, now: datetime.datetime) -> CARoot:
+def create_root(
+    trust_domain: str, key: ec.EllipticCurvePrivateKey, now: datetime.datetime, backdated: datetime.timedelta = SKEW
+) -> CARoot:
     """Create a self-signed root that is not active yet."""
     public_key = key.public_key()
     key_id = x509.SubjectKeyIdentifier.from_public_key(public_key).digest
     # The key's id makes the names of successive roots differ, so that verifiers find chains by name.
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"Lictor CA {key_id[:6].hex()}")])
-    validity = now - SKEW, now + datetime.timedelta(days=ROOT_DAYS)
+    validity = now - backdated, now + datetime.timedelta(days=ROOT_DAYS)
     certificate = _ca_builder(name, name, public_key, validity, trust_domain).sign(key, hashes.SHA256())
     return CARoot(
         id=certificate.fingerprint(hashes.SHA1()).hex(":"),  # noqa: S303 - Consul's id of a root, not a protection

@@ -10,6 +10,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 SKEW = datetime.timedelta(minutes=5)
 """Certificates are backdated by this much, since the clocks of hosts differ."""
+LONG_SKEW = datetime.timedelta(days=1)
+"""The same for certificates that are valid for years. A host may issue them at boot, before its clock is set."""
 
 
 def key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:

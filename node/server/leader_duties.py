@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Any
 
 import msgspec
@@ -63,11 +63,12 @@ class LeaderDuties:
         authority: MeshCa,
         liveness: Liveness,
         *,
+        require_agreed_clock: Callable[[], Awaitable[None]],
         first_token: Token | None = None,
     ) -> None:
         """``first_token``: the token to create if there is no ACL token yet."""
         self._backend, self._replica, self._authority, self._liveness = backend, replica, authority, liveness
-        self._first_token = first_token
+        self._first_token, self._require_agreed_clock = first_token, require_agreed_clock
         self.node_ttl_s = liveness.node_ttl_s
         self._nodes = Deadlines(liveness.node_ttl_s)
         self._grace_period = GracePeriod(liveness.node_ttl_s)
@@ -151,6 +152,7 @@ class LeaderDuties:
                 self._tick(loop.time())
                 if loop.time() >= slow_tick_at:
                     slow_tick_at = loop.time() + SLOW_TICK_S
+                    await self._require_agreed_clock()  # deletions cannot be undone
                     await self._authority.retire_old_roots()
                     await self._delete_expired_tokens()
                 if loop.time() >= cleanup_at:

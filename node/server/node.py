@@ -32,6 +32,7 @@ from node.server import components, periodic
 from node.server.agent_reports import REPORT_INTERVAL_S, AgentReports
 from node.server.backend import ServerBackend
 from node.server.batch_writes import BatchWrites
+from node.server.clock_check import require_agreed_clock
 from node.server.bootstrap import GetBootstrapStatus
 from node.server.cluster_metadata import assign_cluster_id, keep_address_current
 from node.server.forced_recovery import read_recovery
@@ -178,6 +179,7 @@ class ServerNode:
             self.replica,
             authority,
             config.liveness,
+            require_agreed_clock=partial(require_agreed_clock, self.replica, self.peers),
             first_token=initial_management_token(config, secrets.seal),
         )
         orders = components.make_acme_orders(core, self.duties, secrets, keys)
@@ -305,6 +307,7 @@ class ServerNode:
             run_query=self.backend.reads.run_any_query,
             instance_of=lambda host, instance: self.nodes.store.services.rows.get((host, instance)),
             apply=self.backend.apply,
+            require_agreed_clock=partial(require_agreed_clock, self.replica, self.peers),
             domains=(self.config.dns_domain, self.config.dns.alt_domain),
         )
 

@@ -26,7 +26,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from node.config import ROLES, ClusterConfig, name_problem
 from node.errors import PkiError
 from node.host.files import write_private, write_public
-from node.host.x509 import SKEW, certificate_builder, key_pem
+from node.host.x509 import LONG_SKEW, certificate_builder, key_pem
 from node.tls.contexts import CLUSTER_KEY_BYTES, TlsFiles
 from node.tls.pem_files import read_key_pair
 from raftstate.clock import utc_now
@@ -58,7 +58,7 @@ def generate_ca(
 ) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
     """Create a CA."""
     key = ec.generate_private_key(ec.SECP256R1())
-    validity = now - SKEW, now + datetime.timedelta(days=days)
+    validity = now - LONG_SKEW, now + datetime.timedelta(days=days)
     return self_signed(key, name_prefix, validity).sign(key, hashes.SHA256()), key
 
 
@@ -148,7 +148,7 @@ def _sign(
 ) -> x509.Certificate:
     """Return a certificate that is valid for ``days``; None means the lifetime of a node certificate."""
     end = now + datetime.timedelta(days=NODE_DAYS if days is None else days)
-    validity = now - SKEW, min(end, ca.not_valid_after_utc)
+    validity = now - LONG_SKEW, min(end, ca.not_valid_after_utc)
     return (
         certificate_builder(_subject(subject), ca.subject, public_key, validity, ca=False)
         .add_extension(x509.ExtendedKeyUsage(usages), critical=False)

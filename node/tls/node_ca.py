@@ -18,8 +18,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, load_pem_priv
 from node.ca.policy import LeafRejected, parse_csr, verified_public_key
 from node.ca.sealing import seal, unseal
 from node.errors import PkiError
-from node.host.x509 import SKEW, key_pem
-from node.tls.certificates import certificate_pem, generate_ca, load_ca, sign_node
+from node.host.x509 import key_pem
+from node.tls.certificates import CA_DAYS, certificate_pem, generate_ca, load_ca, sign_node
 from node.tls.contexts import TlsFiles
 from node.tls.expiry import trust_version
 
@@ -98,7 +98,7 @@ class NodeCa(msgspec.Struct, frozen=True):
     @property
     def next_created_at(self) -> datetime.datetime:
         """In the first step of a rotation: when the rotation started."""
-        return _certificate(self.trusted[1]).not_valid_before_utc + SKEW
+        return _certificate(self.trusted[1]).not_valid_after_utc - datetime.timedelta(days=CA_DAYS)
 
     def start_rotation(self, now: datetime.datetime, rotation_id: str = "") -> NodeCa:
         """Return the first step of a rotation. Raises PkiError if one is in progress."""

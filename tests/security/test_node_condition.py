@@ -72,7 +72,7 @@ async def test_an_expired_certificate_is_logged_once_at_either_end(
     async with cluster(tmp_path, servers=1, clients=1) as made:
         await made.clients.pop("client-1").stop()
         monkeypatch.setattr(pki, "NODE_DAYS", -1)
-        monkeypatch.setattr(pki, "SKEW", datetime.timedelta(days=3))
+        monkeypatch.setattr(pki, "LONG_SKEW", datetime.timedelta(days=3))
         pki.issue_node_cert(made.config.tls_dir, "client-1", "client", "dc1")
         await made.start_client("client-1")
         await eventually(lambda: len([line for line in caplog.messages if "reject this node's" in line]) == 1)
