@@ -9,8 +9,7 @@ from raftstate.model.catalog import Check, Node, ServiceInstance
 from raftstate.model.kv import ServiceCheck, Session
 from raftstate.model.wire import to_json
 from raftstate.state import commands as c
-from raftstate.state import levels
-from raftstate.state import kv_tables
+from raftstate.state import kv_tables, levels
 from raftstate.state.kv import KEY_MAX, VALUE_MAX
 from tests.support.state_log import Log
 
