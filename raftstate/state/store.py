@@ -30,7 +30,7 @@ class Store:
         self.offset = 0
         """How far the state's indexes are ahead of the log's, after a backup with higher indexes was restored."""
         self.clock_us = 0
-        """Log time: the latest proposal time, in microseconds since the epoch. It follows a clock that is set back."""
+        """Log time: the latest proposal time, in microseconds since the epoch. It may step back."""
         self.undo_log: UndoLog = []
         self.recent = RecentInstances()
         self.global_changes = GlobalChanges()
