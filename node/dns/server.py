@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import socket
 import struct
 from collections.abc import Callable
+from contextlib import suppress
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
@@ -21,6 +23,7 @@ from node.dns.message import Reply
 from node.dns.recursion import Recursors
 from node.dns.response_cache import ResponseCache, begin_entry
 from node.errors import NodeError
+from node.host.draining import drain
 from node.host.inherited_listeners import LISTENERS, is_plain_ip, listen_args
 from node.tasks import Tasks
 from raftstate.acl import Authorizer
@@ -77,6 +80,10 @@ class DnsServer:
         self._tcp: asyncio.Server | None = None
         self._inflight = 0
         self._connections: set[asyncio.StreamWriter] = set()
+        self._busy: set[asyncio.StreamWriter] = set()
+        """The connections that have a query in flight, or have not sent their first one yet."""
+        self._draining_udp: socket.socket | None = None
+        """Sends the last replies, after the transport was closed to leave new queries to the next process."""
 
     def configure(self, settings: DnsSettings) -> None:
         """Apply these settings to new queries."""
@@ -122,11 +129,15 @@ class DnsServer:
         )
 
     async def stop(self) -> None:
-        """Stop listening and close all connections."""
-        if self._udp is not None:
+        """Stop listening, answer the queries in flight, and close all connections."""
+        if self._udp is not None and not self._udp.is_closing():
+            self._draining_udp = self._udp.get_extra_info("socket").dup()
             self._udp.close()
         if self._tcp is not None:
             self._tcp.close()
+        await drain(self._connections, lambda: bool(self._inflight or self._busy))
+        if self._draining_udp is not None:
+            self._draining_udp.close()
         for writer in tuple(self._connections):
             writer.close()
         await self._tasks.close()
@@ -191,8 +202,9 @@ class DnsServer:
     async def _answer_datagram(self, data: bytes, sender: Any) -> None:
         try:
             reply = await self.respond(data, udp=True, client=str(sender[0]))
-            if reply is not None and self._udp is not None and not self._udp.is_closing():
-                self._udp.sendto(reply, sender)
+            if reply is not None and (udp := self._draining_udp or self._udp) is not None:
+                with suppress(OSError):
+                    udp.sendto(reply, sender)
         finally:
             self._inflight -= 1
 
@@ -201,11 +213,13 @@ class DnsServer:
             writer.close()
             return
         self._connections.add(writer)
+        self._busy.add(writer)
         client = str((writer.get_extra_info("peername") or ("",))[0])
         try:
             while True:
                 async with asyncio.timeout(TCP_IDLE_S):
                     (length,) = struct.unpack("!H", await reader.readexactly(2))
+                    self._busy.add(writer)
                     if length > REQUEST_MAX:
                         return
                     data = await reader.readexactly(length)
@@ -214,10 +228,12 @@ class DnsServer:
                     return
                 writer.write(struct.pack("!H", len(reply)) + reply)
                 await writer.drain()
+                self._busy.discard(writer)
         except (asyncio.IncompleteReadError, ConnectionError, TimeoutError):
             return
         finally:
             self._connections.discard(writer)
+            self._busy.discard(writer)
             writer.close()
 
 

@@ -63,7 +63,7 @@ async def serve_containers(runner: web.AppRunner, node: NodeConfig, networks: di
         network = network_of(address)
         if network is not None:
             networks[address] = network
-            await web.TCPSite(runner, address, node.http_port, backlog=BACKLOG).start()
+            await _site(runner, "http", address, node.http_port).start()
             log.info("http: serving the API to containers in %s at %s:%d", network, address, node.http_port)
             return
         if not warned:

@@ -55,6 +55,7 @@ class ParkedQueries:
         self._groups: dict[bytes, Group] = {}
         self._by_reader: dict[Client, Group] = {}
         self._tasks = Tasks("parked queries")
+        self._is_released = False
 
     def __len__(self) -> int:
         return len(self._by_reader)
@@ -108,9 +109,10 @@ class ParkedQueries:
         head, parked = group.head, group.parked
         wait_for_change = self._wait_for_change if parked.remote is None else parked.remote.wait_for_change
         while group.readers:
-            may_block = True
+            may_block = not self._is_released
             try:
-                await wait_for_change(parked.name, parked.params, parked.min_index, WAIT_S_MAX)
+                if may_block:
+                    await wait_for_change(parked.name, parked.params, parked.min_index, WAIT_S_MAX)
             except NodeError as error:
                 log.debug("http: waiting for %s: %s", parked.name, error)
                 may_block = False
@@ -160,6 +162,14 @@ class ParkedQueries:
             sent += 1
             if sent % RESPONSES_PER_ITERATION == 0:
                 await asyncio.sleep(0)
+
+    def release(self) -> None:
+        """Respond to all parked requests, and to later ones, as if their wait had timed out."""
+        self._is_released = True
+        for group in self._groups.values():
+            if group.task is not None:
+                group.task.cancel()
+            group.task = self._tasks.spawn(self._run(group))
 
     async def close(self) -> None:
         """Stop waiting; the listener closes the connections."""

@@ -24,6 +24,10 @@ class Client(Protocol):
     def task(self) -> asyncio.Task[None] | None:
         """The task that is handling the current request, if any."""
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether it has a request in progress that will end soon."""
+
     async def build_response(self, head: Head, body: Body) -> tuple[bytes, bool]:
         """Run a request's handler. Return the response's bytes, and whether to close the connection after them."""
 

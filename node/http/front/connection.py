@@ -18,7 +18,7 @@ from aiohttp import web
 from node.http.body import Body, Parked
 from node.http.front import repeated_reads as repeats
 from node.http.front.early_reads import send_early
-from node.http.front.heads import HEAD_BYTES_MAX, Head
+from node.http.front.heads import HEAD_BYTES_MAX, Head, is_blocking_query
 from node.http.front.listener import HttpListener
 from node.http.front.repeated_headers import RequestStream
 from node.http.front.responses import closing_response, encode, failure
@@ -36,6 +36,7 @@ UNREAD_BYTES_MAX = 64 * 1024
 TLS_HANDSHAKE = b"\x16\x03"
 LONG_HEAD_BYTES_MAX = 64 * 1024
 """Longer heads are rejected. A head between `HEAD_BYTES_MAX` and this goes to aiohttp, which limits line length."""
+STOPPING = "This agent is stopping: retry the request"
 _EAGER: dict[str, Any] = {"eager_start": True} if sys.version_info >= (3, 12) else {}
 
 
@@ -56,6 +57,7 @@ class Connection(asyncio.Protocol):
         "_searched",
         "_serving",
         "_task",
+        "_task_head",
         "_transport",
         "_write_paused",
     )  # fmt: skip
@@ -75,6 +77,8 @@ class Connection(asyncio.Protocol):
         self._requests: RequestStream | None = None
         """Filters the bytes that are passed to aiohttp."""
         self._task: asyncio.Task[None] | None = None
+        self._task_head: Head | None = None
+        """The request that ``_task`` handles."""
         self._busy = False
         """Whether a request is in progress."""
         self._serving = False
@@ -82,6 +86,7 @@ class Connection(asyncio.Protocol):
         self._discarding = False
         """Whether received bytes are dropped, because the connection is about to close."""
         self._admitted = self._read_paused = self._write_paused = False
+        listener.head_deadlines.start(self)  # already during a TLS handshake, so that a drain waits for it
 
     # Attributes that aiohttp's requests need from their protocol
 
@@ -115,6 +120,7 @@ class Connection(asyncio.Protocol):
             self._admitted = True
             self._listener.head_deadlines.start(self)
         else:
+            self._listener.head_deadlines.cancel(self)
             self._reject(*rejection)
 
     def data_received(self, data: bytes) -> None:
@@ -213,6 +219,7 @@ class Connection(asyncio.Protocol):
         self._received = received[end:] if end < len(received) else b""
         if (
             head.cached_response is not None
+            and not listener.closing  # a cached response would keep the connection alive
             and (response := repeats.cached_response(head.cached_response, listener.stale_read)) is not None
         ):
             self.log_shared(head, response)
@@ -221,7 +228,7 @@ class Connection(asyncio.Protocol):
         self._busy = True
         if head.parked is not None and listener.parking.park_if_unchanged(self, head, listener.stale_read):
             return False
-        if (remote := head.cached_remote_response) is not None:
+        if (remote := head.cached_remote_response) is not None and not listener.closing:
             if repeats.repeat_remote_read(remote, partial(self._finish_remote_read, head, copy_context())):
                 return not self._busy
             head.cached_remote_response = None
@@ -237,7 +244,7 @@ class Connection(asyncio.Protocol):
             return
         if isinstance(outcome, bytes):
             self.log_shared(head, outcome)
-            context.run(self.send_response, outcome, close_after=self.closing)
+            context.run(self.send_response, outcome, close_after=False)
         else:
             head.cached_remote_response = None
             context.run(self._run_handler, head, outcome)
@@ -245,7 +252,7 @@ class Connection(asyncio.Protocol):
     def _run_handler(self, head: Head, body: Body) -> None:
         task = asyncio.Task(self._respond(head, body), loop=self._listener.loop, **_EAGER)
         if not task.done():  # an eager task may have finished already, and started the next request's task
-            self._task = task
+            self._task, self._task_head = task, head
 
     def _await_head(self) -> None:
         if len(self._received) > LONG_HEAD_BYTES_MAX:
@@ -361,6 +368,14 @@ class Connection(asyncio.Protocol):
         """The task that is handling the current request, if any."""
         return self._task
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether it has a request in progress that will end soon."""
+        if self._aiohttp is None and self._transport is not None and self._transport.get_write_buffer_size():
+            return True
+        head = self._task_head if self._task is not None else None
+        return self._busy and not (head is not None and is_blocking_query(head.target))
+
     def served_by_aiohttp(self) -> bool:
         """Whether the connection was handed over to aiohttp's protocol."""
         return self._aiohttp is not None
@@ -383,9 +398,11 @@ class Connection(asyncio.Protocol):
             self._transport.abort()
 
     def cancel(self) -> None:
-        """Cancel the current request and close the connection."""
+        """Cancel the current request and close the connection. A write gets no response: its outcome is unknown."""
         if self._task is not None:
             self._task.cancel()
+            if self._task_head is not None and self._task_head.method == "GET":
+                self._send(closing_response(503, "Service Unavailable", STOPPING), close_after=True)
         self.close()
 
     def _reject(self, status: int, reason: str, text: str) -> None:

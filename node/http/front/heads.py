@@ -162,6 +162,11 @@ def _body_size(length: str | None) -> int | None:
     return int(length)
 
 
+def is_blocking_query(target: str) -> bool:
+    """Whether a request may wait for minutes."""
+    return "?index=" in target or "&index=" in target
+
+
 class HeadCache:
     """An LRU cache of parsed heads, keyed by their bytes: clients often send the same head repeatedly.
 

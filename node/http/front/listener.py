@@ -10,12 +10,13 @@ from typing import Any, cast
 from aiohttp import web
 
 from node.backend import QueryResult
+from node.host.draining import drain
 from node.http.body import Body
 from node.http.context import CONTEXT
 from node.http.front.blocking_queries import ParkedQueries, WaitForChange
 from node.http.front.client import Client
 from node.http.front.guards import Admission, Deadlines, FrontOptions
-from node.http.front.heads import Head, HeadCache
+from node.http.front.heads import Head, HeadCache, is_blocking_query
 from node.http.front.repeated_reads import StaleRead
 from node.http.front.routing import Router
 from node.http.front.writes import FastWrites
@@ -49,6 +50,10 @@ class HttpListener:
         self.loop = asyncio.get_running_loop()
         self.handle = Router(app).handle
         self.create_aiohttp_protocol = server
+        self._aiohttp_handler, server.request_handler = server.request_handler, self._handle_for_aiohttp
+        self._streams = streams
+        self._aiohttp_requests = 0
+        """How many requests that will end soon aiohttp is handling."""
         self._create_request = cast(Any, server.request_factory)
         self.caches_reads = stale_read is not None
         self.stale_read: StaleRead = stale_read or _no_stale_read
@@ -75,6 +80,17 @@ class HttpListener:
         """Return the request in the form that handlers take."""
         return cast(web.Request, self._create_request(head.message, body, connection, None, None))
 
+    async def _handle_for_aiohttp(self, request: web.BaseRequest) -> web.StreamResponse:
+        ends_soon = not (request.path.startswith(self._streams) or is_blocking_query(request.raw_path))
+        self._aiohttp_requests += ends_soon
+        try:
+            response = await self._aiohttp_handler(request)
+        finally:
+            self._aiohttp_requests -= ends_soon
+        if self.closing:
+            response.force_close()
+        return response
+
     def add_connection(self, connection: Client, address: str, local: str) -> tuple[int, str, str] | None:
         """Add a connection from `address` to `local`. Return None, or (status, reason, text) if it is rejected."""
         self.connections.add(connection)
@@ -97,6 +113,16 @@ class HttpListener:
             return False
         self._lingering.start(connection)
         return True
+
+    async def drain(self) -> None:
+        """Serve one more request on each connection, and end blocking queries. Stop accepting connections first."""
+        self.closing = True
+        self.parking.release()
+        await drain(self.connections, self._is_busy)
+
+    def _is_busy(self) -> bool:
+        awaited = len(self.head_deadlines) + len(self.body_deadlines) + self._aiohttp_requests
+        return awaited > 0 or any(connection.is_busy for connection in self.connections)
 
     async def shutdown(self, timeout_s: float) -> None:
         """Close all connections except aiohttp's. Requests in flight get ``timeout_s`` to finish."""

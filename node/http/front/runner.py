@@ -79,6 +79,14 @@ class FrontRunner(web.AppRunner):
         )
         self._factory = partial(Connection, self._listener)
 
+    async def cleanup(self) -> None:
+        """Stop accepting, and drain before aiohttp's own shutdown, which discards whatever arrives during it."""
+        for site in self.sites:
+            await site.stop()
+        if self._listener is not None:
+            await self._listener.drain()
+        await super().cleanup()
+
     async def shutdown(self) -> None:
         """End streams, then all other connections."""
         await super().shutdown()

@@ -392,3 +392,36 @@ async def test_names_may_end_in_a_second_domain(tmp_path: Path) -> None:
         for domain in ("consul", "corp.example"):
             assert (await ask(dns, f"n1.node.{domain}")).header.rcode == RCODE.NOERROR
         assert (await ask(dns, "n1.node.other.example")).header.rcode == RCODE.REFUSED
+
+
+@pytest.mark.parametrize("udp", [True, False])
+async def test_a_query_in_flight_is_answered_during_shutdown(tmp_path: Path, udp: bool) -> None:
+    async with resolving(tmp_path) as (_, dns):
+        received, release, respond = asyncio.Event(), asyncio.Event(), dns.respond
+
+        async def held(data: bytes, **options: Any) -> bytes | None:
+            received.set()
+            await release.wait()
+            return await respond(data, **options)
+
+        dns.respond = held  # type: ignore[method-assign]
+        reply = asyncio.create_task(ask(dns, "none.service.consul", udp=udp))
+        await received.wait()
+        stopped = asyncio.create_task(dns.stop())
+        await asyncio.wait([stopped], timeout=0.05)
+        release.set()
+        await stopped
+        assert (await asyncio.wait_for(reply, 5.0)).header.rcode == RCODE.NXDOMAIN
+
+
+async def test_an_accepted_connection_is_served_during_shutdown(tmp_path: Path) -> None:
+    async with resolving(tmp_path) as (_, dns):
+        reader, writer = await asyncio.open_connection("127.0.0.1", dns.port)
+        await ask(dns, "none.service.consul", udp=False)  # by now, the first connection has been accepted
+        stopped = asyncio.create_task(dns.stop())
+        await asyncio.wait([stopped], timeout=0.05)
+        data = bytes(DNSRecord.question("none.service.consul").pack())
+        writer.write(struct.pack("!H", len(data)) + data)
+        assert DNSRecord.parse((await reader.read())[2:]).header.rcode == RCODE.NXDOMAIN
+        writer.close()
+        await stopped
