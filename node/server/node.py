@@ -32,8 +32,8 @@ from node.server import components, periodic
 from node.server.agent_reports import REPORT_INTERVAL_S, AgentReports
 from node.server.backend import ServerBackend
 from node.server.batch_writes import BatchWrites
-from node.server.clock_check import require_agreed_clock
 from node.server.bootstrap import GetBootstrapStatus
+from node.server.clock_check import require_agreed_clock
 from node.server.cluster_metadata import assign_cluster_id, keep_address_current
 from node.server.forced_recovery import read_recovery
 from node.server.gateway_keys import GatewayKeys
