@@ -111,7 +111,7 @@ class LeafManager:
         retention_s: float,
         datacenter: str = "dc1",
     ) -> None:
-        """``is_registered`` takes a service and an instance. ``retention_s``: see `AgentOptions.cache_retention_s`."""
+        """``is_registered`` takes a service and an instance. ``retention_s``: see `AgentOptions`."""
         self._is_registered, self._retention_s = is_registered, retention_s
         self._backend, self._directory = backend, directory
         self._datacenter = datacenter
