@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import select
 import shutil
 import subprocess
@@ -15,6 +16,9 @@ from cli.transparent import linux
 
 ENGINES = ("podman", "docker")
 INSPECT_TIMEOUT_S = 30.0
+INSPECT_FORMAT = "{{.Id}} {{.State.Pid}} {{.Name}}"
+SHORT_ID_LENGTH = 12
+"""The length of an ID in the engines' listings. Anything shorter is a name, even a hexadecimal one like ``db``."""
 
 
 class Target(Protocol):
@@ -37,9 +41,12 @@ class NamespacePath:
     def __init__(self, path: str) -> None:
         self.name = f"network namespace {path}"
         self._path = path
+        self._process = "", b""
+        """The ID and start time of the process that the path last referred to."""
 
     def open(self) -> int | None:
         try:
+            self._reject_reused_pid()
             namespace = os.open(self._path, os.O_RDONLY | os.O_NONBLOCK)
         except OSError as error:
             raise CliError(f"cannot open {self.name}: {error.strerror}") from None
@@ -53,6 +60,18 @@ class NamespacePath:
             return os.path.samestat(os.stat(self._path), os.fstat(namespace))
         except OSError:
             return False
+
+    def _reject_reused_pid(self) -> None:
+        if match := re.match(r"/proc/(\d+)/", os.path.realpath(self._path)):
+            pid, started = match[1], _start_time(match[1])
+            if pid == self._process[0] and started != self._process[1]:
+                raise CliError(f"process {pid} has exited, and another process has its ID: restart the sidecar")
+            self._process = pid, started
+
+
+def _start_time(pid: str) -> bytes:
+    """Return the field ``starttime`` of proc_pid_stat(5). Raises OSError."""
+    return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[19]
 
 
 class Container:
@@ -90,7 +109,7 @@ class Container:
         """Return the container's ID and main process ID, which is 0 if it is not running."""
         errors = []
         for engine in filter(shutil.which, self._engines):
-            command = [engine, "container", "inspect", "--format", "{{.Id}} {{.State.Pid}}", "--", self._container]
+            command = [engine, "container", "inspect", "--format", INSPECT_FORMAT, "--", self._container]
             try:
                 done = subprocess.run(
                     command,
@@ -103,17 +122,28 @@ class Container:
             except (OSError, subprocess.TimeoutExpired) as error:
                 errors.append(f"{engine}: {error}")
                 continue
-            container_id, _, pid = done.stdout.strip().partition(" ")
-            if done.returncode == 0 and pid.isdigit():
+            found = re.fullmatch(r"(\S+) (\d+) /?(\S+)", done.stdout.strip())
+            if done.returncode or found is None:
+                errors.append(f"{engine}: {(done.stderr.strip().splitlines() or ['no output'])[-1]}")
+            elif not self._is_named(found[1], found[3]):
+                errors.append(
+                    f"{engine}: no container has this name; the ID of {found[3]} starts with it, but an ID needs at "
+                    f"least {SHORT_ID_LENGTH} characters"
+                )
+            else:
                 self._engines = [engine]  # the other engine may have an unrelated container of this name
-                return container_id, int(pid)
-            errors.append(f"{engine}: {(done.stderr.strip().splitlines() or ['no output'])[-1]}")
+                return found[1], int(found[2])
         if not errors:
             raise CliError(
                 f"cannot find {self.name}: {' or '.join(self._engines)} is not installed. For another runtime, use "
                 "-netns /proc/PID/ns/net"
             )
         raise CliError(f"cannot find {self.name} ({'; '.join(errors)}). Create it first, as the same user")
+
+    def _is_named(self, container_id: str, name: str) -> bool:
+        """Whether this is the requested container. If none has a name, the engines take it as the start of an ID."""
+        is_id = len(self._container) >= SHORT_ID_LENGTH and container_id.startswith(self._container)
+        return is_id or name == self._container.removeprefix("/")
 
 
 def _unless_ours(namespace: int, name: str) -> int:
