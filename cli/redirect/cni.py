@@ -10,23 +10,25 @@ import json
 import os
 import sys
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Annotated, Any
 
 import msgspec
 
-from cli.redirect import installed, values
+from cli.redirect import installed, nft, values
 from cli.redirect.nft import RedirectError
 from cli.redirect.rules import Inbound, Redirection, table_name
 from raftstate.model.transparent import DEFAULT_OUTBOUND_PORT
 
 ABOUT = "Lictor's CNI plugin, compatible with consul-cni v1.4.2"
 """Nomad takes the last word as the plugin's version, and requires at least 1.4.2."""
-SPEC_VERSIONS = ("0.3.0", "0.3.1", "0.4.0", "1.0.0")
+SPEC_VERSIONS = ("0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0")
+COMMANDS = ("ADD", "CHECK", "DEL", "GC", "STATUS", "VERSION")
 ARGUMENT = "CONSUL_IPTABLES_CONFIG"
 TABLE = table_name("cni")
 INPUT_BYTES_MAX = 1 << 20
 # The specification's error codes; those from 100 are a plugin's own.
-BAD_VERSION, BAD_ENVIRONMENT, BAD_JSON, BAD_CONFIGURATION, RULES_FAILED = 1, 4, 6, 7, 100
+BAD_VERSION, BAD_ENVIRONMENT, BAD_JSON, BAD_CONFIGURATION, UNAVAILABLE, RULES_FAILED = 1, 4, 6, 7, 50, 100
 
 _Port = Annotated[int, msgspec.Meta(ge=0, le=65535)]
 
@@ -83,24 +85,41 @@ def handle(environment: Mapping[str, str], network: Mapping[str, Any]) -> Any:
     command, netns, version = environment["CNI_COMMAND"], environment.get("CNI_NETNS", ""), network.get("cniVersion")
     if command == "VERSION":
         return {"cniVersion": version or SPEC_VERSIONS[-1], "supportedVersions": SPEC_VERSIONS}
-    if command not in ("ADD", "CHECK", "DEL"):
-        raise CniError(BAD_ENVIRONMENT, f"CNI_COMMAND {command!r} is not one of ADD, CHECK, DEL and VERSION")
+    if command not in COMMANDS:
+        raise CniError(BAD_ENVIRONMENT, f"CNI_COMMAND {command!r} is not one of {', '.join(COMMANDS)}")
     if version not in SPEC_VERSIONS:
         raise CniError(BAD_VERSION, f"cniVersion {version!r} is not one of {', '.join(SPEC_VERSIONS)}")
-    if command == "DEL":
-        if _is_namespace(netns):  # otherwise the rules went away with the namespace
-            installed.uninstall(TABLE, netns)
-        return None
-    if not _is_namespace(netns):
+    if command in ("ADD", "CHECK") and not _is_namespace(netns):
         raise CniError(BAD_ENVIRONMENT, f"CNI_NETNS {netns!r} is not a container's network namespace")
-    rules = rules_of(environment.get("CNI_ARGS", ""))
     if command == "ADD":
-        installed.install(rules, netns)
+        installed.install(rules_of(environment.get("CNI_ARGS", "")), netns)
         return network.get("prevResult") or {"cniVersion": version}
-    table = installed.read_table(TABLE, netns) if TABLE in installed.table_names(netns) else None
-    if table != installed.Table(TABLE, rules.app_match, rules.outbound_port):
-        raise CniError(RULES_FAILED, f"the table {TABLE} in {netns} is missing or changed: restart the allocation")
-    return None
+    if command == "CHECK":
+        _check(netns)
+    elif command == "STATUS":
+        _status()
+    elif command == "DEL" and _is_namespace(netns):  # otherwise the rules went away with the namespace
+        with suppress(nft.NotInstalled):  # then the rules are Consul's
+            installed.uninstall(TABLE, netns)
+    return None  # GC has nothing to collect: the plugin keeps nothing outside a namespace
+
+
+def _check(netns: str) -> None:
+    """Fail only if traffic is certainly not redirected, because Nomad then destroys the allocation's network.
+
+    A working allocation may have Consul's rules, or rules for settings that Nomad has since updated in place.
+    """
+    with suppress(RedirectError):
+        if not installed.may_redirect(netns):
+            raise CniError(RULES_FAILED, f"the table {TABLE} in {netns} is missing: restart the allocation")
+
+
+def _status() -> None:
+    try:
+        for program in nft.PROGRAMS:
+            nft.find(program)
+    except nft.NotInstalled as error:
+        raise CniError(UNAVAILABLE, str(error)) from None
 
 
 def _is_namespace(path: str) -> bool:

@@ -131,6 +131,7 @@ def _rules(args: Args, table: str) -> Redirection:
         exclude_outbound_networks=_all(args, "exclude-outbound-cidr"),
         dns=dns or (Dns(ports.dns) if ports.dns else None),
         inbound=inbound if app_ports or not is_one_app else None,
+        spares_published_ports=not is_one_app,
     )
 
 

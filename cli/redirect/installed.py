@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from contextlib import suppress
 from dataclasses import dataclass
@@ -37,6 +38,14 @@ def read_table(name: str, netns: str = "") -> Table | None:
     match = re.search(r"^\s*(.*?) ?jump outbound$", text, re.M)
     port = re.search(r"chain outbound \{.*?meta l4proto tcp redirect to :(\d+)", text, re.S)
     return Table(name, match[1], int(port[1])) if match and port else None
+
+
+def may_redirect(netns: str) -> bool:
+    """Return whether any tool's rules may redirect traffic. Those of legacy iptables are not visible to nft."""
+    if "redirect" in nft.run("nft", "list ruleset", netns=netns).lower():
+        return True
+    legacy_tables = "/proc/net/ip_tables_names"
+    return os.path.exists(legacy_tables) and "nat" in nft.run("cat", legacy_tables, netns=netns).split()
 
 
 def install(rules: Redirection, netns: str = "") -> None:

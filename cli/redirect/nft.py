@@ -10,20 +10,25 @@ from cli.errors import CliError
 
 TIMEOUT_S = 20
 _SYSTEM_DIRECTORIES = ("/usr/sbin", "/sbin", "/usr/bin", "/bin")  # an ordinary user's PATH often lacks the first two
-_PACKAGES = {"nft": "nftables", "nsenter": "util-linux", "ip": "iproute2", "ss": "iproute2"}
+PROGRAMS = {"nft": "nftables", "nsenter": "util-linux", "ip": "iproute2", "ss": "iproute2", "cat": "coreutils"}
+"""The programs that redirection runs, and their packages."""
 
 
 class RedirectError(CliError):
     """Traffic redirection could not be set up, inspected or removed."""
 
 
+class NotInstalled(RedirectError):
+    """A program that redirection needs is missing."""
+
+
 def find(program: str = "nft") -> str:
-    """Return the path of ``nft``, ``nsenter``, ``ip`` or ``ss``. Raises RedirectError if it is not installed."""
+    """Return the path of one of `PROGRAMS`. Raises NotInstalled."""
     path = shutil.which(program) or shutil.which(program, path=os.pathsep.join(_SYSTEM_DIRECTORIES))
     if path is None:
-        raise RedirectError(
+        raise NotInstalled(
             f"transparent proxying needs the program {program}, which is not installed: install the "
-            f"{_PACKAGES[program]} package, or declare upstreams and point the app at their local ports"
+            f"{PROGRAMS[program]} package, or declare upstreams and point the app at their local ports"
         )
     return path
 
@@ -37,7 +42,7 @@ def load(script: str, netns: str = "") -> None:
 
 
 def run(program: str, *arguments: str, netns: str = "") -> str:
-    """Run ``nft``, ``ip`` or ``ss`` and return its output. Raises RedirectError if it fails."""
+    """Run one of `PROGRAMS` and return its output. Raises RedirectError if it fails."""
     command = [find(program), *arguments]
     if netns:
         if not os.path.exists(netns):

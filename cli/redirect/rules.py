@@ -18,6 +18,11 @@ TABLE_PREFIX = "lictor_"
 VIRTUAL_NETWORKS = (VIRTUAL_V4, VIRTUAL_V6)
 # Connection tracking also picks up connections that predate the rules. Translating those would break them.
 _NOT_A_NEW_CONNECTION = "tcp flags & (syn | ack) != syn"
+# The first NAT chain that translates a connection wins, and the order of chains with equal priority depends on when
+# they were loaded. Container engines use -100, and firewalld uses -90.
+_BEFORE_OTHERS, _AFTER_OTHERS = -101, 0
+_TO_REDIRECT = '"7600:10"'
+"""The priority that marks a connection's first packet between chains. Packet and connection marks have other users."""
 _ISOLATION = {
     "isolate_output": [
         "type filter hook output priority 1",
@@ -64,6 +69,8 @@ class Redirection:
 
     The rules apply to ``app_uid``, else to ``app_cgroup`` (a path below the cgroup v2 root), else to every process in
     the network namespace. ``isolated`` also blocks all traffic through interfaces other than loopback.
+
+    With ``spares_published_ports``, other tables translate connections to the host's own addresses first.
     """
 
     outbound_port: int
@@ -76,6 +83,7 @@ class Redirection:
     dns: Dns | None = None
     inbound: Inbound | None = None
     isolated: bool = False
+    spares_published_ports: bool = False
 
     @property
     def app_match(self) -> str:
@@ -107,25 +115,35 @@ def render(rules: Redirection) -> str:
 
     Raises ValueError if the cgroup path cannot be expressed.
     """
-    priority = -101 if rules.isolated else -100  # in a container: before the rules of Docker's resolver
-    chains = {
+    chains: dict[str, Iterable[str]] = {
         "outbound": _outbound(rules),
-        # A positive match: a negated one would not exempt packets that have no socket.
-        "output": [
-            f"type nat hook output priority {priority}",
-            *_probe(rules, rules_probe(rules.inbound.port) if rules.inbound else str(RULES_PROBES)),
-            f"{rules.app_match} jump outbound".strip(),
-        ],
+        "output": _output(rules),
         "unredirected": _unredirected(rules),
     }
-    if rules.inbound:
-        chains["inbound"] = _inbound(rules.inbound)
+    if rules.spares_published_ports:
+        chains["output_unpublished"] = [
+            f"type nat hook output priority {_AFTER_OTHERS}",
+            f"fib daddr type local {rules.app_match} jump outbound",
+        ]
+    if rules.inbound and rules.spares_published_ports:
+        chains |= _inbound_unless_published(rules.inbound)
+    elif rules.inbound:
+        chains["inbound"] = _inbound(rules.inbound, f"redirect to :{rules.inbound.port}")
     if rules.isolated:
         chains |= {**_ISOLATION, "untracked": _untracked(rules)}
     lines = [f"table inet {rules.table} {{"]
     for name, statements in chains.items():
         lines += [f"  chain {name} {{", *(f"    {statement};" for statement in statements), "  }"]
     return removal(rules.table) + "\n".join([*lines, "}\n"])
+
+
+def _output(rules: Redirection) -> Iterator[str]:
+    yield f"type nat hook output priority {_BEFORE_OTHERS}"
+    yield from _probe(rules, rules_probe(rules.inbound.port) if rules.inbound else str(RULES_PROBES))
+    if rules.spares_published_ports:
+        yield "tcp dport != 53 fib daddr type local return"
+    # A positive match: a negated one would not exempt packets that have no socket.
+    yield f"{rules.app_match} jump outbound".strip()
 
 
 def _outbound(rules: Redirection) -> Iterator[str]:
@@ -182,13 +200,34 @@ def _untracked(rules: Redirection) -> Iterator[str]:
     yield f"ip daddr 127.0.0.0/8 tcp dport != {translated} tcp sport != {translated} notrack"
 
 
-def _inbound(inbound: Inbound) -> Iterator[str]:
-    yield "type nat hook prerouting priority -100"
+def _inbound(inbound: Inbound, action: str) -> Iterator[str]:
+    yield f"type nat hook prerouting priority {_BEFORE_OTHERS}"
     yield f"{_NOT_A_NEW_CONNECTION} return"
     yield "fib daddr type != local return"  # forwarded traffic, such as that of containers
-    yield from _returns("tcp dport", [(inbound.port, inbound.port), *inbound.exclude_ports])
+    yield from _open_ports(inbound)
     for match in [f"tcp dport {_range(ports)}" for ports in inbound.only_ports] or ["meta l4proto tcp"]:
-        yield f"{match} redirect to :{inbound.port}"
+        yield f"{match} {action}"
+
+
+def _inbound_unless_published(inbound: Inbound) -> dict[str, Iterable[str]]:
+    """Redirect what no other table translates, and reject what one translates to a protected port of this host."""
+    marked = f"meta priority {_TO_REDIRECT} meta l4proto tcp"
+    return {
+        "inbound": _inbound(inbound, f"meta priority set {_TO_REDIRECT}"),
+        "inbound_unpublished": [
+            f"type nat hook prerouting priority {_AFTER_OTHERS}",
+            f"{marked} redirect to :{inbound.port}",
+        ],
+        "inbound_unredirected": [
+            "type filter hook input priority 0",
+            *_open_ports(inbound),
+            f"{marked} reject with tcp reset",
+        ],
+    }
+
+
+def _open_ports(inbound: Inbound) -> Iterator[str]:
+    return _returns("tcp dport", [(inbound.port, inbound.port), *inbound.exclude_ports])
 
 
 def _returns(selector: str, ranges: Iterable[Range]) -> Iterator[str]:

@@ -44,6 +44,10 @@ for target in sys.argv[2:]:
     except OSError as error:
         print(type(error).__name__)
 """
+CONSUL_RULES = """table ip nat {
+    chain OUTPUT { type nat hook output priority -100; ip daddr != 127.0.0.1 ip protocol tcp redirect to :15002; }
+    chain PREROUTING { type nat hook prerouting priority -100; ip protocol tcp redirect to :81; }
+}"""
 REFUSED = "ConnectionRefusedError"
 
 
@@ -106,6 +110,42 @@ def test_each_user_gets_its_own_sidecar(hosts: tuple[Host, Host]) -> None:
     assert [reach(a, uid, *targets) for uid in (APP, OTHER_APP)] == [["80", REFUSED], ["15002", "15002"]]
 
 
+@pytest.mark.parametrize("engine_first", [True, False])
+def test_published_ports_work_under_the_rules_of_a_whole_host(hosts: tuple[Host, Host], engine_first: bool) -> None:
+    """``b`` is both the remote client and the container, whose port 81 is published as 8080."""
+    a, b = hosts
+    a.run("sysctl", "-w", "net.ipv4.ip_forward=1", "net.ipv6.conf.all.forwarding=1")
+    translations = f"""
+        fib daddr type local tcp dport 8080 dnat ip to {b.address}:81
+        fib daddr type local tcp dport 8080 dnat ip6 to [2001:db8::2]:81
+        ip daddr {b.address} tcp dport 8081 dnat ip to {b.address}:81
+        tcp dport 8082 redirect to :80
+        tcp dport 2222 redirect to :22
+        tcp dport 23 redirect to :81
+    """
+    engine = f"""table inet engine {{
+        chain published {{ {translations} }}
+        chain prerouting {{ type nat hook prerouting priority -100; jump published; }}
+        chain output {{ type nat hook output priority -100; jump published; }}
+        chain postrouting {{ type nat hook postrouting priority 100; ct status dnat oifname eth0 masquerade; }}
+    }}"""
+    if engine_first:
+        a.run("nft", engine)
+    redirect(a, f"-proxy-uid {SIDECAR} -proxy-inbound-port 20000 -exclude-inbound-port 22-23")
+    if not engine_first:
+        a.run("nft", engine)
+    for address in (a.address, "2001:db8::1"):
+        assert reach(a, APP, f"{address}:8080", f"{address}:80") == ["81", "15001"]
+        ports = (f"{address}:{port}" for port in (8080, 80, 8082, 2222, 23))
+        assert reach(b, 0, *ports) == ["81", "20000", REFUSED, "22", "81"]
+    assert reach(a, APP, f"{b.address}:8081") == ["15001"]  # only the host's own addresses have published ports
+
+    redirect(a, f"-app-uid {APP} -proxy-inbound-port 20000 -app-port 8082")
+    a.run("nft", f"delete table inet engine\n{engine}")
+    assert reach(b, 0, f"{a.address}:8080", f"{a.address}:8082") == ["81", "20000"]
+    assert reach(a, APP, f"{a.address}:8080") == ["15001"]
+
+
 def test_the_cni_plugin_adds_checks_and_deletes_rules_in_a_namespace(hosts: tuple[Host, Host]) -> None:
     a, b = hosts
     settings = {"ProxyUserID": str(SIDECAR), "ProxyInboundPort": 20000, "ExcludeInboundPorts": ["22", "-1"]}
@@ -134,3 +174,13 @@ def test_the_cni_plugin_adds_checks_and_deletes_rules_in_a_namespace(hosts: tupl
     assert "is missing" in plugin("CHECK")["msg"]
     assert plugin("DEL", "/run/netns/gone") is None
     assert plugin("ADD", "/proc/self/ns/net")["code"] == 4
+
+    a.run("nft", CONSUL_RULES)
+    before = state(a), state(b)
+    assert plugin("CHECK") is None
+    assert plugin("ADD") == previous
+    assert reach(a, APP, f"{b.address}:80") + reach(b, APP, f"{a.address}:80") == ["15001", "20000"]
+    settings["ProxyOutboundPort"] = 15009  # Nomad updates a job's settings in place
+    assert plugin("CHECK") is None
+    assert plugin("DEL") is None
+    assert (state(a), state(b)) == before

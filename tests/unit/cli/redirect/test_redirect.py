@@ -87,4 +87,23 @@ def test_the_plugin_rejects_invalid_settings(settings: dict[str, object]) -> Non
 
 
 def test_the_plugin_reports_its_specification_versions() -> None:
-    assert "0.4.0" in cni.handle({"CNI_COMMAND": "VERSION"}, {})["supportedVersions"]
+    assert {"0.4.0", "1.1.0"} <= set(cni.handle({"CNI_COMMAND": "VERSION"}, {})["supportedVersions"])
+
+
+def test_without_nft_the_plugin_is_unavailable_but_spares_running_allocations(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("shutil.which", lambda *args, **options: None)
+    monkeypatch.setattr(cni, "_is_namespace", bool)
+    for command in ("CHECK", "DEL", "GC"):
+        assert cni.handle({"CNI_COMMAND": command, "CNI_NETNS": "/alloc"}, {"cniVersion": "1.1.0"}) is None
+    with pytest.raises(cni.CniError, match="install the nftables package") as raised:
+        cni.handle({"CNI_COMMAND": "STATUS"}, {"cniVersion": "1.1.0"})
+    assert raised.value.code == cni.UNAVAILABLE
+
+
+def test_the_check_accepts_the_rules_of_legacy_iptables(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(nft, "run", lambda program, *args, netns: "" if program == "nft" else "filter\nnat\n")
+    monkeypatch.setattr("os.path.exists", bool)
+    monkeypatch.setattr(cni, "_is_namespace", bool)
+    assert cni.handle({"CNI_COMMAND": "CHECK", "CNI_NETNS": "/alloc"}, {"cniVersion": "0.4.0"}) is None
