@@ -1,1 +1,1 @@
-"""Traffic redirection with nftables: the rules, their loader, and the commands that apply them."""
+"""Traffic redirection with nftables: the rules, their loader, and the CNI plugin."""

@@ -22,7 +22,7 @@ _NOT_A_NEW_CONNECTION = "tcp flags & (syn | ack) != syn"
 # they were loaded. Container engines use -100, and firewalld uses -90.
 _BEFORE_OTHERS, _AFTER_OTHERS = -101, 0
 _TO_REDIRECT = '"7600:10"'
-"""The priority that marks a connection's first packet between chains. Packet and connection marks have other users."""
+"""The priority that tags a connection's first packet between chains. Other tools use the packet's mark."""
 _ISOLATION = {
     "isolate_output": [
         "type filter hook output priority 1",

@@ -9,8 +9,7 @@ from cli.client import API_FLAGS, Api, quote
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, port
 from cli.output import echo, note
-from cli.redirect import command as redirect
-from cli.sidecar import envoy, expose, proxy_command
+from cli.sidecar import envoy, expose, proxy_command, redirect_command
 from cli.sidecar.app_check import APP_CHECK, app_check
 from cli.sidecar.proxyfile import MAX_WORKERS, ProxyService, read_proxy_file, select_service
 from cli.sidecar.public_address import public_address
@@ -305,4 +304,4 @@ def proxy(args: Args) -> int:
 
 commands["connect envoy"] = envoy.COMMAND
 commands |= expose.commands
-commands |= redirect.commands
+commands |= redirect_command.commands

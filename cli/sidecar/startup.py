@@ -36,9 +36,9 @@ class RetryingApi(Api):
     retry_for_s: float = math.inf
 
     @classmethod
-    def from_args(cls, api: Api, args: Args) -> RetryingApi:
+    def from_args(cls, api: Api, args: Args, default_s: float = math.inf) -> RetryingApi:
         """Return a client like ``api`` that waits for the ``-wait`` time, by default indefinitely."""
-        retry_for_s = args.seconds("wait", math.inf)
+        retry_for_s = args.seconds("wait", default_s)
         settings = {field.name: getattr(api, field.name) for field in fields(Api)}
         return cls(**settings | {"wait_s": min(retry_for_s, ATTEMPT_TIMEOUT_S)}, retry_for_s=retry_for_s)
 
@@ -67,7 +67,7 @@ def waiting_message(error: CliError) -> str:
 
 
 class Startup(Wire, frozen=True):
-    """What the agent knows about a sidecar before it registers. Agents before 0.4.0 send none of these fields."""
+    """What the agent knows about a sidecar before it registers. Older agents omit some or all of these fields."""
 
     reserved_ports: frozenset[int] = frozenset()
     """Ports registered for other services and sidecars on the host, which may not have started yet."""
@@ -81,6 +81,8 @@ class Startup(Wire, frozen=True):
     """The last known ``Config`` of ``proxy-defaults``."""
     supports_namespaces: bool = False
     """Whether the agent supports ``-transparent``, ``-container`` and ``-netns``."""
+    default_entries: list[dict[str, Any]] | None = None
+    """The last known ``service-defaults`` and ``proxy-defaults`` entries, if they exist."""
 
 
 def fetch_startup(api: Api, service: str, instance: str) -> Startup:

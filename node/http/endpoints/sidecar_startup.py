@@ -34,6 +34,7 @@ async def startup(ctx: Context, request: web.Request) -> web.StreamResponse:
             reserved |= {item.row.port, *(item.local_bind_port for item in (proxy.upstreams if proxy else ()))}
     app = agent.local.services.get(instance)
     defaults = agent.cache.rows("config.get", {"kind": "proxy-defaults", "name": "global"})
+    own_defaults = agent.cache.rows("config.get", {"kind": "service-defaults", "name": service})
     return json_response(
         SidecarStartup(
             reserved_ports=sorted(port for port in reserved if port in AUTOMATIC_PORTS),
@@ -42,5 +43,6 @@ async def startup(ctx: Context, request: web.Request) -> web.StreamResponse:
             supports_namespaces=True,
             gateway_kind=agent.cache.gateway_kind(sidecar_id, service),
             proxy_defaults=None if defaults is None else next((row.get("Config") or {} for row in defaults), {}),
+            default_entries=None if own_defaults is None or defaults is None else [*own_defaults, *defaults],
         )
     )

@@ -35,6 +35,8 @@ class SidecarStartup(ResponseBody, frozen=True, kw_only=True):
     """The last known ``Config`` of ``proxy-defaults``; null if it is not cached."""
     supports_namespaces: bool
     """Whether the agent supports ``-transparent``, ``-container`` and ``-netns``."""
+    default_entries: list[dict[str, Any]] | None
+    """The last known ``service-defaults`` and ``proxy-defaults`` entries, if they exist; null if not cached."""
 
 
 class RootRow(CARoot, frozen=True, kw_only=True):

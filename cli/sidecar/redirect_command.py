@@ -10,8 +10,10 @@ from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, port
 from cli.output import echo, note
 from cli.redirect import installed, values
-from cli.redirect.registration import SidecarPorts, fetch_ports
+from cli.redirect.registration import SidecarPorts
 from cli.redirect.rules import Dns, Inbound, Range, Redirection, render, table_name
+from cli.sidecar.redirect_ports import WAIT_S, RegisteredPorts
+from cli.sidecar.startup import RetryingApi
 from raftstate.model.catalog import SIDECAR_SUFFIX
 from raftstate.model.transparent import DEFAULT_OUTBOUND_PORT
 
@@ -64,7 +66,16 @@ def redirect_traffic(args: Args) -> None:
             raise UsageError(f"{_WHERE}: -dry-run cannot be combined with -remove")
         _remove(table, netns)
         return
-    rules = _rules(args, table)
+    _check_selection(args)
+    if proxy_id := args.text("proxy-id"):
+        api = RetryingApi.from_args(Api.of(args), args, WAIT_S)
+        registered = RegisteredPorts(api, proxy_id, args.text("node-name"))
+        ports = registered.fetch()
+        _check_ports(proxy_id, ports)
+    else:
+        outbound = args.number("proxy-outbound-port") or DEFAULT_OUTBOUND_PORT
+        registered, ports = None, SidecarPorts(args.number("proxy-inbound-port"), outbound)
+    rules = _rules(args, table, ports)
     try:
         script = render(rules)
     except ValueError as error:
@@ -74,6 +85,8 @@ def redirect_traffic(args: Args) -> None:
             echo(line)
         return
     installed.install(rules, netns)
+    if registered is not None:
+        registered.save(ports)
     echo(f"Successfully applied traffic redirection rules (nftables table inet {table})")
 
 
@@ -100,33 +113,44 @@ def _remove(table: str, netns: str) -> None:
     echo(f"Nothing to remove: there is no table {table}" + (f". Other sidecars' tables: {others}" if others else ""))
 
 
-def _rules(args: Args, table: str) -> Redirection:
-    app_uid = args.number("app-uid") if args.given("app-uid") else None
-    is_one_app = app_uid is not None or args.given("app-cgroup")
-    exempt = _all(args, "exclude-uid")
-    if args.given("proxy-uid"):
-        exempt += _ranges(args.number("proxy-uid"))
-    elif not is_one_app:
+def _app_uid(args: Args) -> int | None:
+    return args.number("app-uid") if args.given("app-uid") else None
+
+
+def _is_one_app(args: Args) -> bool:
+    return args.given("app-uid") or args.given("app-cgroup")
+
+
+def _exempt_uids(args: Args) -> tuple[Range, ...]:
+    return _all(args, "exclude-uid") + (_ranges(args.number("proxy-uid")) if args.given("proxy-uid") else ())
+
+
+def _check_selection(args: Args) -> None:
+    app_uid, is_one_app = _app_uid(args), _is_one_app(args)
+    if not args.given("proxy-uid") and not is_one_app:
         raise UsageError(f"{_WHERE}: -proxy-uid is required, unless -app-uid or -app-cgroup selects the app")
     if app_uid is not None and args.given("app-cgroup"):
         raise UsageError(f"{_WHERE}: -app-uid and -app-cgroup are mutually exclusive; use only one")
-    if app_uid is not None and any(first <= app_uid <= last for first, last in exempt):
+    if app_uid is not None and any(first <= app_uid <= last for first, last in _exempt_uids(args)):
         raise UsageError(
             f"{_WHERE}: user {app_uid} is both the app and excluded, so nothing would be redirected: run the app and "
             "its sidecar as different users"
         )
     if args.given("app-port") and not is_one_app:
         raise UsageError(f"{_WHERE}: -app-port requires -app-uid or -app-cgroup; otherwise all ports are redirected")
-    ports = _ports(args)
+
+
+def _rules(args: Args, table: str, ports: SidecarPorts) -> Redirection:
+    is_one_app = _is_one_app(args)
     app_ports = (*_ranges(*ports.app), *_all(args, "app-port")) if is_one_app else ()
     inbound = Inbound(ports.inbound, app_ports, (*_ranges(*ports.plaintext), *_all(args, "exclude-inbound-port")))
     dns = values.consul_dns(args.text("consul-dns-ip"), args.number("consul-dns-port"))
     return Redirection(
         ports.outbound,
         table,
-        app_uid=app_uid,
+        app_uid=_app_uid(args),
         app_cgroup=_cgroup(args.text("app-cgroup")) if args.given("app-cgroup") else "",
-        exclude_uids=exempt,
+        exclude_uids=_exempt_uids(args),
         exclude_outbound_ports=_all(args, "exclude-outbound-port"),
         exclude_outbound_networks=_all(args, "exclude-outbound-cidr"),
         dns=dns or (Dns(ports.dns) if ports.dns else None),
@@ -135,11 +159,7 @@ def _rules(args: Args, table: str) -> Redirection:
     )
 
 
-def _ports(args: Args) -> SidecarPorts:
-    if not (proxy_id := args.text("proxy-id")):
-        outbound = args.number("proxy-outbound-port") or DEFAULT_OUTBOUND_PORT
-        return SidecarPorts(args.number("proxy-inbound-port"), outbound)
-    ports = fetch_ports(Api.of(args), proxy_id, args.text("node-name"))
+def _check_ports(proxy_id: str, ports: SidecarPorts) -> None:
     if not ports.inbound:
         raise CliError(f"the sidecar {proxy_id} is registered without a port: set its Port")
     if not ports.is_transparent:
@@ -147,7 +167,6 @@ def _ports(args: Args) -> SidecarPorts:
             f"Warning: the sidecar {proxy_id} is not in transparent mode, so redirected calls will be refused. Set "
             'Mode = "transparent" in its registration, its service-defaults or proxy-defaults'
         )
-    return ports
 
 
 def _cgroup(text: str) -> str:
