@@ -12,6 +12,7 @@ import msgspec
 from node.access.agent_calls import RpcAuthorizer
 from node.acl_tokens import TokenResolver
 from node.acme.orders import CertificateOrders
+from node.backend import Applied
 from node.config import ClusterConfig, NodeConfig
 from node.external.rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
 from node.federation.local_cluster import LocalCluster
@@ -47,6 +48,7 @@ from node.server.feature_level import FeatureLevel
 from node.server.gateway_keys import GatewayKeys
 from node.server.known_nodes import KnownNodes
 from node.server.leader_duties import LeaderDuties
+from node.server.lockout import apply_unless_lockout
 from node.server.mesh_traffic import MeshTraffic
 from node.server.node_certificates import NodeCertificates
 from node.server.operator_handlers import OperatorHandlers
@@ -54,6 +56,7 @@ from node.server.peers import PeerConnections
 from node.server.token_requirement import TokenRequirement
 from node.server.token_secrets import TokenSecrets
 from raftstate.replica.replica import Replica
+from raftstate.state.commands import Command
 
 
 @dataclass(frozen=True)
@@ -67,6 +70,10 @@ class ServerCore:
     nodes: KnownNodes
     backend: ServerBackend
     handlers: OperatorHandlers
+
+    async def apply_acl_write(self, command: Command, *, request_id: str | None = None) -> Applied:
+        """Apply a write that may change ACLs; see `node.server.lockout`."""
+        return await apply_unless_lockout(self.backend, self.config.datacenter, command, request_id=request_id)
 
     async def query_locally(self, query: str, params: dict[str, Any]) -> Any:
         """Read this server's state, as builtins, without waiting."""
@@ -125,7 +132,7 @@ def make_access(
 
     config, apply = core.config, core.backend.apply
     logins = Logins(core.backend, secrets, config.datacenter, is_secondary)
-    writes = AclWrites(apply, tokens, secrets, core.node.data_dir, core.query_locally, logins.check)
+    writes = AclWrites(core.apply_acl_write, tokens, secrets, core.node.data_dir, core.query_locally, logins.check)
     core.handlers.add(WriteAcl, writes.run)
     core.handlers.add(OpenSecrets, writes.secrets)
     core.handlers.add(Login, logins.login)

@@ -163,7 +163,7 @@ class ServerNode:
         self.mesh = components.make_mesh(core)
         secrets = TokenSecrets(cluster_key)
         tokens = create_token_resolver(config, self.backend) if config.acl_enabled else None
-        handlers.add(WriteBatch, BatchWrites(self.backend.apply, tokens, core.query_locally).run)
+        handlers.add(WriteBatch, BatchWrites(core.apply_acl_write, tokens, core.query_locally).run)
         self._queries = QueryExecutor(config, self.backend, tokens, secrets)
         handlers.add(ExecuteQuery, self._queries.execute)
         access = None

@@ -126,6 +126,10 @@ async def test_an_agent_writes_through_any_server_and_reads_what_it_wrote(tmp_pa
                 await call_operator(backend, encode_write("wrong", c.DeleteToken(row.accessor_id), ""))
             await call_operator(backend, encode_write(mine, c.DeleteToken(row.accessor_id), ""))
             assert await asyncio.wait_for(_until_refused(tokens, mine), PATIENCE_S) == "ACL not found"
+        (last,) = leader.replica.machine.store.tokens.rows
+        for backend in (agent, follower.backend, leader.backend):
+            with pytest.raises(BadRequest, match="no other management token would remain"):
+                await call_operator(backend, encode_write(SECRET, c.DeleteToken(last), ""))
 
 
 async def test_an_agent_handles_login_and_logout_through_any_server(tmp_path: Path) -> None:
