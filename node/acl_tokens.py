@@ -66,6 +66,7 @@ RETRY_S = 1.0
 OUTAGE_S = 5.0
 """For this long after a failed lookup, cached principals are used immediately if there is no leader."""
 NOT_FOUND = "ACL not found"
+UNVERIFIED = "Permission denied: the token cannot be checked now because no server responds; try again"
 ANONYMOUS_NAME = "anonymous"
 """The anonymous token's secret, as Consul shows and accepts it."""
 
@@ -162,6 +163,8 @@ class TokenResolver:
         self.saved_grants: Callable[[str], Grants | None] = lambda secret_hash: None
         """Returns what is cached on disk for a hash; used only while no server responds."""
         self._failed_at = -math.inf
+        self.deny_offline_after_s = 0.0
+        """See `ClusterConfig.acl_deny_offline_after_s`."""
 
     def set_default(self, *, allow: bool) -> None:
         """Change the default policy of all tokens."""
@@ -180,6 +183,8 @@ class TokenResolver:
         """Like `resolve`, by the secret's hash; an empty hash is the anonymous principal."""
         if secret_hash and self._management_hash and hmac.compare_digest(secret_hash, self._management_hash):
             return self._management_principal
+        if self.deny_offline_after_s and self._is_offline():
+            raise Refused(UNVERIFIED, reason=TOKEN_UNVERIFIED, http_status=403)
         principal = await self._look_up(secret_hash)
         if principal is None or self._has_expired(principal):
             raise Refused(NOT_FOUND, http_status=403)
@@ -192,9 +197,14 @@ class TokenResolver:
         """
         if secret_hash and secret_hash == self._management_hash:
             return self._management_principal
+        if self.deny_offline_after_s and self._is_offline():
+            return None
         result = self._backend.query_now("acl.resolve", self._params(secret_hash))
         principal = None if result is None else self._principal(secret_hash, result)
         return None if principal is None or self._has_expired(principal) else principal
+
+    def _is_offline(self) -> bool:
+        return self._backend.contact().last_contact_ms > self.deny_offline_after_s * 1000
 
     def _params(self, secret_hash: str) -> dict[str, str]:
         return {"secret_hash": secret_hash, "datacenter": self._datacenter}
@@ -223,8 +233,7 @@ class TokenResolver:
             if (last_known := self.last_known(secret_hash)) is not None:
                 return last_known
             log.warning("cannot look up an ACL token: %s", str(error) or "the servers do not respond")
-            text = "Permission denied: the token cannot be checked now because no server responds; try again"
-            raise Refused(text, reason=TOKEN_UNVERIFIED, http_status=403) from error
+            raise Refused(UNVERIFIED, reason=TOKEN_UNVERIFIED, http_status=403) from error
         return self._principal(secret_hash, result)
 
     def last_known(self, secret_hash: str) -> Principal | None:

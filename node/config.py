@@ -257,6 +257,8 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     """File with the initial management token; if empty, ``lictor acl bootstrap`` creates the token."""
     acl_default_policy: Literal["deny", "allow"] = "deny"
     """The decision when no rule matches."""
+    acl_deny_offline_after_s: Annotated[float, Setting(0, YEAR_S)] = 0.0
+    """How long a client agent accepts cached tokens while it has no leader; 0 means indefinitely."""
     acl_key_list_policy: Annotated[bool, Setting(consul="acl.enable_key_list_policy")] = False
     """Whether listing keys requires the ``list`` permission on their prefix."""
     peering_enabled: Annotated[bool, Setting(consul="peering.enabled")] = True

@@ -136,6 +136,7 @@ class HostServices:
         if config.acl_enabled:
             agent_tokens = await asyncio.to_thread(AgentTokens, node.data_dir / "agent" / "acl-tokens.json")
             self.access = AccessControl(create_token_resolver(config, backend), agent_tokens)
+            self.access.tokens.deny_offline_after_s = 0.0 if node.is_server else config.acl_deny_offline_after_s
             self._follow_servers_acl_policy(self.access.tokens)
             agent.sync.default_token = partial(agent_tokens.secret_for, "config_file_service_registration")
             agent.renamer.token = agent.sync.default_token

@@ -27,7 +27,7 @@ IGNORED: dict[str, dict[str, tuple[Any, ...]]] = {
         "reconnect_timeout_wan": _UNSET,
     },
     "while the servers are unreachable, cached tokens stay valid and unknown tokens are denied": {
-        "acl.down_policy": ("", "extend-cache", "async-cache"),
+        "acl.down_policy": ("", "deny", "extend-cache", "async-cache"),
     },
     "secondary datacenters always replicate global tokens, and store their secrets encrypted": {
         "acl.enable_token_replication": (True,),
@@ -105,5 +105,3 @@ def _acl_settings(values: Mapping[str, Any]) -> Iterator[str]:
         yield "acl.default_policy"
     if values.get("acl.tokens.initial_management"):
         yield "acl.tokens.initial_management"
-    if values.get("acl_datacenter") and "acl.enabled" not in values:  # in Consul, this legacy key enables ACLs
-        yield "acl_datacenter"

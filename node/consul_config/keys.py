@@ -43,6 +43,7 @@ READ = """
     acl.enabled:bool acl.default_policy:str default_intention_policy:str acl.tokens.initial_management:str
     acl.tokens.default:str acl.tokens.agent:str acl.tokens.agent_recovery:str acl.tokens.replication:str
     acl.tokens.config_file_service_registration:str acl.tokens.dns:str acl.enable_token_persistence:bool
+    acl.down_policy:str acl.token_ttl:duration
     service:tables services:tables check:tables checks:tables config_entries.bootstrap:tables
     enable_local_script_checks:bool log_level:str log_json:bool log_file:str log_rotate_duration:duration
     log_rotate_bytes:int log_rotate_max_files:int enable_syslog:bool syslog_facility:str pid_file:str
@@ -117,9 +118,7 @@ NOT_NEEDED = {
         performance.grpc_keepalive_timeout:duration
     """,
     "secondary datacenters always replicate global tokens": "acl.enable_token_replication:bool",
-    "ACL changes take effect within a second": """
-        acl.policy_ttl:duration acl.role_ttl:duration acl.token_ttl:duration acl.down_policy:str
-    """,
+    "ACL changes take effect within a second": "acl.policy_ttl:duration acl.role_ttl:duration",
     "metrics are served at /v1/agent/metrics, also in Prometheus format": """
         telemetry.prometheus_retention_time:duration telemetry.disable_hostname:bool telemetry.filter_default:bool
         telemetry.prefix_filter:list telemetry.retry_failed_connection:bool telemetry.enable_host_metrics:bool

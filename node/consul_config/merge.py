@@ -19,6 +19,8 @@ def merge(files: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
     merged: dict[str, Any] = {}
     for content in files:
         merged = _merged(merged, content, "")
+        if content.get("acl_datacenter"):  # as in Consul, this enables ACLs, and only a later file can disable them
+            merged = _merged(merged, {"acl": {"enabled": True}}, "")
     return merged
 
 

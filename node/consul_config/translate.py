@@ -23,6 +23,7 @@ from node.consul_config.parsed_config import ParsedConfig, classify_keys
 from node.errors import ConfigErrors
 from node.host.log_files import LogFile
 from raftstate.model.autopilot import SERVERS_MAX, THRESHOLD_S_MAX, TRAILING_LOGS_MAX
+from raftstate.model.durations import format_duration
 
 DEV = {"server": True, "bind_addr": "127.0.0.1", "ports": {"grpc": 8502}}
 """The defaults of ``-dev``, as in Consul."""
@@ -424,6 +425,9 @@ class _Translation:
         self._set("cluster.acl_enabled", "acl.enabled", enabled)
         if enabled:
             self._set("cluster.acl_default_policy", "acl.default_policy", policy)
+        if parsed.text("acl.down_policy") == "deny":
+            ttl = format_duration(max(parsed.seconds("acl.token_ttl", "30s"), 1.0))
+            self._set("cluster.acl_deny_offline_after", "acl.token_ttl", ttl)
         intention_policy = parsed.text("default_intention_policy", policy if enabled else "allow")
         self._set("cluster.default_intention_policy", "default_intention_policy", intention_policy)
 

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from node.acl_tokens import TokenResolver, hash_secret
+from node.backend import Contact
 from node.errors import BadRequest, Refused
 from node.operator_rpcs import WriteAcl, call_operator, decode_rpc
 from node.server.acl_writes import RESET_FILE, AclCommand, AclWrites, encode_write, write_acl
@@ -181,3 +182,17 @@ async def test_the_leader_deletes_tokens_that_have_expired(tmp_path: Path) -> No
         await leader.duties._delete_expired_tokens()
         rows = leader.replica.machine.store.tokens.rows  # type: ignore[attr-defined]
         await eventually(lambda: set(rows) == {"future", "never"})
+
+
+async def test_a_down_policy_of_deny_rejects_cached_tokens(monkeypatch: pytest.MonkeyPatch) -> None:
+    backend = SigningBackend(TestCa())
+    tokens, secret = TokenResolver(backend), await token_with(backend, 'acl = "write"')
+    monkeypatch.setattr(backend, "contact", lambda: Contact(False, 31_000))
+    for after_s in (0.0, 60.0):
+        tokens.deny_offline_after_s = after_s
+        await tokens.resolve(secret)
+    tokens.deny_offline_after_s = 30.0
+    assert tokens.resolve_nowait(hash_secret(secret)) is None
+    with pytest.raises(Refused, match="no server responds"):
+        await tokens.resolve(secret)
+    await backend.close()

@@ -149,7 +149,7 @@ async def _expanded(ctx: Context, row: Token, rendered: TokenRow) -> TokenRow:
         expanded_policies=[policy_row(policies[id]) for id in ids if id in policies],
         expanded_roles=[role_row(item, {id: policy.name for id, policy in policies.items()}) for item in token_roles],
         default_policy="allow" if ctx.access.tokens.default else "deny",
-        down_policy="extend-cache",
+        down_policy="deny" if ctx.access.tokens.deny_offline_after_s else "extend-cache",
         resolved_by_agent=ctx.agent.options.node,
     )
 

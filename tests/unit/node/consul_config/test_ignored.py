@@ -16,10 +16,9 @@ from tests.unit.node.consul_config.test_translate import agent_of
     [
         ({"audit": {"enabled": True}}, "audit.enabled"),
         ({"serf_lan_allowed_cidrs": ["10.0.0.0/8"]}, "serf_lan_allowed_cidrs"),
-        ({"acl": {"enabled": True, "down_policy": "deny"}}, "acl.down_policy"),
-        ({"acl_down_policy": "deny"}, "acl.down_policy"),
+        ({"acl": {"enabled": True, "down_policy": "allow"}}, "acl.down_policy"),
+        ({"acl_down_policy": "allow"}, "acl.down_policy"),
         ({"acl": {"default_policy": "deny"}}, "acl.default_policy"),
-        ({"acl_datacenter": "dc1"}, "acl_datacenter"),
         ({"acl_token": "a", "acl": {"tokens": {"default": "b"}}}, "acl_token"),
         ({"tls": {"grpc": {"verify_incoming": True}}}, "tls.grpc.verify_incoming"),
         ({"verify_incoming": True, "ports": {"grpc_tls": 8503}}, "tls.defaults.verify_incoming (for gRPC)"),

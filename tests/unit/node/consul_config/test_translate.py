@@ -296,6 +296,21 @@ def test_full_host_names_are_node_names(name: str) -> None:
     assert list(joined.nodes) == [name]
 
 
+def test_legacy_acl_keys_are_enforced() -> None:
+    legacy = {
+        "acl_datacenter": "dc1", "acl_default_policy": "deny", "acl_master_token": "root", "acl_token": "default",
+        "acl_agent_token": "agent", "acl_down_policy": "deny", "acl_ttl": "10s",
+    }  # fmt: skip
+    agent = agent_of(legacy, dev=True)
+    config = loaded(agent)
+    assert (config.acl_enabled, config.acl_default_policy, config.default_intention_policy) == (True, "deny", "deny")
+    assert (agent.initial_token, agent.tokens) == ("root", {"default": "default", "agent": "agent"})
+    assert (config.acl_deny_offline_after_s, agent.warnings) == (10.0, ())
+    disabled = {"acl": {"enabled": False}}
+    assert loaded(agent_of(legacy | disabled, dev=True)).acl_enabled
+    assert not loaded(agent_of(legacy, disabled, dev=True)).acl_enabled
+
+
 @pytest.mark.parametrize("key", ["primary_datacenter", "acl_datacenter"])
 def test_a_secondary_is_warned_about_its_initial_entries(key: str) -> None:
     acl = {"enabled": True, "enable_token_replication": True, "tokens": {"replication": "secret"}}
