@@ -43,7 +43,7 @@ def is_rejected(command: c.Command, own: dict[str, Any], other: dict[str, Any]) 
         (c.DeletePolicy("admin"), BY_POLICY),
         (c.UpsertPolicy(Policy("admin", "admin", rules='acl = "read"')), BY_POLICY),
         (c.UpsertPolicy(Policy("admin", "admin", datacenters=("dc2",), rules='acl = "write"')), BY_POLICY),
-        (c.Batch((c.ObjectChange(c.KVSet("k")), c.ObjectChange(c.DeleteRole("admins")))), BY_ROLE),
+        (c.Batch((c.BatchChange(c.KVSet("k")), c.BatchChange(c.DeleteRole("admins")))), BY_ROLE),
     ],
 )
 def test_the_last_token_cannot_give_up_its_access(command: c.Command, own: dict[str, Any]) -> None:
