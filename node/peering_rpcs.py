@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 from node.backend import Reads
 from node.errors import BadRequest
@@ -46,6 +46,13 @@ class RemovePeering(OperatorRpc[None], frozen=True):
     name: str
 
 
+class PeerCopy(TypedDict):
+    """A running cluster that has the peer's identity, but is not followed."""
+
+    ClusterID: str
+    Server: str
+
+
 class PeerLinkStatus(TypedDict):
     """One server's view of the link of an established peering. Times are in RFC 3339 format, or empty."""
 
@@ -58,6 +65,9 @@ class PeerLinkStatus(TypedDict):
     LastSend: str
     ImportedServices: list[str]
     ExportedServices: list[str]
+    Copies: NotRequired[list[PeerCopy]]
+    IsCopy: NotRequired[bool]
+    """Whether the peer regards this cluster as a copy."""
 
 
 class GetPeerLinks(OperatorRpc[dict[str, PeerLinkStatus]], frozen=True):

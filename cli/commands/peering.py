@@ -131,6 +131,12 @@ def read(args: Args) -> None:
     }
     for name, value in fields.items():
         echo(f"{name + ':':<23}{'-' if value in (None, '') else one_line(value)}")
+    for copy in link.get("Copies") or ():
+        server, cluster = one_line(copy["Server"]), one_line(copy["ClusterID"])
+        steps = "generate a token in the copy, and establish the peering here"
+        if not row["PeerServerAddresses"]:
+            steps = "generate a token here, and establish the peering in the copy"
+        echo(f"{'Ignored Copy:':<23}server {server}, cluster {cluster}. To switch to it, {steps}.")
 
 
 @commands.add("peering exported-services", _NAME, *READ_FLAGS, example="-name us")

@@ -61,12 +61,28 @@ class Peerings:
         name, link = row.name, self._link(row)
         state, delete = state_of(row, link), f"lictor peering delete -name {shlex.quote(name)}"
         establish = f"lictor peering establish -name {shlex.quote(name)} -peering-token @FILE"
-        again = (
-            f"get a new token from the peer, then run: {establish}"
-            if row.dials
-            else f"lictor peering generate-token -name {shlex.quote(name)}"
-        )
-        if state == FAILING and link is not None:
+        generate = f"lictor peering generate-token -name {shlex.quote(name)}"
+        again = f"get a new token from the peer, then run: {establish}" if row.dials else generate
+        for copy in link.get("Copies", ()) if link is not None else ():
+            text = (
+                f"a copy of the peer {name} is running (server {copy['Server']}, cluster {copy['ClusterID']}), "
+                "for example from a restored backup. This cluster ignores it, and keeps to the original"
+            )
+            switch = (
+                f"generate a token in the copy, then run: {establish}"
+                if row.dials
+                else f"establish the peering in the copy with a token from: {generate}"
+            )
+            yield Problem(
+                "peering-copy",
+                DEGRADED,
+                text,
+                f"stop the copy, or delete the peering there. To switch to it, {switch}",
+            )
+        if link is not None and link.get("IsCopy"):
+            text = f"the peer {name} ignores this cluster, because it is a copy of the cluster that {name} follows"
+            yield Problem("peering-is-copy", STOPPED, text, f"{delete}; or to replace the original: {again}")
+        elif state == FAILING and link is not None:
             yield _link_down(row, link, f"If it is gone: {delete}; if it was rebuilt: {again}")
         elif state == TERMINATED:
             text = f"the peer {name} has deleted the peering: its services cannot be discovered or called"

@@ -21,7 +21,7 @@ from node.levels import check_leader
 from node.operator_rpcs import RaiseFeatureLevel, call_operator
 from node.peering.connections import ImportConnection
 from node.peering.dialing import dial_peer
-from node.peering.messages import Exchange, printable
+from node.peering.messages import Accepted, Exchange, printable
 from node.peering.own_cluster import OwnCluster
 from node.peering.token import PeeringToken, create_token, hash_secret, parse_token
 from node.peering_rpcs import TOKEN_TTL_S_MAX, Establish, GeneratedToken, GenerateToken, RemovePeering
@@ -33,7 +33,6 @@ from raftstate.model.clusters import peer_of
 from raftstate.model.levels import RequiredLevel
 from raftstate.model.mesh_gateway import HostPort, cluster_label
 from raftstate.model.peering import (
-    ESTABLISHING,
     PENDING,
     TERMINATED,
     PeerDescription,
@@ -42,6 +41,7 @@ from raftstate.model.peering import (
     is_peering_id,
     peering_problem,
 )
+from raftstate.model.wire import from_fields_of
 from raftstate.state import certificate_authority as ca
 from raftstate.state.commands import DeletePeering, SetPeering
 from raftstate.state.linked_trust import trusted_rows
@@ -151,13 +151,17 @@ class Establishing:
         if needs_route:  # the gateways get their route from the row
             await self._write(replace(row, remote=token.description), old)
             old = (await self._own.current_rows()).get(row.name)
+        exchange = Exchange(
+            token.peer_id, token.establishment_secret, row.id, own, self._own.local.replica.cluster_id
+        )
         try:
-            remote = await _exchange(token, gateway, Exchange(token.peer_id, token.establishment_secret, row.id, own))
+            accepted = await _exchange(token, gateway, exchange)
         except NodeError:
             if needs_route and self._own.rows().get(row.name) == old:
                 await self._own.local.backend.apply(DeletePeering(row.name))
             raise
-        await self._write(replace(row, state=ESTABLISHING, peer_id=token.peer_id, remote=remote), old)
+        remote = from_fields_of(PeerDescription, accepted)
+        await self._write(self._own.established(row, token.peer_id, remote, accepted.incarnation), old)
         log.warning("peering: established the peering %s with trust domain %s", row.name, remote.trust_domain)
 
     async def accept(self, call: Call) -> bytes:
@@ -178,10 +182,12 @@ class Establishing:
                 raise BadRequest(problem)
             if problem := self._conflict(old.name, dialer):
                 raise Refused(problem)
-            row = replace(old, state=ESTABLISHING, peer_id=request.dialer_id, remote=dialer, secret_used=True)
-            await self._write(row, old)
+            row = self._own.established(old, request.dialer_id, dialer, request.incarnation)
+            await self._write(replace(row, secret_used=True), old)
             log.warning("peering: trust domain %s used the token of the peering %s", dialer.trust_domain, old.name)
-        return encode(self._own.describe(old))
+        return encode(
+            from_fields_of(Accepted, self._own.describe(old), incarnation=self._own.local.replica.cluster_id)
+        )
 
     async def remove(self, request: RemovePeering) -> None:
         """Delete a peering. The peer need not be reachable."""
@@ -213,7 +219,7 @@ def _verifying_context(peer: PeerDescription) -> ssl.SSLContext:
     return context
 
 
-async def _exchange(token: PeeringToken, gateway: HostPort | None, request: Exchange) -> PeerDescription:
+async def _exchange(token: PeeringToken, gateway: HostPort | None, request: Exchange) -> Accepted:
     """Send the secret to the first of the token's servers that responds; return that cluster's description."""
     expected, failures = token.description, []
     context, deadline = _verifying_context(expected), asyncio.get_running_loop().time() + TOTAL_TIMEOUT_S
@@ -241,13 +247,13 @@ async def _exchange(token: PeeringToken, gateway: HostPort | None, request: Exch
     )
 
 
-async def _send(tls: Handshake, request: Exchange) -> PeerDescription:
+async def _send(tls: Handshake, request: Exchange) -> Accepted:
     connection = tls.attach(ImportConnection(tls.peer))
     try:
         response = await connection.call(PEERING_EXCHANGE, encode(request), EXCHANGE_TIMEOUT_S)
     finally:
         connection.close()
     try:
-        return decode(response, PeerDescription)
+        return decode(response, Accepted)
     except BadRequest as error:
         raise Unreachable(f"{tls.peer.node} sent an invalid response: {error}") from None

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import random
 import ssl
 import time
@@ -15,11 +16,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from msgspec.structs import replace
+
 from node.config import SERVER
 from node.errors import NodeError, NoLeader, PkiError, TimedOut, Unreachable
 from node.peering.connections import ExportConnection, ImportConnection
 from node.peering.dialing import DIAL_TIMEOUT_S, dial_peer
 from node.peering.exporting import Exports
+from node.peering.incarnations import FORGET_AFTER_S, Sightings, follows
 from node.peering.messages import (
     HEARTBEAT,
     QUERY,
@@ -60,20 +64,16 @@ class PeerLink:
         """Why the last connection failed."""
         self.was_acknowledged = False
         """Whether the peer knows that this side has deleted the peering."""
+        self.sightings = Sightings()
+        self._called_copy_at = -math.inf
         self._replies: dict[ClientConnection, HeartbeatReply] = {}
-        """The connections that can carry requests, each with its last heartbeat."""
+        """The connections on which this server sends requests, each with its last heartbeat."""
         self._connections: dict[FrameConnection, None] = {}
         self._dialers: dict[str, asyncio.Task[None]] = {}
         self._contexts: dict[str, ssl.SSLContext] = {}
         self._rtt_s = self._heartbeat_at = self._sent_at = 0.0
         self._acknowledged = ""
         self._is_closed = False
-        self._methods = Methods()
-        self._methods.add_immediate(HEARTBEAT, self._answer_heartbeat)
-        if row.is_established:
-            exports = Exports(own.local.backend, row)
-            self._methods.add(QUERY, exports.query)
-            self._methods.add_stream(WATCH, exports.watch)
         self.update(row)
 
     @property
@@ -82,8 +82,11 @@ class PeerLink:
         return self.row.remote
 
     def update(self, row: Peering) -> None:
-        """Follow a change of the peer's addresses or CAs, or of this server's certificate."""
-        self.row, self._contexts = row, {}
+        """Follow a change of the peer's addresses, CAs or incarnation, or of this server's certificate."""
+        before, self.row, self._contexts = self.row, row, {}
+        for connection, reply in tuple(self._replies.items()):
+            if follows(before, reply.incarnation) and not follows(row, reply.incarnation):
+                connection.abort()  # moves its watches
         addresses = set(self._remote.addresses if row.dials else ())
         for address in addresses - self._dialers.keys():
             self._dialers[address] = self._tasks.spawn(self._keep_dialing(address))
@@ -108,14 +111,27 @@ class PeerLink:
 
     def best(self) -> tuple[ClientConnection, HeartbeatReply] | None:
         """Return the connection for requests, preferably to the peer's leader, and its last heartbeat."""
-        usable = (item for item in self._replies.items() if not item[0].closed)
+        usable = (item for item in self._replies.items() if not item[0].closed and self._is_usable(item[1]))
         return max(usable, key=lambda item: (item[1].is_leader, item[1].known_leader), default=None)
+
+    def _is_usable(self, reply: HeartbeatReply) -> bool:
+        return follows(self.row, reply.incarnation) and not reply.is_copy
+
+    @property
+    def is_copy(self) -> bool:
+        """Whether the peer regards this cluster as a copy of the one that it follows."""
+        return asyncio.get_running_loop().time() < self._called_copy_at + FORGET_AFTER_S and self.best() is None
 
     def report(self) -> LinkReport:
         """Return the link's state."""
         read_at = max((connection.last_read_at for connection in self._connections), default=0.0)
-        received_at = time.time() - (asyncio.get_running_loop().time() - read_at) if read_at else self._heartbeat_at
-        return LinkReport(self._rtt_s, self._heartbeat_at, received_at, self._sent_at, self._acknowledged)
+        now = asyncio.get_running_loop().time()
+        received_at = time.time() - (now - read_at) if read_at else self._heartbeat_at
+        sightings = {id: (item.server, now - item.until) for id, item in self.sightings.recent(now).items()}
+        is_up = self.best() is not None
+        return LinkReport(
+            self._rtt_s, self._heartbeat_at, received_at, self._sent_at, self._acknowledged, is_up, sightings
+        )
 
     # -- connections -----------------------------------------------------------------------------------------------
 
@@ -132,10 +148,13 @@ class PeerLink:
         return Peer(f"{peer.node}.{self.row.name}.peer", "peer", "")
 
     def _serving(self, peer: Peer, ended: asyncio.Event) -> ExportConnection:
-        on_end = partial(self._on_end, ended)
-        connection = ExportConnection(
-            self._name(peer), self._methods, self._tasks, blocked=self._blocked, on_end=on_end
-        )
+        methods, on_end = Methods(), partial(self._on_end, ended)
+        methods.add_immediate(HEARTBEAT, partial(self._answer_heartbeat, ended))
+        if self.row.is_established:
+            exports = Exports(self._own.local.backend, self.row)
+            methods.add(QUERY, exports.query)
+            methods.add_stream(WATCH, exports.watch)
+        connection = ExportConnection(self._name(peer), methods, self._tasks, blocked=self._blocked, on_end=on_end)
         self._connections[connection] = None
         return connection
 
@@ -197,11 +216,12 @@ class PeerLink:
     async def _send_heartbeats(self, connection: ClientConnection, ended: asyncio.Event, address: str = "") -> None:
         """Offer a connection for requests for as long as it responds to heartbeats, then close it."""
         try:
-            while not ended.is_set():
+            while True:
                 await self._send_heartbeat(connection)
                 if address in self._remote.addresses:
                     self._drop_old_addresses(keep=0)
-                await wait_for_event(ended, HEARTBEAT_INTERVAL_S * random.uniform(0.8, 1.0))
+                if await wait_for_event(ended, HEARTBEAT_INTERVAL_S * random.uniform(0.8, 1.0)):
+                    break
             self.error = f"the connection to {connection.peer.node} was closed"
         except NodeError as error:
             self.error = printable(error)
@@ -211,35 +231,49 @@ class PeerLink:
                 self._on_change()
 
     async def _send_heartbeat(self, connection: ClientConnection) -> None:
-        previous = self._replies.get(connection)
-        started_s, self._sent_at = time.perf_counter(), time.time()
+        previous, loop = self._replies.get(connection), asyncio.get_running_loop()
+        heartbeat = Heartbeat(fingerprint(self._remote), incarnation=self._own.local.replica.cluster_id)
+        asked_at, started_s, self._sent_at = loop.time(), time.perf_counter(), time.time()
         try:
-            body = await connection.call(HEARTBEAT, encode(Heartbeat(fingerprint(self._remote))), HEARTBEAT_TIMEOUT_S)
+            body = await connection.call(HEARTBEAT, encode(heartbeat), HEARTBEAT_TIMEOUT_S)
         except TimedOut:
             if previous is not None and connection.is_busy_with_transfer(HEARTBEAT_TIMEOUT_S):
                 return
             raise
         reply = self._replies[connection] = decode(body, HeartbeatReply)
-        self._rtt_s += (time.perf_counter() - started_s - self._rtt_s) * (1.0 if previous is None else RTT_WEIGHT)
-        self._heartbeat_at = time.time()
+        if reply.incarnation and reply.known_leader and not reply.deleted:
+            self.sightings.record(reply.incarnation, connection.peer.node, asked_at, loop.time())
+        if reply.is_copy:
+            self._called_copy_at = loop.time()
         if reply != previous:
             self._on_change()
-        others_have_leader = any(other.known_leader for other in self._replies.values())
+        if not self._is_usable(reply):
+            if self.row.dials and not reply.is_copy:  # behind a load balancer, the next attempt may reach another
+                raise Unreachable(f"{connection.peer.node} belongs to a cluster that was restored from the peer")
+            return
+        self._rtt_s += (time.perf_counter() - started_s - self._rtt_s) * (1.0 if previous is None else RTT_WEIGHT)
+        self._heartbeat_at = time.time()
+        others_have_leader = any(other.known_leader and self._is_usable(other) for other in self._replies.values())
         if previous is not None and not (reply.known_leader or previous.known_leader) and others_have_leader:
             # Watches on this connection would get no more changes. Closing it moves them to another server.
             raise Unreachable(f"{connection.peer.node} has lost contact with its leader")
 
-    def _answer_heartbeat(self, call: Call) -> bytes:
+    def _answer_heartbeat(self, ended: asyncio.Event, call: Call) -> bytes:
         heartbeat, replica = decode(call.body, Heartbeat), self._own.local.replica
-        self._acknowledged = heartbeat.stored
+        reply = HeartbeatReply(replica.is_leader, replica.leader is not None, incarnation=replica.cluster_id)
+        is_followed = follows(self.row, heartbeat.incarnation)
+        if is_followed:
+            self._acknowledged = heartbeat.stored
+        elif heartbeat.incarnation in self.row.copies:
+            ended.set()  # the two connections of a pair may have reached different incarnations
         if self.row.deleted_at:
-            if heartbeat.terminated and not self.was_acknowledged:
+            if heartbeat.terminated and is_followed and not self.was_acknowledged:
                 self.was_acknowledged = True
                 self._on_change()
-            return encode(HeartbeatReply(replica.is_leader, replica.leader is not None, deleted=True))
+            return encode(replace(reply, deleted=True))
         try:
             own = self._own.describe(self.row)
         except NoLeader:
-            return encode(HeartbeatReply(False, False))
+            return encode(replace(reply, is_leader=False, known_leader=False))
         news = None if fingerprint(own) == heartbeat.stored else own
-        return encode(HeartbeatReply(replica.is_leader, replica.leader is not None, news))
+        return encode(replace(reply, description=news, is_copy=heartbeat.incarnation in self.row.copies))

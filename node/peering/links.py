@@ -21,7 +21,7 @@ from node.errors import NodeError, NoPath, PkiError, Refused, Unreachable
 from node.peering.dialing import DIAL_TIMEOUT_S
 from node.peering.importing import Imports
 from node.peering.link import PeerLink
-from node.peering.messages import QUERY, REPORTS, WATCH, LinkReport, PeerRequest, fingerprint
+from node.peering.messages import ALL_LINKS, QUERY, REPORTS, WATCH, LinkReport, PeerRequest, fingerprint
 from node.peering.own_cluster import OwnCluster
 from node.peering.upkeep import Upkeep
 from node.peering_rpcs import PeerLinkStatus
@@ -105,6 +105,7 @@ class PeerLinks:
                 self._remove(id)
         for id, row in rows.items():
             if id in self._entries:
+                _log_incarnations(self._entries[id].link.row, row)
                 self._entries[id].link.update(row)
             else:
                 self._add(row)
@@ -140,7 +141,7 @@ class PeerLinks:
                     log.info("peering: the link to the peer %s is up", name)
             elif entry.logged_up and loop.time() > entry.up_at + DIAL_TIMEOUT_S:
                 entry.logged_up = False
-                log.warning("peering: the link to the peer %s is down: %s", name, entry.link.error)
+                log.warning("peering: the link to the peer %s is down: %s", name, _cause(entry))
             try:
                 await entry.upkeep.run_once()
             except NodeError as error:
@@ -186,21 +187,27 @@ class PeerLinks:
     # -- through the other servers -----------------------------------------------------------------------------------
 
     async def _follow_other_servers(self) -> None:
+        loop = asyncio.get_running_loop()
         while True:
             await asyncio.sleep(CHECK_INTERVAL_S)
             entries = [entry for entry in self._entries.values() if entry.link.row.is_established]
-            is_needed = any(entry.link.best() is None for entry in entries)
+            is_needed = any(entry.link.best() is None or entry.link.row.copies for entry in entries)
+            asked_at = loop.time()
             responses = await asyncio.gather(*map(_ask_for_reports, self._other_servers())) if is_needed else []
             for entry in entries:
                 id, had_relay = entry.link.row.id, entry.relay is not None
-                entry.relay = next(((item[0], item[1][id]) for item in responses if item and id in item[1]), None)
+                reports = [(item[0], item[1][id]) for item in responses if item and id in item[1]]
+                entry.relay = next((item for item in reports if item[1].is_up), None)
+                for _, report in reports:
+                    for incarnation, (server, age_s) in report.sightings.items():
+                        entry.link.sightings.record(incarnation, server, asked_at - age_s, loop.time())
                 if had_relay != (entry.relay is not None):
                     entry.wake()
 
     def _reports(self, call: Call) -> bytes:
         _require_server(call)
-        links = {id: entry.link for id, entry in self._entries.items()}
-        return encode({id: link.report() for id, link in links.items() if link.best() is not None})
+        reports = {id: entry.link.report() for id, entry in self._entries.items()}
+        return encode({id: report for id, report in reports.items() if report.is_up or call.body == ALL_LINKS})
 
     def _relayed(self, call: Call) -> tuple[ClientConnection, bytes]:
         """Return where to send another server's request. That server validates the response."""
@@ -240,7 +247,8 @@ class PeerLinks:
 
     def _status(self, entry: _Entry) -> PeerLinkStatus:
         current = entry.report()
-        report = current or entry.link.report()
+        report, link = current or entry.link.report(), entry.link
+        seen = link.sightings.recent(asyncio.get_running_loop().time())
         return {
             "Up": current is not None,
             "RTTMs": round(report.rtt_s * 1000, 3) if current else 0.0,
@@ -251,10 +259,23 @@ class PeerLinks:
             "LastSend": _timestamp(report.sent_at),
             "ImportedServices": entry.imported,
             "ExportedServices": exported_to(self._own.local.store(), entry.link.row.name),
+            "Copies": [
+                {"ClusterID": id, "Server": item.server} for id, item in seen.items() if id in link.row.copies
+            ],
+            "IsCopy": link.is_copy,
         }
 
 
+def _log_incarnations(old: Peering, new: Peering) -> None:
+    if old.incarnations and new.incarnations and old.incarnations != new.incarnations:
+        log.warning("peering: the peer %s is now the cluster %s", new.name, new.incarnations[-1])
+    for id in set(new.copies) - set(old.copies):
+        log.warning("peering: ignoring the cluster %s, which is a copy of the peer %s", id, new.name)
+
+
 def _cause(entry: _Entry) -> str:
+    if entry.link.is_copy:
+        return "it follows another cluster, of which this one is a copy"
     if entry.link.row.dials:
         return entry.link.error or "no connection yet"
     return "none of its servers is connected" + (f": {entry.link.error}" if entry.link.error else "")
@@ -275,6 +296,8 @@ async def _ask_for_reports(
     try:
         async with asyncio.timeout(REPORT_TIMEOUT_S):
             connection = await connect()
-            return connection, decode(await connection.call(REPORTS, b"", REPORT_TIMEOUT_S), dict[str, LinkReport])
+            return connection, decode(
+                await connection.call(REPORTS, ALL_LINKS, REPORT_TIMEOUT_S), dict[str, LinkReport]
+            )
     except (NodeError, TimeoutError):
         return None

@@ -13,9 +13,15 @@ from raftstate.model.peering import PeerDescription
 HEARTBEAT, QUERY, WATCH = "peering.heartbeat", "peering.query", "peering.watch"
 """All that a peer's connection serves. `QUERY` and `WATCH` respond with a `node.protocol.QueryReply`."""
 REPORTS = "peering.reports"
-"""Between the servers of one cluster: returns the `LinkReport` of each link that the server has a connection for."""
+"""Between the servers of one cluster: returns the `LinkReport` of each link that the server has a connection for.
+
+If the request is `ALL_LINKS`, it also returns those that are down.
+"""
+ALL_LINKS = b"all"
 
 Short = Annotated[str, msgspec.Meta(max_length=64)]
+Incarnation = Annotated[str, msgspec.Meta(pattern=r"^[A-Za-z0-9-]{0,64}\Z")]
+"""The sender's cluster ID; see `node.peering.incarnations`. Older releases send none."""
 
 
 class _Body(msgspec.Struct, frozen=True, array_like=True):
@@ -23,13 +29,20 @@ class _Body(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Exchange(_Body, frozen=True):
-    """Uses a token: the dialing side sends its secret and describes itself. The response is a `PeerDescription`."""
+    """Uses a token: the dialing side sends its secret and describes itself. The response is `Accepted`."""
 
     id: Short
     """The ID of the peering in the cluster that generated the token."""
     secret: Short
     dialer_id: Short
     dialer: PeerDescription
+    incarnation: Incarnation = ""
+
+
+class Accepted(PeerDescription, frozen=True):
+    """The response to an `Exchange`: the cluster that generated the token."""
+
+    incarnation: Incarnation = ""
 
 
 class Heartbeat(_Body, frozen=True):
@@ -39,6 +52,7 @@ class Heartbeat(_Body, frozen=True):
     """The `fingerprint` of the receiver's description, as the sender has stored it."""
     terminated: bool = False
     """Acknowledges that the receiver has deleted the peering."""
+    incarnation: Incarnation = ""
 
 
 class HeartbeatReply(_Body, frozen=True):
@@ -49,6 +63,9 @@ class HeartbeatReply(_Body, frozen=True):
     description: PeerDescription | None = None
     """The responder's description, unless the sender has stored the current one."""
     deleted: bool = False
+    incarnation: Incarnation = ""
+    is_copy: bool = False
+    """Whether the responder regards the heartbeat's sender as a copy."""
 
 
 class PeerRequest(_Body, frozen=True):
@@ -62,7 +79,7 @@ class PeerRequest(_Body, frozen=True):
 
 
 class LinkReport(_Body, frozen=True):
-    """A server's view of a link that it has a connection for. Times are in seconds since the epoch."""
+    """A server's view of a link. Times are in seconds since the epoch."""
 
     rtt_s: float = 0.0
     heartbeat_at: float = 0.0
@@ -70,6 +87,9 @@ class LinkReport(_Body, frozen=True):
     sent_at: float = 0.0
     acknowledged: str = ""
     """The latest `Heartbeat.stored` from the peer."""
+    is_up: bool = True
+    sightings: dict[str, tuple[str, float]] = {}
+    """By incarnation of the peer: the server that responded last, and how many seconds ago."""
 
 
 def fingerprint(description: PeerDescription | None) -> str:

@@ -10,14 +10,16 @@ from msgspec.structs import replace
 
 from node.errors import NoLeader
 from node.federation.local_cluster import LocalCluster
+from node.peering.incarnations import chosen
 from node.server_names import SERVER_SERVICE
 from node.tls.contexts import ALPN_LINK, ALPN_LINK_FROM, TlsFiles, link_context
 from raftstate.model.address import host_port
 from raftstate.model.link import SERVERS_MAX, LinkServer, is_server_address
 from raftstate.model.mesh_gateway import HostPort, usable
-from raftstate.model.peering import PEERING_PORT_KEY, PeerDescription, Peering
+from raftstate.model.peering import ESTABLISHING, INCARNATIONS_LEVEL, PEERING_PORT_KEY, PeerDescription, Peering
 from raftstate.state import certificate_authority as ca
 from raftstate.state.commands import SetPeering
+from raftstate.state.levels import level_of
 from raftstate.state.peering_routes import link_gateways
 from raftstate.state.peerings import DeletedPeerings, Peerings
 from raftstate.transport.link import server_address
@@ -57,6 +59,16 @@ class OwnCluster:
                 return
             if (new := change(old)) == old or await self.write(new, old):
                 return
+
+    @property
+    def stores_incarnations(self) -> bool:
+        """Whether all servers can store them. Until then, every incarnation of a peer is followed."""
+        return level_of(self.local.store()) >= INCARNATIONS_LEVEL
+
+    def established(self, row: Peering, peer_id: str, remote: PeerDescription, incarnation: str) -> Peering:
+        """Return a peering after a token was used with this incarnation of the peer."""
+        row = replace(row, state=ESTABLISHING, peer_id=peer_id, remote=remote)
+        return chosen(row, incarnation) if self.stores_incarnations else row
 
     def describe(self, row: Peering) -> PeerDescription:
         """Return this cluster's description for a peer. Raises NoLeader while the cluster is still forming."""

@@ -1,6 +1,7 @@
-"""Stores what a server learns over a peering's link: that it works, the peer's new description, or its deletion.
+"""Stores what a server learns over a peering's link: that it works, or the peer's description, incarnation or
+deletion.
 
-These are the only writes that a peer can cause. Only the description can change repeatedly, at a limited rate.
+These are the only writes that a peer can cause. Those that can repeat are limited in rate.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from msgspec.structs import replace
 
 from node.errors import NodeError
 from node.peering.establishing import peer_problem
+from node.peering.incarnations import after_sightings
 from node.peering.link import HEARTBEAT_TIMEOUT_S, PeerLink
 from node.peering.messages import HEARTBEAT, Heartbeat, printable
 from node.peering.own_cluster import OwnCluster
@@ -29,13 +31,27 @@ ESTABLISHING_S = 0.5
 UPDATES_BURST, UPDATE_INTERVAL_S = 5, 60.0
 
 
+class _WriteLimit:
+    """Allows `UPDATES_BURST` writes in a row, and then one per `UPDATE_INTERVAL_S`."""
+
+    def __init__(self) -> None:
+        self._paid_until = asyncio.get_running_loop().time()
+
+    def take(self) -> bool:
+        now = asyncio.get_running_loop().time()
+        if self._paid_until >= now + (UPDATES_BURST - 1) * UPDATE_INTERVAL_S:
+            return False
+        self._paid_until = max(now, self._paid_until) + UPDATE_INTERVAL_S
+        return True
+
+
 class Upkeep:
     """The writes for one link."""
 
     def __init__(self, own: OwnCluster, link: PeerLink) -> None:
         self._own, self._link = own, link
         self._created_at = asyncio.get_running_loop().time()
-        self._updates_paid_until = self._created_at
+        self._description_writes, self._incarnation_writes = _WriteLimit(), _WriteLimit()
         self._rejected: PeerDescription | None = None
         self.problem = ""
         """Why the peer's current description is not stored."""
@@ -48,13 +64,19 @@ class Upkeep:
             if self._link.was_acknowledged or is_expired or (best is not None and best[1].deleted):
                 await own.local.backend.apply(ForgetPeering(row.id))
             return
+        if own.stores_incarnations and self._after_sightings(row) != row:
+            await own.current_rows()  # an attempt without a leader must not use up the limit
+            if self._incarnation_writes.take():
+                await own.update(row, self._after_sightings)
+                return
         if best is None:
             return
         connection, reply = best
         if reply.deleted:
             await own.current_rows()  # do not acknowledge while the result cannot be stored
             with suppress(NodeError):
-                await connection.call(HEARTBEAT, encode(Heartbeat("", terminated=True)), HEARTBEAT_TIMEOUT_S)
+                heartbeat = Heartbeat("", terminated=True, incarnation=own.local.replica.cluster_id)
+                await connection.call(HEARTBEAT, encode(heartbeat), HEARTBEAT_TIMEOUT_S)
             log.warning("peering: the peer %s has deleted the peering", row.name)
             await own.update(row, lambda old: replace(old, state=TERMINATED, secret_hash=""))
         elif row.state == ESTABLISHING:
@@ -65,11 +87,13 @@ class Upkeep:
         elif reply.known_leader and reply.description not in (row.remote, self._rejected):
             await self._store_description(row, reply.description)
 
-    async def _store_description(self, row: Peering, new: PeerDescription) -> None:
+    def _after_sightings(self, row: Peering) -> Peering:
         now = asyncio.get_running_loop().time()
-        if self._updates_paid_until >= now + (UPDATES_BURST - 1) * UPDATE_INTERVAL_S:
+        return after_sightings(row, self._link.sightings.recent(now), now)
+
+    async def _store_description(self, row: Peering, new: PeerDescription) -> None:
+        if not self._description_writes.take():
             return
-        self._updates_paid_until = max(now, self._updates_paid_until) + UPDATE_INTERVAL_S
         if (new.trust_domain, new.datacenter) != (row.trust_domain, row.datacenter):
             problem = "its trust domain or datacenter has changed: establish the peering again with a new token"
         else:

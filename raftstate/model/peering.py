@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
+from typing import ClassVar
 
 from raftstate.model.link import SERVERS_MAX, is_link_name, is_server_address
 from raftstate.model.wire import Row, Wire
@@ -12,6 +14,8 @@ PENDING, ESTABLISHING, ACTIVE, FAILING, TERMINATED = "PENDING", "ESTABLISHING", 
 PEERING_PORT_KEY = "grpc_tls_port"
 """The key in the metadata of a server's ``consul`` service that holds its peering port, as in Consul."""
 PEERINGS_MAX = 256
+INCARNATIONS_MAX = 16
+INCARNATIONS_LEVEL = 3
 NODE_CA_CHARS_MAX = 16 * 1024
 META_PAIRS_MAX, META_KEY_CHARS_MAX, META_VALUE_CHARS_MAX = 64, 128, 512
 
@@ -56,6 +60,12 @@ class Peering(Row, frozen=True):
     secret_used: bool = False
     deleted_at: int = 0
     """Set in a tombstone: seconds since the epoch."""
+    incarnations: tuple[str, ...] = ()
+    """The cluster IDs that the peer has had, oldest first. The last one is followed."""
+    copies: tuple[str, ...] = ()
+    """The IDs of restored clusters that have been alive beside the peer. They are not followed."""
+
+    field_levels: ClassVar[Mapping[str, int]] = {"incarnations": INCARNATIONS_LEVEL, "copies": INCARNATIONS_LEVEL}
 
     @property
     def is_established(self) -> bool:

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from msgspec.structs import replace
 
+from raftstate.model.levels import without_unused_fields
 from raftstate.model.peering import PEERINGS_MAX, Peering, peering_problem
 from raftstate.state.commands import DeletePeering, ForgetPeering, SetPeering
 from raftstate.state.refusal import INVALID, TOO_LARGE, Refused
@@ -16,13 +19,18 @@ PEERINGS = ("peerings",)
 """The watch key that every change of a peering triggers."""
 
 
-class Peerings(Table[str, Peering]):
+class _PeeringTable(Table[str, Peering]):
+    def digest_input(self, key: str, row: Peering) -> Any:
+        return without_unused_fields(row)
+
+
+class Peerings(_PeeringTable):
     """Peerings by name."""
 
     name, row_type, keyed_by, since_level = "peerings", Peering, "name", 2
 
 
-class DeletedPeerings(Table[str, Peering]):
+class DeletedPeerings(_PeeringTable):
     """Tombstones by ID. A tombstone's link serves only to tell the peer that the peering was deleted."""
 
     name, row_type, keyed_by, since_level = "deleted-peerings", Peering, "id", 2

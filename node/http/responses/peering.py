@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import TypedDict
 
 from node.peering.token import certificates_of, server_name
-from node.peering_rpcs import PeerLinkStatus, state_of
+from node.peering_rpcs import PeerCopy, PeerLinkStatus, state_of
 from raftstate.model.peering import Peering
 
 
 class StreamStatus(TypedDict):
-    """The state of a peering's link. The last three fields are Lictor extensions."""
+    """The state of a peering's link. The last four fields are Lictor extensions."""
 
     ImportedServices: list[str] | None
     ExportedServices: list[str] | None
@@ -20,6 +20,7 @@ class StreamStatus(TypedDict):
     RTTMs: float
     DownForMs: int
     LastError: str
+    Copies: list[PeerCopy] | None
 
 
 class RemoteInfo(TypedDict):
@@ -94,6 +95,7 @@ def peering_row(row: Peering, link: PeerLinkStatus | None) -> PeeringRow:
             "RTTMs": status["RTTMs"],
             "DownForMs": status["DownForMs"],
             "LastError": status["LastError"],
+            "Copies": status.get("Copies") or None,
         },
         "Remote": {
             "Partition": "default" if remote else "",
