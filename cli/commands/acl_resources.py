@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -26,6 +27,8 @@ from cli.commands.files import JSON, parse_text, resolve_text_argument
 from cli.commands.rows import Columns
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Command, Flag
+from raftstate.model.input_warnings import warn
+from raftstate.model.times import format_time
 
 _ID_OR_NAME = (Flag("id", "id, or a unique prefix of it", "ID"), Flag("name", "name, instead of -id", "NAME"))
 _NAME = Flag("name", "name", "NAME", required=True)
@@ -196,7 +199,21 @@ def _method(args: Args, old: dict[str, Any]) -> dict[str, Any]:
     }
     if kubernetes:
         body["Config"] = dict(body.get("Config") or {}) | kubernetes
+    if isinstance(config := body.get("Config"), dict):
+        _warn_if_expiring(str(config.get("ServiceAccountJWT")))
     return body | _fields_from_flags(args, fields)
+
+
+def _warn_if_expiring(reviewer_token: str) -> None:
+    """Warn about a token like those of ``kubectl create token``, which last one hour by default."""
+    import jwt  # slow to import
+
+    with suppress(jwt.PyJWTError, KeyError, TypeError, ValueError, OverflowError):
+        expiry = format_time(jwt.decode(reviewer_token.strip(), options={"verify_signature": False})["exp"])
+        warn(
+            f"ServiceAccountJWT expires at {expiry}, and every login fails from then on. Use the token of a Secret "
+            "of type kubernetes.io/service-account-token, which does not expire"
+        )
 
 
 def _rule(args: Args, old: dict[str, Any]) -> dict[str, Any]:

@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from node.acme.schedule import OrderError, parse_timestamp, validation_error
+from node.acme.schedule import OrderError, RenewalInfo, parse_timestamp, validation_error
 from node.acme.transport import Response, Transport, base64url, rejection, sign_jws
 from node.login.fetch import tls_context_for
 from raftstate.chain.kinds.acme_certificate import AcmeEntry
@@ -123,8 +123,8 @@ class Directory:
             x509.load_pem_x509_certificates(chain)  # raises ValueError
             return chain.decode()
 
-    async def renewal_s(self, chain: str) -> float | None:
-        """Return the CA's suggested renewal time (RFC 9773) in seconds since the epoch, or None if it has none.
+    async def renewal_info(self, chain: str) -> RenewalInfo | None:
+        """Return the CA's suggestion for a certificate (RFC 9773), or None if it has none.
 
         Before a mass revocation, the CA suggests renewing immediately.
         """
@@ -134,7 +134,8 @@ class Directory:
                 return None
             response = await self._transport.get(f"{self._urls['renewalInfo'].rstrip('/')}/{id}")
             window = response.document["suggestedWindow"]
-            return random.Random(id).uniform(parse_timestamp(window["start"]), parse_timestamp(window["end"]))
+            renew_s = random.Random(id).uniform(parse_timestamp(window["start"]), parse_timestamp(window["end"]))
+            return RenewalInfo(renew_s, response.retry_after_s)
 
     async def _connect(self) -> None:
         if not self._urls:

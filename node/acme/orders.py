@@ -51,8 +51,6 @@ RECHECK_TIMEOUT_S = 30.0
 
 It is shorter because the remaining hosts have already had the full wait.
 """
-RENEWAL_POLL_S = 6 * 3600.0
-"""How often to poll the CA for its suggested renewal time."""
 WRITE_RETRY_S = 5.0
 """Delay after a failed write."""
 
@@ -90,8 +88,8 @@ class CertificateOrders:
         self._ordering: set[str] = set()
         """The entries whose running task is an order."""
         self._order_slots, self._accounts_lock = asyncio.Semaphore(CONCURRENCY_MAX), asyncio.Lock()
-        self._renewal_polled_at: dict[str, float] = {}
-        """When each certificate's suggested renewal time was last polled."""
+        self._renewal_polls: dict[str, tuple[float, int]] = {}
+        """When each certificate's suggested renewal time is polled next, and how many polls have failed in a row."""
         self._host_locks: WeakValueDictionary[tuple[str, frozenset[str]], asyncio.Lock] = WeakValueDictionary()
         """Locks by directory and hosts."""
         self._usable: dict[str, tuple[int, bool]] = {}
@@ -138,6 +136,7 @@ class CertificateOrders:
     async def _reconcile(self, entries: Mapping[tuple[str, str], ConfigEntry], now: float) -> None:
         for name in self._store().of(AcmeCertificates).rows.keys() - {name for _, name in entries}:
             self._usable.pop(name, None)
+            self._renewal_polls.pop(name, None)
             await self._try_write(DeleteAcmeCertificate(name))
         for (_, name), entry in list(entries.items()):
             if name not in self._in_flight and (work := await self._due_work(name, entry, now)) is not None:
@@ -152,9 +151,10 @@ class CertificateOrders:
             listeners = self._listeners(name)
             challenge = challenge_for(spec, listeners)
             return self._order(name, replace(spec, challenge=challenge), entry.modify_index) if listeners else None
-        if row.certificate and now - self._renewal_polled_at.get(name, 0.0) > RENEWAL_POLL_S:
-            self._renewal_polled_at[name] = now
-            return self._poll_renewal_time(name, spec)
+        poll_s, failures = self._renewal_polls.get(name, (0.0, 0))
+        if row.certificate and poll_s <= now:
+            self._renewal_polls[name] = now + schedule.RENEWAL_POLL_S, failures  # in case the poll is cancelled
+            return self._poll_renewal_time(name, spec, failures)
         return None
 
     def _listeners(self, name: str) -> list[Listener]:
@@ -315,25 +315,25 @@ class CertificateOrders:
                 await self._write(SetAcmeCertificate(replace(self._row(name), problem=reason)))
             await asyncio.sleep(POLL_S)
 
-    async def _poll_renewal_time(self, name: str, spec: AcmeEntry) -> None:
-        """Bring a renewal forward if the CA suggests an earlier time."""
+    async def _poll_renewal_time(self, name: str, spec: AcmeEntry, failures: int) -> None:
+        """Move a renewal to the time that the CA suggests. ``failures``: how many polls have failed in a row."""
         from node.acme.directory import Directory
 
         row = self._row(name)
         try:
             directory = Directory(spec, await self._account_key(spec), "", self._proxy)
             async with self._order_slots:
-                suggested_s = await directory.renewal_s(row.certificate)
+                info = await directory.renewal_info(row.certificate)
         except (NodeError, RaftError) as error:
             log.info("acme: cannot get the suggested renewal time of %s from the CA: %s", name, error)
+            delay_s = schedule.backoff_s(error, failures + 1, random.random())
+            self._renewal_polls[name] = time.time() + delay_s, failures + 1
             return
-        if (
-            suggested_s is not None
-            and suggested_s < schedule.parse_timestamp(row.renew_at)
-            and self._row(name) == row
-        ):
-            log.info("acme: the CA suggests renewing %s at %s", name, format_time(suggested_s))
-            await self._try_write(SetAcmeCertificate(replace(row, renew_at=format_time(suggested_s))))
+        self._renewal_polls[name] = time.time() + schedule.poll_interval_s(info), 0
+        renew_at = row.renew_at if info is None else schedule.suggested_renewal(row, info, time.time())
+        if renew_at != row.renew_at and self._row(name) == row:
+            log.info("acme: the CA suggests renewing %s at %s", name, renew_at)
+            await self._try_write(SetAcmeCertificate(replace(row, renew_at=renew_at)))
 
     async def _account_key(self, spec: AcmeEntry) -> str:
         """Return the account key. A new key is stored before its first use."""

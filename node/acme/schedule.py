@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from datetime import datetime
 from email.utils import parsedate_to_datetime
+from typing import NamedTuple
 
 from cryptography import x509
 from msgspec.structs import replace
@@ -24,6 +25,18 @@ REJECTED_BACKOFF_S, UNREACHABLE_BACKOFF_S, BACKOFF_MAX_S = 300.0, 60.0, 3600.0
 
 The backoff doubles with each failure, because Let's Encrypt allows five failures per host per hour.
 """
+RENEWAL_FRACTION_MAX = 3 / 4
+"""How far into a certificate's lifetime the CA may postpone its renewal."""
+RENEWAL_POLL_S, RENEWAL_POLL_MIN_S, RENEWAL_POLL_MAX_S = 6 * 3600.0, 60.0, 86_400.0
+"""How often to poll the CA for its suggested renewal time, and the bounds for the interval that it asks for."""
+
+
+class RenewalInfo(NamedTuple):
+    """A CA's suggestion for a certificate."""
+
+    renew_s: float
+    retry_after_s: float
+    """When to ask again; 0 if it does not say."""
 
 
 class OrderError(NodeError):
@@ -113,9 +126,30 @@ def mark_due(spec: AcmeEntry, index: int, row: AcmeCertificate, now: float) -> A
 
 def renewal_and_expiry(chain: str, jitter: float) -> tuple[float, float]:
     """Return the renewal and expiry times of a new certificate. ``jitter`` is a random number from 0 to 1."""
+    return _at_fraction(chain, RENEWAL_FRACTION - RENEWAL_JITTER * jitter), _at_fraction(chain, 1)
+
+
+def _at_fraction(chain: str, fraction: float) -> float:
     leaf = x509.load_pem_x509_certificates(chain.encode())[0]
     not_before, not_after = leaf.not_valid_before_utc.timestamp(), leaf.not_valid_after_utc.timestamp()
-    return not_before + (not_after - not_before) * (RENEWAL_FRACTION - RENEWAL_JITTER * jitter), not_after
+    return not_before + (not_after - not_before) * fraction
+
+
+def suggested_renewal(row: AcmeCertificate, info: RenewalInfo, now: float) -> str:
+    """Return a certificate's renewal time, given the CA's suggestion. A renewal that is already due stays due.
+
+    A later time is followed too, because Let's Encrypt exempts a renewal from rate limits only within its window.
+    """
+    if parse_timestamp(row.renew_at) <= now:
+        return row.renew_at
+    return format_time(min(info.renew_s, _at_fraction(row.certificate, RENEWAL_FRACTION_MAX)))
+
+
+def poll_interval_s(info: RenewalInfo | None) -> float:
+    """Return how long to wait before asking the CA for its suggestion again."""
+    if info is None or not info.retry_after_s:
+        return RENEWAL_POLL_S
+    return min(max(info.retry_after_s, RENEWAL_POLL_MIN_S), RENEWAL_POLL_MAX_S)
 
 
 def backoff_s(error: Exception, failures: int, jitter: float) -> float:

@@ -19,6 +19,16 @@ INSTANCE_METADATA, INSTANCE_METADATA_IPV6 = "http://169.254.169.254", "http://[f
 CONTAINER_METADATA = "http://169.254.170.2"
 _CONTAINER_HOSTS = ("localhost", "169.254.170.2", "169.254.170.23", "fd00:ec2::23")
 """The hosts, besides loopback addresses, that may serve container credentials without TLS."""
+_DOMAINS = {
+    "cn-": ("amazonaws.com.cn", "api.amazonwebservices.com.cn"),
+    "eusc-": ("amazonaws.eu", "api.amazonwebservices.eu"),
+    "us-iso-": ("c2s.ic.gov", "api.aws.ic.gov"),
+    "us-isob-": ("sc2s.sgov.gov", "api.aws.scloud"),
+    "eu-isoe-": ("cloud.adc-e.uk", "api.cloud-aws.adc-e.uk"),
+    "us-isof-": ("csp.hci.ic.gov", "api.aws.hci.ic.gov"),
+    "": ("amazonaws.com", "api.aws"),
+}
+"""By region prefix: the domain of a partition's endpoints, and that of its dual-stack ones."""
 _UNSUPPORTED_PROFILE_KEYS = ("role_arn", "credential_process", "sso_session", "sso_start_url")
 
 
@@ -40,10 +50,12 @@ def endpoint_of(service: str, region: str, environment: Mapping[str, str]) -> st
     """Return the URL of a service in a region."""
     if url := environment.get(f"AWS_ENDPOINT_URL_{service.upper()}") or environment.get("AWS_ENDPOINT_URL"):
         return url
-    china = region.startswith("cn-")
-    if environment.get("AWS_USE_DUALSTACK_ENDPOINT", "").lower() == "true":
-        return f"https://{service}.{region}.{'api.amazonwebservices.com.cn' if china else 'api.aws'}/"
-    return f"https://{service}.{region}.amazonaws.com{'.cn' if china else ''}/"
+    fips, dual_stack = (
+        environment.get(f"AWS_USE_{name}_ENDPOINT", "").lower() == "true" for name in ("FIPS", "DUALSTACK")
+    )
+    domains = next(domains for prefix, domains in _DOMAINS.items() if region.startswith(prefix))
+    is_always_fips = region.startswith("us-gov-") and service != "ecs" and not dual_stack
+    return f"https://{service}{'-fips' if fips and not is_always_fips else ''}.{region}.{domains[dual_stack]}/"
 
 
 async def find_region(client: CloudClient, settings: Mapping[str, str]) -> str:

@@ -107,12 +107,20 @@ async def _token_response(client: CloudClient, settings: Mapping[str, str], api:
 
 
 async def _managed_identity(client: CloudClient, client_id: str, api: str) -> bytes:
-    base = (client.environment.get("AZURE_POD_IDENTITY_AUTHORITY_HOST") or INSTANCE_METADATA).rstrip("/")
-    query = {"api-version": "2018-02-01", "resource": f"{api}/"} | ({"client_id": client_id} if client_id else {})
-    try:
-        return await client.metadata(
-            f"{base}/metadata/identity/oauth2/token?{urlencode(query)}", {"Metadata": "true"}
+    environment = client.environment
+    url, secret = environment.get("IDENTITY_ENDPOINT"), environment.get("IDENTITY_HEADER")
+    if url and secret:  # App Service and Container Apps
+        version, headers = "2019-08-01", {"X-IDENTITY-HEADER": client.secret(secret)}
+    elif url and environment.get("IMDS_ENDPOINT"):
+        raise AutoJoinError(
+            "the identity of Azure Arc is not supported: set tenant_id, client_id and secret_access_key"
         )
+    else:
+        base = (environment.get("AZURE_POD_IDENTITY_AUTHORITY_HOST") or INSTANCE_METADATA).rstrip("/")
+        url, version, headers = f"{base}/metadata/identity/oauth2/token", "2018-02-01", {"Metadata": "true"}
+    query = {"api-version": version, "resource": f"{api}/"} | ({"client_id": client_id} if client_id else {})
+    try:
+        return await client.metadata(f"{url}?{urlencode(query)}", headers)
     except AutoJoinError as error:
         raise AutoJoinError(
             f"found no Azure credentials: {error}. Assign a managed identity to the VM, or set all of tenant_id, "

@@ -17,7 +17,7 @@ from yarl import URL
 
 from node.auto_join.errors import AutoJoinError
 from node.errors import reason_of
-from proxy.net.tls_client import tls_client_context
+from proxy.net.tls_client import context_without_cas, tls_client_context, trust_pem
 from raftstate.model.address import without_password
 
 T = TypeVar("T")
@@ -47,6 +47,14 @@ class CloudClient:
         self._tls = tls_client_context()
         self._secrets: set[str] = set()
         self.environment = environment
+
+    def trust_only(self, path: str) -> None:
+        """Verify servers with the CAs in a PEM file, instead of the system's. Raises AutoJoinError."""
+        self._tls = context_without_cas()
+        try:
+            trust_pem(self._tls, read_file(path))
+        except ValueError as error:
+            raise AutoJoinError(f"{path} {error}") from None
 
     def secret(self, value: str) -> str:
         """Return a credential unchanged, and redact it from later errors, because some APIs echo the request."""

@@ -26,7 +26,10 @@ SERVICE_NAME_ANNOTATION = "consul.hashicorp.com/service-name"
 TOKEN_CHARS_MAX = 16 * 1024
 _DNS_NAME = "[a-z0-9][a-z0-9.-]{0,252}"
 _USERNAME = re.compile(f"system:serviceaccount:({_DNS_NAME}):({_DNS_NAME})")
-_PERMISSIONS = "the method's ServiceAccountJWT must be allowed to create tokenreviews and get serviceaccounts"
+_REVIEWER_ADVICE = {
+    401: "Kubernetes no longer accepts the method's ServiceAccountJWT: replace it with a token that does not expire",
+    403: "the method's ServiceAccountJWT must be allowed to create tokenreviews and get serviceaccounts",
+}
 
 
 class _User(msgspec.Struct):
@@ -72,8 +75,11 @@ class ApiServer:
             reply = await self._request("apis/authentication.k8s.io/v1/tokenreviews", review)
             status = msgspec.convert(reply.get("status"), _ReviewStatus)
             if status.error or not status.authenticated:
-                log.info("acl: auth method %s: Kubernetes rejected a token: %.200s", self.method.name, status.error)
-                raise BadToken("Kubernetes does not accept it")
+                reason = status.error.replace(token.strip(), "the token")[:200]
+                log.info("acl: auth method %s: Kubernetes rejected a token: %r", self.method.name, reason)
+                raise BadToken(
+                    f"Kubernetes does not accept it: {reason!r}" if reason else "Kubernetes does not accept it"
+                )
             account = _USERNAME.fullmatch(status.user.username)
             if account is None:
                 raise BadToken("it does not belong to a service account")
@@ -88,6 +94,6 @@ class ApiServer:
         try:
             return await fetch_json(self._url / path, self._tls, json=body, headers=self._headers)
         except BadStatus as error:
-            if error.status in (401, 403):
-                raise Refused(f"{error}: {_PERMISSIONS}", http_status=502) from None
+            if advice := _REVIEWER_ADVICE.get(error.status):
+                raise Refused(f"{error}: {advice}", http_status=502) from None
             raise

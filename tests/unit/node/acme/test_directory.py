@@ -113,7 +113,7 @@ async def test_the_directory_is_reached_through_a_proxy(pebble: LocalPebble) -> 
 async def test_a_directory_may_suggest_a_renewal_time(pebble: LocalPebble, tmp_path: Path) -> None:
     """Debian's Pebble does not, so another one stands in."""
     chain = await chain_for(form(pebble, "a.example"), new_account_key())
-    assert await Directory(form(pebble, "a.example"), new_account_key(), KEY, "").renewal_s(chain) is None
+    assert await Directory(form(pebble, "a.example"), new_account_key(), KEY, "").renewal_info(chain) is None
     own = certificate_for("127.0.0.1")
     files = stored(own, tmp_path)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -124,7 +124,8 @@ async def test_a_directory_may_suggest_a_renewal_time(pebble: LocalPebble, tmp_p
         path = (await reader.readuntil(b"\r\n\r\n")).split()[1]
         said = {"renewalInfo": f"{url}/when"} if path == b"/dir" else {"suggestedWindow": window}
         body = json.dumps(said).encode()
-        head = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nConnection: close\r\nContent-Length: %d\r\n\r\n"
+        head = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nConnection: close\r\nRetry-After: 120\r\n"
+        head += b"Content-Length: %d\r\n\r\n"
         writer.write(head % len(body) + body)
         writer.close()
 
@@ -132,6 +133,7 @@ async def test_a_directory_may_suggest_a_renewal_time(pebble: LocalPebble, tmp_p
     async with server:
         url = f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}"
         wanted = replace(form(pebble, "a.example"), directory=f"{url}/dir", directory_ca_cert=own.certificate)
-        at = await Directory(wanted, new_account_key(), KEY, "").renewal_s(chain)
+        at = await Directory(wanted, new_account_key(), KEY, "").renewal_info(chain)
         assert at is not None
-        assert 1_767_225_600 <= at <= 1_767_225_610
+        assert 1_767_225_600 <= at.renew_s <= 1_767_225_610
+        assert at.retry_after_s == 120

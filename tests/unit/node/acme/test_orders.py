@@ -8,14 +8,14 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import dns.message
 import dns.tsig
 import pytest
 from msgspec.structs import replace
 
-from node.acme import directory, orders, self_check
+from node.acme import directory, orders, schedule, self_check
 from node.acme.orders import CertificateOrders
 from node.acme.schedule import parse_timestamp, validation_error
 from node.errors import Refused
@@ -369,3 +369,13 @@ async def test_the_other_hosts_do_not_wait_for_a_second_full_self_check(
     leader.want("nowhere.example", "dead.example")
     async with leader.leading():
         await eventually(lambda: leader.row.hosts == ("nowhere.example",))
+
+
+async def test_a_failed_poll_for_the_renewal_time_is_retried(leader: Leader, monkeypatch: pytest.MonkeyPatch) -> None:
+    soon_s = int(time.time()) + 3600
+    replies = [schedule.OrderError("unreachable", rejected=False), schedule.RenewalInfo(soon_s, 0.0)]
+    monkeypatch.setattr(schedule, "UNREACHABLE_BACKOFF_S", 0.05)
+    monkeypatch.setattr(directory.Directory, "renewal_info", AsyncMock(side_effect=replies))
+    leader.want("shop.example")
+    async with leader.leading():
+        await eventually(lambda: parse_timestamp(leader.row.renew_at) == soon_s)

@@ -8,11 +8,14 @@ from msgspec.structs import replace
 from node.acme.schedule import (
     BACKOFF_MAX_S,
     OrderError,
+    RenewalInfo,
     backoff_s,
     due_s,
     order_parameters,
     parse_timestamp,
+    poll_interval_s,
     renewal_and_expiry,
+    suggested_renewal,
 )
 from node.errors import NodeError
 from raftstate.chain.kinds.acme_certificate import AcmeEntry
@@ -61,3 +64,23 @@ def test_backoff_grows_and_stays_within_ca_rate_limits() -> None:
     assert all(sum(at <= one < at + 3600 for one in begun) <= 5 for at in begun), "failures of a host in an hour"
     assert backoff_s(REFUSED, 50, 0) == backoff_s(NodeError("no directory"), 50, 0) == BACKOFF_MAX_S
     assert backoff_s(OrderError("too many", rejected=True, retry_after_s=7 * DAY_S), 1, 0) == 7 * DAY_S
+
+
+def test_a_renewal_follows_the_cas_suggestion_within_three_quarters_of_the_lifetime() -> None:
+    chain = certificate_for("shop.example").certificate
+    own_s, expires_s = renewal_and_expiry(chain, 0.0)
+    lifetime_s = 3 * (expires_s - own_s)
+    row = replace(HELD, certificate=chain, renew_at=format_time(own_s))
+
+    def renewal_s(suggested_s: float, now: float = 0.0) -> float:
+        return parse_timestamp(suggested_renewal(row, RenewalInfo(suggested_s, 0.0), now))
+
+    for suggested_s in (own_s - lifetime_s / 2, own_s + lifetime_s / 50):
+        assert renewal_s(suggested_s) == pytest.approx(suggested_s, abs=1)
+    assert renewal_s(expires_s) == pytest.approx(expires_s - lifetime_s / 4, abs=1)
+    assert renewal_s(expires_s, now=own_s + 1) == pytest.approx(own_s, abs=1)
+
+
+@pytest.mark.parametrize(("retry_after_s", "interval_s"), [(0, 21_600), (1, 60), (3600, 3600), (9 * DAY_S, DAY_S)])
+def test_the_ca_decides_when_it_is_asked_again(retry_after_s: float, interval_s: float) -> None:
+    assert poll_interval_s(RenewalInfo(0.0, retry_after_s)) == interval_s

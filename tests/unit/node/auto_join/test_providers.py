@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import itertools
 import json
+import ssl
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -17,6 +19,7 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
+from botocore.config import Config
 from botocore.credentials import Credentials
 from botocore.parsers import create_parser
 from botocore.serialize import create_serializer
@@ -28,6 +31,9 @@ from node.auto_join.aws_environment import endpoint_of
 from node.auto_join.errors import AutoJoinError
 from node.auto_join.lookup import look_up
 from node.auto_join.sources import parse_source
+from node.tls.certificates import issue_https_cert
+from node.tls.contexts import TlsFiles
+from node.tls.shared_ca import install_shared_ca
 
 
 @dataclass
@@ -224,6 +230,35 @@ def test_default_aws_endpoints() -> None:
     assert endpoint_of("ecs", "cn-north-1", {}) == "https://ecs.cn-north-1.amazonaws.com.cn/"
 
 
+@pytest.mark.parametrize("region", ["us-east-1", "us-gov-west-1", "cn-north-1", "eusc-de-east-1", "us-iso-east-1"])
+def test_aws_endpoints_equal_the_sdks(region: str) -> None:
+    session = botocore.session.Session()
+    options = [(False, False), (True, False)] + [(False, True), (True, True)] * ("iso" not in region)
+    for service, (fips, dual_stack) in itertools.product(("ec2", "ecs", "sts"), options):
+        config = Config(use_fips_endpoint=fips, use_dualstack_endpoint=dual_stack)
+        sdk = session.create_client(service, region, aws_access_key_id="a", aws_secret_access_key="b", config=config)
+        variables = {"AWS_USE_FIPS_ENDPOINT": str(fips), "AWS_USE_DUALSTACK_ENDPOINT": str(dual_stack)}
+        assert endpoint_of(service, region, variables) == f"{sdk.meta.endpoint_url}/"
+
+
+async def test_aws_ca_bundle_is_trusted(tmp_path: Path) -> None:
+    files = TlsFiles(tmp_path / "tls")
+    install_shared_ca(files.directory, b"s" * 32, b"k" * 32, "api", "dc1")
+    issue_https_cert(files.directory, "api", ("127.0.0.1",))
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(files.cert("api-https"), files.key("api-https"))
+    mock = Cloud(tmp_path, routes={"/": ec2_page(1)})
+    server = RawTestServer(mock.handle, host="127.0.0.1")
+    await server.start_server(ssl=tls)
+    async with server:
+        mock.url = f"https://127.0.0.1:{server.port}"
+        assert await mock.look_up(STATIC, AWS_CA_BUNDLE=str(files.ca))
+        with pytest.raises(AutoJoinError, match="certificate verification failed"):
+            await mock.look_up(STATIC)
+        with pytest.raises(AutoJoinError, match="has no certificate"):
+            await mock.look_up(STATIC, AWS_CA_BUNDLE=mock.file("empty.pem", ""))
+
+
 async def test_throttled_requests_are_retried(cloud: Cloud) -> None:
     cloud.routes["/"] = lambda _: (503, "") if len(cloud.requests) < 3 else ec2_page(1)
     assert await cloud.look_up(STATIC) == ["10.0.0.1"]
@@ -367,3 +402,15 @@ async def test_azure_scale_set_with_a_managed_identity(cloud: Cloud) -> None:
     cloud.routes[INTERFACES] = {"value": [], "nextLink": cloud.url.replace("127.0.0.1", "localhost")}
     with pytest.raises(AutoJoinError, match="so it is not followed"):
         await cloud.look_up(TAGGED)
+
+
+async def test_azure_identity_of_an_app_service(cloud: Cloud) -> None:
+    cloud.routes = {"/msi/token": {"access_token": "ya29"}, INTERFACES: {"value": []}}
+    entry = "provider=azure subscription_id=sub tag_name=role tag_value=server"
+    await cloud.look_up(entry, IDENTITY_ENDPOINT=f"{cloud.url}/msi/token", IDENTITY_HEADER="hunter2")
+    assert (cloud.requests[0].headers["X-IDENTITY-HEADER"], cloud.requests[0].query["api-version"]) == (
+        "hunter2",
+        "2019-08-01",
+    )
+    with pytest.raises(AutoJoinError, match="Azure Arc is not supported"):
+        await cloud.look_up(entry, IDENTITY_ENDPOINT=f"{cloud.url}/msi/token", IMDS_ENDPOINT=cloud.url)

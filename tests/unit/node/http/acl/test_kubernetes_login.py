@@ -9,10 +9,12 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
+import jwt
 import pytest
 from aiohttp import web
 
 from cli.from_consul.rows import method_row
+from cli.main import main
 from node.tls.certificates import issue_https_cert
 from node.tls.contexts import TlsFiles
 from node.tls.shared_ca import install_shared_ca
@@ -20,6 +22,7 @@ from raftstate.model.auth_method import AuthMethod
 from raftstate.model.levels import level_required_by_value
 from tests.support.acl import ROOT, ask, guarded, token_with
 from tests.support.certs import TestCA
+from tests.support.fake_agent import agent
 from tests.support.http_api import Node
 from tests.unit.node.http.acl.support_acl_api import get, put
 
@@ -34,6 +37,8 @@ USERS = {
 
 
 async def review(request: web.Request) -> web.Response:
+    if request.headers.get("Authorization") == "Bearer powerless.account.token":
+        return web.json_response({"kind": "Status", "code": 403}, status=403)
     if request.headers.get("Authorization") != f"Bearer {REVIEWER}":
         return web.json_response({"kind": "Status", "code": 401}, status=401)
     body = await request.json()
@@ -96,7 +101,7 @@ async def test_only_service_accounts_that_kubernetes_confirms_can_log_in(tmp_pat
             "other.pod.token": "no binding rule",
             "human.user.token": "does not belong to a service account",
             "odd.name.token": "does not belong to a service account",
-            "unknown.pod.token": "Kubernetes does not accept it",
+            "unknown.pod.token": "Kubernetes does not accept it: 'bad'",
             "nonsense": "not a JWT",
         }.items():
             status, text = await login(node, bearer)
@@ -108,7 +113,8 @@ async def test_login_fails_with_a_wrong_ca_or_reviewer_token(tmp_path: Path) -> 
         await create_method(node, config)
         for change, reason in (
             ({"CACert": TestCA().root_pem}, "cannot fetch"),
-            ({"ServiceAccountJWT": "revoked.account.token"}, "must be allowed to create tokenreviews"),
+            ({"ServiceAccountJWT": "revoked.account.token"}, "replace it with a token that does not expire"),
+            ({"ServiceAccountJWT": "powerless.account.token"}, "must be allowed to create tokenreviews"),
         ):
             await put(node, "/v1/acl/auth-method/k8s", {"Config": config | change})
             status, text = await login(node, "web.pod.token")
@@ -154,3 +160,13 @@ async def test_binding_rules_may_use_only_the_fields_of_a_service_account(tmp_pa
         for change in ({"Selector": "value.team == a"}, {"BindName": "${serviceaccount.team}"}):
             rule = {"AuthMethod": "k8s", "BindType": "service", "BindName": "web"} | change
             assert (await ask(node, "PUT", "/v1/acl/binding-rule", ROOT, json=rule))[0] == 400
+
+
+@pytest.mark.parametrize(("claims", "warns"), [({"exp": 2_000_000_000}, True), ({"sub": "reviewer"}, False)])
+def test_the_cli_warns_about_a_reviewer_token_that_expires(
+    claims: dict[str, Any], warns: bool, capsys: pytest.CaptureFixture[str]
+) -> None:
+    flags = ("-name", "k8s", "-type", "kubernetes", "-kubernetes-service-account-jwt", jwt.encode(claims, "k" * 32))
+    with agent(lambda number, path: (200, b'{"Name": "k8s", "Type": "kubernetes"}')) as fake:
+        assert main(["acl", "auth-method", "create", *flags, "-format=json", "-http-addr", fake.address]) == 0
+    assert ("ServiceAccountJWT expires at 2033-05-18" in capsys.readouterr().err) == warns
