@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 from msgspec.structs import replace
@@ -14,7 +15,7 @@ from raftstate.model.sidecar import CallerTrust, TrustedGateway
 from tests.support import resuming
 from tests.support.certs import TRUST_DOMAIN, TestCA
 from tests.support.loops import with_mesh
-from tests.support.sidecars import Member, Mesh, allow
+from tests.support.sidecars import WAIT_S, Member, Mesh, allow, hang_up
 from tests.support.tls_peers import context
 
 EU, DC2 = TestCA("eu", "eu.consul"), TestCA("dc2", "dc2.consul")
@@ -95,6 +96,33 @@ async def test_the_callee_must_be_in_the_dialed_cluster(
     if domain == EU.trust_domain:
         await client.route("backend", replace(impostor.endpoint, cluster="peer:eu"))
         assert await client.ask() == b"hi\n"
+
+
+@pytest.mark.parametrize(
+    "remaining", [(), (replace(PEER, roots=(TestCA("new", "eu.consul").root_pem,)),)], ids=["link", "root"]
+)
+@pytest.mark.parametrize("side", ["callee", "caller"])
+@with_mesh
+async def test_removing_a_linked_root_ends_its_live_sessions(mesh: Mesh, side: str, remaining: tuple) -> None:
+    """One side is in the peer. Only the other one learns of the removal, so only it can end the call."""
+    local = LinkedTrust("peer:us", TRUST_DOMAIN, "dc1", (mesh.ca.root_pem,))
+    port = (await mesh.app()).port
+    if side == "callee":
+        ours = server = await mesh.member("backend", "backend-1", port=port)
+        theirs = client = await mesh.member("web", "web-1", upstreams=("backend",), leaf=EU.leaf("web", "web-1"))
+    else:
+        theirs = server = await mesh.member("backend", "backend-1", port=port, leaf=EU.leaf("backend", "backend-1"))
+        ours = client = await mesh.member("web", "web-1", upstreams=("backend",))
+    await ours.push(linked_trust=(PEER,))
+    own = replace(theirs.sidecar.config.self, trust_domain=EU.trust_domain)
+    await theirs.push(self=own, roots=(EU.root_pem,), linked_trust=(local,))
+    await server.push(intentions=(FROM_PEER, replace(FROM_PEER, source_peer="us")))
+    await client.route("backend", replace(server.endpoint, cluster="peer:us" if side == "callee" else "peer:eu"))
+    reader, writer = await client.talk()
+    await ours.push(linked_trust=remaining)
+    with suppress(ConnectionError):
+        assert await asyncio.wait_for(reader.read(), WAIT_S) == b""
+    await hang_up(writer)
 
 
 @with_mesh

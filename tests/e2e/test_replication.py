@@ -197,6 +197,18 @@ async def test_the_primary_checks_the_token_of_a_forwarded_write(fed: Federation
         assert (await secondary.request("DELETE", f"/v1/acl/token/{token['AccessorID']}")).status == 200
 
 
+async def test_the_primary_requires_acl_write_for_a_forwarded_acl_write(fed: Federation) -> None:
+    """The secondary allows the write, because one of the token's policies applies only there."""
+    primary, secondary = fed["dc1"], fed["dc2"]
+    await secondary.put("/v1/acl/policy", {"Name": "admin-in-dc2", "Rules": 'acl = "write"', "Datacenters": ["dc2"]})
+    await secondary.put("/v1/acl/policy", {"Name": "auditor", "Rules": 'acl = "read" operator = "write"'})
+    token = await secondary.put("/v1/acl/token", {"Policies": [{"Name": "admin-in-dc2"}, {"Name": "auditor"}]})
+    for kind, body in (("policy", {"Name": "escalated"}), ("role", {"Name": "escalated"}), ("token", {})):
+        response = await secondary.request("PUT", f"/v1/acl/{kind}", body, token=token["SecretID"])
+        assert (response.status, "in the primary datacenter dc1" in response.text) == (403, True), response.text
+    assert (await primary.request("GET", "/v1/acl/policy/name/escalated")).status == 404
+
+
 async def test_certificate_keys_are_sealed_by_each_datacenter(fed: Federation) -> None:
     pair = Pair()
     entry = {"Kind": "inline-certificate", "Name": "shop", "Certificate": pair.certificate, "PrivateKey": pair.key}

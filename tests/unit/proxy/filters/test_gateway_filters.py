@@ -109,6 +109,23 @@ async def test_address_lists_use_the_address_that_a_trusted_proxy_reports(versio
         assert (await fetch(edge, version, "/%61dmin"))[0] in (400, 403)
 
 
+async def test_the_address_lists_of_the_listener_and_the_route_both_apply() -> None:
+    async with serving({}) as edge:
+        endpoints = {one.service: one for targets in edge.spec.targets.values() for one in targets}
+        listener = {
+            "Name": "web",
+            "Port": 1,
+            "Protocol": "http",
+            "ClientAddresses": {"Allow": ["10.0.0.1", "10.0.0.2"]},
+        }
+        routes = route({"ClientAddresses": {"Allow": ["10.0.0.2", "10.0.0.3"]}})
+        plan = listener_plan({("api-gateway", "edge"): {"Listeners": [listener]}, **routes})
+        targets = dict.fromkeys(plan.targets, tuple(endpoints.values()))
+        await edge.member.push(upstreams=(msgspec.structs.replace(edge.spec, plan=plan, targets=targets),))
+        clients = (f"X-Forwarded-For: 10.0.0.{number}" for number in (1, 2, 3))
+        assert [(await fetch(edge, "--http1.1", "/", "-H", client))[0] for client in clients] == [403, 200, 403]
+
+
 @pytest.mark.parametrize(("protocol", "denied"), [("http", 403), ("tcp", 0)])
 async def test_a_listener_has_its_own_address_lists(protocol: str, denied: int) -> None:
     async with serving({}) as edge:

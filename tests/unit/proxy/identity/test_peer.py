@@ -5,6 +5,7 @@ from __future__ import annotations
 import ssl
 
 import pytest
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from proxy.errors import BadCertificate, BadConfiguration
 from proxy.identity.contexts import build_material, handshake_result, presented_chain
@@ -86,9 +87,11 @@ def test_a_bundle_recognizes_chains_that_end_in_its_roots() -> None:
 def test_a_leaf_does_not_certify_another() -> None:
     """A workload's key is no CA, even when it signs a certificate and sends its own as the intermediate."""
     ca = TestCA()
-    rogue = TestCA("rogue")
-    not_ca = der(ca.leaf("rogue").cert_pem)
-    assert not TrustBundle([ca.root_pem]).trusts_chain([der(rogue.leaf("web").cert_pem), not_ca])
+    for is_ca in (False, True):
+        issuer = ca.leaf("rogue", ca=is_ca)
+        rogue = TestCA("rogue", key=load_pem_private_key(issuer.private_key_pem.encode(), None))
+        chain = [der(rogue.leaf("web").cert_pem), der(issuer.cert_pem)]
+        assert TrustBundle([ca.root_pem]).trusts_chain(chain) == is_ca
 
 
 def test_invalid_material_reports_the_reason() -> None:
