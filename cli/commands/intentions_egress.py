@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
+from urllib.parse import quote
 
 from cli.client import Api
 from cli.commands.apply_rows import Row, entry_from_api
 from cli.errors import UsageError
 from cli.output import name_list
-from node.mesh.egress import EGRESS_KINDS, learned_egress, narrow_callers
+from node.mesh.egress import CHAIN_KINDS, EGRESS_KINDS, catalog_services, learned_egress, narrow_callers
 from node.mesh.merge import time_text
 from raftstate.model.catalog import KIND_TERMINATING_GATEWAY
 
@@ -41,9 +42,15 @@ def plan_egress(api: Api, seen: Mapping[str, Any], since: float, gateway: str, *
     running = {row["Service"] for row in sidecars if row["Kind"] == KIND_TERMINATING_GATEWAY and row["Ready"]}
     known = sorted(running | {row.name for row in stored if row.kind == KIND_TERMINATING_GATEWAY})
     name = gateway or next(iter(known), DEFAULT_GATEWAY)
-    entries = {(row.kind, row.name): row.fields for row in stored}
+    chains = [entry_from_api(entry) for kind in CHAIN_KINDS for entry in api.rows(f"/v1/config/{kind}")]
+    entries = {(row.kind, row.name): row.fields for row in (*stored, *chains)}
     narrow = narrow_callers(sidecars) & {row["Source"] for row in recent}
-    learned = learned_egress(recent, entries, api.get("/v1/catalog/services").json(), name, narrow if applies else ())
+    ports = {
+        service: {row["ServicePort"] for row in api.rows(f"/v1/catalog/service/{quote(service, safe='')}")}
+        for service in catalog_services(recent)
+    }
+    taken = api.get("/v1/catalog/services").json()
+    learned = learned_egress(recent, entries, taken, name, narrow if applies else (), ports, seen["Egress"])
     plan = EgressPlan([Row(*key, fields) for key, fields in learned.entries.items()], stored, learned.pairs)
     if narrow and (learned.unreadable or (learned.entries and not applies)):
         skipped = f"skipped {name_list(sorted(set(learned.unreadable)))}: " if applies else ""
@@ -51,6 +58,10 @@ def plan_egress(api: Api, seen: Mapping[str, Any], since: float, gateway: str, *
             f"{skipped}the ACL tokens of {name_list(sorted(narrow))} need service:read on each new external service, "
             "or their calls to it are blocked; see docs/tasks/egress-control.md."
         )
+    plan.notes += (
+        f"{service} was not linked to a gateway, because {reason}; see docs/tasks/egress-control.md."
+        for service, reason in learned.diverted.items()
+    )
     if learned.skipped:
         plan.notes.append(f"no entry can describe {name_list(learned.skipped)}; see docs/tasks/egress-control.md.")
     if (KIND_TERMINATING_GATEWAY, name) not in learned.entries:

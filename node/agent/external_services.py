@@ -219,9 +219,11 @@ def external_endpoints_of(
 ) -> tuple[ExternalEndpoint, ...]:
     """Return a service's endpoints: its healthy instances and the addresses in its ``Destination``.
 
-    If no instance is healthy, all instances are used.
+    If no instance is healthy, all that are not in maintenance mode are used.
     """
-    candidates = [row for row in instances if row.service.kind == KIND_TYPICAL and row.service.port]
+    candidates = [
+        row for row in instances if row.service.kind == KIND_TYPICAL and row.service.port and not row.in_maintenance()
+    ]
     healthy = [row for row in candidates if row.status() != CRITICAL]
     endpoints = {ExternalEndpoint(row.dial_address(), row.service.port): None for row in healthy or candidates}
     if (destination := stored_destination(defaults)) is not None:

@@ -174,6 +174,12 @@ class LocalState:
             check.critical_since = now
         return self._update_row(check, status, output)
 
+    def set_type(self, check: LocalCheck, check_type: str) -> None:
+        """Change the type under which a check appears in the catalog."""
+        if check.row.type != check_type:
+            check.row = msgspec.structs.replace(check.row, type=check_type)
+            self.changed(("check", check.row.check_id))
+
     def _update_row(self, check: LocalCheck, status: str, output: str) -> bool:
         row = check.row
         if row.status == status and row.output == output:

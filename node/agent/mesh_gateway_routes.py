@@ -134,7 +134,8 @@ def _revoked_instances(view: View) -> frozenset[tuple[str, str]]:
 def _routes_of(service: str, view: View, subsets: Subsets, revoked: frozenset[tuple[str, str]]) -> dict[str, Route]:
     """Return the routes to each instance of a service, to the whole service, and to its subsets.
 
-    Service and subset routes exclude revoked instances, because the gateway picks the instance for Envoy callers.
+    Service and subset routes exclude instances that are revoked or in maintenance, because the gateway picks the
+    instance for Envoy callers.
     """
     routes = {}
     for endpoint in endpoints_in(view):
@@ -145,7 +146,7 @@ def _routes_of(service: str, view: View, subsets: Subsets, revoked: frozenset[tu
             endpoints = [
                 item
                 for item in endpoints_in(view, Target("", service, filter=subset_filter, only_passing=only_passing))
-                if revoked.isdisjoint(((item.service, item.service_id), ("", item.service_id)))
+                if item.in_service and revoked.isdisjoint(((item.service, item.service_id), ("", item.service_id)))
             ]
             healthy = [endpoint for endpoint in endpoints if endpoint.healthy]
             routes[service_route(service, subset_filter, only_passing=only_passing)] = _route(

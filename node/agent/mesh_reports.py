@@ -156,7 +156,7 @@ class MeshReports:
                 continue
             name, instance = proxy.destination_service_name, proxy.destination_service_id
             # The alias check reflects the app, not the sidecar.
-            checks = [check.row for check in self._local.checks_of(sidecar_id) if check.row.type != "alias"]
+            checks = [check.row for check in self._local.checks_of(sidecar_id) if check.definition.type() != "alias"]
             leaf = self._leaves.cached(name, instance)
             problem = next((row.output for row in checks if row.status != PASSING), "")
             ready = worst(row.status for row in checks) != CRITICAL

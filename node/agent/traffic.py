@@ -196,6 +196,7 @@ def endpoint_of(row: InstanceHealth, target: Target | None = None, destination: 
         zone=service.locality.get("Zone", "") or row.node.meta.get("zone", ""),
         healthy=status == PASSING if target is not None and target.only_passing else status != CRITICAL,
         meta=service.meta,
+        maintenance=(status == CRITICAL and row.in_maintenance()) or msgspec.UNSET,
     )
 
 

@@ -33,6 +33,7 @@ from raftstate.model.catalog import (
     Node,
     ServiceInstance,
     ServiceProxy,
+    is_maintenance,
 )
 from raftstate.model.mesh_gateway import MeshGatewayConfig
 from raftstate.model.wire import from_fields_of
@@ -93,11 +94,6 @@ def service_shape(row: ServiceInstance) -> ServiceRow:
         kind=row.kind,
         locality=row.locality,
     )
-
-
-def is_maintenance(row: Check) -> bool:
-    """Whether a check represents the maintenance mode of a service or node."""
-    return row.check_id == "_node_maintenance" or row.check_id.startswith("_service_maintenance:")
 
 
 def check_row(row: Check) -> Check:

@@ -6,7 +6,7 @@ A *row* is an item of ``Egress`` in ``/v1/mesh/traffic`` or ``/v1/mesh/seen``.
 from __future__ import annotations
 
 import re
-from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 from ipaddress import ip_address
 from typing import Any
@@ -33,6 +33,8 @@ from raftstate.model.transparent import (
 Row = Mapping[str, Any]
 EGRESS_KINDS = (MESH.name, SERVICE_DEFAULTS.name, TERMINATING_GATEWAY.name)
 """The kinds of entries that decide about such connections."""
+CHAIN_KINDS = ("service-resolver", "service-router", "service-splitter")
+"""The kinds of entries that can send a call to another service once it passes through the mesh."""
 OTHER_DESTINATIONS = "(other destinations)"
 NAME_CHARS_MAX = 50
 """The length at which the host is cut in a generated service name, which must be one DNS label."""
@@ -86,6 +88,8 @@ class LearnedEgress:
     """The connections as items of ``Pairs`` in ``/v1/mesh/seen``, from which their intentions are learned."""
     skipped: list[str] = field(default_factory=list)
     """The destinations that no entry can describe."""
+    diverted: dict[str, str] = field(default_factory=dict)
+    """The services that were not linked because calls would then arrive elsewhere, each with the reason."""
     unreadable: list[str] = field(default_factory=list)
     """The destinations that were left out, because a caller's ACL token could not read their new services."""
 
@@ -95,12 +99,40 @@ def narrow_callers(sidecars: Iterable[Row]) -> set[str]:
     return {row["Service"] for row in sidecars if (row.get("Dependencies") or {}).get("NarrowToken")}
 
 
+def catalog_services(rows: Iterable[Row]) -> set[str]:
+    """Return the services that are called by their names in the catalog."""
+    return {match[1] for row in rows if (match := _CATALOG_NAME.fullmatch(row["Host"]))}
+
+
+def _diversion(service: str, rows: Iterable[Row], entries: Entries, registered: Set[int]) -> str:
+    """Return why observed calls would arrive at another host or port if a service were linked; empty if none would.
+
+    A call by a catalog name goes to a virtual address then, and on to the registered port of any instance.
+    """
+    if kind := next((kind for kind in CHAIN_KINDS if (kind, service) in entries), ""):
+        return f"its {kind} would apply to its calls"
+    called = {row["Port"] for row in rows if f".{service.lower()}.service." in f".{row['Host']}"}
+    if called and stored_destination(entries.get((SERVICE_DEFAULTS.name, service))) is not None:
+        return "calls to its instances would also go to its Destination"
+    if called and (len(called) > 1 or called != registered):
+        ports = [", ".join(map(str, sorted(items))) or "none" for items in (called, registered)]
+        return f"it is called at port {ports[0]}, but a gateway would use the registered port ({ports[1]})"
+    return ""
+
+
 def learned_egress(
-    rows: Sequence[Row], entries: Entries, taken: Container[str], gateway: str, narrow: Container[str] = ()
+    rows: Sequence[Row],
+    entries: Entries,
+    taken: Container[str],
+    gateway: str,
+    narrow: Container[str] = (),
+    ports: Mapping[str, Set[int]] = {},
+    earlier: Sequence[Row] = (),
 ) -> LearnedEgress:
     """Return the entries for these rows. ``taken`` has the names in the catalog; ``gateway`` gets the new links.
 
-    ``narrow``: the callers whose tokens cannot read a new service, which would block their calls.
+    ``narrow``: the callers whose tokens cannot read a new service, which would block their calls. ``ports``: the
+    registered ports of the `catalog_services`. ``earlier``: older rows, which are not learned but never diverted.
     """
     at_risk = {destination_of(row) for row in rows if row["Source"] in narrow}
     external, learned = ExternalServices(entries), LearnedEgress()
@@ -119,12 +151,15 @@ def learned_egress(
             service = created[destination_of(row)] = next(
                 name
                 for name in names
-                if name not in taken and (SERVICE_DEFAULTS.name, name) not in {*entries, *learned.entries}
+                if name not in taken and all(name != other for _, other in (*entries, *learned.entries))
             )
             # TCP whatever proxy-defaults specifies, so that the app's own TLS passes through the gateway.
             destination = {"Addresses": [row["Host"]], "Port": row["Port"]}
             learned.entries[SERVICE_DEFAULTS.name, service] = {"Protocol": "tcp", "Destination": destination}
-        if not external.gateways_of(service):
+        if not external.gateways_of(service) and service not in links:
+            if reason := _diversion(service, (*rows, *earlier), entries, ports.get(service, frozenset())):
+                learned.diverted[service] = reason
+                continue
             links[service] = None
         counts = {"Calls": row["Connections"], "Active": row["Active"], "LastCall": row["LastConnection"]}
         learned.pairs.append(

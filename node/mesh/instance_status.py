@@ -20,6 +20,8 @@ KEEPS_SERVING = "It keeps enforcing its last intentions"
 """Ends the token error of a sidecar that does not fail closed."""
 NOT_REGISTERED = "none is registered"
 """The sidecar problem of an instance that has no sidecar in the catalog."""
+from raftstate.model.catalog import TYPE_MAINTENANCE
+
 NODE_MAINTENANCE, SERVICE_MAINTENANCE = "_node_maintenance", "_service_maintenance:"
 
 
@@ -297,7 +299,8 @@ def _sidecar_problem(own: Sequence[InstanceHealth]) -> str:
         return NOT_REGISTERED
     for row in own:
         critical = [check for check in row.checks if check.status == CRITICAL and check.service_id == row.service.id]
-        if not (failures := [check for check in critical if check.type != "alias"]):  # alias checks reflect the app
+        # Alias checks reflect the app.
+        if not (failures := [check for check in critical if check.type not in ("alias", TYPE_MAINTENANCE)]):
             return ""
     return _output(failures[0])
 

@@ -327,7 +327,8 @@ def _callee_problems(facts: Facts, callees: Sequence[InstanceStatus]) -> Iterato
         if reason is None and callee.hung:
             reason = hung_app(callee.display_name, callee.hung)
         if reason is None and (reason := health_problem(callee, facts.destination)) is not None:
-            text = f"{_target(facts)} has no healthy instance, so calls go to the unhealthy ones: {reason.text}"
+            outcome = "fail" if all(item.maintenance for item in callees) else "go to the unhealthy ones"
+            text = f"{_target(facts)} has no healthy instance, so calls {outcome}: {reason.text}"
             reason = msgspec.structs.replace(reason, text=text)
         if reason is None:
             return

@@ -5,7 +5,7 @@ ejected       calls from this proxy to the instance failed recently; it is skipp
 avoided       the instance recently rejected a call by policy; it is used only when no other is left
 unresponsive  the path to the instance is silent (:mod:`proxy.clusters.reconnector`); also used only as a last resort
 panic         too few instances are healthy and not ejected, so health and ejections are ignored (a faulty check or a
-              local failure must not take a service down)
+              local failure must not take a service down); instances in maintenance mode are neither counted nor used
 """
 
 from __future__ import annotations
@@ -119,6 +119,7 @@ class Balancer:
         """The endpoints of the last update."""
         self.ejections_total = 0
         self._random = random
+        self._in_service: list[Instance] = []
         self._healthy: list[Instance] = []
         self._degraded_until = 0.0
         """When the last ejection or avoidance ends. Until then, pick() examines each instance."""
@@ -164,7 +165,8 @@ class Balancer:
                 self.instances[key] = instance
         if detached:
             self._table = None
-        self._healthy = [i for i in self.instances.values() if i.endpoint.healthy and i.endpoint.weight > 0]
+        self._in_service = [i for i in self.instances.values() if i.endpoint.in_service]
+        self._healthy = [i for i in self._in_service if i.endpoint.healthy and i.endpoint.weight > 0]
         self._equal_weights = len({instance.endpoint.weight for instance in self.instances.values()}) <= 1
         return list(detached.values())
 
@@ -194,14 +196,14 @@ class Balancer:
     @property
     def panicking(self) -> bool:
         """Whether health is ignored."""
-        return len(self._healthy) <= self.options.panic_threshold * len(self.instances)
+        return len(self._healthy) <= self.options.panic_threshold * len(self._in_service)
 
     def pick(self, now: float, exclude: Collection[Key] = (), call_hash: int | None = None) -> Instance | None:
         """Return the instance for the next call; None when there is none outside ``exclude``.
 
         ``call_hash`` is the call's hash for the hashing policies; without one they choose at random.
         """
-        usable = list(self.instances.values()) if self.panicking else self._healthy
+        usable = self._in_service if self.panicking else self._healthy
         if exclude:
             usable = [i for i in usable if i.key not in exclude]
         if now < self._degraded_until or self._unresponsive:
@@ -245,7 +247,7 @@ class Balancer:
         available = [i for i in usable if i.ejected_until <= now]
         if options.panic_threshold:
             remaining = sum(1 for instance in self._healthy if instance.ejected_until <= now)
-            if remaining <= options.panic_threshold * len(self.instances):
+            if remaining <= options.panic_threshold * len(self._in_service):
                 available = usable
         if not available and usable:
             if not options.passive_health_check:

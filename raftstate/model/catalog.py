@@ -246,6 +246,15 @@ def to_catalog_service(node: Node, row: ServiceInstance) -> CatalogService:
     )
 
 
+def is_maintenance(row: Check) -> bool:
+    """Whether a check stands for the maintenance mode of a node or service."""
+    return row.check_id == "_node_maintenance" or row.check_id.startswith("_service_maintenance:")
+
+
+TYPE_MAINTENANCE = "maintenance"
+"""The type of a maintenance check in the API. A sidecar's alias check has it while its app is in maintenance mode."""
+
+
 class InstanceHealth(Wire, frozen=True):
     """An instance with its node and all checks that determine its health: its own and the node's."""
 
@@ -262,6 +271,15 @@ class InstanceHealth(Wire, frozen=True):
             if check.status == WARNING:
                 worst = 1
         return WARNING if worst else PASSING
+
+    def in_maintenance(self) -> bool:
+        """Whether an operator has put the instance or its node into maintenance mode."""
+        return any(
+            check.status == CRITICAL
+            and (check.type == TYPE_MAINTENANCE or is_maintenance(check))
+            and check.notes != ENVOY_DRAIN_REASON
+            for check in self.checks
+        )
 
     def dial_address(self) -> str:
         """Return the host part to dial: the instance's own address, else its node's."""

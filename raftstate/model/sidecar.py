@@ -106,6 +106,13 @@ class Endpoint(Wire, frozen=True):
     """
     cluster: str = ""
     """The linked cluster that the instance is in (`raftstate.model.clusters`); empty for a local instance."""
+    maintenance: bool | msgspec.UnsetType = msgspec.UNSET
+    """True if it is in maintenance mode. Otherwise unset, because older agents reject the field in reports."""
+
+    @property
+    def in_service(self) -> bool:
+        """Whether it may get new calls, at least by panic routing."""
+        return self.healthy or self.maintenance is not True
 
 
 class NextHop(NamedTuple):

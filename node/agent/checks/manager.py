@@ -17,7 +17,7 @@ from node.agent.local import Item, LocalCheck, LocalState, worst
 from node.agent.options import AgentOptions
 from node.agent.views import Views, ViewSet
 from node.tasks import Tasks
-from raftstate.model.catalog import CRITICAL, PASSING, Check
+from raftstate.model.catalog import CRITICAL, PASSING, TYPE_MAINTENANCE, Check, is_maintenance
 
 log = logging.getLogger("lictor.agent.checks")
 
@@ -181,6 +181,12 @@ class CheckManager:
             return
         else:
             rows = [row for row in self._local.health(service_id)[1] if row.check_id != check_id]
+            # Callers see only the sidecar's checks, and must tell maintenance from a failure.
+            owner = self._local.services.get(check.row.service_id)
+            proxy = owner.row.proxy if owner is not None else None
+            if proxy is not None and proxy.destination_service_id == service_id:
+                in_maintenance = any(row.service_id and is_maintenance(row) for row in rows)
+                self._local.set_type(check, TYPE_MAINTENANCE if in_maintenance else check.definition.type())
         status = worst(row.status for row in rows)
         if status == PASSING:
             # A node always has a liveness check, which is not part of its agent's local state.

@@ -22,7 +22,9 @@ def test_callers_choose_among_a_destinations_hosts_if_they_originate_tls() -> No
         assert found.endpoints == tuple(ExternalEndpoint(address, port) for address in addresses)
         return found.by_name, found.tls
 
-    assert made(443, "a.example", "b.example") == made(443, "*.example") == (True, None)
+    assert (
+        made(443, "a.example", "b.example") == made(443, "*.example") == made(443, "a.b", "10.0.0.1") == (True, None)
+    )
     assert made(443, "a.example") == made(443, "10.0.0.1", "10.0.0.2") == (False, None)
     assert made(443, "a.example", "b.example", protocol="http") == (False, ExternalTls())
     assert made(5432, "a.example", "b.example", sni="db") == (False, ExternalTls(sni="db"))

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from node.diagnosis.egress import blocked_egress
 from node.mesh.egress import egress_effects, learned_egress
 from node.mesh.egress_ledger import EgressLedger
@@ -41,7 +43,7 @@ def test_learning_reuses_services_and_overwrites_none() -> None:
         ("a.b", 25), ("a-b", 25), ("www.site.example", 443), ("db.service.consul", 5432),
         ("n1.node.consul", 22), ("", 0),
     )  # fmt: skip
-    learned = learned_egress(observed, entries, {"a-b-25"}, "egress")
+    learned = learned_egress(observed, entries, {"a-b-25"}, "egress", ports={"db": {5432}})
     assert [pair["Destination"] for pair in learned.pairs] == ["a-b-25-2", "a-b-25-3", "db", "sites"]
     assert learned.entries["terminating-gateway", "egress"]["Services"] == [
         {"Name": "sites", "SNI": "x"}, {"Name": "a-b-25-2"}, {"Name": "a-b-25-3"}, {"Name": "db"},
@@ -49,6 +51,27 @@ def test_learning_reuses_services_and_overwrites_none() -> None:
     assert learned.skipped == ["(other destinations)", "n1.node.consul:22"]
     again = learned_egress(observed, entries | learned.entries, (), "egress")
     assert (again.entries, again.pairs) == ({}, learned.pairs)
+
+
+@pytest.mark.parametrize(
+    ("earlier", "registered", "entries", "reason"),
+    [
+        ([("db.service.consul", 9090)], {8080}, {}, "called at port 8080, 9090"),
+        ([("db.service.dc1.dc.consul", 9090)], {8080}, {}, "called at port 8080, 9090"),
+        ([], {9090}, {}, "registered port (9090)"),
+        ([], {8080, 9090}, {}, "registered port (8080, 9090)"),
+        ([("db.service.consul", 9090)], {8080, 9090}, {}, "registered port (8080, 9090)"),
+        ([], {8080}, {("service-resolver", "db"): {"Redirect": {"Service": "other"}}}, "service-resolver"),
+        ([], {8080}, {("service-defaults", "db"): {"Destination": {"Addresses": ["a.b"], "Port": 1}}}, "Destination"),
+    ],
+)
+def test_learning_links_no_service_whose_calls_would_arrive_elsewhere(
+    earlier: Any, registered: set[int], entries: Any, reason: str
+) -> None:
+    observed = rows(("db.service.consul", 8080))
+    learned = learned_egress(observed, entries, (), "egress", ports={"db": registered}, earlier=rows(*earlier))
+    assert (learned.entries, learned.pairs) == ({}, [])
+    assert reason in learned.diverted["db"]
 
 
 def test_the_effects_of_closing_and_of_routing_through_a_gateway() -> None:

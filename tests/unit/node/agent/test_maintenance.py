@@ -1,0 +1,95 @@
+"""An instance in maintenance mode gets no new calls, even by panic routing."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from node.agent.external_services import external_endpoints_of
+from node.agent.mesh_gateway_routes import _routes_of
+from node.agent.traffic import endpoints_of
+from node.agent.views import View
+from proxy.clusters.balancer import POLICIES, Balancer, BalancerOptions
+from proxy.router.route import Destination
+from raftstate.model.catalog import CRITICAL, ENVOY_DRAIN_REASON, Check, InstanceHealth, Node, ServiceInstance
+from raftstate.model.exported_instance import exported_instance
+from raftstate.model.mesh_gateway import service_route
+from raftstate.model.plan import ResolverNode
+from tests.support.http_api import serving
+from tests.support.promises import PATIENCE_S
+
+SERVICE, NODE, FAILING = "_service_maintenance:api", "_node_maintenance", "http"
+
+
+def row(port: int, check_id: str = "", notes: str = "") -> InstanceHealth:
+    checks = (Check("n", check_id, check_id, CRITICAL, notes=notes),) if check_id else ()
+    return InstanceHealth(Node("n", "10.0.0.1"), ServiceInstance("n", f"api-{port}", "api", port=port), checks)
+
+
+def balancer(*rows: InstanceHealth, options: BalancerOptions = BalancerOptions()) -> Balancer:  # noqa: B008
+    made = Balancer(random.Random(1).random, options)
+    made.update(endpoints_of(rows))
+    return made
+
+
+def ports(picker: Balancer | Destination) -> set[int]:
+    return {picked.key.port for number in range(60) if (picked := picker.pick(0.0, (), number * 2**58)) is not None}
+
+
+@pytest.mark.parametrize("check_id", [SERVICE, NODE])
+@pytest.mark.parametrize("policy", POLICIES)
+def test_panic_routing_uses_failing_instances_but_none_in_maintenance(check_id: str, policy: str) -> None:
+    options = BalancerOptions(policy)
+    assert ports(balancer(row(1, check_id), options=options)) == set()
+    assert ports(balancer(exported_instance(row(1, check_id)), row(2, FAILING), options=options)) == {2}
+
+
+def test_maintenance_does_not_count_toward_the_panic_threshold() -> None:
+    rows = row(1), row(2), row(3, FAILING), row(4, SERVICE), row(5, SERVICE)
+    assert ports(balancer(*rows, options=BalancerOptions(panic_threshold=0.5))) == {1, 2}
+
+
+def test_a_failing_failover_target_is_used_instead_of_an_instance_in_maintenance() -> None:
+    balancers = balancer(row(1, SERVICE)), balancer(row(2, FAILING))
+    assert ports(Destination(balancers, ResolverNode("api"), "api", "api", "")) == {2}
+
+
+def test_the_only_instance_still_gets_calls_while_its_envoy_drains() -> None:
+    assert ports(balancer(row(1, SERVICE, ENVOY_DRAIN_REASON))) == {1}
+
+
+def test_entering_maintenance_removes_no_instance_so_open_calls_continue() -> None:
+    assert balancer(row(1)).update(endpoints_of([row(1, SERVICE)])) == []
+
+
+async def test_a_sidecars_checks_show_the_maintenance_of_its_app_even_while_that_fails(tmp_path: Path) -> None:
+    async with serving(tmp_path) as node:
+
+        async def states() -> list[bool]:
+            rows = msgspec.convert(await node.get("/v1/health/connect/api"), list[InstanceHealth])
+            return [exported_instance(item).in_maintenance() for item in rows]
+
+        service = {"Name": "api", "Port": 1, "Check": {"TTL": "1h"}, "Connect": {"SidecarService": {"Port": 2}}}
+        await node.put("/v1/agent/service/register", service)
+        for enable in (True, False):
+            await node.put(f"/v1/agent/service/maintenance/api?enable={str(enable).lower()}")
+            async with asyncio.timeout(PATIENCE_S):
+                while await states() != [enable]:
+                    pass
+
+
+def test_gateways_choose_no_instance_in_maintenance() -> None:
+    rows = row(1, SERVICE), row(2, FAILING)
+    assert [endpoint.port for endpoint in external_endpoints_of(rows, None)] == [2]
+    view = View("health.connect", {"service": "api"})
+    view.rows = {item.service.id: item for item in rows}
+    route = _routes_of("api", view, frozenset(), frozenset())[service_route("api", "", only_passing=False)]
+    assert msgspec.structs.astuple(route)[1] == (("10.0.0.1", 2),)
+
+
+def test_other_endpoints_keep_the_fields_that_older_agents_accept_in_reports() -> None:
+    assert b"Maintenance" not in msgspec.json.encode(endpoints_of([row(1), row(2, FAILING)]))
