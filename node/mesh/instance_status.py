@@ -7,7 +7,15 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from node.external.assignment import EXTERNAL_NODE, is_set
 from node.mesh.restart import namespace_flags, restart_command, uses_envoy
-from raftstate.model.catalog import CRITICAL, SERF_HEALTH, SIDECAR_CHECK, TOKEN_CHECK_SUFFIX, Check, InstanceHealth
+from raftstate.model.catalog import (
+    CRITICAL,
+    SERF_HEALTH,
+    SIDECAR_CHECK,
+    TOKEN_CHECK_SUFFIX,
+    TYPE_MAINTENANCE,
+    Check,
+    InstanceHealth,
+)
 from raftstate.model.clusters import describe_cluster, peer_of, split_qualified_name
 from raftstate.model.sidecar import ProbeResult
 from raftstate.model.transparent import NOT_ATTACHED
@@ -20,7 +28,6 @@ KEEPS_SERVING = "It keeps enforcing its last intentions"
 """Ends the token error of a sidecar that does not fail closed."""
 NOT_REGISTERED = "none is registered"
 """The sidecar problem of an instance that has no sidecar in the catalog."""
-from raftstate.model.catalog import TYPE_MAINTENANCE
 
 NODE_MAINTENANCE, SERVICE_MAINTENANCE = "_node_maintenance", "_service_maintenance:"
 

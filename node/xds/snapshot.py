@@ -79,6 +79,15 @@ class Snapshot(msgspec.Struct, frozen=True):
         return msgspec.structs.replace(self, intentions=(), default_allow=True) if self.audits else self
 
 
+def without_maintenance(upstream: SidecarUpstream) -> SidecarUpstream:
+    """Leave out the instances in maintenance mode, because in a panic Envoy uses every endpoint that it has."""
+    return msgspec.structs.replace(
+        upstream,
+        endpoints=tuple(item for item in upstream.endpoints if item.in_service),
+        targets={id: tuple(item for item in group if item.in_service) for id, group in upstream.targets.items()},
+    )
+
+
 class SnapshotBuilder:
     """Merges the updates of one stream, in order."""
 
@@ -92,7 +101,7 @@ class SnapshotBuilder:
         for name in Snapshot.__struct_fields__:
             value = getattr(update, name)
             if name == "upstreams" and value is not None:
-                value = tuple(through_gateways(item) for item in value if not item.mirror_only)
+                value = tuple(through_gateways(without_maintenance(item)) for item in value if not item.mirror_only)
             if value is not None and self._sections.get(name, msgspec.UNSET) != value:
                 self._sections[name] = value
                 changed = True

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import random
 from pathlib import Path
 
@@ -13,14 +12,16 @@ from node.agent.external_services import external_endpoints_of
 from node.agent.mesh_gateway_routes import _routes_of
 from node.agent.traffic import endpoints_of
 from node.agent.views import View
+from node.xds.snapshot import without_maintenance
 from proxy.clusters.balancer import POLICIES, Balancer, BalancerOptions
 from proxy.router.route import Destination
 from raftstate.model.catalog import CRITICAL, ENVOY_DRAIN_REASON, Check, InstanceHealth, Node, ServiceInstance
 from raftstate.model.exported_instance import exported_instance
 from raftstate.model.mesh_gateway import service_route
 from raftstate.model.plan import ResolverNode
-from tests.support.http_api import serving
-from tests.support.promises import PATIENCE_S
+from raftstate.model.sidecar import SidecarUpstream
+from raftstate.state.catalog_queries import health_connect
+from tests.support.http_api import eventually, serving
 
 SERVICE, NODE, FAILING = "_service_maintenance:api", "_node_maintenance", "http"
 
@@ -69,17 +70,23 @@ def test_entering_maintenance_removes_no_instance_so_open_calls_continue() -> No
 async def test_a_sidecars_checks_show_the_maintenance_of_its_app_even_while_that_fails(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
 
-        async def states() -> list[bool]:
-            rows = msgspec.convert(await node.get("/v1/health/connect/api"), list[InstanceHealth])
+        def states() -> list[bool]:
+            rows = health_connect(node.backend.machine.store, "api").value
             return [exported_instance(item).in_maintenance() for item in rows]
 
         service = {"Name": "api", "Port": 1, "Check": {"TTL": "1h"}, "Connect": {"SidecarService": {"Port": 2}}}
         await node.put("/v1/agent/service/register", service)
         for enable in (True, False):
             await node.put(f"/v1/agent/service/maintenance/api?enable={str(enable).lower()}")
-            async with asyncio.timeout(PATIENCE_S):
-                while await states() != [enable]:
-                    pass
+            await eventually(lambda enable=enable: states() == [enable])
+
+
+def test_envoy_gets_no_instance_in_maintenance() -> None:
+    endpoints = endpoints_of([row(1, SERVICE), row(2, FAILING)])
+    upstream = without_maintenance(
+        SidecarUpstream("api", "api", "", 0, endpoints=endpoints, targets={"a": endpoints})
+    )
+    assert upstream.endpoints == upstream.targets["a"] == endpoints[1:]
 
 
 def test_gateways_choose_no_instance_in_maintenance() -> None:
