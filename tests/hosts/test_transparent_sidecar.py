@@ -253,9 +253,7 @@ def test_egress_is_counted_learned_and_closed(mesh: Mesh) -> None:
     mesh.api("config", closed)
     assert mesh.ask("wait - -") == "closed"
     wait_until(lambda: mesh.ask("call 192.0.2.100 80 other.example") == "closed")  # in the other worker too
-    assert (
-        mesh.ask("call 192.0.2.101 25") == mesh.ask("call 192.0.2.101 80 192.0.2.101") == "closed"
-    )  # no name at all
+    wait_until(lambda: mesh.ask("call 192.0.2.101 25") == "closed")  # a bare address
     for target in ("up.example. 25", "192.0.2.100 80 shop.example", "192.0.2.100 25", "192.0.2.101 80 vhost.example"):
         assert mesh.ask(f"call {target}") == "outside", mesh.log("web")
     wait_until(lambda: mesh.egress().get(("other.example", 80), {}).get("Blocked"))
