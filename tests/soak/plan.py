@@ -10,7 +10,7 @@ from cli.chaos.system_faults import clock_skew_prefix
 
 HARMS = (
     "intentions flapped", "instances killed", "sidecars stopped", "servers restarted", "CA rotated", "clock jumps",
-    "stream limits full",
+    "stream limits full", "deploys",
 )  # fmt: skip
 JUMPS_S = (120.0, 0.0, -120.0, 0.0)
 """How far the sidecars' clocks are ahead, one after the other. Certificates begin five minutes before they are
@@ -26,6 +26,8 @@ class Plan:
     within_s: float = 1.0
     pause_s: float = 0.1
     """Between two calls of one worker of the load."""
+    only_deploys: bool = False
+    """Whether to do no other harm, so that the servers live through it all and are measured too."""
     say: Callable[[str], None] = print
 
 

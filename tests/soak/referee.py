@@ -192,3 +192,10 @@ def growth(samples: list[tuple[float, float]]) -> float:
     slope, at_zero = statistics.linear_regression([at - first for at, _ in half], [value for _, value in half])
     middle = at_zero + slope * (half[0][0] - first)
     return slope * (last - half[0][0]) / middle
+
+
+def rates_of_halves(samples: list[tuple[float, float]]) -> tuple[float, float]:
+    """Return by how much a total rose per second in the first half of its samples, and in the last."""
+    first, middle, last = samples[0], samples[len(samples) // 2], samples[-1]
+    early, late = ((b[1] - a[1]) / max(b[0] - a[0], 1.0) for a, b in ((first, middle), (middle, last)))
+    return early, late

@@ -25,7 +25,7 @@ from tests.e2e.support_e2e import Mesh, mesh
 from tests.soak.apps import BOTH, METHOD, STREAM, GrpcApp, HttpApp, L4App
 from tests.soak.load import Load
 from tests.soak.plan import HARMS, JUMPS_S, Clock, Held, Plan, Report
-from tests.soak.referee import Referee, Stop, Withdrawal, course_of, growth
+from tests.soak.referee import Referee, Stop, Withdrawal, course_of, growth, rates_of_halves
 
 SERVICES: dict[str, Callable[[Referee, str, str], L4App | HttpApp | GrpcApp]] = {
     "l4": L4App, "http": HttpApp, "grpc": GrpcApp,
@@ -37,12 +37,17 @@ QUIET_TIMEOUT_S = 30.0
 FEW = 4
 """How many more descriptors or tasks than before a process may hold at the end: sessions come and go."""
 GROWTH_MAX = 0.05
+LOG_GROWTH_MAX, LOG_RATE_QUIET = 1.5, 50.0
+"""A log may be written this many times faster in the last half of a run than in the first, plus these bytes/s."""
 MEMORY_MINUTES = 3.0
 """A shorter run says nothing of memory: it is still filling its caches. A longer one has to harm everything."""
 EXTRA_S = 120.0
 """How much longer a run may take on a slow machine, until each kind of harm was done once."""
-FLAPS, KILLS, STOPS, RESTARTS, ROTATIONS, JUMPS, FILLS = HARMS
+FLAPS, KILLS, STOPS, RESTARTS, ROTATIONS, JUMPS, FILLS, DEPLOYS = HARMS
 STOP_TIMEOUT_S = 60.0
+FORGET_S = 90.0
+"""How long files, metrics, logs and the catalog may still name an instance that was removed."""
+FIRST_DEPLOYED = 1000
 
 
 class Soak:
@@ -56,7 +61,12 @@ class Soak:
         self.apps: dict[str, L4App | HttpApp | GrpcApp] = {}
         self.sidecars: dict[str, subprocess.Popen[bytes]] = {}
         self.memory: dict[str, list[tuple[float, float]]] = {}
-        self.harmed: dict[str, Counter[str]] = {harm: Counter() for harm in HARMS}
+        self.logged: dict[str, list[tuple[float, float]]] = {}
+        """Samples of the size of each watched process's log."""
+        self.removed: dict[str, float] = {}
+        """The deployed instances that are gone, and since when."""
+        self.harms = (DEPLOYS,) if plan.only_deploys else HARMS
+        self.harmed: dict[str, Counter[str]] = {harm: Counter() for harm in self.harms}
         """Kind of harm -> to whom it was done, and how often."""
         self._calm = asyncio.Lock()
         """Held while something is done to the mesh that the next thing must not meet half done."""
@@ -77,12 +87,12 @@ class Soak:
         for source in (STEADY, FLAPPED):
             await self.stand(f"soak-{source}-1", upstreams=",".join(f"{name}=soak-{name}" for name in SERVICES))
 
-    async def stand(self, instance: str, upstreams: str = "") -> None:
+    async def stand(self, instance: str, upstreams: str = "", port: int = 0) -> None:
         """Start an instance's sidecar and wait until it is ready."""
         name, number = instance.rsplit("-", 1)
         service = name.removeprefix("soak-")
         protocol = service if service in ("http", "grpc") else "tcp"
-        port = self.apps[instance].port if instance in self.apps else 0
+        port = self.apps[instance].port if instance in self.apps else port
         home = self.stage.home(instance, [{"name": name, "port": port, "id": instance, "protocol": protocol}])
         command = ["connect", "-proxy", "proxy.json", "-register", "-admin-port", "0"]
         command += ["-upstreams", upstreams] if upstreams else []
@@ -101,12 +111,12 @@ class Soak:
                     raise RuntimeError(f"the sidecar of {instance} ended:\n{log.read_text()}")
                 await asyncio.sleep(0.05)
 
-    async def said(self, source: str, what: str, timeout_s: float = READY_TIMEOUT_S) -> str:
+    async def said(self, source: str, what: str, timeout_s: float = READY_TIMEOUT_S, number: int = 1) -> str:
         """Return what a client's sidecar says of itself: it goes on line by line after it has said that it is ready.
 
         `what` has to reach beyond what it catches: the last line there is may be half of one.
         """
-        log = self.stage.directory / f"soak-{source}-1" / "sidecar.log"
+        log = self.stage.directory / f"soak-{source}-{number}" / "sidecar.log"
         async with asyncio.timeout(timeout_s):
             while (found := re.search(what, log.read_text())) is None:  # noqa: ASYNC110 - another process writes it
                 await asyncio.sleep(0.02)
@@ -177,7 +187,7 @@ class Soak:
         await asyncio.to_thread(self.sidecars[instance].wait)
         self.harmed[KILLS][instance] += 1
 
-    async def stop(self, instance: str) -> None:
+    async def stop(self, instance: str, harm: str = STOPS) -> None:
         """Ask a sidecar to end, which loses no call: only what is kept open ends with it."""
         stop = Stop(instance.split("-")[1], instance, time.monotonic())
         self.referee.stops.append(stop)
@@ -186,13 +196,38 @@ class Soak:
         stop.ended = time.monotonic()
         if code:
             self.referee.fault(f"the sidecar of {instance} was stopped and ended with {code}")
-        self.harmed[STOPS][instance] += 1
+        self.harmed[harm][instance] += 1
 
     async def again(self, instance: str) -> None:
         """Stand a sidecar that has ended."""
         await asyncio.sleep(self.rng.uniform(0.5, 2.0))
         async with self._calm:
             await self.stand(instance)
+
+    async def deploy(self) -> None:
+        """Add an instance under a new ID, let it take or make calls, and remove it."""
+        for number, service in enumerate(itertools.cycle((*SERVICES, STEADY)), FIRST_DEPLOYED):
+            instance = f"soak-{service}-{number}"
+            async with contextlib.AsyncExitStack() as stack:
+                if service == STEADY:
+                    async with self._calm:
+                        await self.stand(instance, upstreams="l4=soak-l4")
+                    port = await self.said(STEADY, r"upstream  l4 -> 127\.0\.0\.1:(\d+) ", number=number)
+                    _, writer = await asyncio.open_connection("127.0.0.1", int(port))
+                    writer.close()
+                else:
+                    app = SERVICES[service](self.referee, service, instance)
+                    await app.start()
+                    stack.push_async_callback(app.stop)
+                    async with self._calm:
+                        await self.stand(instance, port=app.port)
+                await asyncio.sleep(self.rng.uniform(0.5, 1.0))
+                await self.stop(instance, DEPLOYS)
+            del self.sidecars[instance]
+            api = self.stage.api(number % 2, wait_s=30.0)
+            if instance in (await asyncio.to_thread(api.get, "/v1/agent/services")).json():
+                await asyncio.to_thread(api.put, f"/v1/agent/service/deregister/{instance}")
+            self.removed[instance] = time.monotonic()
 
     async def jump(self) -> None:
         """Have the sidecars' clocks jump ahead and back."""
@@ -243,28 +278,61 @@ class Soak:
     def watched(self) -> dict[str, psutil.Process]:
         """Return the processes that live through it all."""
         found = {f"soak-{s}-1": psutil.Process(self.sidecars[f"soak-{s}-1"].pid) for s in (STEADY, FLAPPED)}
-        for name in ("client-1", "client-2"):
+        for name in self.stage.supervisor.names if self.plan.only_deploys else ("client-1", "client-2"):
             process = self.stage.supervisor.process(name)
             assert process is not None
             found[name] = psutil.Process(process.pid)
         return found
 
     async def measure(self) -> None:
-        """Sample the memory of what lives through it all."""
+        """Sample the memory and the log size of what lives through it all."""
         watched = self.watched()
         while True:
             now = time.monotonic()
             for name, process in watched.items():
                 self.memory.setdefault(name, []).append((now, float(process.memory_info().rss)))
+                self.logged.setdefault(name, []).append((now, float(self._log(name).stat().st_size)))
             await asyncio.sleep(1.0)
+
+    def _log(self, name: str) -> Path:
+        return self.stage.directory / name / "sidecar.log" if name in self.sidecars else self.stage.layout.log(name)
+
+    async def check_forgotten(self) -> None:
+        """Nothing may name an instance that was removed long ago."""
+        now, nodes = time.monotonic(), self.stage.supervisor.config.nodes
+        gone = [instance for instance, at in self.removed.items() if at < now - FORGET_S]
+        if not gone:
+            return
+        urls = [f"http://{self.stage.hosts[0]}/v1/{path}" for path in ("health/state/any", "mesh/traffic")]
+        for name, node in nodes.items():
+            paths = ("agent/metrics", "agent/services", "agent/checks", f"catalog/node/{name}")
+            urls += [f"http://127.0.0.1:{node.http_port}/v1/{path}" for path in paths]
+        for source in (STEADY, FLAPPED):
+            admin = await self.said(source, r"admin     (\S+)/stats")
+            urls += [f"{admin}/{path}" for path in ("metrics", "stats", "clusters")]
+        places: dict[str, bytes] = {}
+        async with aiohttp.ClientSession(raise_for_status=True) as session:
+            for url in urls:
+                async with session.get(url) as answer:
+                    places[url] = await answer.read()
+        for node in nodes.values():
+            for path in (node.data_dir / "agent").rglob("*"):
+                with contextlib.suppress(OSError):  # a directory, or deleted meanwhile
+                    places[str(path)] = path.read_bytes()
+        for name, samples in self.logged.items():
+            recent = int(samples[-10:][0][1])
+            places[f"the end of the log of {name}"] = self._log(name).read_bytes()[recent:]
+        for place, content in places.items():
+            if named := [instance for instance in gone if instance.encode() in content]:
+                self.referee.fault(f"{place} still names {len(named)} removed instances, such as {named[0]}")
 
     async def held(self) -> dict[str, Held]:
         """Return what each process that lives through it all holds at present."""
         found = {}
         async with aiohttp.ClientSession() as session:
             for name, process in self.watched().items():
-                if name.startswith("client-"):
-                    host = self.stage.hosts[int(name.removeprefix("client-")) - 1]
+                if name not in self.sidecars:
+                    host = f"127.0.0.1:{self.stage.supervisor.config.nodes[name].http_port}"
                     async with session.get(f"http://{host}/v1/agent/metrics") as answer:
                         gauges = {row["Name"]: row["Value"] for row in (await answer.json())["Gauges"]}
                     found[name] = Held(0, process.num_fds(), int(gauges["lictor.process.tasks"]))
@@ -303,10 +371,9 @@ class Soak:
         await asyncio.sleep(3.0)  # one connection of each kind is there
         before = await self.held()
         began = time.monotonic()
-        works = [
-            self.flap(), self.end_sidecars(), self.restart_servers(), self.rotate(), self.jump(), self.measure(),
-            self._tell(began),
-        ]  # fmt: skip
+        works = [self.deploy(), self.measure(), self._tell(began)]
+        if not plan.only_deploys:
+            works += [self.flap(), self.end_sidecars(), self.restart_servers(), self.rotate(), self.jump()]
         tasks = [asyncio.ensure_future(work) for work in works]
         until = began + plan.minutes * 60
         while True:
@@ -325,6 +392,7 @@ class Soak:
         for load in loads:
             await load.stop()
         await self.check_quiet(before)
+        await self.check_forgotten()
         return self._report()
 
     async def _tell(self, began: float) -> None:
@@ -336,7 +404,7 @@ class Soak:
     def _all_harmed(self) -> bool:
         """Return whether each kind of harm was done, once the apps have told how often their limits were full."""
         for instance, app in self.apps.items():
-            if isinstance(app, GrpcApp) and app.filled:
+            if isinstance(app, GrpcApp) and app.filled and FILLS in self.harmed:
                 self.harmed[FILLS][instance] = app.filled
         return all(self.harmed.values())
 
@@ -350,10 +418,11 @@ class Soak:
         whom = {
             FLAPS: [*SERVICES], KILLS: [*self.apps], STOPS: [*self.apps], RESTARTS: servers, ROTATIONS: ["CA"],
             JUMPS: ["sidecars"], FILLS: [name for name, app in self.apps.items() if isinstance(app, GrpcApp)],
+            DEPLOYS: [f"soak-{name}-{at}" for at, name in enumerate((*SERVICES, STEADY), FIRST_DEPLOYED)],
         }  # fmt: skip
         if self.plan.minutes < MEMORY_MINUTES:
             return [f"none of: {harm}" for harm, to_whom in self.harmed.items() if not to_whom]
-        return [f"{name} never: {harm}" for harm in HARMS for name in whom[harm] if not self.harmed[harm][name]]
+        return [f"{name} never: {harm}" for harm in self.harms for name in whom[harm] if not self.harmed[harm][name]]
 
     def _report(self) -> Report:
         referee = self.referee
@@ -370,6 +439,11 @@ class Soak:
             report.lines.append(f"memory of {name}: {course} MB, {grown:+.1%} over the last half")
             if self.plan.minutes >= MEMORY_MINUTES and grown > GROWTH_MAX:
                 report.faults.append(f"memory of {name} grew by {grown:.1%} over the last half")
+        for name, samples in self.logged.items():
+            first, last = rates_of_halves(samples)
+            report.lines.append(f"log of {name}: {first:.0f} B/s in the first half, {last:.0f} B/s in the last")
+            if self.plan.minutes >= MEMORY_MINUTES and last > LOG_GROWTH_MAX * first + LOG_RATE_QUIET:
+                report.faults.append(f"the log rate of {name} grew from {first:.0f} to {last:.0f} B/s")
         return report
 
     async def clear(self) -> None:

@@ -15,7 +15,19 @@ import pytest
 from tests.e2e.support_e2e import Mesh, need
 from tests.soak.apps import pattern
 from tests.soak.plan import Clock, Held, Plan
-from tests.soak.referee import DENIED, ERROR, OK, WRONG, Attempt, Referee, Stop, Withdrawal, course_of, growth
+from tests.soak.referee import (
+    DENIED,
+    ERROR,
+    OK,
+    WRONG,
+    Attempt,
+    Referee,
+    Stop,
+    Withdrawal,
+    course_of,
+    growth,
+    rates_of_halves,
+)
 from tests.soak.run import Soak, soak
 
 
@@ -110,6 +122,11 @@ def test_a_metrics_summary_includes_its_first_and_last_values() -> None:
     assert (course[0], course[-1], len(course)) == (0.0, 198.0, 10)
     assert course == sorted(course)
     assert course_of(samples[:1]) == [0.0] * 10
+
+
+def test_a_log_that_speeds_up_is_told_from_a_steady_one() -> None:
+    assert rates_of_halves([(float(t), 7.0 * t) for t in range(101)]) == (7.0, 7.0)
+    assert rates_of_halves([(float(t), float(t * t)) for t in range(101)]) == (50.0, 150.0)
 
 
 def test_growth_ignores_noise_and_earlier_samples() -> None:
