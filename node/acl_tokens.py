@@ -236,6 +236,11 @@ class TokenResolver:
             raise Refused(UNVERIFIED, reason=TOKEN_UNVERIFIED, http_status=403) from error
         return self._principal(secret_hash, result)
 
+    def accessor_of(self, secret_hash: str) -> str:
+        """Return the accessor ID of a token that was resolved recently; empty for any other."""
+        cached = self._cache.get(secret_hash)
+        return cached.principal.accessor_id if cached is not None else ""
+
     def last_known(self, secret_hash: str) -> Principal | None:
         """Return the principal as it was last resolved, or as it was saved for a sidecar."""
         if (cached := self._cache.get(secret_hash)) is not None:

@@ -23,6 +23,7 @@ from node.agent.agent import LocalAgent
 from node.agent.options import AgentOptions
 from node.agent.renaming import Certificate
 from node.agent.sync import denied_services_warning
+from node.agent.token_users import token_users
 from node.backend import Backend
 from node.client.access_settings import AccessSettings
 from node.config import ClusterConfig, DnsSettings, NodeConfig, is_loopback
@@ -140,6 +141,7 @@ class HostServices:
             self._follow_servers_acl_policy(self.access.tokens)
             agent.sync.default_token = partial(agent_tokens.secret_for, "config_file_service_registration")
             agent.renamer.token = agent.sync.default_token
+            agent.mesh_reports.token_users = partial(token_users, agent, self.access)
             await agent.sidecar_tokens.start(self.access, agent.cache)
         self._cleanups.append(self._tasks.close)
         if self.access is not None:

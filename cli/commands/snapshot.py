@@ -15,6 +15,7 @@ from cli.client import API_FLAGS, Api
 from cli.commands.replication import replication_source
 from cli.commands.snapshot_consul import Contents, print_consul_snapshot
 from cli.commands.snapshot_federation import warn_after_restore
+from cli.commands.snapshot_tokens import warn_of_lost_tokens
 from cli.commands.snapshot_transfer import NOT_RESTORED, download, require_agent, stating_outcome, upload
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, duration, whole_number
@@ -133,9 +134,14 @@ def _snapshot_from_data_dir(args: Args) -> Iterator[bytes]:
 def restore(args: Args) -> None:
     """Restore the cluster's state from a snapshot."""
     from raftstate.state.links import Links
-    from raftstate.state.snapshot import rows_in
+    from raftstate.state.snapshot import rows_in, tokens_in
 
-    path, tables = Path(args.positional[0]), set()
+    path, tables, tokens = Path(args.positional[0]), set(), []
+
+    def examine(chunk: bytes) -> None:
+        tables.add(rows_in(chunk)[0])
+        tokens.extend(tokens_in(chunk))
+
     with Progress(f"Verifying {path}") as progress:
         with stating_outcome():
             if os.path.exists(path) and not os.path.isfile(path):  # unlike Path's methods, these never raise
@@ -143,11 +149,13 @@ def restore(args: Args) -> None:
                     f"{path} is not a regular file. A snapshot is read twice, to verify it and to send it, so it "
                     "cannot come from a pipe: write it to a file first"
                 )
-            summary = _read(path, lambda chunk: tables.add(rows_in(chunk)[0]))
+            summary = _read(path, examine)
             api = Api.of(args)
             require_agent(api, progress, NOT_RESTORED)
             progress.step = "Checking whether this datacenter replicates from another"
             source = replication_source(api)
+            progress.step = "Checking which ACL tokens the snapshot lacks"
+            warn_of_lost_tokens(api, tokens)
             with path.open("rb") as file:
                 upload(api, progress, file, foreign=args.boolean("foreign"))
         progress.step = "Checking replication and links after the restore"

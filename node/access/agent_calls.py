@@ -51,8 +51,10 @@ _READ_RPCS = frozenset(
         rpcs.GetAutopilotHealth.rpc_name,
         rpcs.GetAutopilotSettings.rpc_name,
         mesh.SEEN,
+        mesh.TOKENS,
     }
 )
+_RPC_RESOURCES = dict.fromkeys(peering.WRITE_RPCS, "peering") | {mesh.TOKENS: "acl"}
 _KV_PREFIX_QUERIES = frozenset({"kv.list", "kv.keys", "kv.locked"})
 
 ResultFilter = Callable[[Any], Any]
@@ -154,7 +156,7 @@ class RpcAuthorizer:
     async def operate(self, node: str, token: str | None, rpc_name: str) -> None:
         """Authorize the operator RPC named ``rpc_name``. Raises Refused (403)."""
         if self.is_checked(token) and rpc_name not in _UNRESTRICTED_RPCS:
-            resource = "peering" if rpc_name in peering.WRITE_RPCS else "operator"
+            resource = _RPC_RESOURCES.get(rpc_name, "operator")
             await self._require(node, token, [Permission(resource, READ if rpc_name in _READ_RPCS else WRITE)])
 
     async def tap(self, node: str, token: str | None, params: Mapping[str, Any]) -> None:

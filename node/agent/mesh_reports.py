@@ -12,7 +12,7 @@ import contextlib
 import logging
 import time
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 import msgspec
 
@@ -36,6 +36,7 @@ from node.mesh.reports import (
     AgentTraffic,
     ReportInstructions,
     SidecarState,
+    TokenUser,
 )
 from node.tasks import Tasks
 from raftstate.model.catalog import CRITICAL, KIND_CONNECT_PROXY, PASSING
@@ -66,6 +67,7 @@ class MeshReports:
         self._extra_report: asyncio.Task[None] | None = None
         self._watched = False
         self.access_defaults: AccessDefaults | None = None
+        self.token_users: Callable[[], Iterable[TokenUser]] = tuple
         traffic.on_calls, traffic.on_failure = self._queue_calls, self._report_now
 
     async def run(self) -> None:
@@ -146,7 +148,14 @@ class MeshReports:
         """Return the next report."""
         pairs = self._traffic.pairs(time.time())
         egress = self._traffic.egress(time.time())
-        return AgentTraffic(pairs, tuple(self._sidecars()), self._since, egress, self.access_defaults)
+        return AgentTraffic(
+            pairs,
+            tuple(self._sidecars()),
+            self._since,
+            egress,
+            self.access_defaults,
+            token_users=tuple(self.token_users()),
+        )
 
     def _sidecars(self) -> list[SidecarState]:
         states = []

@@ -24,6 +24,8 @@ TRAFFIC = "mesh.traffic"
 """The RPC that returns the traffic of the whole mesh."""
 SEEN = "mesh.seen"
 """The RPC that returns all recorded calls, with method and path where known."""
+TOKENS = "mesh.tokens"
+"""The RPC that returns what depends on which ACL token."""
 ROUTES = "mesh.routes"
 """The RPC that returns the traffic of the gateways' routes."""
 HISTORY = "mesh.history"
@@ -157,6 +159,16 @@ class EgressTraffic(_Row, frozen=True):
     counts: EgressCounts
 
 
+class TokenUser(_Row, frozen=True):
+    """Something on a host that depends on an ACL token."""
+
+    kind: str
+    """``sidecar``, ``gateway``, ``registration`` or ``agent``."""
+    name: str
+    """The instance; for an agent, the kind of token."""
+    accessor_id: str
+
+
 class AgentTraffic(_Row, frozen=True):
     """One agent's report."""
 
@@ -166,6 +178,8 @@ class AgentTraffic(_Row, frozen=True):
     """When the agent started recording, as Unix time."""
     egress: tuple[EgressTraffic, ...] = ()
     access_defaults: AccessDefaults | None = None
+    """None from agents of older releases."""
+    token_users: tuple[TokenUser, ...] | None = None
     """None from agents of older releases."""
 
 

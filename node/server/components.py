@@ -17,7 +17,7 @@ from node.config import ClusterConfig, NodeConfig
 from node.external.rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
 from node.federation.local_cluster import LocalCluster
 from node.federation.server import Federation
-from node.mesh.reports import CALLS, HISTORY, PROBE, PROBE_RESULTS, REPORT, ROUTES, SEEN, TAP, TRAFFIC
+from node.mesh.reports import CALLS, HISTORY, PROBE, PROBE_RESULTS, REPORT, ROUTES, SEEN, TAP, TOKENS, TRAFFIC
 from node.operator_rpcs import (
     CreateJoinToken,
     GetFeatureLevel,
@@ -99,6 +99,7 @@ def make_mesh(core: ServerCore) -> MeshTraffic:
     core.handlers.add_raw(REPORT, mesh.report)
     core.handlers.add_raw(TRAFFIC, mesh.traffic)
     core.handlers.add_raw(SEEN, mesh.observed_calls)
+    core.handlers.add_raw(TOKENS, mesh.token_users)
     core.handlers.add_raw(CALLS, mesh.record_calls)
     core.handlers.add_raw(ROUTES, mesh.routes)
     core.handlers.add_raw(HISTORY, mesh.history)

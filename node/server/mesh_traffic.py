@@ -170,6 +170,18 @@ class MeshTraffic:
         await self.traffic({})
         return seen_of(*self._latest)
 
+    async def token_users(self, params: dict[str, Any]) -> dict[str, Any]:
+        """Return what depends on which ACL token, and the nodes for which that is not known."""
+        await self.traffic({})
+        reports, silent = self._latest
+        users = [
+            {"Node": node, "Kind": user.kind, "Name": user.name, "AccessorID": user.accessor_id}
+            for node, report in sorted(reports, key=lambda item: item[0])
+            for user in report.token_users or ()
+        ]
+        older = {node for node, report in reports if report.token_users is None}.intersection(self._agents())
+        return {"Users": users, "Unknown": sorted(silent | older)}
+
     async def routes(self, params: dict[str, Any]) -> dict[str, list[RouteTraffic]]:
         """Return the traffic of the routes of one ``gateway``, or of all."""
         await self.traffic({})

@@ -14,7 +14,9 @@ from typing import Any
 import msgspec
 
 from raftstate.errors import SnapshotDamaged
+from raftstate.model.acl import Token
 from raftstate.model.certificates import CAConfig
+from raftstate.state.acl_tables import Tokens
 from raftstate.state.families import family_tables
 from raftstate.state.free_store import free_store
 from raftstate.state.setting_tables import CA_CONFIG
@@ -183,6 +185,15 @@ def trust_domain_of(store: Store) -> str:
     """Return the trust domain of a state, or an empty string if it has none yet."""
     config = store.ca_config.rows.get("")
     return config.trust_domain if config is not None else ""
+
+
+def tokens_in(chunk: bytes) -> list[Token]:
+    """Return the ACL tokens in a chunk of a snapshot; none if the chunk is malformed."""
+    try:
+        name, body = _decoder.decode(chunk)
+        return msgspec.msgpack.decode(body, type=list[Token]) if name == Tokens.name else []
+    except msgspec.DecodeError:
+        return []
 
 
 def trust_domain_in(chunk: bytes) -> str:

@@ -181,6 +181,7 @@ REFUSED: list[tuple[str, str, Any, str]] = [
     ("GET /v1/mesh/history/{service}", "/v1/mesh/history/web", None, WEB_R),
     ("GET /v1/mesh/gateways/{gateway}", "/v1/mesh/gateways/web", None, WEB_R),
     ("GET /v1/mesh/seen", "", None, OP_R),
+    ("GET /v1/mesh/tokens", "", None, ACL_R),
     ("GET /v1/mesh/tap/{service}", "/v1/mesh/tap/web?status=none", None, WEB_W),
 ]  # fmt: skip
 """Endpoints that refuse (403) who lacks something."""

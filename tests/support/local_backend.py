@@ -15,7 +15,7 @@ from node.backend import APPLY_TIMEOUT_S, Applied, Contact, OnApplied, QueryResu
 from node.errors import NoPath, Refused, Unreachable
 from node.external.rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
 from node.federation.backend import RemoteBackends
-from node.mesh.reports import CALLS, HISTORY, REPORT, ROUTES, SEEN, TAP, TRAFFIC
+from node.mesh.reports import CALLS, HISTORY, REPORT, ROUTES, SEEN, TAP, TOKENS, TRAFFIC
 from node.reads.store_reads import StoreReads, outcome
 from node.replication_rpcs import GetReplicationStatus
 from node.server.acl_writes import decode_write
@@ -194,6 +194,8 @@ class LocalBackend:
             return to_builtins(await self.mesh.report(dict(params or {})))
         if rpc_name in (TRAFFIC, SEEN):
             return await (self.mesh.traffic if rpc_name == TRAFFIC else self.mesh.observed_calls)({})
+        if rpc_name == TOKENS:
+            return await self.mesh.token_users({})
         if rpc_name in (ROUTES, HISTORY):
             return to_builtins(
                 await (self.mesh.routes if rpc_name == ROUTES else self.mesh.history)(dict(params or {}))

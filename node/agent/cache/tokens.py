@@ -91,6 +91,11 @@ class SidecarTokens:
         self._errors.pop(sidecar_id, None)
         self._files.put(FOLDER, sidecar_id, None)
 
+    def accessor_of(self, sidecar_id: str) -> str:
+        """Return the accessor ID of a sidecar's token; empty if it is not known."""
+        token = self._tokens.get(sidecar_id)
+        return token.accessor_id if token is not None else ""
+
     def error(self, sidecar_id: str, hashed: str) -> str:
         """Return why a sidecar's token was rejected, or an empty string if ``hashed`` is not that token's hash."""
         token = self._tokens.get(sidecar_id)

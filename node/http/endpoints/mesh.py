@@ -11,17 +11,17 @@ import msgspec
 from aiohttp import web
 
 from node.errors import Refused
-from node.http.context import FILTER, OPERATOR_READ, Context, Routes, requires_write
+from node.http.context import ACL_READ, FILTER, OPERATOR_READ, Context, Routes, requires_write
 from node.http.endpoints.intentions import IntentionBody, name_of, prepare_intention, source_of
 from node.http.errors import BadRequest
 from node.http.options import path_part, read_options
 from node.http.respond import filtered_by_acls, json_response, query_headers
-from node.http.responses.mesh import MeshSeen, MeshTraffic
+from node.http.responses.mesh import MeshSeen, MeshTokens, MeshTraffic
 from node.http.shared_datacenters import SharedResults, read_shared
 from node.http.writing import body_as
 from node.input.config_entries import stored_entry
 from node.mesh.egress import egress_effects, narrow_callers
-from node.mesh.reports import SEEN, TAP, TapReply, TapRequest
+from node.mesh.reports import SEEN, TAP, TOKENS, TapReply, TapRequest
 from node.mesh.shared_traffic import combined_seen
 from node.mesh.simulate import Effect, changed, simulated, unchecked_effect
 from node.queries.gateways import entries_of
@@ -44,6 +44,13 @@ async def traffic(ctx: Context, request: web.Request) -> web.StreamResponse:
     contact = ctx.backend.contact()
     headers = query_headers(index, contact.known_leader, contact.last_contact_ms, "stale")
     return json_response(value, headers=headers | filtered_by_acls(ctx.mesh.filtered))
+
+
+@routes.add("GET", "/v1/mesh/tokens", access=ACL_READ, response=MeshTokens)
+async def tokens(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """The sidecars, gateways, registrations and agents that depend on each ACL token."""
+    await ctx.mesh.refresh()
+    return json_response(await ctx.unfiltered.operator(TOKENS, {}))
 
 
 @routes.add("GET", "/v1/mesh/seen", access=OPERATOR_READ, response=MeshSeen)

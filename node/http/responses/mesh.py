@@ -226,6 +226,22 @@ class SeenPair(TypedDict):
     Requests: list[SeenRequest]
 
 
+class TokenUser(TypedDict):
+    """A ``sidecar``, ``gateway``, ``registration`` or ``agent``. ``Name`` is the instance, or the kind of token."""
+
+    Node: str
+    Kind: str
+    Name: str
+    AccessorID: str
+
+
+class MeshTokens(TypedDict):
+    """``/v1/mesh/tokens``. ``Unknown``: the nodes whose agents do not report their tokens."""
+
+    Users: list[TokenUser]
+    Unknown: list[str]
+
+
 class MeshSeen(TypedDict):
     """``/v1/mesh/seen``. ``Since``: when each node's agent started recording. ``Uncounted``: services with a sidecar
     that does not report the calls it admits, such as Envoy.

@@ -1,0 +1,71 @@
+"""The warning of ``lictor snapshot restore`` about the ACL tokens that the snapshot lacks, and who uses them."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Collection, Iterable, Iterator
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from cli.client import Api
+from cli.errors import CliError
+from cli.output import note, one_line
+
+if TYPE_CHECKING:
+    from raftstate.model.acl import Token
+
+_EFFECTS = {
+    "sidecar": "the sidecar of {Name} on {Node} will reject all inbound calls",
+    "gateway": "the gateway {Name} on {Node} will get no more updates, and a terminating one will reject all calls",
+    "agent": "the agent on {Node} will lose its {Name} token",
+    "registration": "the agent on {Node} will be unable to register {Name} again",
+}
+_REMEDY = (
+    "After the restore, give each a new token, or create the old one again: lictor acl token create -accessor ID "
+    "-secret SECRET. A sidecar or gateway needs a restart or reload for a new token, and an agent needs `lictor acl "
+    "set-agent-token`. See docs/tasks/backup-and-restore.md."
+)
+
+
+def warn_of_lost_tokens(api: Api, saved: Collection[Token]) -> None:
+    """Print the warning, if there is one. Call this before the restore, which can delete the caller's token."""
+    from raftstate.model.acl import ANONYMOUS_ID
+
+    try:
+        current = msgspec.convert(api.get("/v1/acl/tokens").json(), list[dict[str, Any]])
+    except (CliError, msgspec.ValidationError):
+        return  # ACLs are disabled, or the restore will fail too
+    hashes, accessors = {token.secret_hash for token in saved}, {ANONYMOUS_ID, *(row.accessor_id for row in saved)}
+    lost = {
+        token["AccessorID"]: token
+        for token in current
+        if token["AccessorID"] not in accessors
+        and hashlib.sha256(token.get("SecretID", "").encode()).hexdigest() not in hashes
+    }
+    if not lost:
+        return
+    try:
+        usage = api.get("/v1/mesh/tokens").json()
+    except CliError:
+        usage = {"Users": [], "Unknown": ["this cluster"]}  # an older release
+    note(f"Warning: the snapshot lacks {len(lost)} of the current ACL tokens, so the restore deletes them:")
+    for line in _lines(lost, usage["Users"]):
+        note(f"  {one_line(line)}")
+    if usage["Unknown"]:
+        note(f"Sidecars, gateways and agents of {one_line(', '.join(usage['Unknown']))} may use them too.")
+    note(_REMEDY)
+
+
+def _lines(lost: dict[str, dict[str, Any]], users: Iterable[dict[str, str]]) -> Iterator[str]:
+    """Yield a line for each user of a lost token, and then for each token that has no known user."""
+    unused = dict(lost)
+    for user in users:
+        if (accessor_id := user["AccessorID"]) in lost and (effect := _EFFECTS.get(user["Kind"])):
+            unused.pop(accessor_id, None)
+            yield f"{accessor_id}: {effect.format_map(user)}"
+    for accessor_id, token in unused.items():
+        names = [row["ServiceName"] for row in token.get("ServiceIdentities") or ()]
+        names += [row["NodeName"] for row in token.get("NodeIdentities") or ()]
+        label = ", ".join(filter(None, (token.get("Description"), *names)))
+        yield f"{accessor_id}: no known user" + (f" ({label})" if label else "")
