@@ -108,7 +108,7 @@ class UpdateStream:
         self._url = f"{api.endpoint.url}/v1/agent/connect/proxy/{quote(sidecar_id)}/stream"
         self._ack_url = f"{api.endpoint.url}/v1/agent/connect/answer/{quote(sidecar_id)}"
         self._upstreams_url = f"{api.endpoint.url}/v1/agent/connect/upstreams/{quote(sidecar_id)}"
-        self._dns_url = f"{api.endpoint.url}/v1/agent/connect/dns/{quote(sidecar_id)}"
+        self._dns_url = f"{api.endpoint.url}/v1/agent/connect/dns/{quote(sidecar_id)}?aliases"
         self.on_demand = UpstreamRequests(self._request_upstreams)
         self._ack_task: asyncio.Task[None] | None = None
         self._body = msgspec.json.encode(definition)
@@ -365,10 +365,10 @@ class UpdateStream:
         """Ask the agent for these on-demand upstreams, and return whether it has accepted the request."""
         return await self._put(self._upstreams_url, names) is not None
 
-    async def query_dns(self, query: bytes, udp: bool) -> bytes:
+    async def query_dns(self, query: bytes, udp: bool) -> DnsMessage:
         """Return the agent's response to a DNS query under the sidecar's ACL token; empty if there is none."""
         body = await self._put(self._dns_url, DnsMessage(query, udp))
-        return msgspec.json.decode(body, type=DnsMessage).message if body else b""
+        return msgspec.json.decode(body, type=DnsMessage) if body else DnsMessage()
 
     async def _put(self, url: str, body: object) -> bytes | None:
         """Return the body of the agent's response, or None if the request has failed."""

@@ -26,7 +26,8 @@ from raftstate.model.catalog import (
 )
 from raftstate.model.clean import Address, Name, TaggedAddress, bare_host
 from raftstate.model.durations import format_duration
-from raftstate.model.input_warnings import warn_if_lenient
+from raftstate.model.input_warnings import warn, warn_if_lenient
+from raftstate.model.transparent import REGISTERED_ADDRESS, extra_address_problem
 from raftstate.model.wire import Wire, from_fields_of
 
 TYPE_SIDECAR = "lictor-sidecar"
@@ -288,6 +289,10 @@ class ServiceDefinition(Wire, frozen=True):
             return f"Invalid Service Meta: {problem}"
         if self.address in ("0.0.0.0", "::", "[::]"):
             return f"Invalid service address: {self.address!r} is not an address that clients can connect to"
+        if (virtual := self.tagged_addresses.get(REGISTERED_ADDRESS)) and (
+            problem := extra_address_problem(virtual.address)
+        ):
+            warn(f"transparent proxies ignore the tagged address virtual: {virtual.address[:80]!r} {problem}")
         if self.kind not in ("", KIND_CONNECT_PROXY, *ALL_GATEWAYS):
             kinds = ", ".join((KIND_CONNECT_PROXY, *ALL_GATEWAYS))
             return f"Kind {self.kind!r} is not supported: use {kinds}, or omit it"

@@ -17,9 +17,10 @@ from raftstate.chain.kinds.mesh import is_mesh_only
 from raftstate.chain.transparent import transparent_proxy_of
 from raftstate.model.address import LOOPBACK, is_ip
 from raftstate.model.catalog import ServiceProxy, Upstream
-from raftstate.model.clusters import peer_of, split_qualified_name
-from raftstate.model.sidecar import SidecarUpstream, settings_of
+from raftstate.model.clusters import federated_datacenter, peer_of, split_qualified_name
+from raftstate.model.sidecar import Endpoint, SidecarUpstream, settings_of
 from raftstate.model.transparent import (
+    AMBIGUOUS,
     DEFAULT_OUTBOUND_PORT,
     DNS_PORT_KEY,
     ON_DEMAND_MAX,
@@ -27,6 +28,7 @@ from raftstate.model.transparent import (
     MeshService,
     TransparentConfig,
     TransparentProxy,
+    instance_on_node,
     parse_upstream_name,
     restriction,
 )
@@ -35,6 +37,10 @@ Entry = Mapping[str, Any] | None
 NewFeed = Callable[[Upstream, ViewSet], UpstreamFeed]
 Configure = Callable[[UpstreamFeed], SidecarUpstream | None]
 UNREADABLE_MAX = 100
+AMBIGUOUS_ERROR = (
+    "several services or instances are registered at the address that was dialed; call the service by name, or give "
+    "each its own address or port"
+)
 _UNNAMED_SERVICE = "\0"
 _WILDCARDS = {"0.0.0.0": LOOPBACK, "::": "::1"}
 
@@ -157,10 +163,10 @@ class TransparentFeed:
         return [item.feed for item in self._upstreams.values()]
 
     def _locate(self, name: str) -> tuple[str, str]:
-        """Return the service and peer of a `MeshService.name`."""
+        """Return the service and cluster of a `MeshService.name`."""
         service, cluster = split_qualified_name(name)
         row = self._addresses.by_key(MeshService).get(name.lower()) if self._addresses is not None else None
-        return (service, peer_of(cluster)) if peer_of(cluster) and (row is None or row.imported) else (name, "")
+        return (service, cluster) if cluster and (row is None or row.imported) else (name, "")
 
     def invalidate(self) -> None:
         """Have the next call of :meth:`upstreams` recompute all of them."""
@@ -181,13 +187,13 @@ class TransparentFeed:
         for name in self.wanted if self._addresses is not None else ():
             item = before.get(name)
             if item is None or item.is_stale or not is_unchanged:
-                service, peer = self._locate(parse_upstream_name(name)[0])
+                service, cluster = self._locate(parse_upstream_name(name)[0])
                 if not token.allows("service", service, READ):
                     error = f"the sidecar's ACL token lacks service:read on {service!r}; add it to the token's policy"
                     result.append(SidecarUpstream(name, service, "", 0, error=error, on_demand=True))
                     continue
-                if item is None or item.destination != (service, peer):
-                    item = _OnDemand(name, (service, peer), self._view_set, self._new_feed)
+                if item is None or item.destination != (service, cluster):
+                    item = _OnDemand(name, (service, cluster), self._view_set, self._new_feed)
                 item.update(proxy, configure)
             self._upstreams[name] = item
             result.append(item.config)
@@ -201,19 +207,23 @@ def _restrictions(service: MeshService) -> Iterator[str]:
     """Yield the digests of the names and addresses that would otherwise reach a service outside the mesh."""
     if not service.outside_mesh:
         yield restriction(service.key)
-    yield from map(restriction, service.manual_addresses)
+    yield from map(restriction, (*service.manual_addresses, *service.ambiguous_addresses))
     endpoints = [(host, service.port) for host in service.hosts]
     for host, port in (*endpoints, *((item.address, item.port) for item in service.instances)):
         yield restriction(str(ip_address(host)) if is_ip(host) else host, port)
 
 
 class _OnDemand:
-    """One on-demand upstream, with its last configuration. ``destination`` is its service and peer."""
+    """One on-demand upstream, with its last configuration. ``destination`` is its service and cluster."""
 
     def __init__(self, name: str, destination: tuple[str, str], view_set: ViewSet, new_feed: NewFeed) -> None:
         self.destination = destination
-        self._upstream = Upstream(destination[0], upstream_name=name, destination_peer=destination[1])
+        service, cluster = destination
+        self._upstream = Upstream(
+            service, upstream_name=name, datacenter=federated_datacenter(cluster), destination_peer=peer_of(cluster)
+        )
         self.feed = new_feed(self._upstream, ViewSet(view_set, self._mark_stale))
+        self.feed.bypasses_chain = bool(parse_upstream_name(name)[1])  # as in Consul
         self.config: SidecarUpstream | None = None
         self.is_stale = True
 
@@ -222,8 +232,11 @@ class _OnDemand:
 
     def update(self, proxy: ServiceProxy, configure: Configure) -> None:
         # As in Consul, a declared upstream's settings apply to the transparent calls too.
+        own = self._upstream
         declared = (
-            item for item in proxy.upstreams if (item.destination_name, item.destination_peer) == self.destination
+            item
+            for item in proxy.upstreams
+            if (item.destination_name, item.destination_peer) == (own.destination_name, own.destination_peer)
         )
         settings = next((item.config for item in declared), {})
         self.feed.update_settings(replace(self._upstream, config=settings), proxy.local_service_port)
@@ -232,15 +245,22 @@ class _OnDemand:
 
 
 def _on_demand(upstream: SidecarUpstream) -> SidecarUpstream:
-    """Mark an upstream as on demand. One for a single instance bypasses the discovery chain, as in Consul."""
+    """Mark an upstream as on demand. One for a single instance keeps only that instance, whatever its health."""
     upstream = replace(upstream, on_demand=True)
-    service, instance = parse_upstream_name(upstream.name)
+    instance = parse_upstream_name(upstream.name)[1]
     if not instance:
         return upstream
-    candidates = (*upstream.endpoints, *(item for target in upstream.targets.values() for item in target))
-    endpoints = {
-        (item.address, item.port): replace(item, healthy=True)
-        for item in candidates
-        if (item.service.lower(), item.service_id) == (service.lower(), instance)
-    }
-    return replace(upstream, plan=None, targets={}, endpoints=tuple(endpoints.values()))
+
+    def selected(endpoints: Iterable[Endpoint]) -> tuple[Endpoint, ...]:
+        return tuple(
+            replace(item, healthy=True)
+            for item in endpoints
+            if not item.gateway and instance in (item.service_id, instance_on_node(item.service_id, item.node))
+        )
+
+    return replace(
+        upstream,
+        endpoints=selected(upstream.endpoints),
+        targets={id: selected(endpoints) for id, endpoints in upstream.targets.items()},
+        error=AMBIGUOUS_ERROR if instance == AMBIGUOUS else upstream.error,
+    )

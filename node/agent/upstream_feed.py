@@ -21,6 +21,7 @@ from node.agent.traffic import (
 from node.agent.upstreams import Resolution, resolve
 from node.agent.views import View, ViewSet
 from proxy.authz import compile_policy
+from raftstate.chain.compiler import plain_plan
 from raftstate.chain.listener_name import is_listener
 from raftstate.model.catalog import CatalogService, ServiceInstance, Upstream
 from raftstate.model.clusters import peer_of, service_key
@@ -43,6 +44,8 @@ class UpstreamFeed:
         self._upstream, self._source, self._app_port = upstream, source, app_port
         self.listener: GatewayListener | None = None
         """Set if the upstream represents a gateway's listener."""
+        self.bypasses_chain = False
+        """Whether the upstream has all instances of its service, regardless of routers, splitters and resolvers."""
         self._options, self._view_set = options, view_set
         self._by_name: View | None = None
         self._proxies: View | None = None
@@ -134,6 +137,8 @@ class UpstreamFeed:
         if self._chain is None:
             return result
         plan = self._chain.plan(flat=flat)
+        if plan is not None and self.bypasses_chain:
+            plan = plain_plan(resolution.service, self._options.datacenter, self._cluster, plan.protocol)
         if plan is None or not self._instances.update(plan.targets, allow_unknown=partial):
             return unavailable
         result = self._with_plan(plan, result)

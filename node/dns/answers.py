@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import ipaddress
 import itertools
-import re
 import struct
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
@@ -16,6 +15,7 @@ from typing import TYPE_CHECKING
 from dnslib import CLASS, QTYPE, RCODE, DNSLabel, DNSQuestion, DNSRecord
 
 from node.config import DnsSettings
+from node.dns.aliases import instance_aliases, service_alias
 from node.dns.directory import Directory, ViewDirectory
 from node.dns.dual_stack import by_family
 from node.dns.edns import UDP_PLAIN_MAX
@@ -32,23 +32,32 @@ from node.dns.message import (
 from node.dns.recursion import Recursors
 from node.dns.response_cache import rebuild_with
 from node.errors import NoPath
-from raftstate.model.clusters import cluster_of, peer_of
+from raftstate.model.clusters import cluster_of, peer_of, qualified_name
+from raftstate.model.dns_name import (
+    ADDR,
+    CONNECT,
+    INGRESS,
+    LOOKUPS,
+    NODE,
+    QUERY,
+    VIRTUAL,
+    DnsName,
+    parse_name,
+    split_domain,
+)
 from raftstate.model.durations import parse_duration_s
-from raftstate.model.transparent import imported_name, ipv6_of
+from raftstate.model.transparent import ipv6_of
 
 if TYPE_CHECKING:
     from node.dns.datacenters import OtherDatacenters
 
 REFRESH_S, RETRY_S, EXPIRE_S, NEGATIVE_TTL_S = 3600, 600, 86400, 0
 BUILTIN_DOMAINS = ("consul", "lictor")
-LABELS_MAX = 16
 NAME_SERVERS_MAX = 3
 CNAMES_MAX = 3
 """The maximum length of a CNAME chain."""
 _ANY_CLASS = 255
 _ANY_TYPE = int(QTYPE.ANY)
-_NAME = re.compile(r"[a-z0-9_.-]{1,253}")
-_LOOKUP_TYPES = ("service", "connect", "ingress", "node", "addr", "query", "virtual")
 
 
 def served_domains(configured: Iterable[str]) -> tuple[str, ...]:
@@ -79,10 +88,19 @@ class Zone:
         """The domain used in our own records when the query does not include one."""
         self.domains = served_domains(custom_domains)
 
-    async def answer(self, request: DNSRecord, *, udp: bool, cname_depth: int = 0, client: str = "") -> bytes:
+    async def answer(
+        self,
+        request: DNSRecord,
+        *,
+        udp: bool,
+        cname_depth: int = 0,
+        client: str = "",
+        upstreams: set[str] | None = None,
+    ) -> bytes:
         """Return the reply to a request, within the size limit of its transport.
 
-        ``cname_depth`` is the number of CNAMEs followed so far. ``client`` is the client's address.
+        ``cname_depth`` is the number of CNAMEs followed so far. ``client`` is the client's address. With
+        ``upstreams``, mesh services resolve to aliases (`node.dns.aliases`), whose upstreams are added to that set.
         """
         reply = Reply(request, udp=udp, recursion_available=self._resolver is not None)
         edns = reply.edns
@@ -98,24 +116,23 @@ class Zone:
         name = str(request.q.qname).rstrip(".").lower()
         if name.endswith((".in-addr.arpa", ".ip6.arpa")):
             return await self._reverse(reply, request, name, udp=udp)
-        domain = next((item for item in self.domains if name == item or name.endswith("." + item)), None)
-        if domain is None:
+        labels, domain = split_domain(name, self.domains)
+        if not domain:
             return await self._recurse(reply, request, udp=udp)
         reply.authoritative = True
         if request.q.qtype == QTYPE.AXFR:
             reply.rcode = RCODE.NOTIMP
             return reply.pack()
-        labels = name[: -len(domain)].strip(".").split(".") if name != domain else []
         limit_answers = udp and edns.udp_bytes_max <= UDP_PLAIN_MAX
         question = _Question(reply, request.q.qtype, domain, limit_answers, cname_depth, edns.client or client)
+        question.upstreams = upstreams
         if not labels:
             exists = await self._apex(question)
         elif question.kind in (QTYPE.SOA, QTYPE.NS) and _is_subdomain(labels):
             exists = True  # resolvers that minimize query names (RFC 9156) may stop at an NXDOMAIN
         else:
-            exists = (
-                len(labels) <= LABELS_MAX and bool(_NAME.fullmatch(name)) and await self._lookup(question, labels)
-            )
+            parsed = parse_name(labels, self._datacenter, srv=question.kind == QTYPE.SRV)
+            exists = parsed is not None and await self._lookup(question, parsed)
         if not reply.answer_count and not reply.truncated:
             reply.rcode = RCODE.NOERROR if exists else RCODE.NXDOMAIN
             reply.authority(wire_name(domain), QTYPE.SOA, _soa(domain), NEGATIVE_TTL_S)
@@ -151,51 +168,49 @@ class Zone:
         if not servers:
             reply.answer(QTYPE.NS, wire_name(f"{self._node_name}.node.{self._datacenter}.{domain}"), ttl_s)
 
-    async def _lookup(self, question: _Question, labels: list[str]) -> bool:
-        """Answer for ``<name>.<lookup type>[.<datacenter>]``; return whether the name exists."""
-        if (imported := imported_name(labels)) and labels[-1] != self._datacenter:
-            return await self._virtual(question, imported)
-        position = next(
-            (position for position in range(len(labels) - 1, -1, -1) if labels[position] in _LOOKUP_TYPES), None
-        )
-        if position is None and question.kind == QTYPE.SRV and len(labels) >= 2 and labels[1].startswith("_"):
-            labels = [*labels[:2], "service", *labels[2:]]  # RFC 2782 names omit the type: _web._tcp.consul
-            position = 2
-        if not position or (datacenter := self._datacenter_in(labels[position + 1 :])) is None:
+    async def _lookup(self, question: _Question, name: DnsName) -> bool:
+        """Answer for a name; return whether it exists."""
+        if name.lookup == ADDR:
+            return self._hex_address(question, name.name)
+        if name.lookup == VIRTUAL:
+            return await self._virtual(question, name.key)
+        if (directory := await self._directory_of(name.cluster)) is None:
             return False
-        name_labels, lookup_type = labels[:position], labels[position]
-        if lookup_type == "addr":
-            return self._hex_address(question, name_labels)
-        if lookup_type == "virtual":
-            return datacenter == self._datacenter and await self._virtual(question, ".".join(name_labels))
-        directory = self._directory if datacenter == self._datacenter else await self._other_directory(datacenter)
-        if directory is None:
-            return False
-        if lookup_type == "node":
-            return await self._node(question, directory, ".".join(name_labels))
-        if lookup_type == "query":
-            return await self._query(question, directory, name_labels)
-        tag = ""
-        if len(name_labels) == 2 and name_labels[0].startswith("_") and name_labels[1].startswith("_"):
-            service, tag = name_labels[0][1:], name_labels[1][1:]
-            tag = "" if tag == "tcp" else tag  # RFC 2782: the protocol
+        if name.lookup == NODE:
+            return await self._node(question, directory, name.name)
+        if name.lookup == QUERY:
+            question.reply.edns.depends_on_client = True
+            instances, service, ttl = await directory.run_prepared_query(name.name, question.client)
+        elif service := await directory.service_name(name.name) or "":
+            instances, ttl = await self._find_instances(directory, name, service), ""
         else:
-            # A tag may contain dots; a service name in DNS may not.
-            service, tag = name_labels[-1], ".".join(name_labels[:-1])
-        registered_name = await directory.service_name(service)
-        if registered_name is None:
             return False
-        instances = await self._find_instances(
-            directory, lookup_type, registered_name, tag, may_be_protocol=name_labels[-1] == "_udp"
-        )
         if not instances:
             return False
-        ttl_s = self._settings.service_ttl_s(registered_name)
-        if question.kind == QTYPE.SRV:
-            await self._srv_records(question, instances, ttl_s)
-        else:
-            await self._addresses(question, instances, ttl_s)
+        if question.upstreams is not None and name.lookup != INGRESS:
+            instances = await self._through_mesh(question, name, service, instances, question.upstreams)
+        ttl_s = int(parse_duration_s(ttl)) if ttl else self._settings.service_ttl_s(service)
+        await (self._srv_records if question.kind == QTYPE.SRV else self._addresses)(question, instances, ttl_s)
         return True
+
+    async def _through_mesh(
+        self, question: _Question, name: DnsName, service: str, instances: Instances, upstreams: set[str]
+    ) -> Instances:
+        """Return aliases for the instances of a mesh service, and any other instances unchanged."""
+        first = instances.all[0]
+        if question.kind == QTYPE.SRV and all(target.speaks_mtls for target in instances.all):
+            return instances  # for native apps; these ports accept no plaintext
+        # A prepared query may have failed over to another cluster.
+        peer = first.datacenter.removesuffix(".peer") if first.datacenter.endswith(".peer") else ""
+        cluster = cluster_of(first.datacenter, peer, self._datacenter)
+        if (directory := await self._directory_of(cluster)) is None:
+            raise NoPath.unknown(cluster)
+        if not (mesh_name := await directory.mesh_name(service)):
+            return instances
+        key = qualified_name(mesh_name, cluster)
+        if name.lookup != QUERY and not name.tag and question.kind != QTYPE.SRV:
+            return service_alias(key, instances, upstreams)
+        return instance_aliases(key, instances, await directory.instances(mesh_name, "", connect=True), upstreams)
 
     async def _virtual(self, question: _Question, service: str) -> bool:
         """Answer with a service's virtual address."""
@@ -206,50 +221,22 @@ class Zone:
             question.reply.answer(QTYPE.AAAA, ipaddress.ip_address(ipv6_of(address)).packed, ttl_s)
         return bool(address)
 
-    async def _other_directory(self, datacenter: str) -> Directory | None:
+    async def _directory_of(self, cluster: str) -> Directory | None:
+        if not cluster:
+            return self._directory
         if self._others is None:
-            raise NoPath.unknown(datacenter)
-        if peer := peer_of(datacenter):
+            raise NoPath.unknown(cluster)
+        if peer := peer_of(cluster):
             return await self._others().peer_directory(peer)
-        return await self._others().directory(datacenter)
+        return await self._others().directory(cluster)
 
-    async def _find_instances(
-        self, directory: Directory, lookup_type: str, service: str, tag: str, *, may_be_protocol: bool
-    ) -> Instances:
-        if lookup_type == "ingress":
+    async def _find_instances(self, directory: Directory, name: DnsName, service: str) -> Instances:
+        if name.lookup == INGRESS:
             return await directory.gateways(service)
-        instances = await directory.instances(service, tag, connect=lookup_type == "connect")
-        if not instances and may_be_protocol:  # no instance is tagged "udp", so treat _udp as the protocol
-            instances = await directory.instances(service, "", connect=lookup_type == "connect")
+        instances = await directory.instances(service, name.tag, connect=name.lookup == CONNECT)
+        if not instances and name.tag_may_be_protocol:  # no instance is tagged "udp"
+            instances = await directory.instances(service, "", connect=name.lookup == CONNECT)
         return instances
-
-    async def _query(self, question: _Question, directory: Directory, name_labels: list[str]) -> bool:
-        """Answer from a prepared query. Its name may contain dots; the RFC 2782 form is ``_name._tcp``."""
-        if len(name_labels) > 1 and name_labels[0].startswith("_") and name_labels[-1].startswith("_"):
-            name_labels = [name_labels[0][1:], *name_labels[1:-1]]
-        question.reply.edns.depends_on_client = True
-        instances, service, ttl = await directory.run_prepared_query(".".join(name_labels), question.client)
-        if not instances:
-            return False
-        ttl_s = int(parse_duration_s(ttl)) if ttl else self._settings.service_ttl_s(service)
-        await (self._srv_records if question.kind == QTYPE.SRV else self._addresses)(question, instances, ttl_s)
-        return True
-
-    def _datacenter_in(self, suffix: list[str]) -> str | None:
-        """Parse the labels that follow the lookup type, and return their datacenter; None if they are invalid.
-
-        They have the form ``dc1`` or ``default.ns.default.ap.dc1.dc``, or are absent. ``eu.peer`` gives ``peer:eu``.
-        """
-        if len(suffix) == 1:
-            return suffix[0]
-        pairs = list(zip(suffix[1::2], suffix[::2], strict=False))
-        is_valid = all(
-            label in ("dc", "peer") or (label in ("ns", "ap") and name == "default") for label, name in pairs
-        )
-        names = dict(pairs)
-        if not is_valid or len(suffix) % 2 or {"dc", "peer"} <= names.keys():
-            return None
-        return cluster_of(peer=names["peer"]) if names.get("peer") else names.get("dc", self._datacenter)
 
     async def _addresses(self, question: _Question, instances: Instances, ttl_s: int) -> None:
         reply, limit = question.reply, self._settings.udp_answers_max if question.limit_answers else -1
@@ -283,13 +270,13 @@ class Zone:
     async def _resolve_host(self, host: bytes, question: _Question) -> list[Address]:
         """Return a host's addresses: resolved locally if the name is ours, otherwise by a recursor."""
         name = DNSLabel(host_labels(host))
-        text = str(name).rstrip(".").lower()
-        if not any(text.endswith("." + domain) for domain in self.domains):
+        if not split_domain(str(name), self.domains)[1]:
             return [] if self._resolver is None else await self._resolver.addresses(name)
         if question.cname_depth == CNAMES_MAX:
             return []
         request = DNSRecord(q=DNSQuestion(name, QTYPE.ANY if question.kind == QTYPE.SRV else question.kind))
-        return addresses_in(await self.answer(request, udp=False, cname_depth=question.cname_depth + 1))
+        depth = question.cname_depth + 1
+        return addresses_in(await self.answer(request, udp=False, cname_depth=depth, upstreams=question.upstreams))
 
     async def _srv_records(self, question: _Question, instances: Instances, ttl_s: int) -> None:
         """Answer with an SRV record for each instance."""
@@ -330,10 +317,10 @@ class Zone:
                 question.reply.answer(QTYPE.TXT, character_strings(_attribute(key, value)), ttl_s)
         return True
 
-    def _hex_address(self, question: _Question, name_labels: list[str]) -> bool:
+    def _hex_address(self, question: _Question, name: str) -> bool:
         """Answer for ``<address in hex>.addr``, the target of SRV records."""
         try:
-            packed = bytes.fromhex(name_labels[0]) if len(name_labels) == 1 else b""
+            packed = bytes.fromhex(name)
         except ValueError:
             return False
         kind = {4: QTYPE.A, 16: QTYPE.AAAA}.get(len(packed))
@@ -369,6 +356,8 @@ class _Question:
         """``kind`` is the query type (QTYPE)."""
         self.limit_answers = limit_answers
         """Whether to limit the number of addresses for this client."""
+        self.upstreams: set[str] | None = None
+        """See `Zone.answer`."""
 
     def wants(self, kind: int) -> bool:
         """Whether a record of this type answers the question."""
@@ -377,7 +366,7 @@ class _Question:
 
 def _is_subdomain(labels: list[str]) -> bool:
     """Whether a name has the form ``dc2``, ``service`` or ``service.dc2``, and so may have names below it."""
-    return len(labels) == 1 or (len(labels) == 2 and labels[0] in _LOOKUP_TYPES and labels[1] not in _LOOKUP_TYPES)
+    return len(labels) == 1 or (len(labels) == 2 and labels[0] in LOOKUPS and labels[1] not in LOOKUPS)
 
 
 def _soa(domain: str) -> bytes:

@@ -25,6 +25,7 @@ from node.queries.gateways import entries_of, gateways_to
 from node.queries.prepared_queries import instances, resolve_query, without_ignored_checks
 from node.queries.wan_addresses import translate_node
 from raftstate.model.catalog import CRITICAL, InstanceHealth, Node
+from raftstate.model.transparent import TAGGED_ADDRESS, MeshService
 
 if TYPE_CHECKING:
     from node.consul_fallback.client import ConsulFallback
@@ -147,6 +148,14 @@ class _FederatedDirectory:
         key = datacenter, service, tag, connect, shared.only_passing
         return shared.memo(key, result, lambda: shared.usable(result.decode(list[InstanceHealth]), datacenter, tag))
 
+    async def mesh_name(self, service: str) -> str:
+        result = await self.read("catalog.virtual_addresses")
+
+        def by_key() -> dict[str, str]:
+            return {row.key: row.name for row in result.decode(list[MeshService]) if row.had_sidecars}
+
+        return self._shared.memo((self._datacenter, "mesh"), result, by_key).get(service.lower(), "")
+
     async def gateways(self, service: str) -> Instances:
         depend_on(always_stale)
         with using_token(self._shared.token):
@@ -185,6 +194,15 @@ class _FederatedDirectory:
 class _PeerDirectory(_FederatedDirectory):
     """See `Directory`. A peer exports neither its ingress gateways nor its prepared queries."""
 
+    async def mesh_name(self, service: str) -> str:
+        for query in ("health.service", "health.connect"):  # older peers tag only sidecars
+            for row in (await self.read(query, {"service": service})).decode(list[InstanceHealth]):
+                proxy = row.service.proxy
+                name = row.service.service if proxy is None else proxy.destination_service_name
+                if name.lower() == service.lower() and TAGGED_ADDRESS in row.service.tagged_addresses:
+                    return name
+        return ""
+
     async def gateways(self, service: str) -> Instances:
         return Instances(())
 
@@ -200,6 +218,9 @@ class _ConsulDirectory:
 
     async def service_name(self, name: str) -> str | None:
         return name  # Consul's catalog ignores case
+
+    async def mesh_name(self, service: str) -> str:
+        return ""  # Consul's mesh is a different one
 
     async def instances(self, service: str, tag: str, *, connect: bool) -> Instances:
         return await self._instances("connect" if connect else "service", service, tag)

@@ -43,6 +43,8 @@ class Directory(Protocol):
 
     async def instances(self, service: str, tag: str, *, connect: bool) -> Instances: ...
 
+    async def mesh_name(self, service: str) -> str: ...
+
     async def gateways(self, service: str) -> Instances: ...
 
     async def run_prepared_query(self, name: str, client: str) -> tuple[Instances, str, str]: ...
@@ -137,6 +139,12 @@ class ViewDirectory:
             depend_on(view.unchanged_check())
             row = view.by_key(MeshService).get(service)
             return row.address if row is not None and authorizer.allows("service", row.service, READ) else ""
+
+    async def mesh_name(self, service: str) -> str:
+        """Return the registered spelling of a service that has or had sidecars; empty for any other."""
+        async with self._views.acquired("catalog.virtual_addresses", timeout_s=VIEW_LOAD_TIMEOUT_S) as view:
+            row = view.by_key(MeshService).get(service.lower())
+            return row.name if row is not None and row.had_sidecars else ""
 
     def _target(self, _: str, row: Any) -> Target | None:
         return target_of(_health(row), self._datacenter, self._location, only_passing=self.only_passing)

@@ -35,6 +35,13 @@ class Target(NamedTuple):
     distance: int
     by_family: tuple[Address, ...] = ()
     """The addresses for A and AAAA queries, if they are not just ``address``."""
+    datacenter: str = ""
+    """The labels that select its cluster: ``dc1`` or ``eu.peer``."""
+    node: str = ""
+    instance: str = ""
+    """Its ID; for a sidecar, the ID of the instance behind it."""
+    speaks_mtls: bool = False
+    """Whether it is a proxy or a native instance."""
 
 
 def address_of(host: str) -> Address | None:
@@ -74,7 +81,7 @@ def target_of(
     if absolute:
         name = address.data
     elif has_own_address or not _HOST_LABELS.fullmatch(row.node.node):
-        name = _labels(f"{address.data.hex()}.addr.{datacenter}")
+        name = address_name(address, datacenter)
     else:
         name = _labels(f"{row.node.node}.node.{datacenter}")
     addresses = by_family(address, instance_tags(row) if tags is None else tags)
@@ -87,7 +94,16 @@ def target_of(
         frozenset(tag.lower() for tag in row.service.tags),
         distance(origin, location_of_instance(row)),
         () if addresses == (address,) else addresses,
+        datacenter,
+        row.node.node,
+        row.service.id if row.service.proxy is None else row.service.proxy.destination_service_id,
+        row.service.proxy is not None or row.service.connect_native,
     )
+
+
+def address_name(address: Address, datacenter: str) -> bytes:
+    """Return the labels of the SRV target that encodes an address."""
+    return _labels(f"{address.data.hex()}.addr.{datacenter}")
 
 
 def remote_instances(
@@ -126,7 +142,9 @@ class Instances:
     def __init__(self, targets: Iterable[Target]) -> None:
         endpoints: dict[tuple[bytes, int], Target] = {}
         hosts: dict[bytes, Target] = {}
-        for target in targets:
+        self.all = tuple(targets)
+        """Also those that share an address and port."""
+        for target in self.all:
             endpoints.setdefault((target.name, target.port), target)
             for host in [target._replace(address=address) for address in target.by_family] or (target,):
                 hosts.setdefault(host.address.data, host)

@@ -29,6 +29,7 @@ from node.tasks import Tasks
 from raftstate.acl import Authorizer
 from raftstate.loop_load import LOOP
 from raftstate.metrics import counter, timing
+from raftstate.model.transparent import DnsMessage
 
 if TYPE_CHECKING:
     from node.consul_fallback.client import ConsulFallback
@@ -143,10 +144,12 @@ class DnsServer:
         await self._tasks.close()
         self._directory.stop()
 
-    async def respond(self, data: bytes, *, udp: bool, client: str = "") -> bytes | None:
+    async def respond(
+        self, data: bytes, *, udp: bool, client: str = "", upstreams: set[str] | None = None
+    ) -> bytes | None:
         """Return the reply to a message; None if the message is itself a reply, or is shorter than a header.
 
-        ``client``: the source address.
+        ``client``: the source address. ``upstreams``: see `Zone.answer`.
         """
         try:
             request = DNSRecord.parse(data)
@@ -157,7 +160,7 @@ class DnsServer:
         kind = str(QTYPE.get(request.q.qtype))
         entry = begin_entry()
         with _SECONDS.labels("ptr" if kind == "PTR" else "domain").measure():
-            reply = await self._reply(request, udp=udp, client=client)
+            reply = await self._reply(request, udp=udp, client=client, upstreams=upstreams)
         rcode = reply[3] & 15
         counter = _QUERIES.labels(kind, str(RCODE.get(rcode)))
         counter.add()
@@ -165,19 +168,21 @@ class DnsServer:
             self._response_cache.store(data, reply, entry, counter)
         return reply
 
-    async def respond_as(self, authorizer: Authorizer, data: bytes, udp: bool) -> bytes | None:
-        """Like `respond`, but with a client's permissions in place of the DNS token's."""
+    async def respond_as(self, authorizer: Authorizer, query: DnsMessage, aliases: bool) -> DnsMessage:
+        """Like `respond`, but with a client's permissions in place of the DNS token's. ``aliases``: use them."""
+        upstreams = set[str]() if aliases else None
         previous = CLIENT_AUTHORIZER.set(authorizer)
         try:
-            return await self.respond(data, udp=udp)
+            reply = await self.respond(query.message, udp=query.datagram, upstreams=upstreams)
+            return DnsMessage(reply or b"", upstreams=None if upstreams is None else tuple(upstreams))
         finally:
             CLIENT_AUTHORIZER.reset(previous)
 
-    async def _reply(self, request: DNSRecord, *, udp: bool, client: str) -> bytes:
+    async def _reply(self, request: DNSRecord, *, udp: bool, client: str, upstreams: set[str] | None) -> bytes:
         try:
             if self._is_stale():
                 raise NodeError("this node has not heard from the servers for longer than max_stale")
-            return await self._zone.answer(request, udp=udp, client=client)
+            return await self._zone.answer(request, udp=udp, client=client, upstreams=upstreams)
         except NodeError as error:
             log.info("cannot answer %s: %s", request.q.qname, error)
         except (DNSError, struct.error, ValueError) as error:

@@ -75,6 +75,7 @@ def _matcher(config: TransparentConfig, chains: Mapping[str, str], probes: tuple
     for service in config.services:
         action = _use(chains.get(upstream_name(service.name), REJECTED))
         by_address |= dict.fromkeys((service.address, ipv6_of(service.address), *service.manual_addresses), action)
+        by_address |= dict.fromkeys(service.ambiguous_addresses, _use(REJECTED))
         for instance in service.instances:
             chain = chains.get(upstream_name(service.name, instance.id), REJECTED)
             by_port.setdefault(instance.address, {})[str(instance.port)] = _use(chain)

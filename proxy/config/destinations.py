@@ -7,7 +7,14 @@ from contextlib import suppress
 from ipaddress import ip_address
 
 from raftstate.model.address import host_port, is_ip
-from raftstate.model.transparent import VIRTUAL_V6, MeshService, TransparentConfig, restriction, upstream_name
+from raftstate.model.transparent import (
+    AMBIGUOUS,
+    VIRTUAL_V6,
+    MeshService,
+    TransparentConfig,
+    restriction,
+    upstream_name,
+)
 
 _V6_PREFIX = VIRTUAL_V6.network_address.packed[:12]
 RESTRICTED = "(restricted)"
@@ -38,6 +45,8 @@ class Destinations:
         self.by_address[packed] = self.by_address[_V6_PREFIX + packed] = name
         for address in service.manual_addresses:
             self.by_address[ip_address(address).packed] = name
+        for address in service.ambiguous_addresses:
+            self.by_address[ip_address(address).packed] = upstream_name(service.name, AMBIGUOUS)
         for host in service.hosts:
             if is_ip(host):
                 endpoint = ip_address(host).packed, service.port

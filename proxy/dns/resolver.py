@@ -1,6 +1,7 @@
 """Answers an app's DNS queries: mesh services locally, other mesh names by the agent, the rest by the host's servers.
 
-Forwarded responses are returned unchanged, so truncation, EDNS and DNSSEC work as they do without a sidecar.
+No name of a mesh service resolves to a real address. Other responses are returned unchanged, so truncation, EDNS and
+DNSSEC work as they do without a sidecar.
 """
 
 from __future__ import annotations
@@ -14,14 +15,15 @@ import struct
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
-from dnslib import AAAA, CLASS, QTYPE, RCODE, RR, A, DNSError, DNSRecord
+from dnslib import AAAA, CLASS, QTYPE, RCODE, RR, A, DNSError, DNSLabel, DNSQuestion, DNSRecord
 
 from proxy.config.configuration import Configuration
 from proxy.logs.limited_log import BurstLog
 from proxy.net.dns_exchange import HEADER_BYTES, exchange_tcp, exchange_udp
 from raftstate.model.address import is_ip
+from raftstate.model.dns_name import CONNECT, QUERY, SERVICE, VIRTUAL, DnsName, parse_name, split_domain
 from raftstate.model.redirection import RELAY_PRIORITY
-from raftstate.model.transparent import MeshService, imported_name, ipv6_of
+from raftstate.model.transparent import DnsMessage, MeshService, alias_address, ipv6_of, is_virtual
 
 log = logging.getLogger("lictor.proxy")
 
@@ -45,14 +47,14 @@ def host_nameservers() -> list[Server]:
 
 
 class Resolver:
-    """Turns queries into responses. ``on_resolved`` gets each forwarded name's addresses before the app does."""
+    """Turns queries into responses. ``on_resolved`` gets the addresses of each name or upstream before the app."""
 
     def __init__(
         self,
         config: Configuration,
         on_resolved: Callable[[str, list[bytes]], Awaitable[None]],
         nameservers: Callable[[], Sequence[Server]] = host_nameservers,
-        query_agent: Callable[[bytes, bool], Awaitable[bytes]] | None = None,
+        query_agent: Callable[[bytes, bool], Awaitable[DnsMessage]] | None = None,
     ) -> None:
         self._query_agent = query_agent
         self._config, self._on_resolved, self._nameservers = config, on_resolved, nameservers
@@ -71,41 +73,100 @@ class Resolver:
             return query[:2] + bytes((0x80 | query[2] & 0x79, RCODE.FORMERR)) + bytes(8)
         if request.header.opcode:
             return _reply(request, RCODE.NOTIMP)
-        settings = self._config.destinations.config
-        name = b".".join(question.qname.label).decode("ascii", "replace").lower()
-        domain = next((item for item in settings.domains if f".{name}".endswith(f".{item}")), "")
-        if domain:
-            key, lookup = self._lookup(name.removesuffix(domain).rstrip("."))
-            if lookup == "virtual" or (lookup == "service" and question.qtype != QTYPE.SRV):
-                service = self._config.destinations.services.get(key)
-                if service is None and self._config.destinations.is_restricted(key):
-                    return _reply(request, RCODE.NXDOMAIN)  # the agent's DNS token might reveal its real address
-                if service and question.qclass == CLASS.IN and (lookup == "virtual" or not service.outside_mesh):
-                    return self._virtual_address(request, service)
-            servers = [settings.agent_dns] if settings.agent_dns else []
-        elif any(f".{kind}.{item}." in name for item in settings.domains for kind in ("service", "virtual")):
-            # A search domain was appended. The host's servers might be slow, or answer with a wildcard record.
-            return _reply(request, RCODE.NXDOMAIN)
+        settings, host = self._config.destinations.config, _text(question.qname)
+        labels, domain = split_domain(host, settings.domains)
+        name = self._parse(labels, srv=question.qtype == QTYPE.SRV) if domain else None
+        if name is not None and (response := self._from_table(request, name)) is not None:
+            return response
+        if name is not None and self._may_be_in_mesh(name):
+            response = await self._from_agent(query, name, udp=udp)
+        elif domain:
+            response = await self._forward(query, [settings.agent_dns] if settings.agent_dns else [], udp=udp)
+            if response and response[3] & 0xF == RCODE.NXDOMAIN:
+                # The agent's DNS token may lack permissions that the sidecar's token has.
+                response = await self._from_agent(query, None, udp=udp) or response
+        elif self._has_search_domain(host):
+            return _reply(request, RCODE.NXDOMAIN)  # the host's servers might be slow, or have a wildcard record
         else:
-            servers = list(self._nameservers())
-        response = await self._forward(query, servers, udp=udp)
-        if domain and self._query_agent is not None and response and response[3] & 0xF == RCODE.NXDOMAIN:
-            # The agent's DNS token may lack permissions that the sidecar's token has.
-            response = await self._query_agent(query, udp) or response
+            response = await self._forward(query, self._nameservers(), udp=udp)
         if not response:
             return _reply(request, RCODE.SERVFAIL)
         if question.qtype in (QTYPE.A, QTYPE.AAAA):
-            await self._on_resolved(name, _addresses_in(response))
+            records = _records(response)
+            if (redirected := await self._follow_cname(request, records, udp=udp)) is not None:
+                return redirected
+            if name is None or name.lookup == VIRTUAL or not any(map(is_virtual, _addresses(records))):
+                await self._on_resolved(host, _addresses(records))  # an alias is known by its upstream instead
         return response
 
-    def _lookup(self, name: str) -> tuple[str, str]:
-        """Return the service's key and the lookup type in a name without the domain."""
-        if self._config.self is not None:
-            name = name.removesuffix(f".{self._config.self.datacenter.lower()}")
-        if imported := imported_name(name.split(".")):
-            return imported, "virtual"
-        key, _, lookup = name.rpartition(".")
-        return key, lookup
+    def _parse(self, labels: Sequence[str], *, srv: bool = False) -> DnsName | None:
+        """Return the meaning of a name without its domain; None unless it can lead to a service's instances."""
+        name = parse_name(labels, self._config.self.datacenter if self._config.self is not None else "", srv=srv)
+        return name if name is not None and name.lookup in (SERVICE, CONNECT, VIRTUAL, QUERY) else None
+
+    def _from_table(self, request: DNSRecord, name: DnsName) -> bytes | None:
+        """Respond to a query for a service as a whole, which works without the agent."""
+        destinations = self._config.destinations
+        if name.lookup != VIRTUAL and (name.lookup == QUERY or name.cluster or request.q.qtype == QTYPE.SRV):
+            return None
+        key = f"{name.tag}.{name.key}" if name.tag else name.key  # a service's name may contain dots
+        service = destinations.services.get(key)
+        if service is None and destinations.is_restricted(key):
+            return _reply(request, RCODE.NXDOMAIN)  # the agent's DNS token might reveal its real address
+        if (
+            service is not None
+            and request.q.qclass == CLASS.IN
+            and (name.lookup == VIRTUAL or not service.outside_mesh)
+        ):
+            return self._virtual_address(request, service)
+        return None
+
+    def _may_be_in_mesh(self, name: DnsName) -> bool:
+        """Only the agent knows what a prepared query returns, and which services of other clusters have sidecars."""
+        return name.lookup != VIRTUAL and (name.lookup == QUERY or bool(name.cluster) or self._is_in_mesh(name))
+
+    def _is_in_mesh(self, name: DnsName) -> bool:
+        """Whether a name is known to belong to a local service with sidecars, or to one that is restricted."""
+        if name.lookup == QUERY or name.cluster:
+            return False
+        service = self._config.destinations.services.get(name.key)
+        return self._config.destinations.is_restricted(name.key) if service is None else service.had_sidecars
+
+    async def _from_agent(self, query: bytes, name: DnsName | None, *, udp: bool) -> bytes:
+        """Return the agent's response, in which the instances of mesh services have aliases; empty on failure."""
+        response = await self._query_agent(query, udp) if self._query_agent is not None else DnsMessage()
+        if response.upstreams is None:  # an older agent, which returns real addresses
+            return b"" if name is not None and self._is_in_mesh(name) else response.message
+        for upstream in response.upstreams:
+            if (address := socket.inet_aton(alias_address(upstream))) in response.message:
+                if address in self._config.destinations.by_address:
+                    self._log.warning(f"cannot resolve {upstream}: its alias is the virtual address of a service")
+                    return b""
+                await self._on_resolved(upstream, [address])
+        return response.message
+
+    async def _follow_cname(self, request: DNSRecord, records: list[RR], *, udp: bool) -> bytes | None:
+        """If another server has followed a CNAME to a mesh service, return a response without its real addresses."""
+        cnames = [record for record in records if record.rtype == QTYPE.CNAME and record.rdata]
+        for count, record in enumerate(cnames, 1):
+            labels, domain = split_domain(_text(record.rdata.label), self._config.destinations.config.domains)
+            if domain and (name := self._parse(labels)) is not None and self._is_in_mesh(name):
+                target = DNSRecord(q=DNSQuestion(record.rdata.label, request.q.qtype))
+                response = self._from_table(target, name)
+                if response is None:
+                    response = await self._from_agent(bytes(target.pack()), name, udp=udp)
+                rcode = response[3] & 0xF if response else RCODE.SERVFAIL
+                return _reply(request, rcode, [*cnames[:count], *_records(response)])
+        return None
+
+    def _has_search_domain(self, host: str) -> bool:
+        """Whether a host outside the mesh's domains is a mesh name to which a search domain was appended."""
+        for domain in self._config.destinations.config.domains:
+            start, found, _ = host.partition(f".{domain}.")
+            name = self._parse(start.split(".")) if found else None
+            if name is not None and (start.endswith((f".{SERVICE}", f".{VIRTUAL}")) or self._is_in_mesh(name)):
+                return True
+        return False
 
     def _virtual_address(self, request: DNSRecord, service: MeshService) -> bytes:
         name, kind, records = request.q.qname, request.q.qtype, []
@@ -151,9 +212,16 @@ def _reply(request: DNSRecord, rcode: int, records: Sequence[RR] = ()) -> bytes:
         return b""
 
 
-def _addresses_in(response: bytes) -> list[bytes]:
+def _text(name: DNSLabel) -> str:
+    return b".".join(name.label).decode("ascii", "replace").lower()
+
+
+def _records(response: bytes) -> list[RR]:
     try:
-        records = DNSRecord.parse(response).rr
-        return [bytes(item.rdata.data) for item in records if item.rtype in (QTYPE.A, QTYPE.AAAA) and item.rdata]
+        return list(DNSRecord.parse(response).rr)
     except _MALFORMED:
         return []
+
+
+def _addresses(records: Sequence[RR]) -> list[bytes]:
+    return [bytes(item.rdata.data) for item in records if item.rtype in (QTYPE.A, QTYPE.AAAA) and item.rdata]

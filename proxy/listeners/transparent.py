@@ -60,6 +60,8 @@ class TransparentListener:
             self._to_upstream(name, AcceptedSocket(fd, peer), "")
         elif (name := destinations.by_endpoint.get(destination)) is not None:
             self._to_upstream(name, AcceptedSocket(fd, peer), destinations.dialed.get(destination, ""))
+        elif (name := self.egress.names.upstream_of(destination[0], self._upstreams)) is not None:
+            self._to_upstream(name, AcceptedSocket(fd, peer), "")
         else:
             self.egress.accept(fd, peer, *destination, tproxy=tproxy)
 

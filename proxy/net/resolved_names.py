@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import re
+import socket
 from collections.abc import Iterable
 
 from proxy.net.hello import BadClientHello, server_name
+from raftstate.model.transparent import alias_address, is_virtual
 
 ADDRESSES_MAX, NAMES_PER_ADDRESS_MAX = 10_000, 4
 _HOSTNAME = re.compile(r"(?=.{1,253}$)(?:[a-z0-9_-]{1,63}\.)*[a-z0-9_-]*[a-z_][a-z0-9_-]*")
@@ -23,9 +25,11 @@ class ResolvedNames:
         """By name and address length: an address that the name was last resolved to."""
 
     def add(self, name: str, addresses: Iterable[bytes]) -> dict[bytes, tuple[str, ...]]:
-        """Record a DNS response, and return the entries that have changed."""
+        """Record a DNS response, and return the entries that have changed. For an alias, ``name`` is its upstream."""
         changed = {}
-        for address in addresses if is_hostname(name) else ():
+        for address in addresses:
+            if not is_hostname(name) and not _is_alias(address, name):
+                continue
             names = self.by_address.get(address, ())
             if names[:1] != (name,):
                 names = changed[address] = tuple(dict.fromkeys((name, *names)))[:NAMES_PER_ADDRESS_MAX]
@@ -46,11 +50,29 @@ class ResolvedNames:
         while len(self._latest) > ADDRESSES_MAX:
             del self._latest[next(iter(self._latest))]
 
+    def upstream_of(self, address: bytes, upstreams: Iterable[str]) -> str | None:
+        """Return the one upstream whose alias an address is.
+
+        ``upstreams`` are those in use, whose aliases the app may have resolved before the sidecar was reloaded.
+        """
+        if not is_virtual(address):
+            return None
+        found = [name for name in self.by_address.get(address, ()) if _is_alias(address, name)]
+        found = found or [name for name in upstreams if _is_alias(address, name)]
+        if len(found) != 1:
+            return None
+        self.add(found[0], [address])
+        return found[0]
+
     def in_other_family(self, address: bytes) -> bytes | None:
         """Return an IPv6 address of the host at an IPv4 address, or the reverse, if both have the same names."""
         names = self.by_address.get(address, ())
         other = self._latest.get((names[0], 16 if len(address) == 4 else 4)) if names else None
         return other if other is not None and set(self.by_address.get(other, ())) == set(names) else None
+
+
+def _is_alias(address: bytes, upstream: str) -> bool:
+    return socket.inet_aton(alias_address(upstream)) == address
 
 
 def is_hostname(text: str) -> bool:

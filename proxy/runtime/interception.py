@@ -15,7 +15,7 @@ from proxy.listeners.socket_store import SocketStore
 from proxy.net.resolved_names import ResolvedNames
 from proxy.net.tasks import Tasks
 from raftstate.model.address import LOOPBACK
-from raftstate.model.transparent import DNS_PORT_KEY
+from raftstate.model.transparent import DNS_PORT_KEY, DnsMessage
 
 if TYPE_CHECKING:
     from proxy.dns.server import DnsServer
@@ -27,8 +27,8 @@ Listen = Callable[[Sequence[socket.socket], frozenset[int]], None]
 """Receives the outbound listeners and the host ports. It must duplicate the sockets that it keeps."""
 ShareNames = Callable[[dict[bytes, tuple[str, ...]]], Awaitable[None]]
 """Receives the entries of `ResolvedNames` that have changed."""
-QueryAgent = Callable[[bytes, bool], Awaitable[bytes]]
-"""Receives a DNS query and whether it came by UDP. Returns the agent's response, or nothing."""
+QueryAgent = Callable[[bytes, bool], Awaitable[DnsMessage]]
+"""Receives a DNS query and whether it came by UDP. Returns the agent's response, or an empty one."""
 
 
 class Interception:
@@ -119,8 +119,8 @@ class Interception:
             return self._store.bind(KIND, name, host, port)
         return self._store.take_inherited(KIND, name, host, port) or _bind_udp(host, port)
 
-    async def _query_agent(self, query: bytes, udp: bool) -> bytes:
-        return await self.query_agent(query, udp) if self.query_agent is not None else b""
+    async def _query_agent(self, query: bytes, udp: bool) -> DnsMessage:
+        return await self.query_agent(query, udp) if self.query_agent is not None else DnsMessage()
 
     async def _remember(self, name: str, addresses: list[bytes]) -> None:
         if changed := self.names.add(name, addresses):

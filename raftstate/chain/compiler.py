@@ -84,11 +84,16 @@ def compile_plan(
     targets in other clusters, as servers below feature level 2 do.
     """
     if peer_of(cluster):
-        target = _new_target(service, datacenter, cluster)
-        node = f"resolver:{target.id}"
-        return Plan(service, "", node, {node: model.ResolverNode(target.id)}, {target.id: target}, default=False)
+        return plain_plan(service, datacenter, cluster)
     at_gateway = at_gateway or is_listener(service)
     return _Compiler(service, lookup, datacenter, cluster, at_gateway, budget, local_only).plan()
+
+
+def plain_plan(service: str, datacenter: str, cluster: str, protocol: str = "") -> Plan:
+    """Return the plan that sends calls to all instances of a service, and to which no entry applies."""
+    target = _new_target(service, datacenter, cluster)
+    node = f"resolver:{target.id}"
+    return Plan(service, protocol, node, {node: model.ResolverNode(target.id)}, {target.id: target}, not cluster)
 
 
 def _new_target(

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Sequence
-from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
+from collections.abc import Iterator
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
+from itertools import count
 
-from raftstate.model.clusters import cluster_of, qualified_name, split_qualified_name
+from raftstate.model.clusters import split_qualified_name
 from raftstate.model.wire import Row, Wire
 
 DIRECT, TRANSPARENT = "direct", "transparent"
@@ -19,6 +20,10 @@ VIRTUAL_V4 = IPv4Network("240.0.0.0/4")
 VIRTUAL_V6 = IPv6Network("fd6c:6963:746f::/96")
 """A service's IPv6 address has its IPv4 address in the low 32 bits."""
 TAGGED_ADDRESS = "consul-virtual"
+REGISTERED_ADDRESS = "virtual"
+"""The tag under which an instance registers one more address for its service."""
+AMBIGUOUS = "(ambiguous)"
+"""Stands for the instance at an address that several claim. No instance has this ID, so calls to it fail."""
 NAMESPACE_NOTE = "Started with "
 """In the notes of a sidecar's stream check, this precedes the flags that put its app in a network namespace."""
 NOT_ATTACHED = "the sidecar is not attached to "
@@ -33,6 +38,11 @@ def ipv6_of(address: str) -> str:
     return str(IPv6Address(int(VIRTUAL_V6.network_address) | int(IPv4Address(address))))
 
 
+def is_virtual(packed: bytes) -> bool:
+    """Whether a packed address is in `VIRTUAL_V4`."""
+    return len(packed) == 4 and packed[0] >= 240
+
+
 def upstream_name(service: str, instance: str = "") -> str:
     """Return the name of the on-demand upstream for a service, or for one instance that is dialed directly."""
     return f"{service}{_SUFFIX}/{instance}" if instance else service + _SUFFIX
@@ -44,18 +54,35 @@ def parse_upstream_name(name: str) -> tuple[str, str]:
     return (service, instance) if found else (name.removesuffix(_SUFFIX), "")
 
 
-def imported_name(labels: Sequence[str]) -> str:
-    """Return the `MeshService.key` for a DNS name without its domain; empty if it is not a peer's virtual address.
+def instance_on_node(instance: str, node: str) -> str:
+    """Return a name for an instance in :func:`upstream_name` that is unique. An ID is unique only on its node."""
+    return f"{instance}@{node}"
 
-    The forms are ``SERVICE.virtual.PEER`` and ``SERVICE.virtual.[default.ns.]PEER.peer``.
-    """
-    match labels:
-        case (
-            [*name, "virtual", peer]
-            | [*name, "virtual", peer, "peer"]
-            | [*name, "virtual", "default", "ns", peer, "peer"]
-        ) if name:
-            return qualified_name(".".join(name), cluster_of(peer=peer))
+
+def candidate_addresses(key: str) -> Iterator[str]:
+    """Yield the virtual addresses for a service's name in lower case. It gets the first one that is free."""
+    for attempt in count():
+        digest = hashlib.blake2b(f"{attempt} {key}".encode(), digest_size=4).digest()
+        number = int.from_bytes(digest) | int(VIRTUAL_V4.network_address)
+        if number >> 24 != 255 and number & 255 not in (0, 255):  # these look like broadcast addresses
+            yield str(IPv4Address(number))
+
+
+def alias_address(upstream: str) -> str:
+    """Return an on-demand upstream's *alias*: a virtual address that only the sidecars that resolve it know."""
+    return next(candidate_addresses(f"alias {upstream}"))
+
+
+def extra_address_problem(text: str) -> str:
+    """Return why a service cannot have this manual or registered address, or ``""``."""
+    try:
+        address = ip_address(text)
+    except ValueError:
+        return "is not a valid IP"
+    if address in VIRTUAL_V4 or address in VIRTUAL_V6:
+        return "is in the range that is assigned automatically"
+    if address.is_loopback or address.is_unspecified or address.is_multicast or "%" in text:
+        return "must be a unicast address other than loopback"
     return ""
 
 
@@ -87,7 +114,7 @@ class MeshService(Row, frozen=True, omit_defaults=True):
     address: str
     """The virtual IPv4 address."""
     manual_addresses: tuple[str, ...] = ()
-    """More addresses, assigned by an operator."""
+    """More addresses, assigned by an operator. The query adds the ``registered_addresses`` that are undisputed."""
     outside_mesh: bool = False
     """The service has only instances without sidecars, so ``NAME.service.consul`` must still resolve to them."""
     hosts: tuple[str, ...] = ()
@@ -100,6 +127,12 @@ class MeshService(Row, frozen=True, omit_defaults=True):
     """Whether a peer exports the service. ``name`` is then ``SERVICE@PEER.peer``; such rows are not stored either."""
     had_sidecars: bool = False
     """The service has had a sidecar since its first instance was registered, so it stays in the mesh without one."""
+    registered_addresses: tuple[str, ...] = ()
+    """The addresses that its instances and sidecars have under the tag `REGISTERED_ADDRESS`."""
+    ambiguous_addresses: tuple[str, ...] = ()
+    """Those of them that another service has registered too. They are not stored; the query adds them."""
+    registered_direct: bool = False
+    """A sidecar is registered with ``DialedDirectly``, or one was when the last sidecar stopped."""
 
     @property
     def service(self) -> str:
@@ -140,12 +173,14 @@ class TransparentConfig(Wire, frozen=True, omit_defaults=True):
     """The ports of the hostnames among them."""
 
 
-class DnsMessage(Wire, frozen=True):
+class DnsMessage(Wire, frozen=True, omit_defaults=True):
     """A query that a sidecar's resolver sends to its agent over HTTP, or the response."""
 
     message: bytes = b""
     datagram: bool = False
     """Whether the response must fit into a UDP datagram."""
+    upstreams: tuple[str, ...] | None = None
+    """In a response: the upstreams whose aliases it may contain. None if the agent has not used aliases."""
 
 
 class EgressCounts(Wire, frozen=True, omit_defaults=True):

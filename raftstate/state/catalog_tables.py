@@ -7,6 +7,7 @@ from typing import Any
 
 from raftstate.model.catalog import ALL_GATEWAYS, KIND_CONNECT_PROXY, KIND_TYPICAL, Check, Node, ServiceInstance
 from raftstate.model.levels import without_unused_fields
+from raftstate.model.transparent import REGISTERED_ADDRESS
 from raftstate.state.recent import InstanceKey, RecentInstances
 from raftstate.state.table import Group, Table, UndoLog
 
@@ -104,6 +105,8 @@ class Services(Table[InstanceKey, ServiceInstance]):
         """Gateways by name."""
         self.dialed_directly: dict[str, dict[InstanceKey, ServiceInstance]] = {}
         """Proxies that are registered with ``DialedDirectly``, by their destination."""
+        self.with_virtual_address: dict[str, dict[InstanceKey, ServiceInstance]] = {}
+        """Instances and proxies with the tagged address ``virtual``, by their service in lower case."""
         self.tags: dict[str, dict[str, int]] = {}
         """How many instances of a service have each tag; services without tags are omitted."""
         self.listing: tuple[int, dict[str, list[str]]] = (-1, {})
@@ -125,6 +128,10 @@ class Services(Table[InstanceKey, ServiceInstance]):
             (
                 self.dialed_directly,
                 destination_of(row) if row.proxy and row.proxy.transparent.dialed_directly else "",
+            ),
+            (
+                self.with_virtual_address,
+                (destination_of(row) or row.service).lower() if REGISTERED_ADDRESS in row.tagged_addresses else "",
             ),
         )
 

@@ -24,6 +24,7 @@ from raftstate.state.mesh_gateways import list_gateways
 from raftstate.state.peerings import Peerings
 from raftstate.state.result import ReadResult
 from raftstate.state.store import Store
+from raftstate.state.virtual_addresses import ADDRESSES, VirtualAddresses, with_tagged_address
 
 
 @dataclass(frozen=True)
@@ -46,6 +47,16 @@ def _instances_query(query: Callable[[Store, str], ReadResult]) -> PeerQuery:
         return store.result(list(map(exported_instance, result.value)), *result.watch, *EXPORT_KEYS)
 
     return PeerQuery(run, list[InstanceHealth], ("service",))
+
+
+def _health_service(store: Store, service: str) -> ReadResult:
+    """The tagged address tells the peer that a service is in the mesh, even while it has no sidecar."""
+    result = catalog_queries.health_service(store, service)
+    row = store.of(VirtualAddresses).rows.get(service.lower())
+    if row is None or not row.had_sidecars:
+        return store.result(result.value, *result.watch, ADDRESSES)
+    rows = [replace(item, service=with_tagged_address(store, item.service, service)) for item in result.value]
+    return store.result(rows, *result.watch, ADDRESSES)
 
 
 def _all_instances(store: Store, peer: str) -> ReadResult:
@@ -80,7 +91,7 @@ PEER_QUERIES: dict[str, PeerQuery] = {
     "mesh_gateway.list": PeerQuery(_mesh_gateways, list[MeshGateway]),
     "peering.exports": PeerQuery(_exports, list[ExportedService]),
     "peering.instances": PeerQuery(_all_instances, list[InstanceHealth]),
-    "health.service": _instances_query(catalog_queries.health_service),
+    "health.service": _instances_query(_health_service),
     "health.connect": _instances_query(catalog_queries.health_connect),
 }
 

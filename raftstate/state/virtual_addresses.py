@@ -7,19 +7,29 @@ a service keeps its address for as long as it exists.
 
 from __future__ import annotations
 
-import hashlib
+from collections import Counter
 from collections.abc import Iterable, Iterator
-from ipaddress import IPv4Address, ip_address
-from itertools import count
+from ipaddress import ip_address
 from typing import Any
 
 from msgspec.structs import replace
 
 from raftstate.chain.destination import stored_destination
 from raftstate.chain.transparent import transparent_proxy_of
-from raftstate.model.catalog import ServiceInstance
+from raftstate.model.address import is_ip
+from raftstate.model.catalog import KIND_TYPICAL, ServiceInstance
 from raftstate.model.clusters import qualified_name
-from raftstate.model.transparent import TAGGED_ADDRESS, VIRTUAL_V4, VIRTUAL_V6, DirectInstance, MeshService
+from raftstate.model.transparent import (
+    AMBIGUOUS,
+    NAMESPACE_NOTE,
+    REGISTERED_ADDRESS,
+    TAGGED_ADDRESS,
+    DirectInstance,
+    MeshService,
+    candidate_addresses,
+    extra_address_problem,
+    instance_on_node,
+)
 from raftstate.state import levels
 from raftstate.state.catalog_tables import destination_of
 from raftstate.state.changes import WatchKey
@@ -36,6 +46,7 @@ from raftstate.state.table import Group, Table, UndoLog, in_order
 ADDRESSES = ("virtual-addresses",)
 """The watch key that every change of the table triggers."""
 MANUAL_ADDRESSES_MAX = 64
+"""The limit applies separately to a service's registered addresses."""
 _CHAIN_KINDS = ("service-resolver", "service-router", "service-splitter")
 _SERVICE_KINDS = ("service-defaults", *_CHAIN_KINDS)
 _GLOBAL_KINDS = ("proxy-defaults", TERMINATING_GATEWAY)
@@ -90,10 +101,9 @@ def update_all(step: Step) -> None:
 def _update(step: Step, name: str) -> None:
     table = step.store.of(VirtualAddresses)
     old = table.rows.get(name.lower())
-    had_sidecars = old is not None and old.had_sidecars
-    row = _describe(step.store, name, had_sidecars=had_sidecars)
+    row = _describe(step.store, name, old)
     if old is not None and old.name != name:  # entries are case-sensitive, so the first spelling wins
-        row = _describe(step.store, old.name, had_sidecars=had_sidecars) or row
+        row = _describe(step.store, old.name, old) or row
     if row is None and old is not None and old.manual_addresses:
         row = MeshService(old.name, "", outside_mesh=True)  # keep what an operator has assigned
     if row is None:
@@ -105,7 +115,7 @@ def _update(step: Step, name: str) -> None:
         step.put(table, replace(row, address=old.address, manual_addresses=old.manual_addresses), ADDRESSES)
 
 
-def _describe(store: Store, name: str, *, had_sidecars: bool) -> MeshService | None:
+def _describe(store: Store, name: str, old: MeshService | None) -> MeshService | None:
     """Return a service's row without its addresses; None if the service cannot be called through the mesh."""
     services, entries = store.services, store.config_entries.rows
     spellings = [item for item in services.destination_spellings.of(name) if item in services.by_destination]
@@ -117,7 +127,7 @@ def _describe(store: Store, name: str, *, had_sidecars: bool) -> MeshService | N
     # Otherwise its name would resolve to its real addresses when the last sidecar stops, bypassing its intentions.
     is_permissive = defaults is not None and defaults.entry.get("MutualTLSMode") == "permissive"
     has_instances = any(item in services.by_name for item in services.spellings.of(name))
-    had_sidecars = bool(spellings) or (had_sidecars and has_instances and not is_permissive)
+    had_sidecars = bool(spellings) or (old is not None and old.had_sidecars and has_instances and not is_permissive)
     is_in_mesh = has_endpoints or had_sidecars
     if not is_in_mesh and not any((kind, name) in entries for kind in _CHAIN_KINDS):
         return None
@@ -126,28 +136,37 @@ def _describe(store: Store, name: str, *, had_sidecars: bool) -> MeshService | N
     if instances and name in services.gateways:
         return None
     settings = (defaults, entries.get(("proxy-defaults", "global")))
-    return MeshService(
+    is_direct = any(transparent_proxy_of(row.entry).dialed_directly for row in settings if row is not None)
+    row = MeshService(
         name,
         "",
         outside_mesh=not is_in_mesh and bool(instances),
         had_sidecars=had_sidecars,
         hosts=tuple(host.lower().rstrip(".") for host in destination.addresses) if destination else (),
         port=destination.port if destination else 0,
-        dialed_directly=bool(spellings)
-        and (
-            name in services.dialed_directly
-            or any(transparent_proxy_of(row.entry).dialed_directly for row in settings if row is not None)
-        ),
+        dialed_directly=bool(spellings) and (is_direct or name in services.dialed_directly),
+    )
+    if not had_sidecars or levels.level_of(store) < 3:
+        return row
+    registered_direct = name in services.dialed_directly if spellings else old is not None and old.registered_direct
+    return replace(
+        row,
+        dialed_directly=is_direct or registered_direct,
+        registered_direct=registered_direct,
+        registered_addresses=_registered_addresses(services.with_virtual_address.get(row.key, {}).values()),
     )
 
 
-def candidate_addresses(key: str) -> Iterator[str]:
-    """Yield the addresses for a service's name in lower case. It gets the first one that is free."""
-    for attempt in count():
-        digest = hashlib.blake2b(f"{attempt} {key}".encode(), digest_size=4).digest()
-        number = int.from_bytes(digest) | int(VIRTUAL_V4.network_address)
-        if number >> 24 != 255 and number & 255 not in (0, 255):  # these look like broadcast addresses
-            yield str(IPv4Address(number))
+def _registered_addresses(instances: Iterable[ServiceInstance]) -> tuple[str, ...]:
+    tagged = (row.tagged_addresses[REGISTERED_ADDRESS] for row in instances)
+    hosts = {str(item.get("Address")) for item in tagged if isinstance(item, dict)}
+    return tuple(sorted({_canonical(host) for host in hosts if not extra_address_problem(host)}))[
+        :MANUAL_ADDRESSES_MAX
+    ]
+
+
+def _canonical(host: str) -> str:
+    return str(ip_address(host)) if is_ip(host) else host
 
 
 def set_manual(step: Step, command: SetManualAddresses) -> dict[str, Any]:
@@ -172,20 +191,17 @@ def set_manual(step: Step, command: SetManualAddresses) -> dict[str, Any]:
 
 
 def _manual_address(text: str) -> str:
-    try:
-        address = ip_address(text)
-    except ValueError:
-        raise Refused(INVALID, f"{text[:80]!r} is not a valid IP") from None
-    if address in VIRTUAL_V4 or address in VIRTUAL_V6:
-        raise Refused(INVALID, f"manual virtual IP {text} is in the range that is assigned automatically")
-    if address.is_loopback or address.is_unspecified or address.is_multicast or "%" in text:
-        raise Refused(INVALID, f"manual virtual IP {text} must be a unicast address other than loopback")
-    return str(address)
+    if problem := extra_address_problem(text):
+        raise Refused(INVALID, f"manual virtual IP {text[:80]!r} {problem}")
+    return _canonical(text)
 
 
-def with_tagged_address(store: Store, row: ServiceInstance) -> ServiceInstance:
-    """Return an instance as queries show it: a sidecar or a native instance has its service's virtual address."""
-    service = store.of(VirtualAddresses).rows.get(destination_of(row).lower())
+def with_tagged_address(store: Store, row: ServiceInstance, name: str = "") -> ServiceInstance:
+    """Return an instance as queries show it: a sidecar or a native instance has its service's virtual address.
+
+    With the service's ``name``, any other instance has it too.
+    """
+    service = store.of(VirtualAddresses).rows.get((name or destination_of(row)).lower())
     if service is None:
         return row
     address = {"Address": service.address, "Port": row.port}
@@ -196,11 +212,42 @@ def list_all(store: Store) -> ReadResult:
     """The services of the mesh with their addresses, sorted by name, then those imported from peers."""
     rows = in_order(store.of(VirtualAddresses).rows)
     watch: list[WatchKey] = [ADDRESSES]
+    direct = {row.key: list(_direct_instances(store, row)) for row in rows if row.dialed_directly}
+    claims = Counter((item.address, item.port) for instances in direct.values() for item in instances)
     for number, row in enumerate(rows):
         if row.dialed_directly:
-            watch += [("connect", row.name), ("service", row.name)]
-            rows[number] = replace(row, instances=tuple(_direct_instances(store, row.name)))
+            watch += [("connect", row.name), ("service", row.name), ("config", "service-defaults", row.name)]
+            watch += {("port", str(item.port)) for item in direct[row.key]}
+            instances = (
+                replace(item, id=AMBIGUOUS) if claims[item.address, item.port] > 1 else item
+                for item in direct[row.key]
+            )
+            rows[number] = replace(row, instances=tuple(instances))
+    rows = _with_registered_addresses(rows)
     return store.result([*rows, *_imported(store)], *watch, LINKED_TRUST, *LINK_KEYS)
+
+
+def _with_registered_addresses(rows: list[MeshService]) -> list[MeshService]:
+    """Sort the registered addresses into manual and ambiguous ones.
+
+    A registration cannot take another service's manual address, ``Destination`` or directly dialed address.
+    """
+    claims = Counter(address for row in rows for address in row.registered_addresses)
+    owners: dict[str, set[str]] = {}
+    for row in rows if claims else ():
+        for host in (*row.manual_addresses, *map(_canonical, row.hosts), *(item.address for item in row.instances)):
+            owners.setdefault(host, set()).add(row.key)
+
+    def resolved(row: MeshService) -> MeshService:
+        free = [item for item in row.registered_addresses if owners.get(item, set()) <= {row.key}]
+        free = [item for item in free if item not in row.manual_addresses]
+        return replace(
+            row,
+            manual_addresses=(*row.manual_addresses, *(item for item in free if claims[item] == 1)),
+            ambiguous_addresses=tuple(item for item in free if claims[item] > 1),
+        )
+
+    return [resolved(row) if row.registered_addresses else row for row in rows]
 
 
 def _imported(store: Store) -> Iterator[MeshService]:
@@ -218,8 +265,42 @@ def _imported(store: Store) -> Iterator[MeshService]:
                 yield MeshService(name, address, imported=True)
 
 
-def _direct_instances(store: Store, name: str) -> Iterator[DirectInstance]:
-    for sidecar in in_order(store.services.by_destination.get(name, {})):
-        id = sidecar.proxy.destination_service_id if sidecar.proxy is not None else sidecar.id
-        if (app := store.services.rows.get((sidecar.node, id))) is not None and app.port:
-            yield DirectInstance(id, app.address or store.nodes.rows[app.node].address, app.port)
+def _direct_instances(store: Store, service: MeshService) -> Iterator[DirectInstance]:
+    """Yield a service's instances. Those without a sidecar are included, so that calls to them fail."""
+    services = store.services
+    sidecars = {
+        (row.node, row.proxy.destination_service_id if row.proxy is not None else row.id): row
+        for row in in_order(services.by_destination.get(service.name, {}))
+    }
+    apps = {key: services.rows[key] for key in sidecars if key in services.rows}
+    defaults = store.config_entries.rows.get(("service-defaults", service.name))
+    if defaults is None or defaults.entry.get("MutualTLSMode") != "permissive":
+        taken = {_endpoint(store, app) for app in apps.values()}
+        for name in services.spellings.of(service.name):
+            for app in in_order(services.by_name.get(name, {})):
+                if app.kind == KIND_TYPICAL and _endpoint(store, app) not in taken:
+                    apps[app.node, app.id] = app
+    ids = Counter(id for _, id in apps)
+    for key, app in apps.items():
+        if app.port:
+            id = instance_on_node(app.id, app.node) if ids[app.id] > 1 else app.id
+            is_shadowed = key in sidecars and _is_shadowed(store, app, sidecars[key])
+            yield DirectInstance(AMBIGUOUS if is_shadowed else id, *_endpoint(store, app))
+
+
+def _endpoint(store: Store, app: ServiceInstance) -> tuple[str, int]:
+    return _canonical(app.address or store.nodes.rows[app.node].address), app.port
+
+
+def _is_shadowed(store: Store, app: ServiceInstance, sidecar: ServiceInstance) -> bool:
+    """Whether an app runs in a network namespace, and a service outside the mesh has its address and port."""
+    checks = store.checks.by_instance.get((sidecar.node, sidecar.id), {})
+    if not any(check.notes.startswith(NAMESPACE_NOTE) for check in checks.values()):
+        return False
+    table, endpoint = store.of(VirtualAddresses).rows, _endpoint(store, app)
+    others = (
+        table.get(row.service.lower())
+        for row in store.services.by_node[app.node].values()
+        if row.kind == KIND_TYPICAL and row.port == app.port and _endpoint(store, row) == endpoint
+    )
+    return any(service is None or service.outside_mesh for service in others)

@@ -28,7 +28,7 @@ from raftstate.acl import Authorizer
 from raftstate.model.catalog import ENVOY_NOTE
 from raftstate.model.reason_codes import STREAM_IN_USE
 from raftstate.model.sidecar import SidecarAck
-from raftstate.model.transparent import NAMESPACE_NOTE
+from raftstate.model.transparent import NAMESPACE_NOTE, DnsMessage
 
 
 class StreamInUse(NodeError):
@@ -57,7 +57,7 @@ class SidecarStreams:
         self._end_drain = end_drain
         self._shutting_down = False
         self._connected: dict[str, ConnectedSidecar] = {}
-        self.answer_dns: Callable[[Authorizer, bytes, bool], Awaitable[bytes | None]] | None = None
+        self.answer_dns: Callable[[Authorizer, DnsMessage, bool], Awaitable[DnsMessage]] | None = None
         """Answers the DNS queries of sidecars with their own permissions; None if the agent serves no DNS."""
         self._draining_feeds: list[tuple[str, SidecarFeed]] = []
         """Feeds of replaced processes that are still draining, with their sidecar IDs."""

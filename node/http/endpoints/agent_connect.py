@@ -229,7 +229,7 @@ async def answer_dns(ctx: Context, request: web.Request) -> web.StreamResponse:
     if len(query.message) > DNS_QUERY_BYTES_MAX:
         raise BadRequest(f"Message is longer than {DNS_QUERY_BYTES_MAX} bytes")
     authorizer = ALLOW_ALL if ctx.access is None else request[PRINCIPAL].authorizer
-    return json_response(DnsMessage(await respond(authorizer, query.message, query.datagram) or b""))
+    return json_response(await respond(authorizer, query, "aliases" in request.query))
 
 
 def _accepts(request: web.Request) -> Accepts:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from node.http.context import Context
 from node.mesh.egress import ExternalServices
 from node.queries.gateways import entries_of
+from raftstate.model.dns_name import CONNECT, SERVICE, VIRTUAL, parse_name, split_domain
 
 
 async def external_services(ctx: Context) -> ExternalServices:
@@ -18,10 +19,9 @@ async def called_service(ctx: Context, name: str) -> str:
         return name
     host, _, port = name.lower().partition(":")
     host = host.rstrip(".")
-    for domain in ctx.agent.options.dns_domains:
-        service, _, lookup = host.removesuffix(f".{domain}").removesuffix(f".{ctx.datacenter}").rpartition(".")
-        if host.endswith(f".{domain}") and service and lookup in ("service", "virtual"):
-            return service.rpartition(".")[2] if lookup == "service" else service
+    labels, domain = split_domain(host, ctx.agent.options.dns_domains)
+    if domain and (parsed := parse_name(labels, ctx.datacenter)) and parsed.lookup in (SERVICE, CONNECT, VIRTUAL):
+        return parsed.key
     external = await external_services(ctx)
     ports = [int(port)] if port.isdecimal() and len(port) <= 5 else [] if port else external.ports
     return next(filter(None, (external.service_of({"Host": host, "Port": item}) for item in ports)), name)

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
-from dnslib import QTYPE, RCODE, RR, A, DNSRecord
+from dnslib import CNAME, QTYPE, RCODE, RR, A, DNSRecord
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -18,15 +18,24 @@ from proxy.dns.server import DnsServer
 from proxy.net.dns_exchange import exchange_tcp
 from proxy.net.resolved_names import NAMES_PER_ADDRESS_MAX, ResolvedNames, requested_host
 from proxy.net.tasks import Tasks
-from raftstate.model.sidecar import SidecarUpdate
-from raftstate.model.transparent import MeshService, TransparentConfig
+from raftstate.model.sidecar import SidecarSelf, SidecarUpdate
+from raftstate.model.transparent import DnsMessage, MeshService, TransparentConfig, alias_address, restriction
 
 SERVICES = (
-    MeshService("Api", "240.1.2.3"),
+    MeshService("Api", "240.1.2.3", had_sidecars=True),
     MeshService("plain", "240.1.2.4", outside_mesh=True),
     MeshService("sites", "240.1.2.5", hosts=("*.example.com",), port=443),
     MeshService("shop", "240.1.2.6", hosts=("*.shop.example.com", "www.example.com"), port=443),
 )
+UPSTREAM = "Api.virtual/api-1@n1"
+ALIAS = alias_address(UPSTREAM)
+
+
+async def query_agent(query: bytes, udp: bool) -> DnsMessage:
+    """Answers with an alias, or as an older agent does if the name has the tag ``old``."""
+    reply, is_old = DNSRecord.parse(query).reply(), b"\x03old" in query
+    reply.add_answer(RR(reply.q.qname, rdata=A("10.0.0.2" if is_old else ALIAS)))
+    return DnsMessage(bytes(reply.pack()), upstreams=None if is_old else (UPSTREAM,))
 
 
 class Upstream(asyncio.DatagramProtocol):
@@ -41,6 +50,8 @@ class Upstream(asyncio.DatagramProtocol):
     def datagram_received(self, data: bytes, addr: Any) -> None:
         reply = DNSRecord.parse(data).reply()
         if self.address:
+            if (target := str(reply.q.qname).removesuffix("cname.example.")) != str(reply.q.qname):
+                reply.add_answer(RR(reply.q.qname, QTYPE.CNAME, rdata=CNAME(f"{target}service.consul")))
             reply.add_answer(RR(reply.q.qname, rdata=A(self.address)))
         else:
             reply.header.rcode = RCODE.SERVFAIL
@@ -55,13 +66,16 @@ async def resolving() -> AsyncIterator[tuple[Resolver, ResolvedNames]]:
         for ip in ("10.0.0.1", "", "192.0.2.1")
     ]
     agent, *nameservers = (transport.get_extra_info("sockname") for transport in transports)
-    settings = TransparentConfig(15001, services=SERVICES, domains=("consul",), agent_dns=agent)
+    settings = TransparentConfig(
+        15001, services=SERVICES, domains=("consul",), agent_dns=agent, restricted=(restriction("secret"),)
+    )
     config.apply(SidecarUpdate(1, transparent=settings))
+    config.self = SidecarSelf("web-proxy", "web", "web", "n1", "dc1", "", "", 0, "", 0)
 
     async def remember(name: str, addresses: list[bytes]) -> None:
         names.add(name, addresses)
 
-    yield Resolver(config, remember, lambda: nameservers), names
+    yield Resolver(config, remember, lambda: nameservers, query_agent), names
     for transport in transports:
         transport.close()
 
@@ -72,9 +86,25 @@ async def resolving() -> AsyncIterator[tuple[Resolver, ResolvedNames]]:
         ("API.service.consul", "A", "240.1.2.3"),
         ("api.virtual.consul", "A", "240.1.2.3"),
         ("api.service.consul", "AAAA", "NOERROR"),
-        ("api.service.consul", "SRV", "10.0.0.1"),
-        ("v2.api.service.consul", "A", "10.0.0.1"),
-        ("api.service.dc2.consul", "A", "10.0.0.1"),
+        ("api.service.dc1.dc.consul", "A", "240.1.2.3"),
+        ("api.connect.default.ns.default.ap.consul", "A", "240.1.2.3"),
+        ("_api._tcp.service.dc1.consul", "A", "240.1.2.3"),
+        ("api.service.consul", "SRV", ALIAS),
+        ("_api._tcp.consul", "SRV", ALIAS),
+        ("v2.api.service.consul", "A", ALIAS),
+        ("api.service.dc2.consul", "A", ALIAS),
+        ("api.service.eu.peer.consul", "A", ALIAS),
+        ("nearest.query.consul", "A", ALIAS),
+        ("old.api.service.consul", "A", "SERVFAIL"),
+        ("old.query.consul", "A", "10.0.0.2"),
+        ("secret.service.dc1.dc.consul", "A", "NXDOMAIN"),
+        ("v2.secret.service.consul", "A", ALIAS),
+        ("api.cname.example", "A", "240.1.2.3"),
+        ("v2.api.cname.example", "A", ALIAS),
+        ("plain.cname.example", "A", "192.0.2.1"),
+        ("api.ingress.consul", "A", "10.0.0.1"),
+        ("v2.plain.service.consul", "A", "10.0.0.1"),
+        ("api.service.dc1.dc.consul.corp.example", "A", "NXDOMAIN"),
         ("plain.service.consul", "A", "10.0.0.1"),
         ("plain.virtual.consul", "A", "240.1.2.4"),
         ("api.service.consul.corp.example", "A", "NXDOMAIN"),
@@ -85,7 +115,17 @@ async def test_each_name_is_answered_by_its_source(resolving: Any, name: str, ki
     query = DNSRecord.question(name, kind)
     reply = DNSRecord.parse(await resolving[0].respond(query.pack(), udp=True))
     assert (reply.header.id, reply.header.ra, str(reply.q.qname)) == (query.header.id, 1, f"{name}.")
-    assert (str(reply.rr[0].rdata) if reply.rr else RCODE[reply.header.rcode]) == expected
+    assert (str(reply.rr[-1].rdata) if reply.rr else RCODE[reply.header.rcode]) == expected
+
+
+async def test_an_alias_leads_to_its_upstream_also_after_a_reload(resolving: Any) -> None:
+    resolver, names = resolving
+    address = socket.inet_aton(ALIAS)
+    names.add("api.virtual", [address])  # a hostname that looks like an upstream
+    assert names.upstream_of(address, ["api.virtual"]) is None
+    await resolver.respond(DNSRecord.question("v2.api.service.consul").pack(), udp=True)
+    assert names.upstream_of(address, ()) == UPSTREAM
+    assert ResolvedNames().upstream_of(address, ["api.virtual", UPSTREAM]) == UPSTREAM
 
 
 async def test_forwarded_names_are_remembered(resolving: Any) -> None:

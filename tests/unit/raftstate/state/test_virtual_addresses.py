@@ -4,12 +4,23 @@ from __future__ import annotations
 
 from ipaddress import ip_address
 from itertools import count
+from typing import Any
 
-from raftstate.model.catalog import ServiceProxy
-from raftstate.model.transparent import VIRTUAL_V4, DirectInstance, MeshService, TransparentProxy
+import pytest
+from msgspec import UNSET
+
+from raftstate.model.catalog import Check, ServiceProxy
+from raftstate.model.transparent import (
+    AMBIGUOUS,
+    NAMESPACE_NOTE,
+    VIRTUAL_V4,
+    DirectInstance,
+    MeshService,
+    TransparentProxy,
+    candidate_addresses,
+)
 from raftstate.state import commands as c
 from raftstate.state.levels import KEY, required_level
-from raftstate.state.virtual_addresses import candidate_addresses
 from tests.support.state_log import Log
 
 
@@ -118,3 +129,90 @@ def test_a_service_stays_in_the_mesh_without_sidecars_until_it_is_gone_or_permis
         assert (services(log)["plain"].address, services(log)["plain"].outside_mesh) == (address, False)
         log.do(leave)
         assert "plain" not in services(log)
+
+
+DIRECT = TransparentProxy(dialed_directly=True)
+
+
+def instance(log: Log, name: str, id: str, node: str = "n1", direct: Any = DIRECT, **fields: Any) -> None:
+    """Register an instance on port 5432, and its sidecar ``ID-proxy``."""
+    log.service(node, id, name, **{"port": 5432, **fields})
+    proxy = ServiceProxy(name, id, transparent_proxy=direct)
+    log.service(node, f"{id}-proxy", f"{name}-proxy", kind="connect-proxy", proxy=proxy)
+
+
+def direct_ids(log: Log, name: str) -> list[str]:
+    return [item.id for item in services(log)[name].instances]
+
+
+@pytest.mark.parametrize("by_entry", [False, True])
+def test_an_instance_is_dialed_directly_while_it_is_registered(by_entry: bool) -> None:
+    log = with_api(level=3)
+    log.do(c.SetConfigEntry("service-defaults", "db", {"TransparentProxy": {"DialedDirectly": by_entry}}))
+    for id, port in (("db-1", 1), ("db-2", 2)):
+        instance(log, "db", id, direct=UNSET if by_entry else DIRECT, port=port)
+    for id in ("db-1", "db-2"):
+        log.do(c.DeregisterService("n1", f"{id}-proxy"))
+        assert sorted(direct_ids(log, "db")) == ["db-1", "db-2"]
+    log.do(c.DeregisterService("n1", "db-1"))
+    assert direct_ids(log, "db") == ["db-2"]
+    log.do(c.SetConfigEntry("service-defaults", "db", {}))
+    instance(log, "db", "db-2", direct=UNSET)
+    assert direct_ids(log, "db") == []
+
+
+def test_a_permissive_instance_without_a_sidecar_is_not_dialed_directly() -> None:
+    log = with_api(level=3)
+    instance(log, "db", "db-1")
+    log.service("n1", "db-2", "db", port=2)
+    log.do(c.SetConfigEntry("service-defaults", "db", {"MutualTLSMode": "permissive"}))
+    assert direct_ids(log, "db") == ["db-1"]
+
+
+def test_a_shared_address_leads_to_no_instance() -> None:
+    log = with_api(level=3)
+    log.service("n1", "orders-0", "orders", port=5432)  # left over from an earlier deployment
+    instance(log, "orders", "orders-1")
+    assert direct_ids(log, "orders") == ["orders-1"]
+    instance(log, "users", "users-1")
+    log.do(c.DeregisterService("n1", "users-1-proxy"))
+    assert direct_ids(log, "orders") == direct_ids(log, "users") == [AMBIGUOUS]
+
+
+def test_an_app_in_a_namespace_does_not_take_the_calls_to_the_hosts_port() -> None:
+    log = with_api(level=3)
+    instance(log, "db", "db-1", port=80)
+    assert direct_ids(log, "db") == ["db-1"], "on the host's network, both names are one server"
+    check = Check("n1", "stream", notes=f"{NAMESPACE_NOTE}-transparent", service_id="db-1-proxy")
+    log.do(c.CatalogRegister(log.machine.store.nodes.rows["n1"], checks=(check,)))
+    assert direct_ids(log, "db") == [AMBIGUOUS]
+
+
+def test_instances_with_one_id_are_told_apart_by_node() -> None:
+    log = with_api(level=3)
+    log.node("n2")
+    for node in ("n1", "n2"):
+        instance(log, "db", "db", node)
+    assert direct_ids(log, "db") == ["db@n1", "db@n2"]
+
+
+def test_the_tagged_address_virtual_leads_to_a_service_unless_it_is_disputed() -> None:
+    log = with_api(level=3)
+
+    def tag(name: str, address: str) -> None:
+        instance(log, name, name, direct=UNSET, tagged_addresses={"virtual": {"Address": address}})
+
+    def addresses(name: str) -> tuple[tuple[str, ...], tuple[str, ...]]:
+        return services(log)[name].manual_addresses, services(log)[name].ambiguous_addresses
+
+    tag("db", "2001:DB8::0:1")
+    log.do(c.DeregisterService("n1", "db-proxy"))
+    assert addresses("db") == (("2001:db8::1",), ())
+    tag("cache", "2001:db8::1")
+    assert addresses("db") == addresses("cache") == ((), ("2001:db8::1",))
+    log.do(c.SetManualAddresses("cache", ("2001:db8::1",)))
+    assert (addresses("db"), addresses("cache")) == (((), ()), (("2001:db8::1",), ()))
+    instance(log, "orders", "orders-1", address="10.0.0.7")
+    for address in ("10.0.0.7", "127.0.0.1", services(log)["api"].address, "db.example"):
+        tag("db", address)
+        assert addresses("db") == ((), ())

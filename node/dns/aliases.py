@@ -1,0 +1,45 @@
+"""Replaces the addresses of a mesh service's instances in the responses for a transparent proxy's app. Pure.
+
+A real address would let the app's call bypass the mesh, and cannot tell apart two instances on one host.
+"""
+
+from __future__ import annotations
+
+import socket
+
+from dnslib import QTYPE
+
+from node.dns.instances import Instances, Target, address_name
+from node.dns.message import Address
+from raftstate.model.transparent import alias_address, instance_on_node, upstream_name
+
+
+def service_alias(service: str, instances: Instances, upstreams: set[str]) -> Instances:
+    """Return one target that leads to a service as a whole, and add its upstream's name to ``upstreams``."""
+    return Instances([_aliased(next(instances.endpoints()), upstream_name(service), upstreams)])
+
+
+def instance_aliases(service: str, instances: Instances, sidecars: Instances, upstreams: set[str]) -> Instances:
+    """Return targets that lead to each instance, and add their upstreams' names to ``upstreams``.
+
+    Instances that have none of the usable ``sidecars`` are omitted, unless that would leave none.
+    """
+    served = {(target.node, target.instance) for target in sidecars.all}
+    selected = [
+        target._replace(instance=instance)
+        for target in instances.all
+        for instance in {target.instance, ""}  # a sidecar need not name its instance
+        if (target.node, instance) in served
+    ]
+    return Instances(
+        _aliased(target, upstream_name(service, instance_on_node(target.instance, target.node)), upstreams)
+        for target in selected or instances.all
+    )
+
+
+def _aliased(target: Target, upstream: str, upstreams: set[str]) -> Target:
+    upstreams.add(upstream)
+    address = Address(QTYPE.A, socket.inet_aton(alias_address(upstream)))
+    return target._replace(
+        address=address, name=address_name(address, target.datacenter), absolute=False, by_family=()
+    )
