@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import AsyncGenerator, Iterable
+from collections.abc import AsyncGenerator, Callable, Iterable
 from typing import Any
 
 import msgspec
@@ -24,7 +24,7 @@ from node.agent.sidecar_sent import SentConfig
 from node.tasks import wait_for_event
 from raftstate.model.catalog import ServiceInstance
 from raftstate.model.expose import Expose
-from raftstate.model.observations import Dependencies, UpstreamState
+from raftstate.model.observations import ConfigError, Dependencies, UpstreamState
 from raftstate.model.request_limits import LimitShare
 from raftstate.model.sidecar import ProbeRequest, SidecarUpdate, Watch
 from raftstate.model.sidecar_changes import DeltaEncoder
@@ -65,6 +65,8 @@ class SidecarFeed:
         """Whether the sidecar reports its own failures. Envoy and releases before 0.4.0 do not."""
         self.is_older_release = False
         """Whether the sidecar runs an older release."""
+        self.config_errors: Callable[[], tuple[ConfigError, ...]] = tuple
+        """Returns the parts of the configuration that are not in effect in an Envoy."""
         self._delta_encoder = DeltaEncoder()
         self._shares: tuple[LimitShare, ...] = ()
         """The sidecar's part of each shared rate limit."""
@@ -113,6 +115,7 @@ class SidecarFeed:
             unreadable=self.sections.transparent.unreadable(),
             local_only=not self.sections.supports_clusters and bool(self.sent.by_name),
             narrow_token=self.sections.transparent.has_narrow_token,
+            config_errors=self.config_errors(),
         )
 
     @property

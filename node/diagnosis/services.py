@@ -3,24 +3,25 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from node.diagnosis.access import Access
 from node.diagnosis.evidence import Evidence, ListenerKey, ProxyState
-from node.diagnosis.objects import SERVICE, UPSTREAM, WORKING, DeclaredObject, Finding, failing, object_id
+from node.diagnosis.objects import FAILING, SERVICE, UPSTREAM, WORKING, DeclaredObject, Finding, failing, object_id
 from node.diagnosis.references import services_of, suggestion
 from node.diagnosis.remote_services import remote_service
+from node.mesh.call_facts import Facts
 from node.mesh.instance_status import Reason, gateways_among
 from node.mesh.older import Entries
-from node.mesh.problems import DEGRADED, STOPPED, Problem, join_names
+from node.mesh.problems import DEGRADED, STOPPED, Problem, join_names, one_line
 from node.mesh.remedies import why_remedy
 from node.mesh.root_causes import service_problems
 from raftstate.chain.destination import stored_destination
 from raftstate.chain.kinds.terminating_gateway import TERMINATING_GATEWAY
 from raftstate.chain.listener_name import is_listener
 from raftstate.model.clusters import split_qualified_name
-from raftstate.model.observations import UpstreamState
+from raftstate.model.observations import ANY_SERVICE, ConfigError, UpstreamState
 from raftstate.model.sidecar import ProbeResult
 
 
@@ -50,7 +51,10 @@ def upstreams(evidence: Evidence, access: Access) -> Iterator[DeclaredObject]:
     grouped: dict[tuple[str, str], list[tuple[ProxyState, UpstreamState]]] = {}
     needed = needed_services(evidence.entries, evidence.proxies)
     for proxy, upstream in _upstreams(evidence.proxies):
-        if upstream.on_demand and not (upstream.service in needed or evidence.proxies_of(upstream.service)):
+        has_error = any(error.upstream == upstream.name for error in _config_errors(proxy))
+        if upstream.on_demand and not (
+            has_error or upstream.service in needed or evidence.proxies_of(upstream.service)
+        ):
             continue  # its service may have been retired. Calls that still fail are reported from the traffic
         grouped.setdefault((proxy.service, upstream.name), []).append((proxy, upstream))
     for (source, name), rows in grouped.items():
@@ -70,12 +74,41 @@ def blocked_upstream(key: ListenerKey, probe: ProbeResult) -> Reason:
     return Reason("port", text, f"check the firewall on {node}: it must allow local connections to {probe.address}")
 
 
+def _config_errors(proxy: ProxyState) -> Sequence[ConfigError]:
+    return proxy.dependencies.config_errors if proxy.dependencies is not None else ()
+
+
+def _config_finding(proxy: ProxyState, error: ConfigError) -> Finding:
+    text = f"the Envoy of {proxy.display_name} does not apply part of its configuration: {one_line(error.text)}"
+    remedy = f"correct what the error names; the agent's log on {proxy.node} has the details"
+    cause = "upstream" if error.upstream else "sidecar"
+    return failing(cause, text, remedy, source=proxy.service, node=proxy.node)
+
+
+def blocked_by_config(proxies: Iterable[ProxyState], facts: Facts) -> Reason | None:
+    """Return the first part of the path between two services that an Envoy at either end does not apply."""
+    callers, callees = ({(item.node, item.id) for item in side} for side in (facts.callers, facts.receivers))
+    for proxy in proxies:
+        key, used = (proxy.node, proxy.instance), {ANY_SERVICE}
+        used.update(item.name for _, item in _upstreams([proxy]) if item.service == facts.destination)
+        for error in _config_errors(proxy):
+            if (key in callers and error.upstream in used) or (
+                key in callees and error.source in (ANY_SERVICE, facts.source)
+            ):
+                finding = _config_finding(proxy, error)
+                return Reason(finding.cause, finding.text, finding.remedy)
+    return None
+
+
 def _unusable(evidence: Evidence, proxy: ProxyState, upstream: UpstreamState) -> Finding | None:
     """Return why an upstream is unusable: it is not listening, has no destination, or failed a probe."""
     subject = f"the upstream {upstream.name} of {proxy.display_name}"
     if proxy.observations is not None and (error := proxy.observations.unbound.get(upstream.name)):
         remedy = "free the port, or give the upstream another one"
         return failing("port", f"{subject} is not listening: {error}", remedy, service=proxy.service, node=proxy.node)
+    for config_error in _config_errors(proxy):
+        if config_error.upstream == upstream.name:
+            return _config_finding(proxy, config_error)
     if upstream.error and (cluster := split_qualified_name(upstream.service)[1]):
         if cluster not in evidence.trusted_clusters:
             return None  # reported for the service
@@ -109,7 +142,7 @@ def services(evidence: Evidence, access: Access, problems: Sequence[Problem]) ->
     }
     for name in sorted(dependents.keys() | {proxy.service for proxy in evidence.proxies if not proxy.kind}):
         item = _service(evidence, access, name, dependents.get(name, ()), gateway_by_service)
-        if item.finding.state == WORKING and (problem := problem_by_service.get(name)) is not None:
+        if item.finding == Finding() and (problem := problem_by_service.get(name)) is not None:
             finding = Finding(text=problem.text, remedy=problem.remedy)
             if problem.level == STOPPED or problem.cause == "outside":
                 finding = failing(problem.cause, problem.text, problem.remedy, None)
@@ -121,6 +154,11 @@ def _service(
     evidence: Evidence, access: Access, name: str, users: Sequence[str], linked: Mapping[str, str]
 ) -> DeclaredObject:
     """Return a service's state. ``users`` describes its dependents; ``linked`` maps services to their gateways."""
+    for proxy in evidence.proxies_of(name):
+        for error in _config_errors(proxy):
+            if error.upstream in ("", ANY_SERVICE):  # the others are reported for their upstream
+                state = FAILING if error.source == ANY_SERVICE else WORKING  # a failure spreads to all callers
+                return DeclaredObject(SERVICE, name, replace(_config_finding(proxy, error), state=state))
     if evidence.proxies_of(name):
         return DeclaredObject(SERVICE, name)
     endpoints = evidence.mesh_endpoints.get(name, ())

@@ -97,6 +97,8 @@ def mesh_warnings(mesh: Mesh, found: Mapping[Key, Problem]) -> Iterator[Problem]
         service, node, problem = sidecar["Service"], sidecar["Node"], one_line(sidecar["Trouble"])
         if ("service", service) in found or ("node", node) in found or (sidecar["Ready"] and not problem):
             continue
+        if (sidecar.get("Dependencies") or {}).get("ConfigErrors"):
+            continue  # reported for the service or the upstream
         text = f"the sidecar of {sidecar['Instance']} on {node}: {problem or 'it is not ready'}"
         yield Problem("sidecar", INFO, text, f"check its log on {node}", service, node=node)
     for service, node, text in unapplied_settings(mesh.traffic["Sidecars"], mesh.entries):

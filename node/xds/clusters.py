@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 from urllib.parse import quote
 
 from node.xds import http1, plan, rbac, types, withdrawn_endpoints
+from node.xds.hostnames import ResolvedEndpoint
 from node.xds.mesh_gateways import (
     gateway_route,
     routed_name,
@@ -25,6 +26,7 @@ from node.xds.settings import (
 from node.xds.snapshot import Snapshot
 from node.xds.types import EnvoyConfig, address, extension, is_http, typed
 from node.xds.withdrawn_endpoints import HealthCheckAddress, WithdrawnEndpoint, cluster_name
+from raftstate.model.address import is_ip
 from raftstate.model.caller_name import caller_name, hashed_label
 from raftstate.model.expose import ExposedPath
 from raftstate.model.mesh_gateway import RoutedName, cluster_label
@@ -254,6 +256,8 @@ def _endpoint(
 ) -> EnvoyConfig:
     identity = {"instance": instance.service_id, "node": instance.node}
     endpoint: EnvoyConfig = {"address": address(instance.address, instance.port)}
+    if isinstance(instance, ResolvedEndpoint) and (others := instance.other_addresses):
+        endpoint["additional_addresses"] = [{"address": address(host, instance.port)} for host in others]
     if check_address is not None:
         endpoint["health_check_config"] = {
             "address": address(check_address.address, check_address.port),
@@ -269,13 +273,26 @@ def _endpoint(
     }
 
 
-def secrets(snapshot: Snapshot, access: rbac.Access, *, http: bool) -> dict[str, EnvoyConfig]:
-    """Return the leaf certificate and key, the trust bundle, and the bundle restricted to allowed callers.
+def outbound_secrets(snapshot: Snapshot) -> dict[str, EnvoyConfig]:
+    """Return the leaf certificate and key, and the trust bundles of this cluster and of those that it calls."""
+    certificate = {
+        "certificate_chain": {"inline_string": snapshot.leaf.cert_pem},
+        "private_key": {"inline_string": snapshot.leaf.private_key_pem},
+    }
+    secrets: dict[str, EnvoyConfig] = {types.LEAF_SECRET: {"name": types.LEAF_SECRET, "tls_certificate": certificate}}
+    called = {item.cluster for up in snapshot.upstreams if up.plan is not None for item in up.plan.targets.values()}
+    for issuer in filter(None, map(snapshot.for_cluster, sorted(called | {""}))):
+        secrets |= _trust_secret(issuer)
+    return secrets
+
+
+def inbound_secrets(snapshot: Snapshot, access: rbac.Access, *, http: bool) -> dict[str, EnvoyConfig]:
+    """Return the trust bundle of ``snapshot.cluster``, and the same bundle restricted to allowed callers.
 
     TCP callers without an intention are rejected during the handshake. Envoy evaluates RBAC only on the caller's
     first byte, and with a server-first protocol the app would already have sent data.
     """
-    leaf, sidecar = snapshot.leaf, snapshot.self
+    sidecar = snapshot.self
     bundle = _bundle(snapshot)
     prefix = f"spiffe://{sidecar.trust_domain}/"
     if any(row.trust_domain == sidecar.trust_domain for row in snapshot.linked_trust):
@@ -286,14 +303,7 @@ def secrets(snapshot: Snapshot, access: rbac.Access, *, http: bool) -> dict[str,
         # If no caller is allowed, use a name that no certificate has: an empty list would match every name.
         names = [{"exact": uri} for uri in access.sources] or [{"exact": _unmatchable_name(snapshot)}]
     return {
-        types.LEAF_SECRET: {
-            "name": types.LEAF_SECRET,
-            "tls_certificate": {
-                "certificate_chain": {"inline_string": leaf.cert_pem},
-                "private_key": {"inline_string": leaf.private_key_pem},
-            },
-        },
-        **trust_secret(snapshot),
+        **_trust_secret(snapshot),
         inbound: {
             "name": inbound,
             "validation_context": {**bundle, "match_typed_subject_alt_names": _uri_sans(names)},
@@ -301,7 +311,7 @@ def secrets(snapshot: Snapshot, access: rbac.Access, *, http: bool) -> dict[str,
     }
 
 
-def trust_secret(snapshot: Snapshot) -> dict[str, EnvoyConfig]:
+def _trust_secret(snapshot: Snapshot) -> dict[str, EnvoyConfig]:
     """Return the secret with the roots of ``snapshot.cluster``, by its name."""
     name = snapshot.scoped(types.TRUST_SECRET)
     return {name: {"name": name, "validation_context": _bundle(snapshot)}}
@@ -377,6 +387,8 @@ def _static_cluster(name: str, host: str, port: int, *, http: bool) -> EnvoyConf
         "load_assignment": assignment,
         "circuit_breakers": circuit_breakers(),
     }
+    if port and not is_ip(host):  # resolved by Envoy, which shares the app's network and may not share the agent's
+        cluster |= {"type": "LOGICAL_DNS", "dns_lookup_family": "ALL"}
     if http:
         cluster["typed_extension_protocol_options"] = _protocol_options()
     return cluster

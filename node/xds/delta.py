@@ -8,7 +8,7 @@ previous one until the resource changes.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,6 +20,11 @@ class Push:
     send: tuple[str, ...]
     """Names of the resources sent, in order."""
     removed: tuple[str, ...]
+
+    @property
+    def is_batch(self) -> bool:
+        """Whether it has several changes. All removals count as one."""
+        return len(self.send) + bool(self.removed) > 1
 
 
 NAMES_MAX = 10_000
@@ -47,11 +52,13 @@ class _Subscription:
     """Subscribed names that were reported as missing."""
     needs_response: bool = False
     """Whether the first request still needs a response."""
+    one_by_one: bool = False
+    """Whether each resource is sent in a push of its own, because a push of several was rejected."""
 
 
 @dataclass(frozen=True, slots=True)
 class Ack:
-    """A subscriber's ACK or NACK of a push. ``names`` are the resources in that push."""
+    """A subscriber's ACK or NACK of a push. ``names`` are the resources that it applies to."""
 
     accepted: bool
     names: tuple[str, ...]
@@ -63,7 +70,7 @@ class Subscriber:
     def __init__(self) -> None:
         self._subscriptions: dict[str, _Subscription] = {}
         self._nonces = 0
-        self._pending: dict[tuple[str, str], tuple[str, ...]] = {}
+        self._pending: dict[tuple[str, str], Push] = {}
 
     def request(
         self,
@@ -103,14 +110,27 @@ class Subscriber:
             subscription.absent.discard(name)
 
     def acknowledge(self, type_url: str, nonce: str, *, accepted: bool) -> Ack | None:
-        """Process an ACK or NACK. Return None for an unknown nonce."""
-        names = self._pending.pop((type_url, nonce), None)
-        return None if names is None else Ack(accepted, names)
+        """Process an ACK or NACK. Return None for an unknown nonce.
+
+        The NACK of a push with several changes shows neither which one is bad, nor which were applied: Envoy may
+        have applied all the others, or none. It therefore applies to no resource, and the changes are sent again
+        separately.
+        """
+        push = self._pending.pop((type_url, nonce), None)
+        if push is None:
+            return None
+        if accepted or not push.is_batch:
+            return Ack(accepted, push.send)
+        subscription = self._subscriptions[type_url]
+        subscription.one_by_one = True
+        self.resend(type_url, push.send)
+        subscription.sent.update(dict.fromkeys(push.removed, RESEND))
+        return Ack(accepted, ())
 
     def omit(self, push: Push, names: Collection[str]) -> None:
         """Remove names from a push before it is sent, so that its ACK or NACK does not apply to them."""
-        key = push.type_url, push.nonce
-        self._pending[key] = tuple(name for name in self._pending[key] if name not in names)
+        if (key := (push.type_url, push.nonce)) in self._pending:
+            self._pending[key] = replace(push, send=tuple(name for name in push.send if name not in names))
 
     def resend(self, type_url: str, names: Iterable[str]) -> None:
         """Resend resources, because a replaced resource that uses them is waiting for them."""
@@ -149,7 +169,7 @@ class Subscriber:
         return set() if subscription is None else subscription.names - subscription.absent
 
     def _awaits(self, type_url: str, name: str) -> bool:
-        return any(url == type_url and name in names for (url, _), names in self._pending.items())
+        return any(url == type_url and name in push.send for (url, _), push in self._pending.items())
 
     def push(
         self,
@@ -193,17 +213,20 @@ class Subscriber:
 
     def _record_push(self, type_url: str, send: tuple[str, ...], removed: tuple[str, ...]) -> Push:
         self._nonces += 1
-        nonce = str(self._nonces)
-        self._pending[type_url, nonce] = send
+        push = Push(type_url, str(self._nonces), send, removed)
+        self._pending[type_url, push.nonce] = push
         if len(self._pending) > PENDING_MAX:
             del self._pending[next(iter(self._pending))]
-        return Push(type_url, nonce, send, removed)
+        return push
 
-    def split(self, push: Push) -> list[Push]:
-        """Split an unsent push into one per resource, so that each is ACKed or NACKed separately."""
-        if len(push.send) < 2:
+    def split(self, push: Push, *, always: bool = False) -> list[Push]:
+        """Split an unsent push, so that each change is ACKed or NACKed separately.
+
+        Unless ``always`` is set, that is done only once the subscriber has rejected a push of this type.
+        """
+        url = push.type_url
+        if not push.is_batch or not (always or self._subscriptions[url].one_by_one):
             return [push]
-        self._pending.pop((push.type_url, push.nonce), None)
-        first, *rest = push.send
-        parts = [self._record_push(push.type_url, (first,), push.removed)]
-        return parts + [self._record_push(push.type_url, (name,), ()) for name in rest]
+        self._pending.pop((url, push.nonce), None)
+        removals = [self._record_push(url, (), push.removed)] if push.removed else []
+        return removals + [self._record_push(url, (name,), ()) for name in push.send]

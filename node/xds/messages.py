@@ -119,7 +119,7 @@ def encode(type_url: str, resource: dict[str, Any]) -> Any:
     """Return a resource as an ``Any``. Raises :class:`BadResource` naming the invalid field."""
     try:
         return _encoded(type_url, resource)
-    except json_format.ParseError as error:
+    except Exception as error:  # protobuf raises more than ParseError, such as TypeError and UnicodeError
         raise BadResource(str(error)) from error
 
 

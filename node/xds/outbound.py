@@ -19,22 +19,19 @@ from raftstate.model.plan import CONNECT_TIMEOUT_S
 from raftstate.model.redirection import RELAY_PRIORITY
 from raftstate.model.transparent import VIRTUAL_V6, TransparentConfig, ipv6_of, upstream_name
 
-LISTENER, PASSTHROUGH, REJECTED = "outbound", "passthrough", "rejected"
+LISTENER, PASSTHROUGH, REJECTED = types.OUTBOUND_LISTENER, "passthrough", "rejected"
 CONNECTIONS_MAX = 50_000
 _NEVER_PASSED = rf"(127|0|24[0-9]|25[0-5])\..*|::1?|{VIRTUAL_V6.network_address}.*"
 """Virtual addresses without an upstream, and loopback addresses, at which the listener would connect to itself."""
 
 
 def outbound_listener(
-    snapshot: Snapshot, config: TransparentConfig, generations: Mapping[str, int], *, report: bool
+    snapshot: Snapshot, config: TransparentConfig, upstream_chains: Mapping[str, EnvoyConfig], *, report: bool
 ) -> EnvoyConfig:
-    """Return the listener. ``generations`` are those of the upstreams' filter chains. ``report``: log probes."""
-    chains: dict[str, EnvoyConfig] = {}
-    for upstream in snapshot.upstreams:
-        if upstream.on_demand:
-            name = cluster_name(upstream)
-            (chain,) = listeners.upstream_listener(upstream, snapshot.self, generations.get(name, 0))["filter_chains"]
-            chains[upstream.name] = {**chain, "name": f"{name} {chain['name']}"}
+    """Return the listener. ``upstream_chains``: the filter chains by upstream. ``report``: log probes."""
+    chains = {
+        name: {**chain, "name": f"{types.UPSTREAM}{name} {chain['name']}"} for name, chain in upstream_chains.items()
+    }
     others: list[EnvoyConfig] = [{"name": REJECTED, "filters": []}]  # a chain without filters closes the connection
     if not config.mesh_destinations_only:
         proxy = listeners.tcp_proxy(PASSTHROUGH, PASSTHROUGH)

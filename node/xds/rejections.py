@@ -96,7 +96,7 @@ class Rejections:
             return  # already reported
         self.rejected.update({(type_url, name): message[:SUMMARY_CHARS_MAX] for name in names})
         log.error(
-            "Envoy of %s rejected %s %s and keeps the previous version: %s",
+            "Envoy of %s rejected %s %s and keeps its previous version, if any: %s",
             self._sidecar_id, type_url.rpartition(".")[2], ", ".join(names), message,
         )  # fmt: skip
 
@@ -189,13 +189,10 @@ class Rejections:
             del self._listener_blockers[key]
         return [key for key in self.rejected if key[0] != types.EXTENSION]
 
-    @property
-    def summary(self) -> str:
-        """The rejected resources with Envoy's error messages; empty if there are none."""
-        rows: dict[str, list[str]] = {}
-        for (url, name), reason in self.rejected.copy().items():  # the session may be compiling in a thread
-            rows.setdefault(reason, []).append(f"{url.rpartition('.')[2]} {name}")
-        return "; ".join(f"{', '.join(names)}: {reason}" for reason, names in rows.items())[:SUMMARY_CHARS_MAX]
+    def errors(self) -> list[tuple[Key, str]]:
+        """Return the rejected resources, each with a description that includes Envoy's error message."""
+        rejected = self.rejected.copy()  # the session may be compiling in a thread
+        return [(key, f"{key[0].rpartition('.')[2]} {key[1]}: {reason}") for key, reason in rejected.items()]
 
 
 def _controls_access(key: Key) -> bool:

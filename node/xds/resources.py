@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext
 
 import msgspec
 
 from node.xds import clusters, listeners, outbound, plaintext, rbac, redirection, types
 from node.xds.callers import DEFAULT_CALLER, CallerChain
+from node.xds.failures import CompileFailures
 from node.xds.remote_callers import RemoteChains
 from node.xds.snapshot import Snapshot
 from node.xds.types import EnvoyConfig, is_http
@@ -28,48 +30,61 @@ def resources(
     remote: Sequence[RemoteChains] = (),
     *,
     has_agent_cluster: bool = False,
+    failures: CompileFailures | None = None,
 ) -> Resources:
     """Compile all resources.
 
-    ``chains`` are the mesh listener's filter chains. ``generations`` are those of the upstream listeners, by name,
-    and default to 0; see :mod:`node.xds.listeners`.
+    ``chains`` are the mesh listener's filter chains; without any, there is no such listener. ``generations`` are
+    those of the upstream listeners, by name, and default to 0; see :mod:`node.xds.listeners`. With ``failures``, a
+    part that raises an exception is recorded there and left out, so that its calls fail.
     """
-    access = rbac.access(snapshot.enforced())
-    http = _inspects_requests(snapshot, access)
     by_type: Resources = {url: {} for url in types.PUSH_ORDER}
-    by_type[types.CLUSTER][types.LOCAL_APP] = clusters.local_app(snapshot)
-    by_type[types.SECRET] = clusters.secrets(snapshot, access, http=http)
-    by_type[types.EXTENSION] = listeners.rbac_filters(
-        snapshot, access, dict.fromkeys(chain.caller.service for chain in chains)
-    )
+
+    @contextmanager
+    def part(name: str) -> Iterator[Resources]:
+        own: Resources = {url: {} for url in types.PUSH_ORDER}
+        with nullcontext() if failures is None else failures.isolate(name):
+            yield own
+            for url, rows in own.items():
+                by_type[url] |= rows
+
     reports = check_address is not None
     logs = reports or has_agent_cluster
-    mesh = listeners.mesh_listener(snapshot, access, chains, http=http, report_denials=reports)
-    mesh["filter_chains"] += _add_linked_clusters(by_type, snapshot, remote, report_denials=reports)
-    if snapshot.is_transparent:
-        mesh = plaintext.with_redirected_calls(mesh, snapshot, report=logs)
-    by_type[types.LISTENER][types.MESH_LISTENER] = mesh
-    by_type[types.LISTENER] |= plaintext.plaintext_listeners(snapshot, report=logs)
-    by_type[types.CLUSTER] |= clusters.exposed_clusters(snapshot)
-    by_type[types.LISTENER] |= listeners.exposed_listeners(snapshot)
+    with part(types.LEAF_SECRET) as own:
+        own[types.SECRET] = clusters.outbound_secrets(snapshot)
+    with part(types.LOCAL_APP) as own:
+        own[types.CLUSTER][types.LOCAL_APP] = clusters.local_app(snapshot)
+    if chains:
+        with part(types.MESH_LISTENER) as own:
+            mesh = _add_local_callers(own, snapshot, chains, report_denials=reports)
+            mesh["filter_chains"] += _add_remote_callers(own, remote, report_denials=reports)
+            if snapshot.is_transparent:
+                mesh = plaintext.with_redirected_calls(mesh, snapshot, report=logs)
+            own[types.LISTENER] = {types.MESH_LISTENER: mesh, **plaintext.plaintext_listeners(snapshot, report=logs)}
+    with part(types.EXPOSED) as own:
+        own[types.CLUSTER] = clusters.exposed_clusters(snapshot)
+        own[types.LISTENER] = listeners.exposed_listeners(snapshot)
+    on_demand: dict[str, EnvoyConfig] = {}
     for upstream in snapshot.upstreams:
-        name = cluster_name(upstream)
-        health_checks = check_address if withdrawn is not None and name in withdrawn.checked else None
-        removed = {group: withdrawn.in_cluster(group) for group in groups(upstream)} if withdrawn is not None else {}
-        by_type[types.CLUSTER] |= clusters.upstream_clusters(upstream, snapshot, health_checks)
-        by_type[types.ENDPOINTS] |= clusters.upstream_endpoints(upstream, snapshot, health_checks, removed)
-        if not upstream.on_demand:
-            by_type[types.LISTENER][name] = listeners.upstream_listener(
-                upstream, snapshot.self, generations.get(name, 0)
-            )
-        if is_http(upstream.protocol):
-            by_type[types.ROUTES][name] = listeners.upstream_routes(upstream)
+        with part(name := cluster_name(upstream)) as own:
+            checks = check_address if withdrawn is not None and name in withdrawn.checked else None
+            removed = {item: withdrawn.in_cluster(item) for item in groups(upstream)} if withdrawn is not None else {}
+            own[types.CLUSTER] = clusters.upstream_clusters(upstream, snapshot, checks)
+            own[types.ENDPOINTS] = clusters.upstream_endpoints(upstream, snapshot, checks, removed)
+            if is_http(upstream.protocol):
+                own[types.ROUTES][name] = listeners.upstream_routes(upstream)
+            listener = listeners.upstream_listener(upstream, snapshot.self, generations.get(name, 0))
+            if upstream.on_demand:
+                (on_demand[upstream.name],) = listener["filter_chains"]
+            else:
+                own[types.LISTENER][name] = listener
     if (config := snapshot.transparent) is not None and config.outbound_port:
-        by_type[types.LISTENER][outbound.LISTENER] = outbound.outbound_listener(
-            snapshot, config, generations, report=logs
-        )
-        by_type[types.CLUSTER] |= redirection.probe_clusters(snapshot, config.outbound_port) if logs else {}
-        by_type[types.CLUSTER][outbound.PASSTHROUGH] = outbound.passthrough_cluster()
+        with part(outbound.LISTENER) as own:
+            own[types.LISTENER][outbound.LISTENER] = outbound.outbound_listener(
+                snapshot, config, on_demand, report=logs
+            )
+            own[types.CLUSTER] = redirection.probe_clusters(snapshot, config.outbound_port) if logs else {}
+            own[types.CLUSTER][outbound.PASSTHROUGH] = outbound.passthrough_cluster()
     return by_type
 
 
@@ -77,18 +92,27 @@ def _inspects_requests(snapshot: Snapshot, access: rbac.Access) -> bool:
     return is_http(snapshot.self.protocol) or access.http or bool(snapshot.trust and snapshot.trust.claim_headers)
 
 
-def _add_linked_clusters(
-    by_type: Resources, snapshot: Snapshot, remote: Sequence[RemoteChains], *, report_denials: bool
+def _add_local_callers(
+    by_type: Resources, snapshot: Snapshot, chains: Sequence[CallerChain], *, report_denials: bool
+) -> EnvoyConfig:
+    """Add the secret and filters for callers from this cluster; return the mesh listener with their filter chains."""
+    access = rbac.access(snapshot.enforced())
+    http = _inspects_requests(snapshot, access)
+    by_type[types.SECRET] |= clusters.inbound_secrets(snapshot, access, http=http)
+    services = dict.fromkeys(chain.caller.service for chain in chains)
+    by_type[types.EXTENSION] |= listeners.rbac_filters(snapshot, access, services)
+    return listeners.mesh_listener(snapshot, access, chains, http=http, report_denials=report_denials)
+
+
+def _add_remote_callers(
+    by_type: Resources, remote: Sequence[RemoteChains], *, report_denials: bool
 ) -> list[EnvoyConfig]:
-    """Add the secrets and filters for calls to and from other clusters; return the filter chains of their callers."""
-    called = {item.cluster for up in snapshot.upstreams if up.plan is not None for item in up.plan.targets.values()}
-    for issuer in filter(None, map(snapshot.for_cluster, sorted(called - {""}))):
-        by_type[types.SECRET] |= clusters.trust_secret(issuer)
+    """Add the secrets and filters for callers from other clusters; return their filter chains."""
     filter_chains = []
     for callers, chains in remote:
         access = rbac.access(callers.enforced())
         http = _inspects_requests(callers, access)
-        by_type[types.SECRET] |= clusters.secrets(callers, access, http=http)
+        by_type[types.SECRET] |= clusters.inbound_secrets(callers, access, http=http)
         by_type[types.EXTENSION] |= listeners.rbac_filters(
             callers, access, (chain.caller.service for chain in chains)
         )

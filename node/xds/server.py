@@ -37,12 +37,13 @@ from node.xds import messages, types
 from node.xds.delta import SubscriptionLimitError
 from node.xds.envoy_calls import EnvoyCalls
 from node.xds.envoy_health_checks import HealthChecks
+from node.xds.hostnames import Hostnames, hostnames_of
 from node.xds.known_callers import KnownCallers
 from node.xds.session import Session
 from node.xds.withdrawn_endpoints import HealthCheckAddress
 from raftstate.model.intention import AUDIT, MODE_KEY, RECORD
 from raftstate.model.reason_codes import TOKEN_UNVERIFIED
-from raftstate.model.sidecar import SidecarAck
+from raftstate.model.sidecar import SidecarAck, SidecarUpdate
 from raftstate.model.transparent import DNS_PORT_KEY
 
 log = logging.getLogger("lictor.xds")
@@ -53,6 +54,8 @@ LOG_STREAMS_MAX = 256
 """Maximum access log streams; each thread of an Envoy that denies calls has one or two."""
 REPORT_INTERVAL_S = 2.0
 FIRST_REQUEST_TIMEOUT_S = 10.0
+FIRST_LOOKUP_WAIT_S, LOOKUP_WAIT_S = 2.0, 0.25
+"""How long a stream's first update, and each later one, waits for the addresses of new hostnames."""
 REQUEST_BYTES_MAX = 4 << 20
 """Maximum request size. The names, versions and registration of an Envoy with 256 callers take about 50 KB."""
 STREAMS_MAX = 1024
@@ -171,6 +174,7 @@ class XdsServer:
                     feed.mark_starting(takes_over=False)
                 log.info("Envoy of %s has connected", _log_id(first))
                 session = Session(first.node.id, self._checks, _health_check_address(first))
+                feed.config_errors = session.errors
                 session.has_agent_cluster |= "lictor.definition" in messages.node_metadata(first)
                 if version_warning := unsupported_envoy(messages.envoy_version(first)):
                     log.warning("Envoy of %s: %s", _log_id(first), version_warning)
@@ -213,7 +217,7 @@ class XdsServer:
         """
         token_hash = self._access.hash_for(_acl_token(context)) if self._access is not None else ""
         if token_error := self._agent.sidecar_tokens.error(first.node.id, token_hash):
-            await context.write(_mesh_listener_removal())
+            await context.write(_listener_removal(types.MESH_LISTENER))
             advice = "incoming calls are rejected; restart this sidecar with a valid token"
             await _abort(context, grpc.StatusCode.PERMISSION_DENIED, f"{error}: {token_error}; {advice}")
 
@@ -299,10 +303,6 @@ class XdsServer:
 _COMPILER = WorkerThread("xds")
 
 
-class _CompileError(Exception):
-    """Compiling a configuration raised an unexpected exception, which is this one's cause."""
-
-
 class _Stream:
     """One Envoy's stream."""
 
@@ -325,6 +325,7 @@ class _Stream:
         self._reported_error: tuple[str, bool] | None = None
         self._on_unapplied = on_unapplied
         self._wake = asyncio.Event()
+        self._hostnames = Hostnames(self.wake)
         self._session_lock = asyncio.Lock()
         """Held while the session is changed, which may happen in the compiler thread."""
         self._compiling: asyncio.Future[Any] | None = None
@@ -335,17 +336,20 @@ class _Stream:
         self._send_lock = asyncio.Lock()
 
     def wake(self) -> None:
-        """Wake the writer, because the known callers or the acknowledged endpoint removals have changed."""
+        """Wake the writer, because the known callers, addresses or acknowledged endpoint removals have changed."""
         self._wake.set()
 
     async def run(self, known: KnownCallers) -> None:
         """Serve until either side ends the stream. Raises NodeError if the configuration cannot be compiled."""
         try:
             await self._serve(known)
-        except _CompileError as error:
-            # Envoy would otherwise keep enforcing intentions that may since have been revoked.
+        except (NodeError, grpc.aio.BaseError, asyncio.InvalidStateError):
+            raise  # the stream is over for a reason that has nothing to do with its configuration
+        except Exception as error:  # whatever it is, Envoy would keep enforcing intentions that may be revoked
+            await self._send(_listener_removal(*self._session.inbound_listeners()))
+            if isinstance(error, SubscriptionLimitError):
+                raise
             log.exception("cannot compile the configuration for Envoy of %s", _log_id(self._first))
-            await self._send(_mesh_listener_removal())
             raise NodeError(
                 "the agent cannot compile this Envoy's configuration, so incoming calls are rejected; "
                 "see the agent's log, and please report this bug"
@@ -365,6 +369,7 @@ class _Stream:
             for part in parts:
                 part.cancel()
             await asyncio.gather(*parts, return_exceptions=True)
+            await self._hostnames.close()
             if self._compiling is not None:
                 await asyncio.wait([self._compiling])  # a thread cannot be cancelled
             if self._sending is not None:
@@ -432,10 +437,7 @@ class _Stream:
     async def _compile(self, change: Callable[..., Any], *args: Any) -> Any:
         """Change the session in a thread, because that takes seconds for the largest configurations."""
         self._compiling = asyncio.ensure_future(_COMPILER.run(change, *args))
-        try:
-            return await asyncio.shield(self._compiling)
-        except Exception as error:
-            raise _CompileError from error
+        return await asyncio.shield(self._compiling)
 
     async def _read(self) -> None:
         async for request in self._requests:
@@ -449,7 +451,10 @@ class _Stream:
     async def _apply_updates(self) -> None:
         async for update in self._feed.updates():
             async with self._session_lock:
-                if changed := await self._compile(self._session.receive, update):
+                if update.upstreams is not None:
+                    wait_s = FIRST_LOOKUP_WAIT_S if self._session.snapshot is None else LOOKUP_WAIT_S
+                    await self._hostnames.watch(hostnames_of(update.upstreams), wait_s)
+                if changed := await self._compile(self._session.receive, update, dict(self._hostnames.lookups)):
                     await self._send_in_order(self._session.early_denials())
                     changed = await self._compile(self._session.compile)
             if changed or update.mode is not None or update.limits is not None or update.tests:
@@ -462,6 +467,8 @@ class _Stream:
             async with self._session_lock:
                 self._wake.clear()
                 self._session.run_timers()
+                if self._hostnames.lookups != self._session.lookups:
+                    await self._compile(self._session.update, SidecarUpdate(0), dict(self._hostnames.lookups))
                 services, allows_unnamed = self._session.callers
                 known.watch(services, all_services=allows_unnamed)
                 callers = known.instances(), known.services()
@@ -478,9 +485,9 @@ def _log_failure(reporter: asyncio.Future[None]) -> None:
         log.error("an Envoy's calls are no longer reported; please report this bug", exc_info=reporter.exception())
 
 
-def _mesh_listener_removal() -> Any:
-    """Return the response that closes an Envoy's inbound listener, whatever the state of its session."""
-    return messages.DeltaResponse(type_url=types.LISTENER, removed_resources=[types.MESH_LISTENER])
+def _listener_removal(*names: str) -> Any:
+    """Return the response that closes some of an Envoy's listeners, whatever the state of its session."""
+    return messages.DeltaResponse(type_url=types.LISTENER, removed_resources=names)
 
 
 def _log_id(first: Any) -> str:

@@ -14,18 +14,24 @@ from node.xds.delta import Push, Subscriber
 from node.xds.early_denials import EarlyDenials
 from node.xds.encoded_resources import EncodedResources
 from node.xds.envoy_health_checks import HealthChecks
+from node.xds.failures import CompileFailures
 from node.xds.filter_updates import FilterUpdates
-from node.xds.rejections import Rejections
+from node.xds.hostnames import Lookup, Lookups
+from node.xds.rejections import SUMMARY_CHARS_MAX, Rejections
 from node.xds.remote_callers import RemoteCallers
 from node.xds.resources import Resources, resources, version_of
 from node.xds.snapshot import Snapshot, SnapshotBuilder
 from node.xds.upstream_generations import UpstreamGenerations
-from node.xds.withdrawn_endpoints import HealthCheckAddress, WithdrawnEndpoints, upstream_of
+from node.xds.withdrawn_endpoints import HealthCheckAddress, WithdrawnEndpoints, groups, upstream_of
+from raftstate.model.observations import ANY_SERVICE, ConfigError
 from raftstate.model.sidecar import SidecarUpdate
 
 log = logging.getLogger("lictor.xds")
 
 _UPSTREAM_TYPES = (types.CLUSTER, types.ENDPOINTS)
+_SENT_SEPARATELY = (types.EXTENSION, types.SECRET)
+"""When Envoy receives a rejected one of these again, it ACKs it. So the first NACK must identify the resource."""
+ERRORS_MAX = 20
 RESEND_DELAY_S = 5.0
 """Delay before rejected resources are resent."""
 WARMING_TIMEOUT_S = 0.5
@@ -58,7 +64,9 @@ class Session:
         """When the wait began for each cluster that is still warming."""
         self._initial_versions: dict[str, dict[str, str]] = {}
         """Versions of clusters and endpoints from an earlier stream of the Envoy, not compared yet."""
-        self._builder = SnapshotBuilder()
+        self._builder = SnapshotBuilder(sidecar_id)
+        self._access_failures, self._chain_failures = CompileFailures(sidecar_id), CompileFailures(sidecar_id)
+        self._resource_failures = CompileFailures(sidecar_id)
         self._snapshot: Snapshot | None = None
         self.has_agent_cluster = check_address is not None
         """Whether Envoy's bootstrap has the cluster through which access logs reach the agent."""
@@ -108,13 +116,10 @@ class Session:
         url, nonce, rejected = request.type_url, request.response_nonce, request.HasField("error_detail")
         ack = self._subscriber.acknowledge(url, nonce, accepted=not rejected)
         names = ack.names if ack else ("?",) if rejected else ()
-        message = request.error_detail.message.strip()
-        # Envoy may have accepted the rest of the push. Most of its errors name the rejected resource.
-        rejected_names = ([name for name in names if name in message] or names) if rejected else ()
-        if self._rejections.accept(url, nonce, set(names).difference(rejected_names)):
+        if self._rejections.accept(url, nonce, () if rejected else names):
             self._build_resources()
-        if rejected:
-            self._reject(url, rejected_names, message)
+        if rejected and names:
+            self._reject(url, names, request.error_detail.message.strip())
 
     def _reject(self, url: str, names: Sequence[str], message: str) -> None:
         if url == types.EXTENSION:
@@ -157,31 +162,59 @@ class Session:
 
     @property
     def rejection_summary(self) -> str:
-        """The rejected resources with Envoy's error messages; empty if there are none."""
-        return self._rejections.summary
+        """The resources that Envoy rejected or that could not be compiled, with the errors; empty without any."""
+        return "; ".join(error.text for error in self._resource_errors())[:SUMMARY_CHARS_MAX]
+
+    def _resource_errors(self) -> list[ConfigError]:
+        steps = self._builder.failures, self._access_failures, self._chain_failures, self._resource_failures
+        failed = {part: error for step in steps for part, error in step.errors.copy().items()}
+        return [
+            *(
+                _config_error("", part, f"the agent cannot compile {part} ({error})")
+                for part, error in failed.items()
+            ),
+            *(_config_error(*key, text) for key, text in self._rejections.errors()),
+        ]
+
+    def errors(self) -> tuple[ConfigError, ...]:
+        """Return the errors of ``rejection_summary``, and those of the upstreams without a usable endpoint."""
+        errors, skipped = self._resource_errors(), self._builder.skipped
+        for upstream in self._snapshot.upstreams if self._snapshot is not None and skipped else ():
+            if upstream.name in skipped and not all(map(any, groups(upstream).values())):
+                errors.append(ConfigError(f"no endpoint is usable: {skipped[upstream.name]}", upstream=upstream.name))
+        return tuple(errors[:ERRORS_MAX])
+
+    @property
+    def lookups(self) -> Lookups:
+        """The addresses of the endpoints' hostnames, as of the last update."""
+        return self._builder.lookups
 
     @property
     def rejected_count(self) -> int:
         """Number of resources that Envoy rejected."""
         return self._rejections.count
 
-    def update(self, update: SidecarUpdate) -> bool:
+    def update(self, update: SidecarUpdate, lookups: Mapping[str, Lookup] = {}) -> bool:
         """Apply a configuration update. Return whether there may be something to send."""
-        return self.receive(update) and self.compile()
+        return self.receive(update, lookups) and self.compile()
 
-    def receive(self, update: SidecarUpdate) -> bool:
+    def receive(self, update: SidecarUpdate, lookups: Mapping[str, Lookup] = {}) -> bool:
         """Do the first, quick part of :meth:`update`, after which :meth:`early_denials` can be sent.
 
         Returns whether anything changed. If so, :meth:`compile` must be called before any other method.
         """
-        if not self._builder.apply(update):
+        if not self._builder.apply(update, lookups):
             return False
         snapshot = self._snapshot = self._builder.snapshot()
         if snapshot is not None:
-            previous, self._access = self._access, CallerAccess(snapshot.enforced())
-            self._access.remote = self._remote_callers.receive(snapshot)
-            if previous is not None:
-                self._early_denials.record(previous, self._access, snapshot, self._resources[types.EXTENSION])
+            previous, self._access = self._access, None
+            self._access_failures.restart()
+            with self._access_failures.isolate(types.MESH_LISTENER):
+                access = CallerAccess(snapshot.enforced())
+                access.remote = self._remote_callers.receive(snapshot)
+                if previous is not None:
+                    self._early_denials.record(previous, access, snapshot, self._resources[types.EXTENSION])
+                self._access = access
         return True
 
     def callers_unchanged(self, instances: Mapping[str, Sequence[str]], services: Sequence[str]) -> bool:
@@ -206,14 +239,12 @@ class Session:
     def compile(self) -> bool:
         """Compile and encode the resources. Return whether there may be something to send."""
         snapshot = self._snapshot
-        if snapshot is None or self._access is None:
+        if snapshot is None:
             return False
-        self._callers = self._access.services(), self._access.allows_unnamed
-        self._chains.update(self._access, self._instances, self._services)
-        is_remote_unchanged = self._remote_callers.update(self._access.remote)
-        if self._chains.access_unchanged and is_remote_unchanged:
-            self._rejections.resumed_access = self._access
-        self._chains.access_unchanged = False
+        self._chain_failures.restart()
+        if self._access is not None:
+            with self._chain_failures.isolate(types.MESH_LISTENER):
+                self._update_chains(self._access)
         untracked: set[str] = set()
         if self._check_address is not None:
             untracked = self._withdrawn_endpoints.update(snapshot, self._clock())
@@ -228,6 +259,14 @@ class Session:
         self._encoded.replace(self._resources, self._versions)
         self._withdrawals_changed = True
         return True
+
+    def _update_chains(self, access: CallerAccess) -> None:
+        self._callers = access.services(), access.allows_unnamed
+        self._chains.update(access, self._instances, self._services)
+        is_remote_unchanged = self._remote_callers.update(access.remote)
+        if self._chains.access_unchanged and is_remote_unchanged:
+            self._rejections.resumed_access = access
+        self._chains.access_unchanged = False
 
     def _compare_initial_versions(self) -> None:
         """Compare the versions that Envoy has from an earlier stream with the current ones."""
@@ -290,14 +329,17 @@ class Session:
         snapshot = self._builder.snapshot()
         if snapshot is None:
             return
+        knows_callers = self._access is not None and not self._chain_failures.errors
+        self._resource_failures.restart()
         self._resources = resources(
             snapshot,
-            self._chains.all(),
+            self._chains.all() if knows_callers else (),
             self._generations.generations,
             self._check_address,
             self._withdrawn_endpoints,
-            self._remote_callers.all(),
+            self._remote_callers.all() if knows_callers else (),
             has_agent_cluster=self.has_agent_cluster,
+            failures=self._resource_failures,
         )
         self._filter_updates.widen(self._resources[types.EXTENSION])
         self._rejections.apply_fallbacks(self._resources)
@@ -326,10 +368,9 @@ class Session:
         self.publish_withdrawals()
         responses = self.early_denials()
         self._early_denials.clear()
-        if self._denied_early:
-            self._denied_early = False
-            versions = self._versions[types.EXTENSION]
+        if self._denied_early and types.REVOKED_RBAC in (versions := self._versions[types.EXTENSION]):
             versions[types.REVOKED_RBAC] = versions.pop(types.REVOKED_RBAC)  # restore it after the large filter
+        self._denied_early = False
         responses += self._responses()
         if self._filter_updates.mark_sent():
             self._build_resources()
@@ -383,8 +424,7 @@ class Session:
         return responses
 
     def _responses_for(self, push: Push) -> list[Any]:
-        # Envoy's NACK does not identify which of several filter configurations it rejected.
-        parts = self._subscriber.split(push) if push.type_url == types.EXTENSION else [push]
+        parts = self._subscriber.split(push, always=push.type_url in _SENT_SEPARATELY)
         return [self._response(part) for part in parts]
 
     def _blocked_by_warming(self) -> set[str]:
@@ -418,16 +458,15 @@ class Session:
             blocked.add(outbound.LISTENER)
         return blocked
 
+    def inbound_listeners(self) -> list[str]:
+        """Return the names of the listeners that lead to the app, and that Envoy may have."""
+        return sorted({types.MESH_LISTENER, *filter(types.is_inbound, self._subscriber.sent_names(types.LISTENER))})
+
     def close_inbound(self) -> list[Any]:
         """Return the messages that end all calls to the instance, because it was deregistered."""
         for rows in (self._resources, self._versions):
-            listeners = rows.get(types.LISTENER, {})
-            for name in [
-                listener
-                for listener in listeners
-                if listener == types.MESH_LISTENER or listener.startswith(types.EXPOSED)
-            ]:
-                del listeners[name]
+            for name in self.inbound_listeners():
+                rows.get(types.LISTENER, {}).pop(name, None)
         return self.responses()
 
     def _response(self, push: Push) -> Any:
@@ -447,3 +486,21 @@ class Session:
             for name, reason in invalid.items():
                 self._reject(push.type_url, [name], reason)
         return messages.delta_response(push.type_url, push.nonce, rows, list(push.removed))
+
+
+def _config_error(type_url: str, name: str, text: str) -> ConfigError:
+    """Return an error of a resource, or of a part that was not compiled, with the calls that it affects."""
+    if name.startswith(types.UPSTREAM):
+        return ConfigError(text, upstream=upstream_of(name).removeprefix(types.UPSTREAM))
+    if name == outbound.LISTENER:
+        return ConfigError(text, upstream=ANY_SERVICE)
+    if name in (types.LEAF_SECRET, types.TRUST_SECRET):
+        return ConfigError(text, upstream=ANY_SERVICE, source=ANY_SERVICE)
+    if type_url == types.EXTENSION and types.service_of(name):
+        return ConfigError(text, source="" if types.origin_of(name) else types.service_of(name))
+    is_inbound = type_url == types.EXTENSION or name in (
+        types.MESH_LISTENER,
+        types.LOCAL_APP,
+        types.INBOUND_TRUST_SECRET,
+    )
+    return ConfigError(text, source=ANY_SERVICE if is_inbound else "")

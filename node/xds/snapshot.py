@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import logging
 from typing import Any
 
 import msgspec
 
+from node.xds.failures import CompileFailures
+from node.xds.hostnames import Lookups, with_ip_addresses
 from node.xds.mesh_gateways import through_gateways
+from node.xds.types import UPSTREAM
 from raftstate.model.certificates import Leaf, Revocation
 from raftstate.model.clusters import LinkedTrust
 from raftstate.model.intention import AUDIT, ENFORCE, Intention
@@ -14,6 +18,8 @@ from raftstate.model.jwt import SidecarJwtProvider
 from raftstate.model.mesh_gateway import cluster_label
 from raftstate.model.sidecar import CallerTrust, SidecarSelf, SidecarUpdate, SidecarUpstream
 from raftstate.model.transparent import TransparentConfig
+
+log = logging.getLogger("lictor.xds")
 
 
 class Snapshot(msgspec.Struct, frozen=True):
@@ -91,22 +97,47 @@ def without_maintenance(upstream: SidecarUpstream) -> SidecarUpstream:
 class SnapshotBuilder:
     """Merges the updates of one stream, in order."""
 
-    def __init__(self) -> None:
+    def __init__(self, sidecar_id: str) -> None:
+        self.lookups: Lookups = {}
+        self.skipped: dict[str, str] = {}
+        """By upstream: why one of its endpoints is left out."""
+        self.failures = CompileFailures(sidecar_id)
+        self._sidecar_id = sidecar_id
+        self._upstreams: tuple[SidecarUpstream, ...] | None = None
+        """As the stream has sent them."""
         self._sections: dict[str, Any] = {}
         self._snapshot: Snapshot | None = None
 
-    def apply(self, update: SidecarUpdate) -> bool:
-        """Apply one update, and return whether it changed anything."""
+    def apply(self, update: SidecarUpdate, lookups: Lookups) -> bool:
+        """Apply one update and the current addresses of its hostnames. Return whether that changed anything."""
+        if update.upstreams is not None:
+            self._upstreams = update.upstreams
+        if self._upstreams is not None and (update.upstreams is not None or lookups != self.lookups):
+            update = msgspec.structs.replace(update, upstreams=self._dialable(self._upstreams, lookups))
+        self.lookups = lookups
         changed = False
         for name in Snapshot.__struct_fields__:
             value = getattr(update, name)
-            if name == "upstreams" and value is not None:
-                value = tuple(through_gateways(without_maintenance(item)) for item in value if not item.mirror_only)
             if value is not None and self._sections.get(name, msgspec.UNSET) != value:
                 self._sections[name] = value
                 changed = True
                 self._snapshot = None
         return changed
+
+    def _dialable(self, upstreams: tuple[SidecarUpstream, ...], lookups: Lookups) -> tuple[SidecarUpstream, ...]:
+        """Return the upstreams with the IP addresses that Envoy connects to."""
+        self.failures.restart()
+        result, skipped = [], {}
+        for upstream in (item for item in upstreams if not item.mirror_only):
+            with self.failures.isolate(UPSTREAM + upstream.name):
+                dialable, errors = with_ip_addresses(through_gateways(without_maintenance(upstream)), lookups)
+                result.append(dialable)
+                if errors:
+                    skipped[upstream.name] = errors[0]
+        for name, error in skipped.items() - self.skipped.items():
+            log.warning("Envoy of %s skips an endpoint of upstream %a: %s", self._sidecar_id, name, error)
+        self.skipped = skipped
+        return tuple(result)
 
     def snapshot(self) -> Snapshot | None:
         """Return the configuration; None while a section is missing, because no listener may open without it."""

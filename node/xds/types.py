@@ -33,7 +33,9 @@ DEPENDENT_TYPES = (LISTENER, ROUTES)
 AGENT_CLUSTER = "lictor_agent"
 """The agent's cluster in Envoy's bootstrap."""
 LEAF_SECRET, TRUST_SECRET, INBOUND_TRUST_SECRET = "leaf", "trust", "trust-inbound"
-MESH_LISTENER, LOCAL_APP = "public", "local_app"
+MESH_LISTENER, OUTBOUND_LISTENER, LOCAL_APP = "public", "outbound", "local_app"
+UPSTREAM = "upstream:"
+"""Name prefix of an upstream's listener, routes and clusters. Its name follows."""
 EXPOSED = "exposed:"
 """Name prefix of the listeners and clusters for exposed paths. The port follows."""
 REVOKED_RBAC, NETWORK_RBAC, HTTP_RBAC = "revoked", "intentions", "intentions-http"
@@ -48,6 +50,11 @@ JWT_AUTHN_TYPE = _PREFIX + "envoy.extensions.filters.http.jwt_authn.v3.JwtAuthen
 LUA_TYPE = _PREFIX + "envoy.extensions.filters.http.lua.v3.Lua"
 
 ADS: EnvoyConfig = {"ads": {}, "resource_api_version": "V3"}
+
+
+def is_inbound(listener: str) -> bool:
+    """Whether a listener leads to the app."""
+    return listener != OUTBOUND_LISTENER and not listener.startswith(UPSTREAM)
 
 
 def service_of(filter_name: str) -> str:

@@ -20,7 +20,7 @@ import msgspec
 
 from node.xds import plan, rbac
 from node.xds.snapshot import Snapshot
-from node.xds.types import is_http
+from node.xds.types import UPSTREAM, is_http
 from raftstate.model.sidecar import Endpoint, Key, SidecarUpstream, key_of
 
 CHECKED_ENDPOINTS_MAX = 256
@@ -58,7 +58,7 @@ def label(cluster: str, key: Key) -> str:
 
 def cluster_name(upstream: SidecarUpstream) -> str:
     """Return the name of an upstream's listener and routes, and of its cluster when it has one."""
-    return f"upstream:{upstream.name}"
+    return UPSTREAM + upstream.name
 
 
 def upstream_of(cluster: str) -> str:

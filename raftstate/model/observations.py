@@ -171,6 +171,19 @@ class UpstreamState(Wire, frozen=True):
     """The upstream exists because the app has recently called its service through the transparent proxy."""
 
 
+ANY_SERVICE = "*"
+
+
+class ConfigError(Wire, frozen=True):
+    """A part of an Envoy's configuration that it has rejected, or that its agent cannot build."""
+
+    text: str
+    upstream: str = ""
+    """The name of the upstream whose calls are affected, or `ANY_SERVICE`."""
+    source: str = ""
+    """The service whose incoming calls are affected, or `ANY_SERVICE`."""
+
+
 class Dependencies(Wire, frozen=True):
     """The status of a proxy's dependencies, as the agent sees it. Also available for Envoy."""
 
@@ -185,6 +198,7 @@ class Dependencies(Wire, frozen=True):
     """In transparent mode: the token may read only services that its rules name, so probably not a new one."""
     local_only: bool = False
     """Whether the sidecar runs an older release, which makes and accepts no calls between clusters."""
+    config_errors: tuple[ConfigError, ...] = ()
 
 
 def merged_observations(parts: Iterable[ProxyObservations]) -> ProxyObservations:

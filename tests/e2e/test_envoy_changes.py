@@ -6,6 +6,7 @@ import base64
 import socket
 import threading
 import time
+from typing import Any
 
 import pytest
 
@@ -13,6 +14,7 @@ from cli.demo.stage import wait_until
 from tests.e2e.support_e2e import Mesh
 from tests.e2e.support_envoy import (
     ENVOY,
+    LICTOR,
     TIMEOUT_S,
     Web,
     allow,
@@ -80,13 +82,22 @@ def test_no_call_is_lost_when_an_upstream_switches_to_another_service(stage: Mes
     assert set(answers) == expected, answers
 
 
-def test_the_catalog_reports_configuration_that_envoy_rejects(stage: Mesh) -> None:
+def test_configuration_that_envoy_rejects_is_reported_until_it_is_accepted(stage: Mesh) -> None:
     def check() -> tuple[str, str]:
         rows = stage.api(1).get("/v1/health/checks/shop-sidecar-proxy").json()
         row = next((one for one in rows if one["CheckID"] == "service:shop-1-sidecar-proxy"), None)
         return ("", "") if row is None else (row["Status"], row["Output"])
 
-    with socket.create_server(("127.0.0.1", 0)) as taken:
+    def problems() -> list[tuple[str, int]]:
+        rows = stage.api(1).get("/v1/mesh/status").json()["Problems"]
+        return [(row["Object"], row["Level"]) for row in rows if "Listener upstream:store" in row["Text"]]
+
+    def why() -> Any:
+        return stage.api(1).get("/v1/mesh/why", {"source": "shop", "destination": "store"}).json()
+
+    allow(stage, "shop", "store")
+    with echo() as app_port, socket.create_server(("127.0.0.1", 0)) as taken:
+        stand(stage, LICTOR, "store", app_port)
         port = taken.getsockname()[1]
         register_sidecar(stage, "shop", "store", port)
         stand(stage, ENVOY, "shop", 0)
@@ -97,4 +108,10 @@ def test_the_catalog_reports_configuration_that_envoy_rejects(stage: Mesh) -> No
         assert "BEGIN CERTIFICATE" in dump or "inline_bytes" in dump, "it has its secrets"
         assert "PRIVATE KEY" not in dump
         assert base64.b64encode(b"-----BEGIN PRIVATE").decode()[:20] not in dump
-    assert wait_until(lambda: check()[0] == "passing", TIMEOUT_S), check()
+        assert wait_until(lambda: problems() == [("upstream/shop/store", 0)], TIMEOUT_S), problems()
+        assert not stage.api(1).get("/v1/mesh/status").json()["Healthy"]
+        assert (why()["Cause"], "Listener upstream:store" in why()["Text"]) == ("upstream", True), why()
+        taken.close()
+        assert wait_until(lambda: check()[0] == "passing", TIMEOUT_S), check()
+        assert call(f"127.0.0.1:{port}") == b"one hello\n"
+        assert wait_until(lambda: not problems() and why()["Cause"] == "nothing", TIMEOUT_S), why()

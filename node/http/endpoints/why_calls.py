@@ -16,7 +16,7 @@ from node.diagnosis.paths import objects_on, problem_at, problem_between
 from node.diagnosis.redirection import blocked_by_rules, unverified_redirection
 from node.diagnosis.resources import exhaustion
 from node.diagnosis.routing import Routing
-from node.diagnosis.services import blocked_upstream
+from node.diagnosis.services import blocked_by_config, blocked_upstream
 from node.http.context import Context
 from node.http.endpoints.gateways import ingress_routes_to
 from node.http.endpoints.mesh_status import report_of
@@ -57,7 +57,12 @@ async def diagnose_calls(
         await ctx.mesh.refresh()
     facts = await collector.with_calls(facts, include_jwt=include_jwt)
     callers = await _caller_proxies(ctx, facts)
-    if (reason := blocked_by_rules(callers, facts.destination) or await _exhausted_proxy(ctx, facts)) is not None:
+    reason = (
+        blocked_by_rules(callers, facts.destination)
+        or await _exhausted_proxy(ctx, facts)
+        or blocked_by_config(proxies_of((await ctx.mesh.read())[1]), facts)
+    )
+    if reason is not None:
         return facts, reason
     reason, (method, path) = first_problem(facts), request_line or ("", "")
     if reason is None or reason.cause == "errors":

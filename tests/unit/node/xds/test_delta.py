@@ -47,8 +47,15 @@ def test_a_wildcard_gets_all_resources_except_those_it_already_has() -> None:
     assert (push.send, push.removed) == (("b",), ("gone",))
     verdict = one.acknowledge(URL, push.nonce, accepted=False)
     assert verdict is not None
-    assert verdict.names == ("b",)
+    assert verdict.names == (), "either change may be the bad one"
     assert one.acknowledge(URL, push.nonce, accepted=True) is None
+    push = one.push(URL, {"a": "1", "b": "1"})
+    assert push is not None
+    removal, addition = one.split(push)
+    assert (removal.send, removal.removed, addition.send, addition.removed) == ((), ("gone",), ("b",), ())
+    verdict = one.acknowledge(URL, addition.nonce, accepted=False)
+    assert verdict is not None
+    assert verdict.names == ("b",)
     assert one.push(URL, {"a": "1", "b": "1"}) is None  # a refused version is not sent again
 
 
@@ -149,16 +156,24 @@ def test_an_agent_restart_changes_nothing_unless_access_was_withdrawn_meanwhile(
                 assert not now & chains
 
 
+def respond(session: Session, error: str = "", *, to: str = "") -> None:
+    """ACK all responses, or NACK them with an error: all, or those that contain the resource ``to``."""
+    while responses := session.responses():
+        for response in responses:
+            reply = messages.DeltaRequest(type_url=response.type_url, response_nonce=response.nonce)
+            if error and (not to or any(row.name == to for row in response.resources)):
+                reply.error_detail.message = error
+            session.request(reply)
+
+
 def test_a_rejection_is_logged_with_envoys_message(caplog: pytest.LogCaptureFixture) -> None:
     session = Session("backend-1-sidecar-proxy")
     session.request(request(types.CLUSTER))
     session.update(whole(make_snapshot()))
-    (response,) = session.responses()
-    refusal = messages.DeltaRequest(type_url=types.CLUSTER, response_nonce=response.nonce)
-    refusal.error_detail.message = "no such thing"
     with caplog.at_level(logging.ERROR, "lictor.xds"):
-        session.request(refusal)
-    assert "rejected Cluster local_app, upstream:db" in caplog.text
+        respond(session, "no such thing")
+    assert "rejected Cluster local_app" in caplog.text
+    assert "rejected Cluster upstream:db" in caplog.text
     assert "no such thing" in caplog.text
     assert session.responses() == []
     assert session.rejected_count == 2
@@ -178,10 +193,9 @@ def test_a_changed_cluster_gets_its_endpoints_again() -> None:
 
 
 def test_a_resource_that_cannot_be_built_does_not_block_others(caplog: pytest.LogCaptureFixture) -> None:
-    """One instance with a port that is none ended the stream, again and again: no withdrawal came any more."""
     session = Session("backend-1-sidecar-proxy")
     bad = upstream("db", "tcp", "db-1")
-    bad = msgspec.structs.replace(bad, endpoints=(msgspec.structs.replace(bad.endpoints[0], port=-1),))
+    bad = msgspec.structs.replace(bad, endpoints=(msgspec.structs.replace(bad.endpoints[0], node="\ud800"),))
     session.update(whole(make_snapshot(upstreams=(bad, upstream("api", "tcp", "api-1")))))
     for url in types.PUSH_ORDER:
         session.request(request(url, *(["upstream:db", "upstream:api"] if url == types.ENDPOINTS else [])))
@@ -261,45 +275,37 @@ def test_a_rejection_is_tracked_until_the_resource_is_accepted_or_removed() -> N
     session = Session("x", clock=lambda: clock[0])
     session.update(whole(make_snapshot()))
 
-    def answer(words: str = "") -> None:
-        for one in session.responses():
-            said = messages.DeltaRequest(type_url=one.type_url, response_nonce=one.nonce)
-            if words:
-                said.error_detail.message = words
-            session.request(said)
-
     session.request(request(types.CLUSTER))
     assert session.rejection_summary == ""
-    answer("no " + "x" * 10_000)
-    assert session.rejection_summary.startswith("Cluster local_app, Cluster upstream:db: no xxx")
+    respond(session, "no " + "x" * 10_000)
+    assert session.rejection_summary.startswith("Cluster local_app: no xxx")
+    assert session.rejected_count == 2
     assert len(session.rejection_summary) <= SUMMARY_CHARS_MAX
     changed = msgspec.structs.replace(upstream(), config={"connect_timeout_ms": 9})
     session.update(SidecarUpdate(version=2, upstreams=(changed,)))
-    answer()
+    respond(session)
     assert session.rejection_summary.startswith("Cluster local_app: no")
     session.update(SidecarUpdate(version=3, upstreams=(upstream(),)))
-    answer("again")
+    respond(session, "again")
     session.update(SidecarUpdate(version=4, upstreams=()))
-    answer()
+    respond(session)
     assert "again" not in session.rejection_summary
     assert session.responses() == []
     clock[0] += RESEND_DELAY_S
     assert session.next_deadline == clock[0]
     session.run_timers()
-    answer()
+    respond(session)
     assert session.rejection_summary == "", "it may be taken at another time"
     assert session.next_deadline is None
 
 
-def test_a_rejection_that_names_a_resource_applies_to_that_resource() -> None:
+@pytest.mark.parametrize("error", ["Error adding/updating cluster(s) upstream:db: why not", "local_app", "invalid"])
+def test_a_rejection_applies_to_the_bad_resource_whatever_its_message_names(error: str) -> None:
     session = Session("x")
     session.update(whole(make_snapshot()))
     session.request(request(types.CLUSTER))
-    (response,) = session.responses()
-    said = messages.DeltaRequest(type_url=types.CLUSTER, response_nonce=response.nonce)
-    said.error_detail.message = "Error adding/updating cluster(s) upstream:db: why not"
-    session.request(said)
-    assert session.rejection_summary.startswith("Cluster upstream:db: Error")
+    respond(session, error, to="upstream:db")
+    assert session.rejection_summary == f"Cluster upstream:db: {error}"
 
 
 def test_subscriptions_per_client_are_bounded() -> None:
@@ -327,17 +333,14 @@ def test_subscriptions_per_client_are_bounded() -> None:
     assert silent.acknowledge(URL, nonces[-1], accepted=True) is not None
 
 
-def test_resources_not_named_in_a_later_rejection_count_as_accepted() -> None:
+def test_a_rejected_resource_is_cleared_while_another_is_still_rejected() -> None:
     session = Session("x")
     session.update(whole(make_snapshot()))
     session.request(request(types.CLUSTER))
-    for words in ("neither", "upstream:db: why not"):
-        for name in ("local_app", "upstream:db"):
-            session._subscriber.resend(types.CLUSTER, [name])
-        (response,) = session.responses()
-        said = messages.DeltaRequest(type_url=types.CLUSTER, response_nonce=response.nonce)
-        said.error_detail.message = words
-        session.request(said)
+    respond(session, "neither")
+    for name in ("local_app", "upstream:db"):
+        session._subscriber.resend(types.CLUSTER, [name])
+    respond(session, "upstream:db: why not", to="upstream:db")
     assert session.rejection_summary == "Cluster upstream:db: upstream:db: why not"
 
 
@@ -345,10 +348,8 @@ def test_a_recreated_resource_does_not_count_as_rejected() -> None:
     session = Session("x")
     session.update(whole(make_snapshot()))
     session.request(request(types.CLUSTER))
-    (response,) = session.responses()
-    said = messages.DeltaRequest(type_url=types.CLUSTER, response_nonce=response.nonce)
-    said.error_detail.message = "upstream:db: why not"
-    session.request(said)
+    respond(session, "why not", to="upstream:db")
+    assert session.rejection_summary
     session.update(SidecarUpdate(version=2, upstreams=()))
     taken(session)
     session.update(SidecarUpdate(version=3, upstreams=(upstream(),)))

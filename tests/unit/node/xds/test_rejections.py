@@ -8,12 +8,13 @@ from typing import Any
 import msgspec
 import pytest
 
-from node.xds import messages, types
+from node.xds import callers, listeners, messages, rbac, types
 from node.xds.session import RESEND_DELAY_S, Session
 from raftstate.model.expose import ExposedPath
 from raftstate.model.intention import HTTPMatch, Intention, Permission
+from raftstate.model.observations import ANY_SERVICE
 from raftstate.model.sidecar import SidecarUpdate
-from tests.support.xds import make_snapshot
+from tests.support.xds import make_snapshot, upstream
 
 EVERYTHING = Permission("allow", HTTPMatch(path_prefix="/"))
 ALLOW = Intention("web", "backend", action="allow")
@@ -44,13 +45,13 @@ class Envoy:
         while responses := self.session.responses():
             for one in responses:
                 answer = messages.DeltaRequest(type_url=one.type_url, response_nonce=one.nonce)
-                for row in one.resources:
-                    if self.refuses(row.name, row.resource.value):
-                        answer.error_detail.message = "no such thing"
-                    else:
-                        self.has[row.name] = row.resource.value
-                for name in one.removed_resources:
-                    self.has.pop(name, None)
+                # As after a failed validation, one bad resource keeps the whole response from being applied.
+                if any(self.refuses(row.name, row.resource.value) for row in one.resources):
+                    answer.error_detail.message = "no such thing"
+                else:
+                    self.has |= {row.name: row.resource.value for row in one.resources}
+                    for name in one.removed_resources:
+                        self.has.pop(name, None)
                 self.session.request(answer)
 
     def change(self, *intentions: Intention, **of_sidecar: Any) -> None:
@@ -162,3 +163,76 @@ def test_after_an_agent_restart_a_rejection_closes_only_newly_withdrawn_access(e
         again.follow()
         assert again.session.rejection_summary
         assert (types.MESH_LISTENER in again.has) is stays
+
+
+def fail(*_: Any, **__: Any) -> None:
+    raise KeyError("a bug")
+
+
+def loopback(name: str, port: int) -> Any:
+    """Return an upstream whose listener does not wait for endpoints."""
+    return msgspec.structs.replace(upstream(name), loopback_port=9000, bind_port=port)
+
+
+def test_a_rejected_upstream_does_not_hold_up_a_revocation_that_is_sent_with_it(envoy: Envoy) -> None:
+    before = envoy.has[types.MESH_LISTENER]
+    envoy.refuses = lambda name, resource: name == "upstream:db"
+    envoy.session.update(SidecarUpdate(2, intentions=(OTHER,), upstreams=(loopback("db", 1), loopback("db2", 2))))
+    envoy.follow()
+    assert envoy.has[types.MESH_LISTENER] != before
+    assert "upstream:db2" in envoy.has
+    assert [(error.upstream, error.source) for error in envoy.session.errors()] == [("db", "")]
+
+
+def test_a_rejected_filter_is_reported_for_its_caller(envoy: Envoy) -> None:
+    envoy.refuses = lambda name, resource: name == WEB and b"/admin" in resource
+    envoy.change(HALF, OTHER)
+    assert [(error.upstream, error.source) for error in envoy.session.errors()] == [("", "web")]
+
+
+def test_an_upstream_that_cannot_be_compiled_affects_only_itself(
+    envoy: Envoy, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    build = listeners.upstream_listener
+    monkeypatch.setattr(
+        listeners, "upstream_listener", lambda up, *rest: (fail if up.name == "db" else build)(up, *rest)
+    )
+    envoy.session.update(SidecarUpdate(2, upstreams=(loopback("db", 1), loopback("mail", 2))))
+    envoy.change(HALF, OTHER)
+    assert b"/admin" in envoy.has[WEB]
+    assert envoy.has.keys() & {"upstream:db", "upstream:mail", "public"} == {"upstream:mail", "public"}
+    assert [(error.upstream, error.source) for error in envoy.session.errors()] == [("db", "")]
+    assert len(caplog.records) == 1
+    monkeypatch.undo()
+    envoy.change(ALLOW, OTHER)
+    assert "upstream:db" in envoy.has
+    assert envoy.session.errors() == ()
+
+
+@pytest.mark.parametrize(
+    ("owner", "name"),
+    [
+        (callers.CallerAccess, "__init__"),
+        (callers.FilterChains, "update"),
+        (rbac, "access"),
+        (listeners, "rbac_filters"),
+        (listeners, "mesh_listener"),
+    ],
+)
+def test_the_mesh_listener_is_closed_while_its_authorization_cannot_be_compiled(
+    envoy: Envoy, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, owner: Any, name: str
+) -> None:
+    monkeypatch.setattr(owner, name, fail)
+    envoy.change(HALF, OTHER)
+    assert envoy.has == {}
+    envoy.session.update(SidecarUpdate(3, upstreams=(loopback("db", 1),)))
+    envoy.follow()
+    assert list(envoy.has) == ["upstream:db"], "the app's own calls are still configured"
+    assert [(error.upstream, error.source) for error in envoy.session.errors()] == [("", ANY_SERVICE)]
+    assert "cannot compile public (KeyError)" in envoy.session.rejection_summary
+    assert len(caplog.records) == 1
+    monkeypatch.undo()
+    envoy.change(HALF)
+    assert types.MESH_LISTENER in envoy.has
+    assert b"/admin" in envoy.has[WEB]
+    assert envoy.session.rejection_summary == ""

@@ -5,14 +5,16 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any, ClassVar, cast
 
 import pytest
 
 from node.errors import NodeError
 from node.xds import types
+from node.xds.hostnames import Lookups
 from node.xds.server import _Stream
 from raftstate.model.intention import ENFORCE, RECORD
+from raftstate.model.sidecar import SidecarUpdate
 from tests.support.promises import PATIENCE_S
 
 
@@ -35,6 +37,10 @@ class Session:
     next_deadline = snapshot = None
     callers: tuple[list[str], bool] = ([], False)
     rejection_summary = ""
+    lookups: ClassVar[Lookups] = {}
+
+    def inbound_listeners(self) -> list[str]:
+        return ["exposed:9000", types.MESH_LISTENER]
 
     def request(self, request: Any) -> None: ...
 
@@ -128,21 +134,23 @@ async def test_an_envoy_is_reported_as_not_recording_or_limiting_requests() -> N
     ]
 
 
-async def test_the_inbound_listener_is_removed_if_an_update_cannot_be_compiled() -> None:
-    class BrokenSession(Session):
-        def receive(self, update: Any) -> bool:
-            raise KeyError("a bug")
-
+@pytest.mark.parametrize("step", ["request", "receive", "run_timers", "responses", "updates"])
+async def test_the_inbound_listeners_are_removed_if_any_step_of_the_stream_fails(step: str) -> None:
     class FeedWithUpdate(Feed):
         async def updates(self) -> AsyncIterator[Any]:
-            yield "an intention was deleted"
+            yield SidecarUpdate(2, intentions=())
+            await asyncio.Event().wait()
 
-    context = Context()
+    def fail(*_: Any) -> None:
+        raise KeyError("a bug")
+
+    context, feed, session = Context(), cast(Any, FeedWithUpdate()), cast(Any, Session())
+    session.receive, session.responses = lambda *_: False, list
+    setattr(feed if step == "updates" else session, step, fail)
     context.may_leave.set()
-    stream = _Stream(
-        First, nothing(), context, cast(Any, FeedWithUpdate()), cast(Any, BrokenSession()), lambda: False
-    )
+    stream = _Stream(First, nothing(), context, feed, session, lambda: False)
+    stream.wake()
     with pytest.raises(NodeError, match="incoming calls are rejected"):
         await asyncio.wait_for(stream.run(cast(Any, Known())), PATIENCE_S)
     [removal] = cast(Any, context.sent)
-    assert (removal.type_url, list(removal.removed_resources)) == (types.LISTENER, [types.MESH_LISTENER])
+    assert (removal.type_url, list(removal.removed_resources)) == (types.LISTENER, session.inbound_listeners())
