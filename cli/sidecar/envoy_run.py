@@ -165,14 +165,16 @@ class EnvoyRun:
         registration = self.plan.registration
         proxy = registration["Proxy"]
         service, instance = proxy["DestinationServiceName"], proxy["DestinationServiceID"]
-        echo(f"Envoy of {service} ({instance}) {READY}, pid {os.getpid()}")
-        echo(f"  public    {host_port(self.plan.mesh_address, registration['Port'])}")
+        lines = [
+            f"Envoy of {service} ({instance}) {READY}, pid {os.getpid()}",
+            f"  public    {host_port(self.plan.mesh_address, registration['Port'])}",
+        ]
         for upstream in proxy["Upstreams"] or ():
             name = upstream.get("UpstreamName") or upstream["DestinationName"]
             host = upstream.get("LocalBindAddress") or LOOPBACK
             address = host_port("localhost" if host == LOOPBACK else host, upstream["LocalBindPort"])
-            echo(f"  upstream  {name} -> {address}")
-        echo(f"  admin     http://{self._admin_address()}/")
+            lines.append(f"  upstream  {name} -> {address}")
+        echo("\n".join((*lines, f"  admin     http://{self._admin_address()}/")))  # a reader sees all lines or none
         if warning := unsupported_envoy(await self._version(admin)):
             echo(f"Warning: {warning}: {envoy_install_command()}")
 

@@ -89,7 +89,7 @@ def test_configuration_that_envoy_rejects_is_reported_until_it_is_accepted(stage
         return ("", "") if row is None else (row["Status"], row["Output"])
 
     def problems() -> list[tuple[str, int]]:
-        rows = stage.api(1).get("/v1/mesh/status").json()["Problems"]
+        rows = stage.api(1).get("/v1/mesh/status").json()["Troubles"]
         return [(row["Object"], row["Level"]) for row in rows if "Listener upstream:store" in row["Text"]]
 
     def why() -> Any:
