@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from node.xds.rewrite_guards import rejected_before
 from node.xds.settings import seconds
 from node.xds.types import EnvoyConfig
 from raftstate.model.intention import HeaderMatch
@@ -25,6 +26,7 @@ from raftstate.model.plan import (
 
 DEFAULT_RETRY: EnvoyConfig = {"retry_on": "connect-failure,refused-stream,reset-before-request", "num_retries": 2}
 """Retries only requests that cannot have reached an app."""
+_BAD_REWRITE = {"status": 400, "body": {"inline_string": "the rewritten path could belong to another route"}}
 
 
 def resolvers(plan: Plan) -> dict[str, ResolverNode]:
@@ -68,7 +70,12 @@ def http_routes(plan: Plan, upstream: str) -> list[EnvoyConfig]:
         text = f"no route to {plan.service}: {plan.error or 'its discovery chain is empty'}"
         return [{"match": {"prefix": "/"}, "direct_response": {"status": 503, "body": {"inline_string": text}}}]
     if isinstance(node, RouterNode):
-        return [_route(plan, upstream, route) for route in node.routes]
+        routes: list[EnvoyConfig] = []
+        for position, route in enumerate(node.routes):
+            rejected = rejected_before(route, node.routes[:position])
+            routes += ({"match": http_match(match), "direct_response": _BAD_REWRITE} for match in rejected)
+            routes.append(_route(plan, upstream, route))
+        return routes
     return [_route(plan, upstream, Route(match=Match(), next_node=plan.start))]
 
 

@@ -24,6 +24,9 @@ _AMBIGUOUS_ROUTE: Final = LocalReply(
     "the request could also match a route with another JWT requirement or other access rules: send it without "
     "path parameters, unnecessary percent-encoding, or repeated headers and query parameters",
 )
+_SKIPS_RULE: Final = LocalReply(
+    400, BAD_REQUEST, "the rewritten path belongs to another route: send exactly one slash after the route's prefix"
+)
 _OVERRIDE: Final = LocalReply(
     403, METHOD_OVERRIDE_DENIED, "the route does not allow the method that the request's method-override header names"
 )
@@ -55,6 +58,8 @@ class RouteFilter(Filter):
             exchange.keep_trailers = False
         if routing.restricts_access and route.service and routing.bypasses_restriction(exchange, route):
             return _AMBIGUOUS_ROUTE
+        if route.rewrites and routing.rewrite_skips_rule(exchange, route):
+            return _SKIPS_RULE
         if routing.by_method and route.service and not routing.allows_overrides(exchange, route):
             return _OVERRIDE if overriding_methods(exchange.method_name, exchange.headers) else _HEAD_AS_GET
         return None

@@ -23,3 +23,19 @@ def rewrite_target(target: bytes, rewrites: tuple[PrefixRewrite, ...]) -> bytes:
             raise BadRequest(400, "the rewritten path escapes the route's prefix")
         path = replacement + rest
     return path + mark + query
+
+
+def target_alias(target: bytes, rewrite: PrefixRewrite) -> bytes:
+    """Return the regular spelling of a target whose rewrite adds or drops the slash after the prefix; else ``b""``.
+
+    If ``/api`` is stripped, ``/apiadmin`` becomes the same path as its alias ``/api/admin``.
+    """
+    size, ends_with_slash = len(rewrite.prefix), rewrite.replacement.endswith(b"/")
+    if not size or not (ends_with_slash or rewrite.whole_segments) or target[:1] != b"/":
+        return b""
+    following = target[size : size + 1]
+    if rewrite.prefix.endswith(b"/"):
+        return target[:size] + target[size + 1 :] if following == b"/" else b""
+    if following == b"/" or (following in (b"", b"?") and not ends_with_slash):
+        return b""
+    return target[:size] + b"/" + target[size:]

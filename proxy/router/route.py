@@ -113,6 +113,9 @@ class PlanRoute(RouteSettings):
         self.request_timeout_s = destination.request_timeout_s
         self.guards: tuple[object, ...] = ()
         """The access restrictions of its rules, other than JWT requirements."""
+        self.backend: Backend | None = None
+        self.router_rule: Route | None = None
+        """With ``backend``: the choices of the service-router and of a gateway's rule that led to it."""
         self._edits = edits
         self._rule_timeout_s = 0.0
 

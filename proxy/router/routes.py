@@ -17,7 +17,8 @@ from msgspec.structs import replace
 from proxy.clusters.balancer import Balancer
 from proxy.http.counters import RouteCounters
 from proxy.http.errors import BadRequest
-from proxy.http.rewrite import rewrite_target
+from proxy.http.rewrite import rewrite_target, target_alias
+from proxy.http.route import PrefixRewrite
 from proxy.matching.conditions import DecodedRequest
 from proxy.matching.interpretations import Interpretation, interpretations_as, other_interpretations
 from proxy.matching.method_override import OVERRIDES_MAX, overriding_methods
@@ -144,6 +145,46 @@ class Routing:
             match = self._index.find_any(interpretation)
             jwt = self._jwt_for(interpretation) if match is None else self._jwt_of(match)
             if (jwt is not None and jwt not in route.jwt) or (match is not None and _lacks_guard(route, match)):
+                return True
+        return False
+
+    def rewrite_skips_rule(self, view: RequestView, route: PlanRoute) -> bool:
+        """Whether a rewrite gives the app a path for which clients would otherwise have to pass another rule."""
+        if self._fixed_route is not None or route.redirect is not None:
+            return False
+        rule = route.router_rule
+        by_router = rule is not None and bool(rule.prefix_rewrite)
+        by_gateway = len(route.rewrites) > int(by_router)
+        if len(route.rewrites) == 1 and not target_alias(view.target, route.rewrites[0]):
+            return False
+        match = self._index.find(DecodedRequest(view))
+        try:
+            if match is not None and by_gateway and self._skips_gateway_rule(view, route, match):
+                return True
+            if rule is None or not by_router:
+                return False
+            forwarded = view if match is None else self._as_forwarded(view, match, route.backend)
+            router, alias = self._nodes.router(self._start_node(route.backend)), _alias(forwarded, route.rewrites[-1])
+            if router is None or alias is None or len(DecodedRequest(forwarded).path) == len(rule.match.path_prefix):
+                return False
+            others = map(router.match_any, interpretations_as(alias.method, alias, by_headers_or_query=False))
+            return any(replace(other, match=rule.match) != rule for other in others)
+        except TooManyInterpretations:
+            return True
+
+    def _skips_gateway_rule(self, view: RequestView, route: PlanRoute, match: IndexedMatch) -> bool:
+        alias = _alias(view, route.rewrites[0])
+        if alias is None:
+            return False
+        is_bare_prefix = len(DecodedRequest(view).path) == len(match.match.path_prefix)
+        for interpretation in interpretations_as(alias.method, alias, by_headers_or_query=False):
+            other = self._index.find_any(interpretation)
+            if other is None or replace(other.rule, matches=match.rule.matches) == match.rule:
+                continue
+            # /api and /api/ commonly have rules of their own, so only a restriction counts between these two.
+            jwt = self._jwt_of(other)
+            is_closed = not other.rule.backends and other.rule.action.redirect is None
+            if not is_bare_prefix or is_closed or _lacks_guard(route, other) or jwt not in (None, *route.jwt):
                 return True
         return False
 
@@ -280,6 +321,7 @@ class Routing:
             if len(self._routes) >= ROUTE_CACHE_SIZE:
                 self._routes.clear()
             route = self._routes[key] = PlanRoute(weighted.destination, self._edits)
+            route.backend, route.router_rule = backend, rule
             if match is not None or is_listener(weighted.destination.service):  # excludes a gateway's subrequests
                 route.counters = self.counters.setdefault(NO_ROUTE if match is None else match.route, RouteCounters())
             if match is not None:
@@ -290,6 +332,11 @@ class Routing:
             if weighted.split is not None:
                 route.add_header_changes(weighted.split.request_headers, weighted.split.response_headers)
         return route
+
+
+def _alias(view: RequestView, rewrite: PrefixRewrite) -> DecodedRequest | None:
+    target = target_alias(view.target, rewrite)
+    return DecodedRequest(RequestView(view.method, target, view.headers)) if target else None
 
 
 def _services(match: IndexedMatch) -> set[str]:

@@ -68,7 +68,8 @@ def test_a_router_routes_by_request_and_a_splitter_by_weight() -> None:
             },
         },
     )  # fmt: skip
-    admin, canary, rest = found[types.ROUTES][WAY]["virtual_hosts"][0]["routes"]
+    traversal, admin, canary, rest = found[types.ROUTES][WAY]["virtual_hosts"][0]["routes"]
+    assert traversal["direct_response"]["status"] == 400
     assert admin["match"]["prefix"] == "/admin"
     assert admin["match"]["headers"] == [{"name": ":method", "string_match": {"safe_regex": {"regex": "GET"}}}]
     assert admin["route"]["cluster"] == f"{WAY}|admin.default.default.dc1"
