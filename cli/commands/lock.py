@@ -16,13 +16,14 @@ from cli.commands.lock_protocol import Lock, Semaphore, SessionLock
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, duration, whole_number
 from cli.output import called_as_consul, note
+from cli.wrapped.relay import RelayedProcess, survive_app_signals
 
 TTL_S, TTL_S_MIN = 15.0, 10.0
 KILL_AFTER_S = 5.0
 """How long a program has to exit after SIGTERM."""
 CHILD_FAILED = 2
 """The exit code for ``-child-exit-code``, as in Consul."""
-_FORWARDED = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+_INTERRUPTING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 commands = Commands()
 
@@ -36,23 +37,18 @@ class _Interrupted(CliError):
 
 
 @contextmanager
-def _forward_signals(child: list[subprocess.Popen[bytes]]) -> Iterator[None]:
-    """Forward signals to the program, or abort the wait for the lock if the program has not started.
-
-    SIGINT is not forwarded, because Ctrl-C reaches the program directly.
-    """
+def _interruptible(child: list[subprocess.Popen[bytes]]) -> Iterator[None]:
+    """Let a signal abort the wait for the lock, but not its release after the program has run."""
 
     def handle(number: int, _: FrameType | None) -> None:
         if not child:
             raise _Interrupted(number)
-        if number != signal.SIGINT:
-            child[0].send_signal(number)
 
-    previous_handlers = [signal.signal(number, handle) for number in _FORWARDED]
+    previous_handlers = [signal.signal(number, handle) for number in _INTERRUPTING]
     try:
         yield
     finally:
-        for number, handler in zip(_FORWARDED, previous_handlers, strict=True):
+        for number, handler in zip(_INTERRUPTING, previous_handlers, strict=True):
             signal.signal(number, handler)
 
 
@@ -69,29 +65,27 @@ def _run(session_lock: SessionLock, command: list[str], child: list[subprocess.P
     """Run the program until it ends or the lock is lost. Returns its exit code."""
     variables = {"CONSUL_LOCK_HELD": "true", "LICTOR_LOCK_HELD": "true"}
     try:
-        process = subprocess.Popen(
-            command, env={**os.environ, **variables}, stdin=None if stdin else subprocess.DEVNULL
-        )
+        relayed = RelayedProcess(command, {**os.environ, **variables}, None if stdin else subprocess.DEVNULL)
     except OSError as error:
         raise CliError(f"cannot run {command[0]!r}: {error.strerror}") from None
-    child.append(process)
+    child.append(relayed.process)
     exit_event, loss_reasons = threading.Event(), []
 
     def watch() -> None:
         if reason := session_lock.keep_alive(exit_event):
             loss_reasons.append(reason)
-            _terminate(process)
+            _terminate(relayed.process)
 
     watcher = threading.Thread(target=watch, daemon=True)
     watcher.start()
-    code = process.wait()
+    code = relayed.wait()
     exit_event.set()
     # Join the watcher only if the lock was lost. Otherwise it may block on the agent for a quarter of the TTL, and
     # its result no longer matters.
     if loss_reasons:
         watcher.join()
         raise CliError(f"the lock {session_lock.key} was lost, and {command[0]} was terminated: {loss_reasons[0]}")
-    return 128 - code if code < 0 else code
+    return code
 
 
 def program(args: Args) -> list[str]:
@@ -161,12 +155,13 @@ def lock(args: Args) -> int:
     deadline = time.monotonic() + (args.seconds("timeout", 0.0) or float("inf"))
     log_step = note if args.boolean("verbose") else lambda text: None
     child: list[subprocess.Popen[bytes]] = []
-    with _forward_signals(child):
+    survive_app_signals()
+    with _interruptible(child):
         api, name = Api.of(args), args.text("name", f"lictor lock for {prefix}")
         session_lock: SessionLock = (
-            Lock(api, prefix, ttl_s, name, _FORWARDED)
+            Lock(api, prefix, ttl_s, name, _INTERRUPTING)
             if limit == 1
-            else Semaphore(api, prefix, ttl_s, name, _FORWARDED, limit)
+            else Semaphore(api, prefix, ttl_s, name, _INTERRUPTING, limit)
         )
         try:
             log_step(f"Waiting for the lock {session_lock.key}")

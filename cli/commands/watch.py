@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import random
+import signal
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -15,11 +16,14 @@ from cli.commands.lock import program
 from cli.errors import CliError, NoAgent, NoLeader, UsageError
 from cli.flags import Args, Commands, Flag, go_bool
 from cli.output import note, print_json
+from cli.wrapped.relay import RelayedProcess, survive_app_signals
 
 WAIT_S = 60.0
 """The wait time of each blocking query."""
 RETRY_S, RETRY_S_MAX = 1.0, 60.0
 _UNKNOWN = object()
+_ENDING_SIGNALS = {signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT}
+_Run = Callable[[Sequence[str], dict[str, str], bytes], int]
 
 Query = tuple[str, list[tuple[str, str]]]
 """An API path and its parameters."""
@@ -105,17 +109,28 @@ def watch_changes(
             time.sleep(RETRY_S)  # an endpoint without an index does not block
 
 
-def run_handler(command: Sequence[str], index: int, state: Any) -> None:
+def _run_plain(command: Sequence[str], variables: dict[str, str], stdin: bytes) -> int:
+    return subprocess.run(command, input=stdin, env=variables, check=False).returncode
+
+
+def _run_with_signals(command: Sequence[str], variables: dict[str, str], stdin: bytes) -> int:
+    """Forward signals to the program. One that ends the watch takes effect when the program has exited."""
+    relayed = RelayedProcess(command, variables, subprocess.PIPE)
+    code = relayed.wait(stdin)
+    for number in relayed.received & _ENDING_SIGNALS:
+        signal.raise_signal(number)
+    return code
+
+
+def run_handler(command: Sequence[str], index: int, state: Any, run: _Run = _run_plain) -> None:
     """Run the program with the state as JSON on its stdin. Raises :class:`CliError` when it fails."""
-    variables = {"CONSUL_INDEX": str(index), "LICTOR_INDEX": str(index)}
+    variables = {**os.environ, "CONSUL_INDEX": str(index), "LICTOR_INDEX": str(index)}
     try:
-        result = subprocess.run(
-            command, input=json.dumps(state).encode() + b"\n", env={**os.environ, **variables}, check=False
-        )
+        code = run(command, variables, json.dumps(state).encode() + b"\n")
     except OSError as error:
         raise CliError(f"cannot run {command[0]!r}: {error.strerror}") from None
-    if result.returncode:
-        raise CliError(f"{command[0]} failed with exit code {result.returncode}; stopping the watch")
+    if code:
+        raise CliError(f"{command[0]} failed with exit code {code}; stopping the watch")
 
 
 @commands.add(
@@ -146,8 +161,10 @@ def watch(args: Args) -> None:
     CMD gets the state as JSON on stdin, and its index as LICTOR_INDEX and CONSUL_INDEX.
     """
     query, command = build_query(args), program(args)
+    if command:
+        survive_app_signals()
     for index, state in watch_changes(Api.of(args), query, single=args.text("type") == "key"):
         if not command:
             print_json(state)
             break
-        run_handler(command, index, state)
+        run_handler(command, index, state, _run_with_signals)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+from contextlib import redirect_stdout
 from dataclasses import replace
 from typing import Any
 
@@ -20,6 +22,7 @@ from cli.sidecar.ttl_check import register_check
 from cli.sidecar.upstreams import UpstreamSpec, address_for_app, environment, merge, parse_upstreams, shell_exports
 from cli.transparent.settings import FLAGS as NAMESPACE_FLAGS
 from cli.transparent.settings import namespace_settings
+from cli.wrapped.relay import survive_app_signals
 from proxy.logs.serving_output import serving_output
 from raftstate.model.address import LOOPBACK, is_ip
 from raftstate.model.catalog import SIDECAR_CHECK
@@ -34,8 +37,9 @@ SERVICE@PEER.peer name a service in another cluster.
 A sidecar that is already registered (Connect.SidecarService) keeps its port, its settings and, without -upstreams,
 its upstreams. It stays registered when it exits.
 
-With -- CMD ARGS, the app starts once the sidecar is ready, with those variables set. Signals are forwarded to it,
-and the command exits with its status. Otherwise, run:  eval "$(lictor connect env -service-id ID)"
+With -- CMD ARGS, the app starts once the sidecar is ready, with those variables set. It gets standard input and
+output, and every signal but SIGUSR2, and the command exits with its status.
+Otherwise, run:  eval "$(lictor connect env -service-id ID)"
 
 With -transparent, -container or -netns, the app needs no upstreams: it calls NAME.service.consul at any port. All of
 its network traffic goes through the sidecar, which needs no root (docs/tasks/transparent-proxy.md).
@@ -194,6 +198,14 @@ def _metrics_address(text: str) -> tuple[str, int] | None:
 @serving_output()
 def connect(args: Args) -> int:
     """Run the sidecar of one service instance."""
+    if not args.rest:
+        return _connect(args)
+    survive_app_signals()
+    with redirect_stdout(sys.stderr):  # standard output belongs to the command
+        return _connect(args)
+
+
+def _connect(args: Args) -> int:
     api = RetryingApi.from_args(Api.of(args), args)
     namespace = namespace_settings(args)
     flag_upstreams = parse_upstreams(args.text("upstreams"))

@@ -74,6 +74,11 @@ def _exit_with_parent() -> None:
         ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
 
 
+def _reopen_access_logs(envoy: asyncio.subprocess.Process) -> None:
+    with suppress(ProcessLookupError):
+        envoy.send_signal(signal.SIGUSR1)
+
+
 async def _relay_output(source: asyncio.StreamReader | None, target: TextIO) -> None:
     """Relay Envoy's output. If Envoy wrote it directly, it would block on a pipe that nobody reads."""
     decoder = codecs.getincrementaldecoder("utf-8")("backslashreplace")
@@ -127,6 +132,7 @@ class EnvoyRun:
                 )  # fmt: skip
             except OSError as error:
                 raise CliError(f"cannot run {self.plan.binary}: {error.strerror}") from None
+            loop.add_signal_handler(signal.SIGUSR1, _reopen_access_logs, process)
             output = asyncio.gather(
                 _relay_output(process.stdout, sys.stdout), _relay_output(process.stderr, sys.stderr)
             )

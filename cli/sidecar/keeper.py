@@ -7,7 +7,6 @@ service manager of the replacement sidecars, using systemd's protocol (sd_notify
 from __future__ import annotations
 
 import asyncio
-import os
 import shutil
 import signal
 import socket
@@ -18,6 +17,7 @@ from pathlib import Path
 import psutil
 
 from cli.sidecar.app_process import wait_for_exit
+from cli.wrapped.relay import has_reached
 from node.host.service_manager import notify
 
 MESSAGE_MAX = 4096
@@ -29,6 +29,8 @@ class Keeper:
     def __init__(self) -> None:
         self.pid = 0
         """The sidecar's current process; 0 before the first replacement."""
+        self._process: psutil.Process | None = None
+        """That process, which psutil does not confuse with a later one that has its ID."""
         self.stop_requested = False
         self._directory = Path(tempfile.mkdtemp(prefix="lictor-sidecar-"))
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
@@ -53,17 +55,24 @@ class Keeper:
         for line in lines:
             name, _, value = line.partition("=")
             if name == "MAINPID" and value.isdigit():
-                self.pid = int(value)
+                self.follow(int(value))
         if lines and lines[0].startswith("FDSTORE"):  # pass them on to our own service manager
             notify(*lines, sock=sockets[0] if sockets else None)
         for sock in sockets:
             sock.close()
 
-    def send_signal(self, number: signal.Signals) -> None:
-        """Send a signal to the sidecar."""
+    def follow(self, pid: int) -> None:
+        """Track a new main process."""
+        self.pid, self._process = pid, None
+        with suppress(psutil.NoSuchProcess):
+            self._process = psutil.Process(pid)
+
+    def send_signal(self, number: int, *, is_for_group: bool = False) -> None:
+        """Send a signal to the sidecar, unless it has got it through its process group."""
         self.stop_requested |= number in (signal.SIGTERM, signal.SIGINT)
-        with suppress(ProcessLookupError):
-            os.kill(self.pid, number)
+        if self._process is not None and not has_reached(self.pid, is_for_group=is_for_group):
+            with suppress(psutil.NoSuchProcess):
+                self._process.send_signal(number)
 
     async def stop(self) -> None:
         """Stop the sidecar and wait for it to exit."""
@@ -73,11 +82,10 @@ class Keeper:
 
     async def wait(self) -> None:
         """Wait until the sidecar has exited without being replaced."""
-        waited_pid = 0
-        while waited_pid != self.pid:
-            waited_pid = self.pid
-            with suppress(psutil.NoSuchProcess):
-                await wait_for_exit([psutil.Process(waited_pid)])
+        waited = None
+        while self._process is not None and self._process is not waited:
+            waited = self._process
+            await wait_for_exit([waited])
 
     def close(self) -> None:
         """Remove the socket."""

@@ -7,7 +7,6 @@ import logging
 import os
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
@@ -29,12 +28,14 @@ from cli.sidecar.traffic_reports import TrafficReports
 from cli.sidecar.ttl_check import keep_passing
 from cli.sidecar.upstreams import address_for_app, environment
 from cli.transparent.app_namespace import CONTROL_SOCKET, AppNamespace
+from cli.wrapped.relay import JOB_CONTROL_SIGNALS, SignalRelay, exit_code, has_reached
 from node.host.service_manager import inherited_sockets, notify, notify_ready
 from proxy.errors import ProxyError
 from proxy.logs.backlog import LogBacklog
 from proxy.logs.serving_output import log_handler
 from proxy.net.descriptors import lower_limit, raise_limit
 from proxy.net.event_loop import SidecarLoop
+from proxy.net.signals import APP_SIGNALS
 from proxy.roles.options import BoundPorts
 from proxy.runtime.proxy import Proxy
 from proxy.workers.supervisor import WorkerGroup
@@ -48,6 +49,8 @@ DRAIN_ANNOUNCE_S = 0.5
 """How long a stopping sidecar still accepts new calls, while callers learn to use other instances."""
 REPLACED_DRAIN_S = 600.0
 """How long a replaced process may drain. This is Envoy's default for a hot restart."""
+WRAPPED_VARIABLE = "LICTOR_WRAPPED_APP"
+"""Set in a replacement process if the first process runs the app, and stops the sidecar with SIGTERM after it."""
 
 
 class Runner:
@@ -84,6 +87,9 @@ class Runner:
         self.ports = BoundPorts(0)
         self._status = StatusLines(plan)
         self._child: asyncio.subprocess.Process | None = None
+        self._relay: SignalRelay | None = None
+        self._early_app_signals: list[int] = []
+        """Signals for the child that arrived while it was starting."""
         self._open_files = open_files
         self._stop_child_task: asyncio.Task[None] | None = None
         """Stops the child after SIGTERM, once callers have moved to other instances."""
@@ -149,6 +155,8 @@ class Runner:
                 raise CliError(self._fatal_error)
             return code
         finally:
+            if self._relay is not None:
+                self._relay.close()
             if namespace is not None:
                 namespace.kill_app()
             if self._ttl_refresher is not None:
@@ -241,8 +249,9 @@ class Runner:
         stream.no_takeover_pending.clear()
         namespace = self._namespace
         sockets = self.sidecar.sockets.all() | ({CONTROL_SOCKET: namespace.control} if namespace else {})
+        variables = (keeper.environment if keeper else {}) | ({WRAPPED_VARIABLE: "1"} if self.plan.command else {})
         try:
-            successor = await start_successor(sockets, keeper.environment if keeper else {})
+            successor = await start_successor(sockets, variables)
         except CliError as error:
             log_status(f"Reload failed, and this process keeps serving: {error}")
             ReloadReport().finish(str(error))  # the new process may not have got far enough to report
@@ -254,7 +263,8 @@ class Runner:
         finally:
             stream.no_takeover_pending.set()
         if keeper is not None:
-            keeper.pid, self._keeper = successor.pid, keeper
+            keeper.follow(successor.pid)
+            self._keeper = keeper
         else:
             notify(f"MAINPID={successor.pid}")
         successor.confirm()
@@ -360,6 +370,9 @@ class Runner:
                 (spec.bind_address, self.ports.upstreams[spec.name]) for spec in self.plan.upstreams
             )
         try:
+            self._relay = SignalRelay()
+            for number in APP_SIGNALS | JOB_CONTROL_SIGNALS:
+                asyncio.get_running_loop().add_signal_handler(number, self._on_app_signal, number)
             self._child = await asyncio.create_subprocess_exec(
                 *command, env=variables, preexec_fn=self._prepare_child
             )
@@ -367,15 +380,16 @@ class Runner:
             raise CliError(f"cannot run {command[0]}: {error.strerror}") from None
         except subprocess.SubprocessError:
             raise CliError(f"cannot start {command[0]} in its network namespace") from None
-        for number in self._signals:  # received while the child was starting
-            with suppress(ProcessLookupError):
-                self._child.send_signal(number)
+        for number in (*self._early_app_signals, *self._signals):  # received while the child was starting
+            self._signal_child(number)
         code = await self._child.wait()
         self._child = None
-        return code if code >= 0 else 128 - code
+        return exit_code(code)
 
     def _prepare_child(self) -> None:
         """Run in the child, between fork and exec."""
+        if self._relay is not None:
+            self._relay.prepare_child()
         if self._open_files:
             lower_limit(self._open_files)
         if self._namespace is not None and self._namespace.private is not None:
@@ -397,36 +411,47 @@ class Runner:
         elif self._stream is not None and (self._reload_task is None or self._reload_task.done()):
             self._reload_task = asyncio.get_running_loop().create_task(self._hot_restart(self._stream))
 
+    def _is_for_group(self, number: int) -> bool:
+        return self._relay is not None and self._relay.receive(number)
+
+    def _on_app_signal(self, number: int) -> None:
+        is_for_group = self._is_for_group(number)
+        if self._child is None:
+            self._early_app_signals.append(number)
+        self._signal_child(number, is_for_group=is_for_group)
+
     def _on_signal(self, number: signal.Signals) -> None:
-        if self._keeper is not None:
-            self._keeper.send_signal(number)
-        if number == signal.SIGHUP and self.plan.serving.access_log:
+        is_for_group = self._is_for_group(number)
+        reopens_log = number == signal.SIGHUP and bool(self.plan.serving.access_log)
+        if self._keeper is not None and (number == signal.SIGTERM or reopens_log or not self.plan.command):
+            self._keeper.send_signal(number, is_for_group=is_for_group)
+        if reopens_log:
             self.sidecar.reopen_log()
-            if self._child is None:
-                return
         if self._child is not None:
             if number == signal.SIGTERM and self._stop_child_task is None:
-                self._stop_child_task = asyncio.get_running_loop().create_task(self._stop_child())
-            # Ctrl-C at a terminal reaches the whole foreground group, including the child; it needs no second signal.
-            elif number != signal.SIGINT or not sys.stdin.isatty():
-                self._signal_child(number)
+                self._stop_child_task = asyncio.ensure_future(self._stop_child(is_for_group=is_for_group))
+            else:
+                self._signal_child(number, is_for_group=is_for_group)
+            return
+        if reopens_log or (number != signal.SIGTERM and WRAPPED_VARIABLE in os.environ):
             return
         self._signals.append(number)
         self.stopping.set()
         if len(self._signals) == 2:
             self.sidecar.start_drain(0.0)
 
-    async def _stop_child(self) -> None:
+    async def _stop_child(self, *, is_for_group: bool) -> None:
         if self._keeper is not None:
             await asyncio.sleep(DRAIN_ANNOUNCE_S)  # the replacement process announces the drain
         elif self._stream is not None:
             await self._announce_drain(self._stream)
-        self._signal_child(signal.SIGTERM)
+        self._signal_child(signal.SIGTERM, is_for_group=is_for_group)
 
-    def _signal_child(self, number: signal.Signals) -> None:
-        if self._child is not None:
+    def _signal_child(self, number: int, *, is_for_group: bool = False) -> None:
+        child = self._child
+        if child is not None and child.returncode is None and not has_reached(child.pid, is_for_group=is_for_group):
             with suppress(ProcessLookupError):
-                self._child.send_signal(number)
+                os.kill(child.pid, number)  # send_signal() may reap the child, and lose its exit status
 
     def _on_applied(self) -> None:
         """Print what an applied update has changed."""

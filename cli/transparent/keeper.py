@@ -13,7 +13,6 @@ import errno
 import json
 import os
 import select
-import signal
 import socket
 import sys
 from collections.abc import Callable
@@ -27,6 +26,7 @@ from cli.transparent import linux, network, private, targets
 from cli.transparent.settings import NamespaceSettings
 from cli.transparent.socket_server import SocketServer
 from proxy.net import namespace
+from proxy.net.signals import APP_SIGNALS, CONTROL_SIGNALS, survive
 
 RETRY_MIN_S, RETRY_MAX_S = 0.1, 2.0
 
@@ -139,8 +139,7 @@ class Follower:
 def main() -> int:
     """Run until the sidecar exits."""
     # Signals from the terminal or the service manager reach all processes, but only the sidecar decides how to end.
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR2):
-        signal.signal(number, lambda number, frame: None)
+    survive(CONTROL_SIGNALS | APP_SIGNALS)
     control, settings = socket.socket(fileno=int(sys.argv[1])), NamespaceSettings(**json.loads(sys.argv[2]))
     with suppress(ConnectionError):  # the sidecar has exited
         try:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import signal
 import socket
 import sys
 from collections.abc import AsyncIterator
@@ -20,6 +19,7 @@ from proxy.logs.backlog import LogBacklog
 from proxy.logs.serving_output import log_handler, serving_output
 from proxy.net.descriptors import raise_limit
 from proxy.net.event_loop import SidecarLoop
+from proxy.net.signals import APP_SIGNALS, CONTROL_SIGNALS, survive
 from proxy.runtime.proxy import Proxy
 from proxy.workers.ipc import (
     SOCKETS_MAX,
@@ -133,8 +133,7 @@ async def _no_updates() -> AsyncIterator[SidecarUpdate]:
 
 async def _main(descriptor: int) -> None:
     # A signal from the terminal or service manager reaches all processes, but only the parent decides how to end.
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR2):
-        asyncio.get_running_loop().add_signal_handler(number, lambda: None)
+    survive(CONTROL_SIGNALS | APP_SIGNALS)
     reader, writer = await asyncio.open_connection(sock=socket.socket(fileno=descriptor))
     link = Link(reader, writer, ToWorker)
     init = await link.receive()

@@ -192,7 +192,7 @@ def test_what_is_intercepted(mesh: Mesh, has_tproxy: bool) -> None:
         alice.register("web", ID="web-2")
         path = f"PATH={alice.home}:{alice.environment['PATH']}"
         done = alice.run("env", path, *LICTOR, "connect", "-service-id", "web-2", "-transparent", "--", *app)
-        assert "refused\nrefused\ntracked\n" in done.stdout
+        assert done.stdout == "refused\nrefused\ntracked\n"
     server.communicate()
 
 

@@ -1,0 +1,129 @@
+"""Delivers each signal to a wrapped command exactly once.
+
+The command stays in this process's group, so that terminals, pipelines and job control work as usual. A signal to the
+group, as from Ctrl-C or ``kill %1``, therefore reaches it directly, and only a signal to this process must be
+forwarded. The kernel does not tell the two apart, so a witness process in the same group does.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+import subprocess
+import sys
+import threading
+from collections.abc import Sequence
+from contextlib import ExitStack
+from pathlib import Path
+
+from proxy.net.signals import APP_SIGNALS, CONTROL_SIGNALS, survive
+
+JOB_CONTROL_SIGNALS: frozenset[int] = frozenset({signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU})
+RELAYED_SIGNALS = APP_SIGNALS | CONTROL_SIGNALS | JOB_CONTROL_SIGNALS
+WITNESS_TIMEOUT_S = 5.0
+_PYTHON = "/proc/self/exe" if os.path.exists("/proc/self/exe") else sys.executable
+_WITNESS = (_PYTHON, "-I", "-S", "-", "signal-witness")
+"""It names neither Lictor nor Python, so that ``pkill`` of this process does not look like a signal to the group."""
+
+
+def survive_app_signals() -> None:
+    """Drop the signals that are meant for a command while it is not running. SIGQUIT still ends this process."""
+    survive(APP_SIGNALS - {signal.SIGQUIT})
+
+
+class SignalRelay:
+    """Create it in the main thread, before the command starts and before its signals are handled. Raises OSError."""
+
+    def __init__(self) -> None:
+        self._ignored = [number for number in RELAYED_SIGNALS if signal.getsignal(number) == signal.SIG_IGN]
+        self._socket, theirs = socket.socketpair()
+        self._socket.settimeout(WITNESS_TIMEOUT_S)
+        with theirs, Path(__file__).with_name("witness.py").open("rb") as source:
+            mask = signal.pthread_sigmask(signal.SIG_BLOCK, RELAYED_SIGNALS)  # the witness inherits the mask
+            try:
+                self._witness = subprocess.Popen(
+                    _WITNESS, stdin=source, stdout=theirs.fileno(), stderr=subprocess.DEVNULL
+                )
+            finally:
+                signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+    def close(self) -> None:
+        """End the witness."""
+        self._socket.close()
+        self._witness.kill()
+        self._witness.wait()
+
+    def prepare_child(self) -> None:
+        """Let the command inherit the signals that this process was started to ignore. Call between fork and exec."""
+        for number in self._ignored:
+            signal.signal(number, signal.SIG_IGN)
+
+    def receive(self, number: int) -> bool:
+        """Return whether a signal went to the whole process group. Call it once for each signal that is handled.
+
+        If the signal suspends the group, this process is suspended too, because that is what a shell waits for.
+        """
+        try:
+            self._socket.send(bytes([number]))
+            is_for_group = self._socket.recv(1) == b"\1"
+        except OSError:
+            self._socket.close()  # from now on, signals may arrive twice, but none is lost
+            return False
+        if is_for_group and number in JOB_CONTROL_SIGNALS:
+            handler = signal.signal(number, signal.SIG_DFL)
+            signal.raise_signal(number)
+            signal.signal(number, handler)
+        return is_for_group
+
+
+def has_reached(pid: int, *, is_for_group: bool) -> bool:
+    """Return whether a process got a signal directly. An interactive shell, for example, has left the group."""
+    try:
+        return is_for_group and os.getpgid(pid) == os.getpgrp()
+    except ProcessLookupError:
+        return True
+
+
+def exit_code(returncode: int) -> int:
+    """Return a command's exit status as a shell reports it."""
+    return 128 - returncode if returncode < 0 else returncode
+
+
+class RelayedProcess:
+    """A command that gets this process's signals until :meth:`wait` returns.
+
+    For a main thread without an event loop. Raises OSError if the command cannot start.
+    """
+
+    def __init__(self, command: Sequence[str], env: dict[str, str], stdin: int | None) -> None:
+        self.received: set[int] = set()
+        """The signals that have arrived."""
+        with ExitStack() as cleanup:
+            self._relay = SignalRelay()
+            cleanup.callback(self._relay.close)
+            # Python's handlers merge repeated signals, but its wakeup descriptor gets a byte for each.
+            self._events, self._wakeup = map(cleanup.enter_context, socket.socketpair())
+            self._wakeup.setblocking(False)
+            cleanup.callback(signal.set_wakeup_fd, signal.set_wakeup_fd(self._wakeup.fileno()))
+            for number in RELAYED_SIGNALS:
+                cleanup.callback(signal.signal, number, signal.signal(number, lambda number, frame: None))
+            prepare = self._relay.prepare_child
+            self.process = subprocess.Popen(command, env=env, stdin=stdin, preexec_fn=prepare)  # noqa: PLW1509 - no locks
+            self._cleanup = cleanup.pop_all()
+
+    def wait(self, stdin: bytes | None = None) -> int:
+        """Write ``stdin`` to the command, forward signals until it exits, and return its exit code."""
+
+        def communicate() -> None:
+            with self._wakeup.dup() as wakeup:
+                self.process.communicate(stdin)
+                wakeup.shutdown(socket.SHUT_WR)
+
+        with self._cleanup:
+            threading.Thread(target=communicate, daemon=True).start()
+            while event := self._events.recv(1):
+                self.received.add(number := event[0])
+                if not has_reached(self.process.pid, is_for_group=self._relay.receive(number)):
+                    self.process.send_signal(number)
+        return exit_code(self.process.returncode)
