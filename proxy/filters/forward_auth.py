@@ -12,6 +12,7 @@ from typing import Final
 from urllib.parse import quote, unquote_to_bytes
 
 from proxy.filters.context import FilterContext
+from proxy.filters.forwarded_headers import public_host
 from proxy.http.exchange import Exchange
 from proxy.http.pipeline import Filter, Pause
 from proxy.matching.method_override import OVERRIDE_HEADERS
@@ -25,11 +26,15 @@ _CREDENTIALS: Final = (b"authorization", b"cookie")
 """Never stripped as identity headers: the authentication service needs the client's values, even to replace them."""
 _NOT_FORWARDED: Final = HeaderNames(
     (
-        b"expect", b"te", b"trailer", b"range", b"accept-encoding", b"forwarded", b"x-real-ip",
-        b"x-forwarded-for", b"x-forwarded-proto", b"x-forwarded-host", b"x-forwarded-method", b"x-forwarded-uri",
+        b"content-length", b"expect", b"te", b"trailer", b"forwarded", b"x-real-ip",
+        b"x-forwarded-for", b"x-forwarded-proto", b"x-forwarded-method", b"x-forwarded-uri",
     ),
-    prefixes=(b"content-", b"if-", b"sec-websocket-", b"x-auth-request-"),
+    prefixes=(b"x-auth-request-",),
 )  # fmt: skip
+_CONDITIONS: Final = HeaderNames((b"range",), prefixes=(b"if-",))
+_CONDITION_STATUSES: Final = (304, 412, 416)
+"""With these, the service has applied the conditions to its own resource, and has decided nothing."""
+_FORWARDED_HOST: Final = HeaderNames((b"x-forwarded-host",))
 _NOT_RELAYED: Final = HeaderNames((b"content-length", b"transfer-encoding", b"connection", b"upgrade", b"date"))
 _PARENT_SEGMENT: Final = re.compile(rb"[/\\]\.\.(?:[/\\;]|$)")
 _AMBIGUOUS_PATH: Final = LocalReply(400, BAD_REQUEST, "this route does not accept a path with a '..' segment")
@@ -52,11 +57,13 @@ class ForwardAuthFilter(Filter):
         settings = exchange.route.forward_auth if exchange.route is not None else None
         if settings is None:
             return None
-        # The service may have rules for paths and methods, and must not parse them differently from the app.
+        # The service may have rules for paths, methods and hosts, and must not parse them differently from the app.
         if _PARENT_SEGMENT.search(unquote_to_bytes(unquote_to_bytes(exchange.target.partition(b"?")[0]))):
             return _AMBIGUOUS_PATH
         if any(exchange.headers.values_folded(name) for name in OVERRIDE_HEADERS):
             return _AMBIGUOUS_METHOD
+        host = headers_of([(b"x-forwarded-host", public_host(exchange))])
+        exchange.headers = exchange.headers.without(_FORWARDED_HOST).plus(host)
         exchange.keep_trailers = False
         return Pause(self._authenticate(exchange, settings))
 
@@ -64,10 +71,12 @@ class ForwardAuthFilter(Filter):
         return not self._identity_headers.includes(name)
 
     async def _authenticate(self, exchange: Exchange, settings: ForwardAuth) -> LocalReply | None:
+        path, headers = settings.path.encode(), _auth_request_headers(exchange)
         try:
-            response = await self._subrequests.get(
-                settings.service, settings.path.encode(), _auth_request_headers(exchange), settings.timeout_s
-            )
+            response = await self._subrequests.get(settings.service, path, headers, settings.timeout_s)
+            if response.status in _CONDITION_STATUSES and headers.has_any(_CONDITIONS):
+                headers = headers.without(_CONDITIONS)
+                response = await self._subrequests.get(settings.service, path, headers, settings.timeout_s)
         except SubrequestFailed as error:
             return _unavailable(settings, str(error))
         if response.status >= 500:
@@ -89,7 +98,7 @@ class ForwardAuthFilter(Filter):
 
 
 def _url_of(exchange: Exchange) -> bytes:
-    return b"%b://%b%b" % (exchange.scheme, exchange.headers.first(b"host") or b"", exchange.target)
+    return b"%b://%b%b" % (exchange.scheme, public_host(exchange), exchange.target)
 
 
 def _auth_request_headers(exchange: Exchange) -> Headers:
@@ -98,11 +107,11 @@ def _auth_request_headers(exchange: Exchange) -> Headers:
     description = [
         (b"x-forwarded-method", exchange.method),
         (b"x-forwarded-proto", exchange.scheme),
-        (b"x-forwarded-host", exchange.headers.first(b"host") or b""),
         (b"x-forwarded-uri", exchange.target),
         (b"x-forwarded-for", address),
         (b"x-real-ip", address),
         (b"x-original-method", exchange.method),
+        (b"x-original-uri", exchange.target),
         (b"x-original-url", _url_of(exchange)),
     ]
     return exchange.headers.without(_NOT_FORWARDED).plus(headers_of(description))

@@ -51,6 +51,15 @@ def normalized_host(host: bytes) -> bytes:
     return name.rstrip(b".") + colon + port
 
 
+def public_host(exchange: Exchange) -> bytes:
+    """Return the host that the client asked for, which a trusted proxy may report. The filter must have run.
+
+    Of several values, the last is the trusted proxy's own. An invalid one is ignored.
+    """
+    forwarded = b",".join(exchange.headers.values(b"x-forwarded-host")).rpartition(b",")[2].strip()
+    return normalized_host(forwarded) if _HOST.fullmatch(forwarded) else exchange.headers.first(b"host") or b""
+
+
 class ForwardedHeadersFilter(Filter):
     """Normalizes the request, and replaces its forwarding headers with the gateway's own."""
 

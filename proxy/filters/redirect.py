@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from proxy.filters.context import FilterContext
+from proxy.filters.forwarded_headers import public_host
 from proxy.http.errors import BadRequest
 from proxy.http.exchange import Exchange
 from proxy.http.pipeline import Filter
@@ -47,7 +48,7 @@ class RedirectFilter(Filter):
             target = rewrite_target(exchange.target, route.rewrites)
         except BadRequest as error:
             return error.reply()
-        url = location(route.redirect, exchange.scheme, exchange.headers.first(b"host") or b"", target)
+        url = location(route.redirect, exchange.scheme, public_host(exchange), target)
         headers = headers_of([(b"location", url.encode("latin-1"))])
         return LocalReply(route.redirect.status_code or 308, REDIRECT, url, headers, b"")
 

@@ -44,7 +44,10 @@ class DownstreamConnection(Protocol):
         """
 
     def bytes_transferred(self) -> int:
-        """Return how many bytes the client has sent and read."""
+        """Return how many bytes were received from the client or written to its transport."""
+
+    def client_is_reading(self) -> None:
+        """Restart the idle timeouts of the responses that wait for room in the client's transport."""
 
     def drain(self) -> None:
         """Accept no more requests, and close when those in flight have ended."""

@@ -15,6 +15,7 @@ from proxy.limits.fair_shares import client_of
 from proxy.listeners import ingress_upstream
 from proxy.listeners.http_connection import HttpAppConnection
 from proxy.listeners.upstream import Upstream
+from proxy.mux.congestion import parse_tcp_info
 
 MIN_RATE_WINDOW_S = 60.0
 MIN_RATE_BYTES = 30_000
@@ -56,20 +57,21 @@ class SlowClients:
                 self._keep_watching(connection, now)
         for connection, (_, previous_bytes) in list(takewhile(lambda item: item[1][0] <= now, self._watched.items())):
             self._forget(connection)
-            if (
-                _waits_since(connection, now - MIN_RATE_WINDOW_S)
-                and _bytes_transferred(connection) - previous_bytes < MIN_RATE_BYTES
-            ):
+            surplus = _bytes_transferred(connection) - previous_bytes - MIN_RATE_BYTES
+            if surplus < 0 and _waits_since(connection, now - MIN_RATE_WINDOW_S):
                 self._on_reject("slow-client")
                 connection.terminate("its client is too slow")
-            else:
-                self._keep_watching(connection, now)
+                continue
+            if surplus >= 0 and connection.codec is not None:
+                connection.codec.client_is_reading()
+            # A client's kernel accepts data in bursts, so a surplus counts toward the next window.
+            self._keep_watching(connection, now, min(max(surplus, 0), MIN_RATE_BYTES))
         memory = self._upstream.cluster.memory
         if memory.used * 2 > memory.limit:
             self._free_memory(now)
 
-    def _keep_watching(self, connection: HttpAppConnection, now: float) -> None:
-        self._watched[connection] = (now + MIN_RATE_WINDOW_S, _bytes_transferred(connection))
+    def _keep_watching(self, connection: HttpAppConnection, now: float, credit_bytes: int = 0) -> None:
+        self._watched[connection] = (now + MIN_RATE_WINDOW_S, _bytes_transferred(connection) - credit_bytes)
 
     def _free_memory(self, now: float) -> None:
         """End the waiting connections of the client that has the most of them."""
@@ -88,5 +90,9 @@ def _waits_since(connection: HttpAppConnection, since: float) -> bool:
 
 
 def _bytes_transferred(connection: HttpAppConnection) -> int:
-    codec = connection.codec
-    return codec.bytes_transferred() if codec is not None else 0
+    """Return how many bytes the client has sent and taken. Megabytes may still wait in the kernel."""
+    codec, transport = connection.codec, connection.transport
+    if codec is None:
+        return 0
+    unsent_bytes = parse_tcp_info(transport.get_extra_info("tcp_info", b"")).unsent_bytes
+    return codec.bytes_transferred() - transport.get_write_buffer_size() - unsent_bytes

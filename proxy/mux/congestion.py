@@ -24,6 +24,7 @@ class TcpSample(NamedTuple):
     """How many segments the peer has acknowledged."""
     is_backlogged: bool
     """Whether data is waiting to be sent until earlier data is acknowledged."""
+    unsent_bytes: int = 0
 
 
 def parse_tcp_info(info: bytes) -> TcpSample:
@@ -32,7 +33,7 @@ def parse_tcp_info(info: bytes) -> TcpSample:
         info.ljust(_TCP_INFO.size, b"\0")
     )
     round_trip_s = min((rtt_us + 4 * deviation_us) / 1e6, ROUND_TRIP_MAX_S)
-    return TcpSample(round_trip_s, ack_ms / 1e3, delivered, bool(unacked and unsent))
+    return TcpSample(round_trip_s, ack_ms / 1e3, delivered, bool(unacked and unsent), unsent)
 
 
 class HostRoundTrip:

@@ -12,7 +12,8 @@ from raftstate.model.route_filters import Cors, PathModifier
 MIRRORS_MAX = 16
 CORS_ITEMS_MAX = 64
 _ORIGIN = re.compile(
-    r"https?://(\*|(\*\.)?[a-z0-9_-]+(\.[a-z0-9_-]+)*|\[[0-9a-f:.]+\])(:[0-9]{1,5})?", re.IGNORECASE | re.ASCII
+    r"[a-z][a-z0-9+.-]*://(\*|(\*\.)?[a-z0-9_-]+(\.[a-z0-9_-]+)*|\[[0-9a-f:.]+\])(:[0-9]{1,5})?",
+    re.IGNORECASE | re.ASCII,
 )
 
 

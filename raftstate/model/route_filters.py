@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import ClassVar
 
+from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.model.wire import Wire
 
 
@@ -30,6 +31,12 @@ class Cors(Wire, frozen=True, omit_defaults=True):
     expose_headers: tuple[str, ...] = ()
     allow_credentials: bool = False
     max_age: int = 5
+
+    def needed_level(self) -> RequiredLevel:
+        """Return the feature level that the schemes of the origins require."""
+        if all(origin.lower().startswith(("*", "http://", "https://")) for origin in self.allow_origins):
+            return NO_LEVEL
+        return RequiredLevel(3, "a CORS origin with a scheme other than http or https")
 
 
 class RouteMirror(Wire, frozen=True):

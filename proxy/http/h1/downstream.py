@@ -121,11 +121,17 @@ class Http1Connection(RequestReader):
         return self._client_ended and exchange is not None and exchange.started <= since and not exchange.status
 
     def bytes_transferred(self) -> int:
-        """Return how many bytes the client has sent and read."""
+        """Return how many bytes were received from the client or written to its transport."""
         channel = self._channel
         if not isinstance(channel, SocketChannel):
             return 0
-        return channel.received + channel.sent - channel.transport.get_write_buffer_size()
+        return channel.received + channel.sent
+
+    def client_is_reading(self) -> None:
+        """Restart the idle timeout of a response that waits for room in the client's transport."""
+        timeouts = self._exchange.timeouts if self._exchange is not None else None
+        if timeouts is not None and self._client_full:
+            timeouts.active_at = self._now()
 
     def terminate(self, error: Exception | None = None) -> None:
         """Drop both connections immediately, with everything in flight."""

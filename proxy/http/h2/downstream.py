@@ -124,8 +124,14 @@ class Http2Connection(StreamRelay):
         return False
 
     def bytes_transferred(self) -> int:
-        """Return how many bytes of data the client has sent and read."""
+        """Return how many bytes of data were received from the client or written to its transport."""
         return self._endpoint.core.data_bytes
+
+    def client_is_reading(self) -> None:
+        """Restart the idle timeouts of the responses that wait for room in the client's transport."""
+        for exchange in self._exchanges.values():
+            if exchange.timeouts is not None and exchange.status and self._endpoint.full:
+                exchange.timeouts.active_at = monotonic()
 
     def terminate(self, error: Exception | None = None) -> None:
         """Drop the connection immediately, with everything in flight."""

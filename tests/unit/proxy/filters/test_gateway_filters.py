@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import gzip
+import json
 import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -55,6 +56,10 @@ async def respond(request: web.Request) -> web.StreamResponse:
             seen = " ".join(request.headers[f"x-forwarded-{name}"] for name in ("method", "uri", "for"))
             return web.Response(status=202, headers={"X-User": f"ann {seen}", "Set-Cookie": "session=new"})
         return web.Response(status=500 if session else 401, text="log in")
+    if request.path == "/describe":
+        if "if-none-match" in request.headers:
+            return web.Response(status=304)
+        return web.json_response({name.lower(): value for name, value in request.headers.items()}, status=401)
     if request.path == "/stream":
         response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson"})
         await response.prepare(request)
@@ -172,6 +177,32 @@ async def test_forward_auth_admits_relays_and_fails_closed(version: str) -> None
         assert headers["location"] == f"/in?rd=http%3A%2F%2F127.0.0.1%3A{edge.port}%2Fapp"
         for session in ("broken", "slow"):
             assert (await fetch(edge, version, "/app", "-b", f"session={session}"))[0] == 503
+
+
+@both_versions
+async def test_the_authentication_service_gets_the_clients_headers_and_the_public_host(version: str) -> None:
+    sent = {
+        "sec-websocket-protocol": "bearer, token",
+        "content-type": "text/plain",
+        "if-match": '"1"',
+        "range": "bytes=0-1",
+        "x-forwarded-host": "shop.example",
+    }
+    async with serving({"ForwardAuth": {"Service": "auth", "Path": "/describe", "SignInURL": "/in"}}) as edge:
+
+        async def described(**more: str) -> dict[str, str]:
+            options = [part for name, value in (sent | more).items() for part in ("-H", f"{name}: {value}")]
+            status, headers, body = await fetch(edge, version, "/a?b", *options, body=b"data")
+            return headers if status == 302 else dict(json.loads(body))
+
+        expected = sent | {"x-original-uri": "/a?b", "x-original-url": "http://shop.example/a?b"}
+        seen = await described(**{"x-original-uri": "/forged"})
+        assert seen.items() >= expected.items()
+        assert "content-length" not in seen
+        assert "if-match" not in await described(**{"if-none-match": "*"}), "a 304 is no decision"
+        assert (await described(accept="text/html"))["location"] == "/in?rd=http%3A%2F%2Fshop.example%2Fa%3Fb"
+        for value, host in (("forged.example, shop.example", "shop.example"), ("a/b", f"127.0.0.1:{edge.port}")):
+            assert (await described(**{"x-forwarded-host": value}))["x-forwarded-host"] == host
 
 
 @both_versions

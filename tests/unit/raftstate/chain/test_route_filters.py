@@ -33,6 +33,7 @@ def test_invalid_filters_are_rejected(filters: dict[str, Any], field: str) -> No
     ("filters", "level"),
     [
         ({"CORS": {"AllowOrigins": ["*"]}}, 2),
+        ({"CORS": {"AllowOrigins": ["https://a.example", "capacitor://localhost", "chrome-extension://abc"]}}, 3),
         ({"URLRewrite": {"Path": {"ReplaceFullPath": "/"}}}, 2),
         ({"RequestRedirect": {"StatusCode": 302}}, 2),
         ({"TimeoutFilter": {"BackendRequestTimeout": "1s"}}, 2),

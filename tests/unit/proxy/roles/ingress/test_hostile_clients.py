@@ -3,19 +3,34 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import time
 from collections.abc import AsyncIterator
 from contextlib import suppress
 
 import pytest
 
+from proxy.clusters.external.tls import unverified_context
 from proxy.http.h2.frames import PREFACE
 from proxy.limits.fair_shares import FairShares, client_of
 from proxy.listeners import ingress_upstream, slow_clients
 from proxy.listeners.ingress import IngressListener
+from raftstate.model.sidecar import GatewayListener
 from tests.support.apps import serving_http
-from tests.support.gateways import Gateway, Mirror, gateway, to_all
-from tests.support.http2_cases import ACK, CUT, PING, SETTINGS, data, headers, literal, priority, string, window
+from tests.support.gateways import Gateway, Mirror, certificate_for, gateway, https, to_all
+from tests.support.http2_cases import (
+    ACK,
+    CUT,
+    PING,
+    SETTINGS,
+    data,
+    headers,
+    literal,
+    priority,
+    settings,
+    string,
+    window,
+)
 from tests.support.sidecars import Mesh, until
 
 BIG = bytes(48 * 1024 * 1024)
@@ -149,6 +164,42 @@ async def test_an_unread_response_times_out(edge: Gateway, version: str, monkeyp
     await until(lambda: refusals(edge, "slow-client") == 1)
     assert await ended(reader) < len(BIG)
     writer.close()
+
+
+@pytest.mark.parametrize("secure", [False, True])
+@pytest.mark.parametrize("version", BIG_ASKED)
+async def test_a_steady_reader_is_neither_too_slow_nor_idle(
+    version: str, secure: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(ingress_upstream, "HEAD_TIMEOUT_S", 0.5)
+    monkeypatch.setattr(ingress_upstream, "STREAM_IDLE_TIMEOUT_S", 3.0)
+    monkeypatch.setattr(slow_clients, "MIN_RATE_WINDOW_S", 0.9)
+    monkeypatch.setattr(slow_clients, "MIN_RATE_BYTES", 10_000)
+    wide_open = settings((4, 1 << 30)) + window(1 << 30, 0) if version == "HTTP/2" else b""
+
+    def read_steadily(port: int) -> int:
+        """Read far less in 5 s than the gateway's kernel must send before the socket is writable again."""
+        with socket.socket() as raw:
+            raw.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 16384)
+            raw.settimeout(15)
+            raw.connect(("127.0.0.1", port))
+            context = unverified_context()
+            context.set_alpn_protocols([version.lower().replace("http/2", "h2")])
+            with context.wrap_socket(raw) if secure else raw as sock:
+                sock.sendall(BIG_ASKED[version] + wide_open)
+                slow_until, size = time.monotonic() + 5, 0
+                while size < len(BIG) and (chunk := sock.recv(4096 if time.monotonic() < slow_until else 1 << 20)):
+                    size += len(chunk)
+                    time.sleep(0.04 if time.monotonic() < slow_until else 0)
+                return size
+
+    with serving_http(Site) as port:
+        async with Mesh() as mesh, gateway(mesh, secure=secure) as edge:
+            site = await mesh.member("site", "site-1", port=port)
+            await site.allow("edge")
+            listener = https(certificate_for("a")) if secure else GatewayListener()
+            await edge.serve({("http-route", "site"): to_all("site")}, {"site": site}, listener)
+            assert await asyncio.to_thread(read_steadily, edge.port) >= len(BIG)
 
 
 async def test_the_client_with_the_most_buffered_data_is_dropped_when_memory_is_low(

@@ -8,6 +8,7 @@ import pytest
 
 from proxy.filters.redirect import location
 from raftstate.model.plan import Redirect
+from raftstate.model.sidecar import GatewayListener
 from tests.support.gateways import PARENTS, certificate_for, gateway, https
 from tests.support.sidecars import Mesh
 
@@ -47,6 +48,14 @@ async def test_clients_are_redirected(version: str) -> None:
         assert f"location: https://new.example:{edge.port}/a?b=c" in head.lower()
         await edge.serve({("http-route", "circle"): route(Scheme="https")}, {}, shown)
         assert (await edge.curl("/a", version))[0] == 308
+
+
+@pytest.mark.parametrize(("trusted", "host"), [(("127.0.0.1",), "public.example"), ((), "shop.example")])
+async def test_a_redirect_has_the_host_that_a_trusted_proxy_reports(trusted: tuple[str, ...], host: str) -> None:
+    async with Mesh() as mesh, gateway(mesh) as edge:
+        await edge.serve({("http-route", "up"): route(Scheme="https")}, {}, GatewayListener(trusted_proxies=trusted))
+        _, _, head = await edge.curl("/a", "--include", "-H", "X-Forwarded-Host: public.example")
+        assert f"location: https://{host}/a" in head.lower()
 
 
 async def test_plain_http_is_redirected_to_https() -> None:
