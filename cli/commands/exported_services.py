@@ -9,6 +9,7 @@ from cli.commands.rows import Columns, print_rows
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag
 from cli.output import echo
+from raftstate.chain.kinds.exported_services import ROUTING_FIELD
 
 ENTRY_PATH = "/v1/config/exported-services/default"
 ATTEMPTS = 5
@@ -35,10 +36,14 @@ def _set_consumers(api: Api, service: str, add: list[str], remove: list[str] | N
         new = [peer for peer in dict.fromkeys((*old, *add)) if remove is not None and peer not in remove]
         if new == old:
             return False
+        # Each peer keeps its setting, and a new one gets that of the others.
+        routed = {consumer["Peer"] for item in own if item.get(ROUTING_FIELD) for consumer in item["Consumers"]}
+        routed |= set(new).difference(old) if routed else set()
         entry["Services"] = [item for item in exports if item not in own]
-        if new:
-            position = exports.index(own[0]) if own else len(exports)
-            entry["Services"].insert(position, {"Name": service, "Consumers": [{"Peer": peer} for peer in new]})
+        for fields in ({}, {ROUTING_FIELD: True}):
+            if consumers := [{"Peer": peer} for peer in new if (peer in routed) == bool(fields)]:
+                position = exports.index(own[0]) if own else len(exports)
+                entry["Services"].insert(position, {"Name": service, "Consumers": consumers, **fields})
         entry |= {"Kind": "exported-services", "Name": "default"}
         if api.put("/v1/config", entry, {"cas": str(entry.get("ModifyIndex", 0))}).json():
             return True

@@ -13,7 +13,7 @@ from cli.from_consul.hidden import Presence, Visibility
 from cli.from_consul.plan import History, absent, compare, without
 from cli.from_consul.read import Source, read_content
 from cli.from_consul.renames import Renames, find_renames, renamed
-from cli.from_consul.rows import NODE, TOKEN, Content, Skipped, key_of, removed_instances
+from cli.from_consul.rows import NODE, TOKEN, Content, Skipped, key_of, removed_instances, with_consuls_behavior
 from cli.from_consul.scope import require_lictor
 from cli.from_consul.write import write_changes, write_renames
 from cli.output import note
@@ -52,6 +52,7 @@ class Importer:
     def run(self, *, shows_progress: bool = False) -> Report:
         """Run one pass. Raises :class:`CliError` if a cluster does not respond."""
         source, destination = read_content(self._old), read_content(self._new)
+        source.rows = list(map(with_consuls_behavior, source.rows))
         renames = find_renames(source.rows, destination.rows, self._history.synchronized.values())
         name_changes = [Change(row, renamed(row, renames)) for row in destination.rows if key_of(row) in renames]
         try:

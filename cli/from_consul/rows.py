@@ -13,6 +13,7 @@ from typing import Any
 from cli.commands.apply_rows import Row, imported_intention, parse_rows
 from cli.errors import UsageError
 from node.external.assignment import EXTERNAL_NODE, NODE_HEALTH, is_runnable, is_set
+from raftstate.chain.kinds.exported_services import EXPORTED_SERVICES, ROUTING_FIELD
 from raftstate.model.acl import ANONYMOUS_ID
 from raftstate.model.auth_method import TYPES as AUTH_METHOD_TYPES
 from raftstate.model.equality import is_identical
@@ -167,6 +168,14 @@ def entry_row(row: Mapping[str, Any]) -> Row:
     except UsageError as error:
         raise NotImportable(str(error).removeprefix(f"{kind}: ").removeprefix(f"{kind} {name!r}: ")) from None
     return Row(parsed.kind, parsed.name, _without_defaults(parsed.fields), index=row.get("ModifyIndex", 0))
+
+
+def with_consuls_behavior(row: Row) -> Row:
+    """Return a row with the options that make it behave as in Consul, which applies resolvers to peers' calls."""
+    if row.kind != EXPORTED_SERVICES.name or "Services" not in row.fields:
+        return row
+    services = [{**export, ROUTING_FIELD: True} for export in row.fields["Services"]]
+    return Row(row.kind, row.name, {**row.fields, "Services": services}, row.id, row.index)
 
 
 def token_row(row: Mapping[str, Any]) -> Row:

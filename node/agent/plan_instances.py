@@ -167,7 +167,8 @@ class PlanInstances:
         try:
             return endpoints_in(view, target)
         except BadFilter as error:
-            self._bad_filters[id] = str(error)
+            if not peer_of(target.cluster):  # a peer's own subset must not break the other targets
+                self._bad_filters[id] = str(error)
             return ()
 
     def _routed_to(self) -> Instances:

@@ -10,6 +10,7 @@ import msgspec
 
 from node.agent.mesh_gateway_paths import GatewayPaths, callers_mode
 from node.agent.options import AgentOptions
+from node.agent.peer_plans import PeerPlan
 from node.agent.plan_instances import PlanInstances
 from node.agent.plan_view import PlanView
 from node.agent.traffic import (
@@ -62,6 +63,7 @@ class UpstreamFeed:
         self._is_resolved = False
         self._chain: PlanView | None = None
         """The traffic plan (compiled discovery chain) of the service that the upstream resolves to."""
+        self._peer_plan = PeerPlan(view_set)
         self._instances = PlanInstances(view_set)
         self._paths = GatewayPaths(view_set)
 
@@ -137,6 +139,7 @@ class UpstreamFeed:
         if self._chain is None:
             return result
         plan = self._chain.plan(flat=flat)
+        plan = plan and self._peer_plan.complete(plan, allow_unknown=partial)
         if plan is not None and self.bypasses_chain:
             plan = plain_plan(resolution.service, self._options.datacenter, self._cluster, plan.protocol)
         if plan is None or not self._instances.update(plan.targets, allow_unknown=partial):
@@ -191,6 +194,7 @@ class UpstreamFeed:
         if self._chain is not None:
             self._view_set.release(self._chain.view)
         self._chain = None
+        self._peer_plan.close()
         self._instances.close()
         self._instances = PlanInstances(self._view_set)
 

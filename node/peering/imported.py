@@ -16,19 +16,21 @@ from node.peering.messages import PeerRequest
 from node.protocol import QueryReply, QueryRequest
 from raftstate.model.catalog import PASSING, CatalogNode, Check, InstanceHealth, to_catalog_service
 from raftstate.model.exported_instance import (
+    WEIGHT_MAX,
     exported_instance,
     is_printable_name,
     is_valid_gateway,
     is_valid_instance,
 )
 from raftstate.model.mesh_gateway import GATEWAYS_MAX, MeshGateway
-from raftstate.model.peering import ExportedService
+from raftstate.model.peering import ExportedService, ExportedSplit
 from raftstate.model.wire import to_msgpack
 from raftstate.state.peer_queries import PEER_QUERIES
 
 ROWS_MAX = 20_000
 INDEX_MAX = 2**63 - 1
 AGE_MS_MAX = 2**40
+SPLITS_MAX, SPLIT_TARGETS_MAX = 64, 8
 PROTOCOLS = ("tcp", "http", "http2", "grpc")
 
 Params = Mapping[str, Any]
@@ -98,6 +100,24 @@ def request_for(query: QueryRequest) -> PeerRequest:
     return PeerRequest(name, params, query.mode)
 
 
+def _valid_splits(row: ExportedService) -> tuple[ExportedSplit, ...]:
+    """Return a service's largest splits. Invalid targets are left out, so that their calls fail."""
+    splits = sorted(
+        (split for split in row.splits if 0 < split.weight <= WEIGHT_MAX), key=lambda split: -split.weight
+    )
+    return tuple(
+        ExportedSplit(
+            split.weight,
+            tuple(
+                item
+                for item in split.targets[:SPLIT_TARGETS_MAX]
+                if item.service and is_printable_name(item.service + item.subset)
+            ),
+        )
+        for split in splits[:SPLITS_MAX]
+    )
+
+
 def import_reply(query: QueryRequest, source: str, data: bytes) -> QueryReply:
     """Return the local query's result, given the peer's response to the query ``source``.
 
@@ -120,7 +140,7 @@ def import_reply(query: QueryRequest, source: str, data: bytes) -> QueryReply:
         value = [replace(row, lan=row.wan) for row in value if is_valid_gateway(row)][:GATEWAYS_MAX]
     elif value_type == list[ExportedService]:
         value = [
-            row if row.protocol in PROTOCOLS else replace(row, protocol="")
+            replace(row, protocol=row.protocol if row.protocol in PROTOCOLS else "", splits=_valid_splits(row))
             for row in value
             if row.name and all(map(is_printable_name, (row.name, *row.tags)))
         ]

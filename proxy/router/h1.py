@@ -51,6 +51,8 @@ class RoutedHttp1Connection(Http1Connection):
     def _route(self, message: Message, exchange: Exchange) -> None:
         router = self._router
         protocol = exchange.route.protocol if exchange.route is not None else ""
+        if protocol and exchange.upgrade and exchange.upgrade.lower() == b"websocket":
+            protocol = ""  # it cannot be translated, and most HTTP/2 servers also accept HTTP/1.1
         self._source = self._pools.for_http1(protocol)
         reply = _prepare_for_http2(exchange, protocol) if self._source is not self._pools.http1 else None
         picker = self._picker_for(exchange)

@@ -88,6 +88,22 @@ class Peering(Row, frozen=True):
         return self.remote is None or self.remote.dialable
 
 
+class ExportedTarget(Wire, frozen=True):
+    """Instances that a peer's calls go to; see `raftstate.model.plan.Target`."""
+
+    service: str
+    subset: str = ""
+    filter: str = ""
+    only_passing: bool = False
+
+
+class ExportedSplit(Wire, frozen=True):
+    """A weighted share of a peer's calls. It goes to the first target that has a healthy instance."""
+
+    weight: float
+    targets: tuple[ExportedTarget, ...] = ()
+
+
 class ExportedService(Wire, frozen=True):
     """A service that is exported to a peer, as that peer sees it."""
 
@@ -97,6 +113,8 @@ class ExportedService(Wire, frozen=True):
     tags: tuple[str, ...] = ()
     registered: bool = False
     """Whether it has instances."""
+    splits: tuple[ExportedSplit, ...] = ()
+    """Where its resolver and splitter send calls; empty if they do not apply to the peer."""
 
 
 def peer_name_problem(name: str) -> str:

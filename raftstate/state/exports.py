@@ -5,11 +5,15 @@ Service names are compared without regard to case, as in the catalog.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import Any
 
-from raftstate.chain.kinds.exported_services import EXPORTED_SERVICES, NAME, WILDCARD
+from raftstate.chain.compiler import RESOLVER, ROUTER, SPLITTER, Lookup, compile_plan
+from raftstate.chain.kinds.exported_services import EXPORTED_SERVICES, NAME, ROUTING_FIELD, WILDCARD
+from raftstate.chain.schema import BadEntry
 from raftstate.model.catalog import KIND_TYPICAL
+from raftstate.model.peering import ExportedSplit, ExportedTarget
+from raftstate.model.plan import ResolverNode, Split, SplitterNode
 from raftstate.state.changes import WatchKey
 from raftstate.state.peerings import PEERINGS, Peerings
 from raftstate.state.result import ReadResult
@@ -22,10 +26,11 @@ NAMES_KEY = ("services",)
 SERVERS_SERVICE = "consul"
 
 
-def _exports(store: Store) -> Iterator[tuple[str, list[dict[str, Any]]]]:
+def _exports(store: Store, *, only_routed: bool = False) -> Iterator[tuple[str, list[dict[str, Any]]]]:
     row = store.config_entries.rows.get((EXPORTED_SERVICES.name, NAME))
     for export in (row.entry.get("Services") or ()) if row is not None else ():
-        yield export["Name"], export["Consumers"]
+        if export.get(ROUTING_FIELD) or not only_routed:
+            yield export["Name"], export["Consumers"]
 
 
 def _matches_wildcard(store: Store, service: str) -> bool:
@@ -55,11 +60,11 @@ def is_exported(store: Store, service: str, peer: str) -> bool:
     return _is_established(store, peer) and peer in _consumers(store, service)
 
 
-def _resolved(store: Store) -> dict[str, set[str]]:
+def _resolved(store: Store, *, only_routed: bool = False) -> dict[str, set[str]]:
     """Return the consumers of each service, with the wildcard replaced by the registered services."""
     spellings: dict[str, str] = {}
     resolved: dict[str, set[str]] = {}
-    for name, consumers in _exports(store):
+    for name, consumers in _exports(store, only_routed=only_routed):
         if name == WILDCARD:
             services = [service for service in sorted(store.services.by_name) if _matches_wildcard(store, service)]
         else:
@@ -70,11 +75,42 @@ def _resolved(store: Store) -> dict[str, set[str]]:
     return resolved
 
 
-def exported_to(store: Store, peer: str) -> list[str]:
-    """Return the services that are exported to an established peer, sorted."""
+def exported_to(store: Store, peer: str, *, only_routed: bool = False) -> list[str]:
+    """Return the services that are exported to an established peer, sorted.
+
+    ``only_routed``: only those whose resolver and splitter apply to the peer's calls.
+    """
     if not _is_established(store, peer):
         return []
-    return sorted(service for service, peers in _resolved(store).items() if peer in peers)
+    return sorted(service for service, peers in _resolved(store, only_routed=only_routed).items() if peer in peers)
+
+
+def exported_splits(
+    service: str, lookup: Lookup, datacenter: str, exported: Collection[str]
+) -> tuple[ExportedSplit, ...]:
+    """Return where a service's resolver and splitter send a peer's calls; nothing if it has neither.
+
+    The peer can call only the ``exported`` services of this cluster, given in lower case. Other targets are left out.
+    """
+    if lookup(RESOLVER, service) is None and lookup(SPLITTER, service) is None:
+        return ()
+    nowhere = (ExportedSplit(100.0),)
+    try:
+        plan = compile_plan(service, lambda kind, name: None if kind == ROUTER else lookup(kind, name), datacenter)
+    except BadEntry:
+        return nowhere
+    start, splits = plan.nodes[plan.start], []
+    for split in start.splits if isinstance(start, SplitterNode) else (Split(100.0, plan.start),):
+        node = plan.nodes[split.next_node]
+        assert isinstance(node, ResolverNode)
+        targets = tuple(
+            ExportedTarget(target.service, target.subset, target.filter, target.only_passing)
+            for target in map(plan.targets.__getitem__, (node.target, *node.failover))
+            if not target.cluster and target.service.lower() in exported
+        )
+        if targets:
+            splits.append(ExportedSplit(split.weight, targets))
+    return tuple(splits) or nowhere
 
 
 def consumers(store: Store, service: str) -> ReadResult:

@@ -17,8 +17,8 @@ from raftstate.model.mesh_gateway import MeshGateway
 from raftstate.model.peering import ExportedService
 from raftstate.state import catalog_queries
 from raftstate.state.catalog_tables import INSTANCE_LIST
-from raftstate.state.config_entries import StoredEntries
-from raftstate.state.exports import EXPORT_KEYS, NAMES_KEY, exported_to, is_exported
+from raftstate.state.config_entries import StoredEntries, datacenter_of
+from raftstate.state.exports import EXPORT_KEYS, NAMES_KEY, exported_splits, exported_to, is_exported
 from raftstate.state.linked_trust import published
 from raftstate.state.mesh_gateways import list_gateways
 from raftstate.state.peerings import Peerings
@@ -70,14 +70,16 @@ def _exports(store: Store, peer: str) -> ReadResult:
     entries, catalog = StoredEntries(store), store.services
     config = (entries.lookup(PROXY_DEFAULTS.name, "global") or {}).get("Config") or {}
     default_protocol = next((value for key, value in config.items() if key.lower() == "protocol"), "")
-    rows = []
-    for service in exported_to(store, peer):
+    services, rows = exported_to(store, peer), []
+    routed = {service.lower() for service in exported_to(store, peer, only_routed=True)}
+    exported, datacenter = {service.lower() for service in services}, datacenter_of(store) if routed else ""
+    for service in services:
         protocol = (entries.lookup(SERVICE_DEFAULTS.name, service) or {}).get("Protocol") or default_protocol
         spellings = [name for name in catalog.spellings.of(service) if name in catalog.by_name]
         tags = sorted({tag for name in spellings for tag in catalog.tags.get(name, ())})
-        rows.append(
-            ExportedService(service, protocol if isinstance(protocol, str) else "", tuple(tags), bool(spellings))
-        )
+        splits = exported_splits(service, entries.lookup, datacenter, exported) if service.lower() in routed else ()
+        protocol = protocol if isinstance(protocol, str) else ""
+        rows.append(ExportedService(service, protocol, tuple(tags), bool(spellings), splits))
     return store.result(rows, *entries.watch, *EXPORT_KEYS, NAMES_KEY)
 
 

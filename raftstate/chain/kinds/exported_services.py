@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import ClassVar
+
 from raftstate.chain.kinds.definition import EditorHelp, Kind
 from raftstate.chain.schema import Entry, NamespacedSchema, Problems, Schema, count_problems
 from raftstate.model.peering import peer_name_problem
 
 NAME = "default"
 WILDCARD = "*"
+ROUTING_FIELD = "ApplyResolverAndSplitter"
 
 
 class Consumer(Schema, frozen=True):
@@ -33,7 +37,9 @@ class Export(NamespacedSchema, frozen=True):
 
     name: str = ""
     consumers: tuple[Consumer, ...] = ()
+    apply_resolver_and_splitter: bool = False
 
+    field_levels: ClassVar[Mapping[str, int]] = {"apply_resolver_and_splitter": 3}
     required_fields = ("Name",)
     accepts_all_namespaces = True
 
@@ -65,7 +71,11 @@ EXPORTED_SERVICES = Kind(
     editor=EditorHelp(
         label="Exported services",
         description="The services that each cluster peer may discover and, if an intention allows it, call.",
-        fields={"Services.Name": "a service, or * for all", "Consumers.Peer": "the name of a peering"},
+        fields={
+            "Services.Name": "a service, or * for all",
+            f"Services.{ROUTING_FIELD}": "whether the service's resolver and splitter apply to the peers' calls",
+            "Consumers.Peer": "the name of a peering",
+        },
         template={"Services": [{"Name": "api", "Consumers": [{"Peer": "partner"}]}]},
     ),
 )

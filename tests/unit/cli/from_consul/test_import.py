@@ -118,6 +118,17 @@ async def test_an_imported_cluster_responds_like_the_old_one(
         assert text.splitlines()[-1] == "Nothing to do: everything is already imported.", text
 
 
+async def test_imported_exports_apply_resolvers_as_in_consul(tmp_path: Path) -> None:
+    export = {"Name": "api", "Consumers": [{"Peer": "us"}]}
+    old = {"/v1/config/exported-services": [{"Kind": "exported-services", "Name": "default", "Services": [export]}]}
+    async with guarded(tmp_path) as new:
+        for changes in (1, 0):
+            report = await asyncio.to_thread(Importer(old, Api(new.url, token=ROOT), prune=False).run)
+            assert len(report.changes) == changes
+        _, text, _ = await ask(new, "GET", "/v1/config/exported-services/default", ROOT)
+        assert json.loads(text)["Services"] == [export | {"ApplyResolverAndSplitter": True}]
+
+
 async def test_prune_deletes_what_the_old_cluster_does_not_have_but_no_tokens(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
