@@ -8,6 +8,7 @@ import msgspec
 
 from node.agent.checks.connections import SOCKET_FACTORY
 from node.agent.checks.probes import probe_for
+from node.agent.checks.resolving import all_addresses
 from node.agent.checks.runner import run_probe
 from node.agent.definitions import CheckDefinition
 from proxy.net.namespace import NamespaceLink, app_host
@@ -21,7 +22,7 @@ async def run_check(encoded: str, app_address: str, namespace: NamespaceLink | N
 
     async def resolve(host: str) -> list[str]:
         if namespace is None:
-            return [app_address]
+            return await all_addresses(app_address)
         hosts = dict.fromkeys(app_host(name) for name in (host, app_address))
         return [ip for name in hosts for ip in ((LOOPBACK, "::1") if name == "localhost" else (name,))]
 

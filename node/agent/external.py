@@ -15,7 +15,7 @@ import msgspec
 from node.agent.checks.manager import REAP_AFTER_MIN_S
 from node.agent.checks.ping import may_ping, ping_probe
 from node.agent.checks.probes import probe_for
-from node.agent.checks.resolving import InternalAddressError, external_addresses, no_resolution
+from node.agent.checks.resolving import InternalAddressError, all_addresses, external_addresses
 from node.agent.checks.runner import CheckResult, Probe, run_check
 from node.agent.definitions import CheckDefinition
 from node.agent.options import AgentOptions
@@ -177,7 +177,7 @@ class ExternalChecker:
 
     def _probe(self, running: _RunningCheck) -> tuple[CheckDefinition, Probe]:
         assigned = running.assigned
-        resolve = no_resolution if self._options.external_checks == "local" else running.addresses
+        resolve = all_addresses if self._options.external_checks == "local" else running.addresses
         if assigned.check.check_id == NODE_HEALTH:
             return CheckDefinition(check_id=NODE_HEALTH, interval=10.0), ping_probe(assigned.address, resolve)
         definition = definition_of(assigned.check)

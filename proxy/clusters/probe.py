@@ -23,7 +23,7 @@ from proxy.identity.peer import Revoked, check_expected
 from proxy.mux import ALPN_VERSIONS, frames
 from proxy.mux.probes import probe_name
 from proxy.net.descriptors import RESOURCE_ERRORS
-from proxy.net.happy_eyeballs import ATTEMPT_DELAY_S, dial, race
+from proxy.net.happy_eyeballs import ATTEMPT_DELAY_S, dial, interleave, race
 from proxy.net.tcp import numeric_address, resolve
 from raftstate.model.address import host_port
 from raftstate.model.certificates import Leaf
@@ -139,7 +139,7 @@ async def _probe(
     name = server_name_of(material.identity, callee.cluster, via)
     context = material.client_for(mux=True, http2=True)
     addresses = [numeric] if (numeric := numeric_address(*at)) is not None else await resolve(*at)
-    sock = await race(map(dial, addresses), ATTEMPT_DELAY_S, socket.socket.close)
+    sock = await race(map(dial, interleave(addresses)), ATTEMPT_DELAY_S, socket.socket.close)
     on_connected()
     reader, writer = await asyncio.open_connection(sock=sock, ssl=context, server_hostname=name or callee.service)
     try:

@@ -8,7 +8,7 @@ import socket
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
-from proxy.net.happy_eyeballs import ATTEMPT_DELAY_S, dial, race
+from proxy.net.happy_eyeballs import ATTEMPT_DELAY_S, dial, interleave, race
 from proxy.net.tcp import Address, numeric_address, resolve
 from raftstate.model.mesh_gateway import HostPort
 
@@ -29,4 +29,4 @@ async def connect_any(addresses: Sequence[HostPort], dial: Dial = dial) -> socke
 async def _connect(host: str, port: int, dial: Dial) -> socket.socket:
     if (address := numeric_address(host, port)) is not None:
         return await dial(address)
-    return await race(map(dial, await resolve(host, port)), ATTEMPT_DELAY_S, socket.socket.close)
+    return await race(map(dial, interleave(await resolve(host, port))), ATTEMPT_DELAY_S, socket.socket.close)

@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import errno
+import os
+import select
 import socket
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from itertools import zip_longest
-from typing import Any, TypeVar
-
-from proxy.net.reachable import connect_socket
-from proxy.net.tcp import KEEPALIVE, Address
+from typing import Any, Final, TypeVar
 
 ATTEMPT_DELAY_S = 0.25
 """The Connection Attempt Delay that RFC 8305, section 5, recommends."""
+KEEPALIVE: Final = ((socket.TCP_KEEPIDLE, 60), (socket.TCP_KEEPINTVL, 15), (socket.TCP_KEEPCNT, 4))
+"""The kernel probes a silent peer after 60 s, then every 15 s, and gives up after 4 probes: two minutes in total."""
 
+Address = tuple[int, tuple[Any, ...]]
+"""Address family, and the address in that family's form."""
 T = TypeVar("T")
+S = TypeVar("S", bound=socket.SocketType)
 
 
 def interleave(addresses: Sequence[Address]) -> list[Address]:
@@ -59,7 +64,26 @@ async def dial(address: Address) -> socket.socket:
 
     Without keepalive, NAT gateways and firewalls drop an idle connection, and a vanished server goes unnoticed.
     """
-    sock = socket.socket(address[0], socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+    return await open_socket(_new_socket(address[0]), address)
+
+
+def _new_socket(family: int) -> socket.socket:
+    return socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+
+
+async def dial_first(
+    addresses: Sequence[Address], source: Callable[[int], socket.SocketType] | None = None
+) -> socket.SocketType:
+    """Like :func:`dial`, for the first address that accepts. ``source`` returns a new socket of an address family."""
+
+    async def attempt(address: Address) -> socket.SocketType:
+        return await open_socket((source or _new_socket)(address[0]), address)
+
+    return await race(map(attempt, interleave(addresses)), ATTEMPT_DELAY_S, socket.SocketType.close)
+
+
+async def open_socket(sock: S, address: Address) -> S:
+    """Connect a new non-blocking socket as :func:`dial` does, and close it if that fails."""
     try:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
@@ -70,3 +94,27 @@ async def dial(address: Address) -> socket.socket:
         sock.close()
         raise
     return sock
+
+
+async def connect_socket(sock: socket.SocketType, address: Any) -> None:
+    """Connect a non-blocking socket. Raises OSError with the system's error message; has no timeout."""
+    code = sock.connect_ex(address)
+    if code == errno.EINPROGRESS:
+        # A local connection completes at once, so poll now: a busy event loop could take longer than the delayed ACK.
+        poll = select.poll()
+        poll.register(sock, select.POLLOUT)
+        if not poll.poll(0):
+            await _writable(sock)
+        code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+    if code:
+        raise OSError(code, os.strerror(code))
+
+
+async def _writable(sock: socket.SocketType) -> None:
+    loop = asyncio.get_running_loop()
+    ready = asyncio.Event()
+    loop.add_writer(sock.fileno(), ready.set)
+    try:
+        await ready.wait()
+    finally:
+        loop.remove_writer(sock.fileno())

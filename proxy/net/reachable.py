@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import os
-import select
 import socket
 import struct
 from collections.abc import Callable
 from typing import Any
+
+from proxy.net.happy_eyeballs import ATTEMPT_DELAY_S, connect_socket, interleave, race
 
 _LINGER_RESET = struct.pack("ii", 1, 0)
 
@@ -28,44 +28,13 @@ async def probe_port(host: str, port: int, new_socket: SocketFactory = socket.so
         address_infos = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
     except ValueError as error:  # user input: empty or overlong labels, for example
         raise OSError(errno.EINVAL, f"{host[:300]!r} is not a valid hostname: {error}") from error
-    failure: OSError | None = None
-    for family, _, _, _, address in address_infos:
-        try:
-            await _connect(new_socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK), address)
-        except OSError as error:
-            failure = failure or error
-        else:
-            return
-    raise failure or OSError(errno.EADDRNOTAVAIL, f"{host} resolves to no address")
+    addresses = interleave([(family, address) for family, _, _, _, address in address_infos])
+    await race((_connect(new_socket, *address) for address in addresses), ATTEMPT_DELAY_S, lambda _: None)
 
 
-async def _connect(sock: socket.socket, address: Any) -> None:
-    with sock:
+async def _connect(new_socket: SocketFactory, family: int, address: Any) -> None:
+    with new_socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as sock:
         # The kernel delays the acknowledgement that completes the handshake, and closing sends a reset in its place.
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _LINGER_RESET)
         await connect_socket(sock, address)
-
-
-async def connect_socket(sock: socket.socket, address: Any) -> None:
-    """Connect a non-blocking socket. Raises OSError with the system's error message; has no timeout."""
-    code = sock.connect_ex(address)
-    if code == errno.EINPROGRESS:
-        # A local connection completes at once, so poll now: a busy event loop could take longer than the delayed ACK.
-        poll = select.poll()
-        poll.register(sock, select.POLLOUT)
-        if not poll.poll(0):
-            await _writable(sock)
-        code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
-    if code:
-        raise OSError(code, os.strerror(code))
-
-
-async def _writable(sock: socket.socket) -> None:
-    loop = asyncio.get_running_loop()
-    ready = asyncio.Event()
-    loop.add_writer(sock.fileno(), ready.set)
-    try:
-        await ready.wait()
-    finally:
-        loop.remove_writer(sock.fileno())

@@ -21,6 +21,9 @@ from itertools import islice
 from time import monotonic
 from typing import Any, Final
 
+from proxy.net.happy_eyeballs import KEEPALIVE as KEEPALIVE
+from proxy.net.happy_eyeballs import Address as Address
+from proxy.net.happy_eyeballs import dial_first
 from proxy.net.poller import PEER_CHECKS, READ, READ_WRITE, Handler, Poller
 from proxy.net.protocol import NO_PROTOCOL, TransportProtocol
 
@@ -42,9 +45,6 @@ LINGER_RESET: Final = struct.pack("ii", 1, 0)
 """Value of SO_LINGER that makes closing a connection reset it."""
 _READ_AGAIN_EVENTS: Final = select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR | select.EPOLLPRI
 """Events after which even a short read may leave more to read: EOF, or the data after an urgent byte."""
-
-KEEPALIVE: Final = ((socket.TCP_KEEPIDLE, 60), (socket.TCP_KEEPINTVL, 15), (socket.TCP_KEEPCNT, 4))
-"""The kernel probes a silent peer after 60 s, then every 15 s, and gives up after 4 probes: two minutes in total."""
 
 _IN: Final = select.EPOLLIN
 _OUT: Final = select.EPOLLOUT
@@ -80,8 +80,6 @@ _LAST_ACK_AT: Final = 56
 """Offset of ``tcpi_last_ack_recv``: milliseconds since the last acknowledgement."""
 _uint32_at: Final = struct.Struct("=I").unpack_from
 
-Address = tuple[int, tuple[Any, ...]]
-"""Address family, and the address in that family's form."""
 SocketSource = Callable[[int], socket.SocketType]
 """Returns a new non-blocking TCP socket of an address family, from another network namespace."""
 
@@ -93,7 +91,6 @@ class TcpTransport(Handler):
     """
 
     __slots__ = (
-        "_addresses",
         "_eof_in",
         "_eof_out",
         "_error",
@@ -105,6 +102,7 @@ class TcpTransport(Handler):
         "_protocol",
         "_queue",
         "_queued",
+        "_race",
         "_read_bytes",
         "_read_max",
         "_read_size_boxed",
@@ -113,7 +111,6 @@ class TcpTransport(Handler):
         "_sends",
         "_small_reads",
         "_sock",
-        "_source",
         "_state",
         "_unacked_checks",
         "_unread",
@@ -131,9 +128,8 @@ class TcpTransport(Handler):
         self._fd = -1
         self._sock: socket.SocketType | None = None
         self._state = _CONNECTING
-        self._addresses: list[Address] | None = None
-        """Addresses still to be tried."""
-        self._source: SocketSource | None = None
+        self._race: asyncio.Task[None] | None = None
+        """Tries several addresses in parallel."""
         self._error: Exception | None = None
         self._read_max = read_max
         self._read_bytes = READ_FIRST_BYTES
@@ -179,55 +175,50 @@ class TcpTransport(Handler):
 
     def connect(self, addresses: Sequence[Address], source: SocketSource | None = None) -> None:
         """Connect to the first address that accepts, with sockets from ``source`` if it is given."""
-        if self._state == _CONNECTING:
-            self._source = source
-            self._addresses = list(addresses)
-            self._try_next(OSError(errno.EADDRNOTAVAIL, "the name resolves to no address"))
+        if self._state != _CONNECTING:
+            return
+        if len(addresses) != 1:
+            self._race = asyncio.get_running_loop().create_task(self._connect_to_first(addresses, source))
+            return
+        family, address = addresses[0]
+        try:
+            # Use the C type: Python's socket class would double the cost of creating a socket.
+            sock = (
+                socket.SocketType(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+                if source is None
+                else source(family)
+            )
+            self._fd, self._sock = sock.fileno(), sock
+            code = sock.connect_ex(address)
+            if code in (0, errno.EINPROGRESS):
+                self._watch_connecting()
+            else:
+                self.end(OSError(code, os.strerror(code)))
+        except OSError as error:
+            self.end(error)
 
     def cannot_connect(self, error: OSError) -> None:
         """Fail: there is no address to connect to."""
         if self._state == _CONNECTING:
             self.end(error)
 
-    def _try_next(self, error: OSError) -> None:
-        while self._addresses:
-            family, address = self._addresses.pop(0)
-            sock = None
-            try:
-                if self._source is None:
-                    # Use the C type: Python's socket class would double the cost of creating a socket.
-                    sock = socket.SocketType(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
-                else:
-                    sock = self._source(family)
-                code = sock.connect_ex(address)
-                if code in (0, errno.EINPROGRESS):
-                    self._fd, self._sock = sock.fileno(), sock
-                    self._watches_writes = True
-                    # Success is detected by the first write (loopback connects at once) or by a writable event.
-                    self._poller.add(self._fd, self, READ_WRITE)
-                    return
-                error = OSError(code, os.strerror(code))
-            except OSError as failure:
-                error = failure
-            if sock is not None:
-                sock.close()
-            self._fd, self._sock = -1, None
-        self.end(error)
+    async def _connect_to_first(self, addresses: Sequence[Address], source: SocketSource | None) -> None:
+        try:
+            sock = await dial_first(addresses, source)
+            self._race, self._fd, self._sock = None, sock.fileno(), sock
+            self._watch_connecting()
+        except OSError as error:
+            self._race = None
+            self.end(error)
+
+    def _watch_connecting(self) -> None:
+        """Success is detected by the first write (loopback connects at once) or by a writable event."""
+        self._watches_writes = True
+        self._poller.add(self._fd, self, READ_WRITE)
 
     def _connected(self) -> None:
         self._state = _OPEN
-        self._addresses = None
         self._protocol.connection_made(self)
-
-    def _connect_failed(self, error: OSError) -> None:
-        """Try the next address, or fail."""
-        if self._addresses and self._sock is not None:
-            self._poller.remove(self._fd)
-            # Deferred: the next socket would get the same descriptor, and with it the remaining events of this batch.
-            self._poller.close_later(self._sock.close)
-            self._try_next(error)
-        else:
-            self.end(error)
 
     # Handler: called by the poller
 
@@ -279,7 +270,7 @@ class TcpTransport(Handler):
         if sock is None:
             return
         if code := sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
-            self._connect_failed(OSError(code, os.strerror(code)))
+            self.end(OSError(code, os.strerror(code)))
         elif events & _OUT:
             self._connected()
             if self._state == _OPEN and self._queue is not None:
@@ -436,8 +427,7 @@ class TcpTransport(Handler):
             return
         except OSError as error:
             if state == _CONNECTING:
-                self._enqueue(data)  # another address may accept
-                self._connect_failed(error)
+                self.end(error)
             else:
                 self._write_failed(error)
             return
@@ -595,6 +585,9 @@ class TcpTransport(Handler):
         self._state = _CLOSED
         self._error = error
         self._queue, self._queued = None, 0
+        if self._race is not None:
+            self._race.cancel()
+            self._race = None
         self._poller.close_later(self._release_unconnected if state == _CONNECTING else self._release)
 
     def _release(self) -> None:

@@ -10,9 +10,10 @@ from collections.abc import AsyncIterator
 from contextvars import ContextVar
 from functools import cache
 
-from node.agent.checks.resolving import Resolve, connect_first
+from node.agent.checks.resolving import Resolve, connect_first, family_of
 from node.agent.definitions import CheckDefinition
-from proxy.net.reachable import SocketFactory, connect_socket
+from proxy.net.happy_eyeballs import open_socket
+from proxy.net.reachable import SocketFactory
 from proxy.net.tls_client import tls_client_context
 
 CLOSE_TIMEOUT_S = 0.1
@@ -49,13 +50,14 @@ async def open_connection(
     """
     name = (server_name or host) if tls else None
 
-    async def connect(address: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        if SOCKET_FACTORY.get() is socket.socket:
-            return await asyncio.open_connection(address, port, ssl=tls, server_hostname=name, limit=line_bytes_max)
-        sock = await _connect_with_factory(address, port)
-        return await asyncio.open_connection(sock=sock, ssl=tls, server_hostname=name, limit=line_bytes_max)
+    async def connect(ip: str) -> socket.socket:
+        family = family_of(ip)
+        return await open_socket(
+            SOCKET_FACTORY.get()(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK), (family, (ip, port))
+        )
 
-    reader, writer = await connect_first(resolve, host, connect)
+    sock = await connect_first(resolve, host, connect, socket.socket.close)
+    reader, writer = await asyncio.open_connection(sock=sock, ssl=tls, server_hostname=name, limit=line_bytes_max)
     try:
         yield reader, writer
     finally:
@@ -65,14 +67,3 @@ async def open_connection(
             async with asyncio.timeout(CLOSE_TIMEOUT_S):
                 await writer.wait_closed()
         writer.transport.abort()
-
-
-async def _connect_with_factory(ip: str, port: int) -> socket.socket:
-    family = socket.AF_INET6 if ":" in ip else socket.AF_INET
-    sock = SOCKET_FACTORY.get()(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
-    try:
-        await connect_socket(sock, (ip, port))
-    except BaseException:
-        sock.close()
-        raise
-    return sock

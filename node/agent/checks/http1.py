@@ -18,7 +18,7 @@ from urllib.parse import unquote, urljoin
 
 from node.agent.check_targets import Target, parse_url
 from node.agent.checks.connections import open_connection
-from node.agent.checks.resolving import Resolve, no_resolution
+from node.agent.checks.resolving import Resolve, all_addresses
 from node.agent.checks.tail import Tail
 from raftstate.model.address import host_port
 
@@ -52,7 +52,7 @@ async def request(
     server_name: str = "",
     redirects: bool = True,
     body_max: int = 4096,
-    resolve: Resolve = no_resolution,
+    resolve: Resolve = all_addresses,
 ) -> Response:
     """Send a request, follow redirects, and return the final response.
 

@@ -17,7 +17,7 @@ import h2.exceptions
 
 from node.agent.check_targets import split_host_port
 from node.agent.checks.connections import open_connection, tls_context
-from node.agent.checks.resolving import Resolve, no_resolution
+from node.agent.checks.resolving import Resolve, all_addresses
 from node.agent.checks.runner import CheckResult, Probe
 from node.agent.definitions import CheckDefinition
 from raftstate.model.address import host_port
@@ -28,7 +28,7 @@ _STATUS_NAMES = {0: "UNKNOWN", 1: "SERVING", 2: "NOT_SERVING", 3: "SERVICE_UNKNO
 _RESPONSE_BYTES_MAX = 65536
 
 
-def http2_probe(definition: CheckDefinition, resolve: Resolve = no_resolution) -> Probe:
+def http2_probe(definition: CheckDefinition, resolve: Resolve = all_addresses) -> Probe:
     """Return the probe of a ``grpc`` (``host:port[/service]``) or ``h2ping`` (``host:port``) check."""
     if definition.grpc:
         target, _, service = definition.grpc.partition("/")

@@ -17,7 +17,7 @@ from typing import BinaryIO
 from node.agent.check_targets import split_host_port
 from node.agent.checks.connections import SOCKET_FACTORY, open_connection, tls_context
 from node.agent.checks.http1 import request
-from node.agent.checks.resolving import Resolve, connect_first, no_resolution
+from node.agent.checks.resolving import Resolve, all_addresses, connect_first
 from node.agent.checks.runner import OUTPUT_BYTES_MAX, SCRIPT_TIMEOUT_S, CheckResult, Probe
 from node.agent.checks.tail import Tail
 from node.agent.definitions import CheckDefinition
@@ -30,7 +30,7 @@ _WARNING_STATUS = 429
 USER_AGENT = "Lictor Health Check"
 
 
-def http_probe(definition: CheckDefinition, resolve: Resolve = no_resolution) -> Probe:
+def http_probe(definition: CheckDefinition, resolve: Resolve = all_addresses) -> Probe:
     """Send an HTTP request: 2xx passes, 429 warns."""
     headers: dict[str, list[str]] = dict(definition.header)
     header_names = {name.lower() for name, values in headers.items() if any(values)}
@@ -61,7 +61,7 @@ def http_probe(definition: CheckDefinition, resolve: Resolve = no_resolution) ->
     return probe
 
 
-def tcp_probe(definition: CheckDefinition, resolve: Resolve = no_resolution) -> Probe:
+def tcp_probe(definition: CheckDefinition, resolve: Resolve = all_addresses) -> Probe:
     """Test whether the port accepts connections. With TLS, also complete a handshake."""
     host, port = split_host_port(definition.tcp)
 
@@ -84,7 +84,7 @@ that the check does not time out on a busy host.
 """
 
 
-def udp_probe(definition: CheckDefinition, resolve: Resolve = no_resolution) -> Probe:
+def udp_probe(definition: CheckDefinition, resolve: Resolve = all_addresses) -> Probe:
     """Send a datagram; only an ICMP error fails the check."""
     host, port = split_host_port(definition.udp)
 
@@ -155,7 +155,7 @@ async def _pipe() -> AsyncIterator[tuple[asyncio.StreamReader, BinaryIO]]:
             transport.close()
 
 
-def probe_for(definition: CheckDefinition, resolve: Resolve = no_resolution) -> Probe | None:
+def probe_for(definition: CheckDefinition, resolve: Resolve = all_addresses) -> Probe | None:
     """Return the probe of a periodic check, or None for other types (TTL, alias, sidecar).
 
     ``resolve`` resolves the target's host. Raises ValueError if the target is malformed.

@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import errno
 import socket
-from collections.abc import Awaitable, Callable
-from typing import TypeVar
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, TypeVar
 
+from proxy.net.happy_eyeballs import ATTEMPT_DELAY_S, interleave, race
+from raftstate.model.address import is_ip
 from raftstate.model.internal_address import internal_address_kind
 
 T = TypeVar("T")
@@ -21,18 +23,20 @@ Resolve = Callable[[str], Awaitable[list[str]]]
 """Returns the addresses to try for a host, in order. Raises OSError."""
 
 
-async def no_resolution(host: str) -> list[str]:
-    """Return the host unchanged, so that it is resolved on connect."""
-    return [host]
-
-
-async def external_addresses(host: str) -> list[str]:
-    """Return a host's non-internal addresses. Raises InternalAddressError if it has none, or OSError."""
+async def all_addresses(host: str) -> list[str]:
+    """Return all of a host's addresses. Raises OSError."""
+    if is_ip(host):
+        return [host]
     try:
         address_infos = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except ValueError as error:  # empty or overlong labels, for example
         raise OSError(errno.EINVAL, f"{host[:300]!r} is not a valid hostname: {error}") from error
-    addresses = list(dict.fromkeys(str(address[0]) for *_, address in address_infos))
+    return list(dict.fromkeys(str(address[0]) for *_, address in address_infos))
+
+
+async def external_addresses(host: str) -> list[str]:
+    """Return a host's non-internal addresses. Raises InternalAddressError if it has none, or OSError."""
+    addresses = await all_addresses(host)
     allowed = [address for address in addresses if not internal_address_kind(address)]
     if addresses and not allowed:
         prefix = "" if host == addresses[0] else f"{host[:300]} resolves to "
@@ -43,12 +47,23 @@ async def external_addresses(host: str) -> list[str]:
     return allowed
 
 
-async def connect_first(resolve: Resolve, host: str, connect: Callable[[str], Awaitable[T]]) -> T:
-    """Call ``connect`` on each resolved address, and return the first success. Raises OSError."""
-    failure: OSError | None = None
-    for address in await resolve(host):
-        try:
-            return await connect(address)
-        except OSError as error:
-            failure = failure or error
-    raise failure or OSError(errno.EADDRNOTAVAIL, f"{host[:300]} does not resolve to any address")
+async def connect_first(
+    resolve: Resolve,
+    host: str,
+    connect: Callable[[str], Coroutine[Any, Any, T]],
+    discard: Callable[[T], None] = lambda _: None,
+) -> T:
+    """Call ``connect`` on the resolved addresses, staggered, and return the first success. Raises OSError.
+
+    ``discard`` gets the results of other attempts that have succeeded too.
+    """
+    addresses = await resolve(host)
+    if len(addresses) == 1:
+        return await connect(addresses[0])
+    ordered = interleave([(family_of(address), (address,)) for address in addresses])
+    return await race((connect(address[0]) for _, address in ordered), ATTEMPT_DELAY_S, discard)
+
+
+def family_of(ip: str) -> int:
+    """Return the socket family of an IP address."""
+    return socket.AF_INET6 if ":" in ip else socket.AF_INET

@@ -297,19 +297,15 @@ async def test_addresses_are_tried_in_order_and_the_last_failure_is_reported() -
 
 
 @all_loops
-async def test_a_new_attempt_gets_no_events_from_the_previous_one() -> None:
-    """The batch of events in which an address is given up may still have one for its descriptor."""
+async def test_aborting_a_connection_ends_its_attempts() -> None:
     poller = Poller()
-    with socket.create_server(("127.0.0.1", 0)) as server, socket.socket() as closed:
-        closed.bind(("127.0.0.1", 0))
-        _, transport = dialer(poller)
-        transport.connect(((socket.AF_INET, closed.getsockname()), (socket.AF_INET, server.getsockname())))
-        before = transport._fd
-        transport.write(b"x")  # refused, which this is told by
-        assert transport._fd not in (-1, before)
-        assert poller._handlers[before] is None
+    with socket.create_server(("127.0.0.1", 0), backlog=0) as full, socket.create_connection(full.getsockname()):
+        recorder, transport = dialer(poller)
+        before = asyncio.all_tasks()
+        transport.connect([(socket.AF_INET, full.getsockname())] * 2)
+        await until(lambda: len(asyncio.all_tasks() - before) == 3)
         transport.abort()
-        await asyncio.sleep(0)
+        await until(lambda: recorder.told == ["lost"] and asyncio.all_tasks() == before)
     poller.close()
 
 
