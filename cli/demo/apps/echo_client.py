@@ -99,7 +99,7 @@ def main() -> int:
     try:
         print(f"Client received: {call(address)}")
     except (OSError, http.client.HTTPException) as error:
-        print(f"Call refused: {type(error).__name__}: {error}", file=sys.stderr)
+        print(f"Call refused: {getattr(error, 'strerror', None) or error}", file=sys.stderr)
         return 1
     return 0
 
