@@ -304,7 +304,10 @@ class Supervisor:
     def _has_leader(self, name: str) -> bool:
         api = self.api(name, 0.0)
         try:
-            return bool(api.get("/v1/status/leader").json()) and bool(api.get("/v1/agent/self").json())
+            if not api.get("/v1/status/leader").json():
+                return False
+            # That was a server's view. A client agent learns of the leader with its next heartbeat.
+            return api.get("/v1/agent/self").headers.get("X-Lictor-Known-Leader") != "false"
         except Rejected:
             return True  # ACLs are enabled: the node is up and checks tokens
         except CliError:

@@ -45,7 +45,10 @@ commands = Commands()
     example="-status 'failed|left'",
 )
 def members(args: Args) -> int:
-    """List the cluster's members: the nodes that run an agent."""
+    """List the cluster's members: the nodes that run an agent.
+
+    A server's address includes its RPC port. Client agents have none, because they connect to the servers.
+    """
     try:
         pattern = re.compile(args.text("status", ".*"))
     except re.error as error:
@@ -78,7 +81,10 @@ def _state(member: dict[str, Any]) -> str:
 
 
 def _address(member: dict[str, Any]) -> str:
-    return host_port(member["Addr"], member["Port"]) if member.get("Port") else str(member["Addr"])
+    """Return a member's address. A client agent has no RPC port: the API reports 8301 only for Consul's clients."""
+    host, tags = str(member["Addr"]), member.get("Tags") or {}
+    is_placeholder = tags.get("role") == "node" and "waiting" not in tags and not called_as_consul()
+    return host_port(host, member["Port"]) if member.get("Port") and not is_placeholder else host
 
 
 def _tags(tags: dict[str, Any]) -> str:

@@ -26,6 +26,7 @@ CHANGE_TIMEOUT_S = 5.0
 BALANCE_CALLS = 40
 BALANCE_MIN = 10
 FIRST_APP_PORT = 8080
+UPSTREAM = "backend=echo-server"
 CREATE = ("intentions", "create", "-from", "echo-client-1", "-to", "echo-server-1", "-verb", "http")
 
 commands = Commands()
@@ -60,6 +61,8 @@ def run(args: Args) -> int:
             running = [background for background in runner.backgrounds if background.process.poll() is None]
             print_instructions(runner.hosts, demo.address, runner.directory, running)
             keep_running = True
+        else:
+            echo("\nThe demo now stops everything that it started. To explore the web UI, run: lictor demo -keep")
         return 0
     except CliError as error:
         failed = True
@@ -185,17 +188,23 @@ class Demo:
 
     def start_cluster(self) -> None:
         runner = self.runner
-        runner.title(1, "Start a cluster: three Raft servers, and a client agent on each of two hosts")
+        runner.title(
+            1, "Start a cluster on this machine: three Raft servers, and two client agents that play two hosts"
+        )
         arguments = ["cluster", "up", "-servers", "3", "-clients", "2", "-dir", str(runner.directory / "cluster")]
         if runner.offset:
             runner.explain("The standard ports are in use on this machine, so this cluster uses others.")
             arguments += ["-port-offset", str(runner.offset)]
-            runner.print_command(f"export LICTOR_HTTP_ADDR={runner.hosts[0]}")
         started = time.monotonic()
         runner.cluster_up = True
         runner.lictor(*arguments)
         self._measure("cluster up: five nodes ready after", time.monotonic() - started)
+        if runner.offset:
+            runner.print_command(f"export LICTOR_HTTP_ADDR={runner.hosts[0]}")
+        api = Api(runner.hosts[0], wait_s=CHANGE_TIMEOUT_S)
+        joined = wait_until(lambda: len(api.rows("/v1/agent/members")) == 5, CHANGE_TIMEOUT_S)
         runner.lictor("members", host=0)
+        runner.require(joined, "not all five nodes have joined the cluster")
 
     def start_apps(self) -> None:
         runner = self.runner
@@ -204,39 +213,25 @@ class Demo:
         runner.lictor("services", "register", "-name", "echo-server", "-port", port, "-id", "echo-server-1", host=0)
         runner.lictor("services", "register", "-name", "echo-client", "-port", "0", "-id", "echo-client-1", host=0)
         self._start_server("echo-server-1", 0, self.ports[0])
-        self._sidecar("echo-client", "echo-client-1", 0, 0)
+        self._sidecar("echo-client-1", 0, "-upstreams", UPSTREAM)
         output = runner.lictor("connect", "env", "-service-id", "echo-client-1", host=0).stdout
         variables = dict(line.removeprefix("export ").split("=", 1) for line in output.splitlines())
         self.address = variables["BACKEND_ADDR"]
         runner.confirm(f"The client app has only one setting: BACKEND_ADDR={self.address}, its own sidecar.")
 
     def _start_server(self, instance: str, host: int, port: int) -> None:
-        self._sidecar(
-            "echo-server", instance, host, port, "--", sys.executable, "-I", app("echo_server"),
-            PORT=str(port),
-        )  # fmt: skip
+        self._sidecar(instance, host, "--", sys.executable, "-I", app("echo_server"), PORT=str(port))
         self.runner.require(wait_until(lambda: is_listening(port), CHANGE_TIMEOUT_S), f"{instance} does not listen")
 
-    def _sidecar(
-        self, name: str, instance: str, host: int, port: int, *command: str, upstream: str = "", **variables: str
-    ) -> None:
-        home = self.runner.directory / instance
-        home.mkdir()
-        (home / "proxy.json").write_text(f'{{"services": [{{"name": "{name}", "port": {port}}}]}}\n')
-        self.runner.sidecar(
-            instance,
-            host,
-            [
-                "-sidecar", "-proxy", "./proxy.json", "-register", "-name", name, "-id", instance, "-auto-register",
-                "-service-id", instance, "-upstreams", upstream or f"backend:{self.ports[0]}", *command,
-            ],
-            variables,
-        )  # fmt: skip
+    def _sidecar(self, instance: str, host: int, *arguments: str, **variables: str) -> None:
+        (self.runner.directory / instance).mkdir()
+        self.runner.sidecar(instance, host, ["-service-id", instance, *arguments], variables)
 
     def denied_without_intention(self) -> None:
         self.runner.title(3, "Without an intention the client may not call the server")
+        self.runner.explain("An intention is a rule that allows or denies calls. Sidecars close a denied connection.")
         text = self._verify_denied("there is no intention")
-        self.runner.confirm(f"Denied. The client reports: {text}")
+        self.runner.confirm(f"Denied, as it should be. The client prints: {text}")
 
     def allowed_by_intention(self) -> None:
         runner = self.runner
@@ -256,26 +251,26 @@ class Demo:
         runner.explain("A client holds a connection on which the server sends a tick every 50 ms.")
         runner.explain("Another calls every 20 ms.")
         started_at = time.monotonic()
-        elapsed, text = self._run_and_await_change(
+        elapsed, _ = self._run_and_await_change(
             False, "intention deleted: calls denied",
             "intentions", "delete", "-from", "echo-client-1", "-to", "echo-server-1",
         )  # fmt: skip
         closed_at = float(client.wait_line("ended", 1.0).split()[1])
         runner.require(closed_at > started_at, "the open connection was closed before the intention was deleted")
         client.finish()
-        runner.confirm(f"The open connection was closed, and calls were denied after {elapsed}: {text}")
+        runner.confirm(f"The open connection was closed, and calls were denied after {elapsed}.")
         self._verify_denied("the intention was deleted")
 
     def denied_after_revocation(self) -> None:
         runner = self.runner
         runner.title(6, "The client's identity is revoked although an intention allows it; then it is restored")
         self._run_and_await_change(True, "intention created again: calls succeed", *CREATE)
-        elapsed, text = self._run_and_await_change(
+        elapsed, _ = self._run_and_await_change(
             False, "identity revoked: calls denied", "identity", "revoke", "-service-id", "echo-client-1"
         )
         runner.lictor("intentions", "list", host=0)
         self._verify_denied("the identity was revoked")
-        runner.confirm(f"The intention still exists, but calls were denied after {elapsed}: {text}")
+        runner.confirm(f"The intention still exists, but calls were denied after {elapsed}.")
         elapsed, _ = self._run_and_await_change(
             True, "identity restored: calls succeed", "identity", "restore", "-service-id", "echo-client-1"
         )
@@ -283,7 +278,7 @@ class Demo:
 
     def balanced(self) -> None:
         runner = self.runner
-        runner.title(7, "Load balancing and failover: add a second instance on the other host, then kill it")
+        runner.title(7, "Load balancing and failover: add a second instance on the other agent, then kill it")
         port = str(self.ports[1])
         runner.lictor("services", "register", "-name", "echo-server", "-port", port, "-id", "echo-server-2", host=1)
         self._start_server("echo-server-2", 1, self.ports[1])
@@ -310,10 +305,10 @@ class Demo:
         victim = next(background for background in runner.backgrounds if background.name == "echo-server-2")
 
         def kill() -> None:
-            runner.print_command("kill -9  (echo-server-2: the app and its sidecar)")
+            runner.print_command(f"kill -9 -{victim.process.pid}    # echo-server-2: the app and its sidecar")
             victim.signal(signal.SIGKILL)
 
-        self._under_load(kill, "the killed instance", in_flight_failures_max=1)
+        self._under_load(kill, "the instance's failure", in_flight_failures_max=1)
 
     def _under_load(self, fault: Callable[[], None], what: str, *, in_flight_failures_max: int) -> None:
         """Inject a fault during continuous calls. Only calls in flight on a killed process may fail."""
@@ -370,9 +365,9 @@ class Demo:
         after = runner.lictor("intentions", "list", "-json", host=1, quiet=True).stdout
         runner.require(before == after, "the intentions changed after the leader was killed")
         runner.lictor("cluster", "start", old_leader, *dir_flag)
-        runner.lictor("cluster", "status", *dir_flag)
         progress = self._caught_up(supervisor, old_leader)
-        runner.confirm(f"Nothing acknowledged was lost; {old_leader} is back and has caught up ({progress}).")
+        runner.lictor("cluster", "status", *dir_flag)
+        runner.confirm(f"The intentions are unchanged; {old_leader} is back and has caught up ({progress}).")
 
     def _caught_up(self, supervisor: Supervisor, name: str) -> str:
         target_index = max(item.applied for item in supervisor.status())
@@ -392,6 +387,5 @@ class Demo:
         echo(Styled("The client keeps calling, and so does a guest that no intention allows", "bold"))
         runner.lictor("services", "register", "-name", "echo-guest", "-port", "0", "-id", "echo-guest-1", host=0)
         client = (sys.executable, "-I", app("echo_client"), "steady")
-        # Name the service: an upstream with only a port does not resolve to a service that denies the caller.
-        self._sidecar("echo-guest", "echo-guest-1", 0, 0, "--", *client, upstream="backend=echo-server")
+        self._sidecar("echo-guest-1", 0, "-upstreams", UPSTREAM, "--", *client)
         runner.client("steady", self.address)

@@ -109,7 +109,16 @@ def test_readmes_first_command_from_a_fresh_clone_as_a_plain_user(plain_users_ho
     assert "All steps passed" in done.stdout
     for measured in ("calls denied after", "next write acknowledged after", "calls succeed after"):
         assert re.search(rf"{measured} +\d", done.stdout), done.stdout
+    _assert_nothing_alarming_or_false(done.stdout[done.stdout.index("1. Start a cluster") :])
     assert _left_behind(str(plain_users_home)) == []
+
+
+def _assert_nothing_alarming_or_false(output: str) -> None:
+    assert re.findall(r"(?im)^.*(?:warning|error|errno|traceback|no leader|stale|none yet).*$", output) == []
+    members = dict(re.findall(r"^ +(\S+) +(\S+) +alive ", output, re.MULTILINE))
+    assert [members.pop(name) for name in ("client-1", "client-2")] == ["127.0.0.1"] * 2, "clients have no RPC port"
+    assert len(set(members.values())) == 3, "each server has an address of its own"
+    assert output.count("upstream  backend") == 1, "only the client has an upstream"
 
 
 def _public(path: Path) -> bool:

@@ -63,6 +63,8 @@ LOOKUP_TIMEOUT_S = 1.0
 """Timeout for cluster lookups whose results are optional in the response."""
 FORCE_LEAVE_WAIT_S_MAX = 8.0
 STILL_MEMBER_HEADER = "X-Lictor-Still-Member"
+KNOWN_LEADER_HEADER = "X-Lictor-Known-Leader"
+"""This agent's own view, which follows an election by up to one heartbeat. ``status/leader`` asks a server."""
 SERF_PORT = 8301
 NO_LEADER = "this agent knows of no leader, so the status of the other nodes may be stale"
 
@@ -208,7 +210,7 @@ async def self_(ctx: Context, request: web.Request) -> web.StreamResponse:
             "Ports": {"Plaintext": options.grpc_port, "TLS": options.grpc_tls_port},
         },
     }
-    return json_response(body)
+    return json_response(body, headers={KNOWN_LEADER_HEADER: str(ctx.backend.contact().known_leader).lower()})
 
 
 @routes.add("GET", "/v1/agent/host", access=OPERATOR_READ, response=AgentHost)

@@ -206,7 +206,7 @@ def test_members_are_filtered_by_status_and_detailed(capsys: pytest.CaptureFixtu
     ]
     with agent(answers({"/v1/agent/members": rows})) as fake:
         assert run(fake, "members", "-status", "fail", "-detailed") == 0
-        assert capsys.readouterr().out.splitlines()[1] == "b     [fd00::2]:8301  failed  dc=dc1,role=node"
+        assert capsys.readouterr().out.splitlines()[1] == "b     fd00::2  failed  dc=dc1,role=node"
         assert run(fake, "members", "-status", "left") == 2
         assert run(fake, "members", "-status", "(") == 2
 

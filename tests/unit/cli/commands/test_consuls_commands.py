@@ -50,11 +50,15 @@ def test_members_uses_consuls_columns_when_invoked_as_consul(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     tags = {"role": "consul", "dc": "dc1", "build": "1.20.0:lictor", "vsn": "2"}
-    rows = [{"Name": "a", "Addr": "10.0.0.1", "Port": 8300, "Status": 1, "Tags": tags}]
+    rows = [
+        {"Name": "a", "Addr": "10.0.0.1", "Port": 8300, "Status": 1, "Tags": tags},
+        {"Name": "b", "Addr": "fd00::2", "Port": 8301, "Status": 1, "Tags": tags | {"role": "node"}},
+    ]
     monkeypatch.setattr(sys, "argv", ["consul"])
     with agent(lambda n, path: (200, json.dumps(rows).encode(), {})) as fake:
         assert main(["members", "-http-addr", fake.address]) == 0
-    header, row = capsys.readouterr().out.splitlines()
+    header, row, client = capsys.readouterr().out.splitlines()
+    assert client.split()[1] == "[fd00::2]:8301"
     assert header.split() == ["Node", "Address", "Status", "Type", "Build", "Protocol", "DC", "Partition", "Segment"]
     assert row.split() == ["a", "10.0.0.1:8300", "alive", "server", "1.20.0", "2", "dc1", "default", "<all>"]
 

@@ -300,6 +300,8 @@ async def test_members_without_a_leader_keep_their_roles_and_say_so(tmp_path: Pa
         (own,) = await node.get("/v1/agent/members")
         assert (own["Tags"]["role"], own["Port"]) == ("consul", 8300)
         assert "knows of no leader" in own["Tags"]["warning"]
+        async with node.http.get(f"{node.url}/v1/agent/self") as response:
+            assert response.headers["X-Lictor-Known-Leader"] == "false"
         assert [one["Name"] for one in await node.get("/v1/agent/members?wan=1")] == ["n1.dc1"]
 
 
