@@ -125,6 +125,22 @@ GROUPS = {
     "OTHER": ("completion", "version"),
 }
 """The commands by help section. Each appears once."""
+FIRST_COMMANDS = {
+    "demo": "See Lictor work, on a temporary cluster",
+    "cluster up": "Start a cluster on this machine",
+    "services register -name web -port 8080": "Register a service",
+    "connect -service-id web": "Run its sidecar proxy",
+    "intentions create web api": "Allow web to call api",
+    "ui": "Open the web UI",
+}
+"""The command lines that a beginner needs, which the help shows first."""
+DIAGNOSTIC_COMMANDS = {
+    "status": "What is wrong in the mesh now? Lists all problems, worst first. Start here",
+    "why web api": "Why do calls from web to api fail? Probes that one path, and prints the fix",
+    "health api": "Which instances of api pass their health checks?",
+    "check": "Is Lictor itself set up correctly? Tests this host's clock, ports and certificates, and Raft",
+}
+"""The question that each of the similar diagnostic commands answers."""
 ALIASES = {
     "service": "services",
     "intention": "intentions",
@@ -153,7 +169,10 @@ def overview() -> str:
     """Return the help text of ``lictor`` itself."""
     width = max(map(len, TOP_LEVEL_COMMANDS))
     lines = ["Usage: lictor COMMAND [flags]", "", "  A service mesh with service discovery, intentions and mTLS.", ""]
-    lines.append("Commands:")
+    for title, examples in (("Getting started", FIRST_COMMANDS), ("When something is wrong", DIAGNOSTIC_COMMANDS)):
+        column = max(map(len, examples))
+        lines += [f"{title}:", *(f"  lictor {line:<{column}}  {text}" for line, text in examples.items()), ""]
+    lines.append("All commands (lictor COMMAND -help shows the flags and an example):")
     for title, words in GROUPS.items():
         lines += [f"  {title}", *(f"  {word:<{width}}  {TOP_LEVEL_COMMANDS[word][1]}" for word in words)]
     lines += [

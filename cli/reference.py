@@ -5,10 +5,12 @@
 
 from __future__ import annotations
 
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from cli.client import QUERY_FLAGS
+from cli.client import API_FLAGS, QUERY_FLAGS
 from cli.connection import VARIABLES
 from cli.flags import Command, Flag, synopsis
 from cli.main import TOP_LEVEL_COMMANDS, load
@@ -28,41 +30,109 @@ Boolean flags are `-name` or `-name=false`. Durations look like `500ms`, `10s` o
 _CONNECTION_FLAGS_INTRO = """
 ## Agent connection flags
 
+Every command accepts these flags, except:
+{exceptions}.
+
 If you omit a flag, its environment variable applies: first `LICTOR_…`, then `CONSUL_…`. The default port is 8500,
 or 8501 for HTTPS. In a URL, it is 80 or 443. The last two flags apply only to commands that read.
 """
+_COMMON_FLAGS_INTRO = """
+## Common flags
+
+Commands list these flags by name only.
+"""
+_COMMON_USES_MIN = 4
+"""How many commands must have the same flag for it to be described under "Common flags"."""
+
+_FlagKey = tuple[str, str]
+"""A flag's syntax and description. Commands share a flag if both are equal."""
 
 
 def commands_page() -> str:
-    """Return the text of ``commands.md``."""
-    variables = "\n" + "\n".join(f"- `LICTOR_{n}`: {t}." for n, t in VARIABLES.items())
-    parts = [_HEADER + _CONNECTION_FLAGS_INTRO, _agent_table(), variables]
-    for word, (_, summary) in TOP_LEVEL_COMMANDS.items():
-        commands = load(word)
+    """Return the text of ``commands.md``. A flag that several commands share is described once."""
+    tree = {word: load(word) for word in TOP_LEVEL_COMMANDS}
+    common = _common_flags(command for commands in tree.values() for command in commands.values())
+    parts = [
+        _HEADER + _CONNECTION_FLAGS_INTRO.format(exceptions=", ".join(_without_connection_flags(tree))),
+        _agent_table(),
+        "",
+        *(f"- `LICTOR_{name}`: {text}." for name, text in VARIABLES.items()),
+        _COMMON_FLAGS_INTRO,
+        *(f"- {syntax}: {description}" for syntax, description in common),
+    ]
+    described_in = dict.fromkeys(common, "")
+    for word, commands in tree.items():
         has_subcommands = any(name != word for name in commands)
         if has_subcommands:
-            parts.append(f"\n## lictor {word}\n\n{summary}.")
-        parts += [_section(name, command, "###" if has_subcommands else "##") for name, command in commands.items()]
+            parts.append(f"\n## lictor {word}\n\n{TOP_LEVEL_COMMANDS[word][1]}.")
+        for name, command in commands.items():
+            parts += [f"\n{'###' if has_subcommands else '##'} lictor {name}", *_description(name, command)]
+            parts += _flag_list(name, command, described_in)
     return "\n".join(parts) + "\n"
 
 
-def _section(name: str, command: Command, heading: str) -> str:
-    lines = [f"\n{heading} lictor {name}\n", f"{_escaped(command.summary)}.\n", f"    {synopsis(command, name)}"]
-    if command.example:
-        lines.append(f"    lictor {name} {command.example}")
+def _connects(command: Command) -> bool:
+    """Whether a command accepts all the connection flags."""
+    return set(API_FLAGS) <= set(command.flags)
+
+
+def _without_connection_flags(tree: Mapping[str, Mapping[str, Command]]) -> Iterator[str]:
+    """Yield the commands that lack the connection flags; only the top-level name if all its subcommands do."""
+    for word, commands in tree.items():
+        names = [name for name, command in commands.items() if not _connects(command)]
+        yield from (f"`{name}`" for name in ([word] if len(names) == len(commands) else names))
+
+
+def _own_flags(command: Command) -> dict[_FlagKey, Flag]:
+    """Return a command's flags, without the connection flags if it accepts them all."""
+    flags = [flag for flag in command.flags if not flag.group] if _connects(command) else command.flags
+    return {(_syntax(flag), _flag_description(flag)): flag for flag in flags}
+
+
+def _common_flags(commands: Iterable[Command]) -> list[_FlagKey]:
+    """Return the flags that many commands share. Of several flags with one name, that is the most frequent."""
+    uses = Counter((flag.name, key) for command in commands for key, flag in _own_flags(command).items())
+    by_name: dict[str, _FlagKey] = {}
+    for (name, key), count in uses.most_common():
+        if count >= _COMMON_USES_MIN:
+            by_name.setdefault(name, key)
+    return sorted(by_name.values())
+
+
+def _description(name: str, command: Command) -> list[str]:
+    """Return a command's summary, its synopsis if it has arguments, its example and its details."""
+    lines = ["", f"{_escaped(command.summary)}."]
+    usage = [synopsis(command, name)] if command.arguments or command.rest else []
+    if command.example not in ("", "-json"):
+        usage.append(f"lictor {name} {command.example}")
+    if usage:
+        lines += ["", *(f"    {line}" for line in usage)]
     if command.details:
         lines += ["", *(_escaped(line.strip()) for line in command.details.strip("\n").split("\n"))]
-    command_flags = [flag for flag in command.flags if not flag.group]
-    if command_flags:
-        lines += [
-            "",
-            "| flag | meaning |",
-            "|---|---|",
-            *(f"| {_syntax(flag)} | {_flag_description(flag)} |" for flag in command_flags),
-        ]
-    if len(command_flags) < len(command.flags):
-        lines += ["", "It also accepts the [agent connection flags](#agent-connection-flags)."]
-    return "\n".join(lines)
+    return lines
+
+
+def _flag_list(name: str, command: Command, described_in: dict[_FlagKey, str]) -> list[str]:
+    """Return the list of a command's flags, and add those that it describes to ``described_in``.
+
+    ``described_in`` has the command that describes each flag, or an empty name for a common flag.
+    """
+    by_description: dict[str, list[str]] = {}
+    by_command: dict[str, list[_FlagKey]] = {}
+    flags = _own_flags(command)
+    for key in flags:
+        if key in described_in:
+            by_command.setdefault(described_in[key], []).append(key)
+    # A single flag is easier to read in place than through a link.
+    by_command = {other: keys for other, keys in by_command.items() if len(keys) > 1 or not other}
+    for key in flags:
+        if described_in.setdefault(key, name) not in by_command:
+            by_description.setdefault(key[1], []).append(key[0])
+    lines = [f"- {', '.join(syntaxes)}: {description}" for description, syntaxes in by_description.items()]
+    for other, keys in sorted(by_command.items(), reverse=True):
+        link = f": as for [`{other}`](#lictor-{other.replace(' ', '-')})" if other else ""
+        lines.append(f"- {', '.join(f'`-{flags[key].name}`' for key in keys)}{link}")
+    return ["", *lines] if lines else []
 
 
 def _agent_table() -> str:
@@ -75,7 +145,7 @@ def _agent_table() -> str:
 
 def _syntax(flag: Flag) -> str:
     value = "" if flag.switch else f" {flag.value}"
-    return f"`-{flag.name}{value}`".replace("|", "\\|")
+    return f"`-{flag.name}{value}`"
 
 
 def _flag_description(flag: Flag) -> str:

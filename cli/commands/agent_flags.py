@@ -59,13 +59,59 @@ _HELP_TEXTS = {
     "retry-join": "agent to join: HOST[:PORT] (default 8301), provider=CLOUD ... or exec=COMMAND; may be repeated",
     "server": "run a server, not a client agent",
     "serf-lan-port": "port that other hosts use to join the cluster (default 8301)",
+    "advertise-wan": "address advertised to other datacenters (default: as -advertise)",
+    "alt-domain": "an additional DNS domain",
+    "auto-reload-config": "reload the configuration when its files change",
+    "bootstrap": "bootstrap a cluster with this server alone; same as -bootstrap-expect 1",
+    "dns-port": "DNS port (default 8600); -1 disables it",
+    "grpc-port": "plaintext gRPC port for Envoy's xDS (default: none; 8502 with -dev)",
+    "grpc-tls-port": "gRPC TLS port for Envoy's xDS and, on a server, for peered clusters (default: none)",
+    "http-port": "port of the HTTP API and the web UI (default 8500); -1 disables it",
+    "https-port": "port of the HTTPS API (default: none)",
+    "join-wan": "same as -retry-join-wan",
+    "log-file": "also write the log to this file, with rotation",
+    "log-json": "log in JSON",
+    "log-rotate-bytes": "rotate the log file at this size (default: no limit)",
+    "log-rotate-duration": "rotate the log file at this age (default 24h)",
+    "log-rotate-max-files": "number of rotated log files to keep (default: all; -1 keeps none)",
+    "node-id": "the node's unique ID (default: generated)",
+    "pid-file": "write the agent's pid to this file",
+    "retry-interval": "time between attempts to join (default 30s)",
+    "retry-interval-wan": "time between attempts to join another datacenter (default 30s)",
+    "retry-join-wan": "server of another datacenter to federate with, as for -retry-join; may be repeated",
+    "retry-max": "attempts to join before the agent exits (default: no limit)",
+    "retry-max-wan": "attempts to join another datacenter before giving up (default: no limit)",
+    "serf-wan-port": "port that other datacenters use to join a server (default 8302); -1 disables federation",
+    "server-port": "a server's RPC port, for Raft and agents (default 8300)",
+    "syslog": "also log to syslog",
 }
+_INACTIVE = {
+    "allow-write-http-from": "not supported: use ACLs, or a reverse proxy in front of the API",
+    "check_output_max_size": "not supported, except 4096: set OutputMaxSize on each check",
+    "primary-gateway": "not supported: federate with -retry-join-wan and the servers' addresses",
+    "ui-content-path": "not supported, except /ui/: the web UI is always served there",
+    "disable-host-node-id": "no effect: the node ID is never derived from the host",
+    "disable-keyring-file": "no effect: there is no gossip keyring",
+    "rejoin": "no effect: an agent always rejoins when it is started",
+    "segment": "no effect: there are no network segments",
+    **dict.fromkeys(
+        ("default-query-time", "max-query-time"), "no effect: each blocking query sets its own wait time"
+    ),
+    **dict.fromkeys(("non-voting-server", "read-replica"), "no effect: every server becomes a voter"),
+    **dict.fromkeys(("protocol", "raft-protocol"), "no effect: there is no protocol version to choose"),
+    **dict.fromkeys(("serf-lan-bind", "serf-wan-bind"), "no effect: the join ports listen on the -bind address"),
+    **dict.fromkeys(
+        ("serf-lan-allowed-cidrs", "serf-wan-allowed-cidrs"), "no effect: restrict joins by address with a firewall"
+    ),
+    **dict.fromkeys(("ui", "ui-dir"), "no effect: the built-in web UI is always served at /ui"),
+}
+"""The help of the flags whose keys are not needed or not supported."""
 
 
 def _flag(spec: str) -> tuple[str, str, str, Flag]:
     name, _, rest = spec.partition("=")
     key, kind, *value = rest.split(":", 2)
-    help = _HELP_TEXTS.get(name, f"sets the Consul configuration key {key}")
+    help = _HELP_TEXTS.get(name) or _INACTIVE[name]
     flag = Flag(name, help, value[0] if value else "VALUE", parse=_number if kind == "int" else str,
                 switch=kind == "bool", many=kind in ("list", "map"))  # fmt: skip
     return name, key, kind, flag
@@ -79,7 +125,8 @@ def _number(text: str) -> int:
 
 
 _ALL = tuple(map(_flag, _KEYS.split()))
-CONSUL_FLAGS = tuple(flag for _, _, _, flag in _ALL)
+CONSUL_FLAGS = tuple(sorted((flag for _, _, _, flag in _ALL), key=lambda flag: flag.name in _INACTIVE))
+"""The flags in the order of the help: those that do something come first."""
 
 
 def list_settings(args: Args) -> dict[str, Any]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 from collections import Counter
@@ -9,12 +10,23 @@ from pathlib import Path
 
 import pytest
 
-from cli.main import GROUPS, TOP_LEVEL_COMMANDS, main
+from cli.flags import parse
+from cli.main import GROUPS, TOP_LEVEL_COMMANDS, find, load, main
 from tests.support.fake_agent import agent
 
 
 def test_the_help_lists_every_command_once() -> None:
     assert Counter(word for words in GROUPS.values() for word in words) == Counter(list(TOP_LEVEL_COMMANDS))
+
+
+def test_the_help_starts_with_valid_commands_for_beginners(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["-help"]) == 0
+    lines = re.findall(r"^  lictor (.*?)  ", capsys.readouterr().out.partition("All commands")[0], re.MULTILINE)
+    assert lines[0] == "demo"
+    assert {"status", "check", "health", "why"} <= {line.split()[0] for line in lines}
+    for word, *arguments in map(str.split, lines):
+        name, arguments = find(load(word), word, arguments)
+        parse(load(word)[name], name, arguments)
 
 
 def test_bash_completes_commands_and_flags() -> None:

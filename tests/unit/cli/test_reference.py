@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 import subprocess
 import sys
@@ -9,9 +10,11 @@ from pathlib import Path
 
 import pytest
 
+from cli.commands import agent_flags
 from cli.flags import parse, usage
 from cli.main import TOP_LEVEL_COMMANDS, load
 from cli.reference import DOCS, PAGES
+from node.consul_config.keys import KEYS
 
 COMMANDS = {name: command for word in TOP_LEVEL_COMMANDS for name, command in load(word).items()}
 
@@ -19,6 +22,30 @@ COMMANDS = {name: command for word in TOP_LEVEL_COMMANDS for name, command in lo
 @pytest.mark.parametrize("name", PAGES)
 def test_the_pages_match_the_declarations(name: str) -> None:
     assert (DOCS / name).read_text() == PAGES[name](), "write them anew: python -m cli.reference"
+
+
+def test_the_reference_names_each_flag_under_its_command_and_describes_it_somewhere() -> None:
+    page = PAGES["commands.md"]().replace("\\", "")
+    sections = dict(re.findall(r"^#+ lictor (.*)\n((?:(?!#).*\n)*)", page, re.MULTILINE))
+    for name, command in COMMANDS.items():
+        for flag in command.flags:
+            assert flag.help.replace("\\", "") in page
+            assert flag.group or re.search(rf"`-{flag.name}[ `]", sections[name]), (name, flag.name)
+    assert page.count("print the API response as JSON") == 1
+
+
+def test_no_flag_is_described_only_by_a_configuration_key() -> None:
+    for name, command in COMMANDS.items():
+        for flag in command.flags:
+            assert flag.help, (name, flag.name)
+            assert not re.search(r"configuration key \S+$", flag.help), (name, flag.name)
+
+
+def test_an_agent_flag_that_does_nothing_is_described_so() -> None:
+    prefixes = {"not needed": "no effect", "unsupported": "not supported"}
+    for name, key, _, flag in agent_flags._ALL:
+        stated = [prefix for prefix in prefixes.values() if flag.help.startswith(prefix)]
+        assert stated == ([prefixes[KEYS[key].handling]] if KEYS[key].handling in prefixes else []), name
 
 
 def test_man_pages_and_completion_are_generated_for_packages(tmp_path: Path) -> None:
