@@ -329,7 +329,7 @@ class Demo:
             f"{len(failed)} of {len(results)} calls failed with {what}: {[call.response for call in failed[:3]]}",
         )
         slowest = max(call.duration_ms for call in results if not call.failed)
-        in_flight = f" ({len(aborted)} was in flight on it and failed)" if aborted else ""
+        in_flight = f" ({len(aborted)} was in flight on the killed app, so a retry was not safe)" if aborted else ""
         runner.confirm(
             f"{len(results)} calls meanwhile, {len(results) - len(aborted)} succeeded{in_flight}, "
             f"slowest {slowest:.0f} ms."
@@ -359,9 +359,7 @@ class Demo:
         leader = wait_until(lambda: (name := supervisor.leader()) != old_leader and name, CHANGE_TIMEOUT_S)
         runner.require(leader not in ("", old_leader), f"no new leader: {leader or 'none'} leads")
         elapsed = self._measure("leader killed: next write acknowledged after", write_durations[0])
-        runner.confirm(
-            f"{leader} is the new leader; a write that began right after the kill was acknowledged {elapsed} later."
-        )
+        runner.confirm(f"{leader} is the new leader; a write sent when the kill command returned took {elapsed}.")
         after = runner.lictor("intentions", "list", "-json", host=1, quiet=True).stdout
         runner.require(before == after, "the intentions changed after the leader was killed")
         runner.lictor("cluster", "start", old_leader, *dir_flag)

@@ -39,24 +39,25 @@ class StatusLines:
         plan = self._plan
         workers = f", {plan.workers} workers" if plan.workers > 1 else ""
         what = "Gateway" if plan.gateway else "Sidecar of"
-        log_status(f"{what} {plan.service} ({plan.service_id}) {READY}, pid {os.getpid()}{workers}")
-        log_status(f"  identity  {config.leaf.service_uri if config.leaf else '?'}")
+        lines = [f"{what} {plan.service} ({plan.service_id}) {READY}, pid {os.getpid()}{workers}"]
+        lines.append(f"  identity  {config.leaf.service_uri if config.leaf else '?'}")
         if plan.gateway:
             for host, number in plan.serving.mesh_gateway_addresses:
-                log_status(f"  listening {host_port(host, number)}")
+                lines.append(f"  listening {host_port(host, number)}")
         else:
             description = (
                 f"for the app at {host_port(plan.app_address, plan.app_port)}"
                 if plan.app_port
                 else "accepts no calls: the app has no port"
             )
-            log_status(f"  public    {host_port(plan.public.host, ports.public_port)}  {description}")
+            lines.append(f"  public    {host_port(plan.public.host, ports.public_port)}  {description}")
             if plan.namespace is not None:
-                log_status(f"  network   {plan.namespace.describe()}")
+                lines.append(f"  network   {plan.namespace.describe()}")
             for name, address in upstream_addresses.items():
-                log_status(f"  upstream  {name} -> {address}  ({UpstreamSpec(name).variable}_ADDR)")
+                lines.append(f"  upstream  {name} -> {address}  ({UpstreamSpec(name).variable}_ADDR)")
         if ports.admin_port:
-            log_status(f"  admin     http://{LOOPBACK}:{ports.admin_port}/stats")
+            lines.append(f"  admin     http://{LOOPBACK}:{ports.admin_port}/stats")
+        log_status(*lines)
 
     def print_changes(self, config: Configuration, token_error: str) -> None:
         """Print what an applied update has changed."""
@@ -100,10 +101,11 @@ class StatusLines:
             log_status(line)
 
 
-def log_status(line: str) -> None:
-    """Print a status line, and keep it for ``lictor logs``."""
-    echo(line)
-    printed.info("%s", line.strip())
+def log_status(*lines: str) -> None:
+    """Print status lines in one write, so that a reader sees all or none, and keep them for ``lictor logs``."""
+    echo("\n".join(lines))
+    for line in lines:
+        printed.info("%s", line.strip())
 
 
 def _token_line(plan: SidecarPlan, error: str) -> str:
