@@ -19,6 +19,7 @@ from cli.sidecar.plan import SidecarPlan
 from cli.sidecar.run import Runner
 from tests.e2e.support_envoy import need_envoy
 from tests.e2e.test_envoy_across_clusters import EnvoyWorkload
+from tests.e2e.test_peer_traffic import why
 from tests.e2e.test_replication import lictor
 from tests.support.federation import Datacenter
 from tests.support.grpc_echo import UNARY, GrpcEcho
@@ -126,6 +127,7 @@ async def test_calls_follow_the_export(tmp_path: Path, proxy: str) -> None:
             splits = [{"Weight": 100 - weight, "ServiceSubset": "v1"}, {"Weight": weight, "ServiceSubset": "v2"}]
             await set_entry(eu, "splitter", "api", Splits=splits)
             await wait_until(seen, expected)
+        assert proxy == "envoy" or "1 of 1 instances" in await why(us, "web", "api@eu.peer", "nothing")
         assert gateway.relayed("inbound") or proxy == "built-in"  # which keeps its direct sessions
 
 

@@ -20,7 +20,7 @@ from node.http.endpoints.gateways import ingress_routes_to
 from node.http.endpoints.intentions import peer_intentions
 from node.http.endpoints.why_hidden import hidden_instances
 from node.http.endpoints.why_names import external_services
-from node.http.endpoints.why_remote import locate, remote_callees, remote_caller_problem
+from node.http.endpoints.why_remote import locate, remote_callees, remote_caller_problem, with_peer_exports
 from node.http.errors import BadRequest
 from node.http.evidence import probe_apps
 from node.mesh.call_facts import Facts, RecentCalls, Share, Verdict
@@ -113,6 +113,7 @@ class FactCollector:
             cluster = cluster or _upstream_cluster(sidecars, destination, datacenter)
             params = {"datacenter": datacenter, **({"cluster": cluster} if cluster else {})}
             plan = await self._rows("discovery.chain", Plan, service=destination, **params)
+            plan = await with_peer_exports(self._ctx, plan)
         splits, routed_by = self._splits(plan)
         # Failover targets come last.
         targets = list(

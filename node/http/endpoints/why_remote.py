@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
 from node.agent.listed_instances import instances_query, remote_endpoints
+from node.agent.peer_plans import with_exports
 from node.backend import backend_of
 from node.diagnosis.remote_services import not_trusted
 from node.errors import NodeError
@@ -15,8 +17,10 @@ from node.http.endpoints.why_hidden import hidden_nodes
 from node.mesh.instance_status import InstanceStatus, Reason
 from raftstate.model.catalog import CRITICAL, STREAM_CHECK, InstanceHealth
 from raftstate.model.clusters import LinkedTrust, describe_cluster, peer_of, qualified_name, split_qualified_name
+from raftstate.model.filter import BadFilter
 from raftstate.model.identity import Identity
-from raftstate.model.plan import Target
+from raftstate.model.peering import ExportedService
+from raftstate.model.plan import Plan, Target
 from raftstate.model.sidecar import Endpoint
 
 
@@ -56,8 +60,21 @@ async def _linked_trust(ctx: Context) -> list[LinkedTrust]:
     return (await ctx.unfiltered.query("connect.linked_trust", mode="stale")).decode(list[LinkedTrust])
 
 
+async def with_peer_exports(ctx: Context, plan: Plan) -> Plan:
+    """Complete a plan as the callers' agents do. `remote_callees` reports a peer that cannot be read."""
+    exports: dict[str, ExportedService] = {}
+    for target in plan.targets.values():
+        if peer := peer_of(target.cluster):
+            with suppress(NodeError):
+                result = await ctx.unfiltered.peer(peer).query("peering.exports", mode="stale")
+                for row in result.decode(list[ExportedService]):
+                    if row.name.lower() == target.service.lower():
+                        exports[target.id] = row
+    return with_exports(plan, exports)
+
+
 async def remote_callees(ctx: Context, target: Target) -> RemoteCallees:
-    """Read a target's instances, as the callers' agents do. Raises BadFilter."""
+    """Read a target's instances, as the callers' agents do."""
     cluster = target.cluster
     if all(row.cluster != cluster for row in await _linked_trust(ctx)):
         return RemoteCallees(problem=not_trusted(cluster))
@@ -71,8 +88,12 @@ async def remote_callees(ctx: Context, target: Target) -> RemoteCallees:
         )
         return RemoteCallees(problem=Reason("route", text, "check the link: lictor status"))
     rows = [row for row in result.decode(list[InstanceHealth]) if ctx.may_read("node", row.node.node)]
-    callees = RemoteCallees()
-    for row, endpoint in remote_endpoints(rows, target):
+    try:
+        callees, matching = RemoteCallees(), remote_endpoints(rows, target)
+    except BadFilter as error:
+        text = f"{target.description} has no instances: {error}"
+        return RemoteCallees(problem=Reason("route", text, "correct the subset in its service-resolver"))
+    for row, endpoint in matching:
         node = qualified_name(endpoint.node, cluster)
         failing = next((check.name or check.check_id for check in row.checks if check.status == CRITICAL), "")
         status = InstanceStatus(endpoint.service_id, node, cluster=cluster, service=target.service)
