@@ -151,9 +151,7 @@ class Establishing:
         if needs_route:  # the gateways get their route from the row
             await self._write(replace(row, remote=token.description), old)
             old = (await self._own.current_rows()).get(row.name)
-        exchange = Exchange(
-            token.peer_id, token.establishment_secret, row.id, own, self._own.local.replica.cluster_id
-        )
+        exchange = Exchange(token.peer_id, token.establishment_secret, row.id, own, self._own.incarnation)
         try:
             accepted = await _exchange(token, gateway, exchange)
         except NodeError:
@@ -185,9 +183,7 @@ class Establishing:
             row = self._own.established(old, request.dialer_id, dialer, request.incarnation)
             await self._write(replace(row, secret_used=True), old)
             log.warning("peering: trust domain %s used the token of the peering %s", dialer.trust_domain, old.name)
-        return encode(
-            from_fields_of(Accepted, self._own.describe(old), incarnation=self._own.local.replica.cluster_id)
-        )
+        return encode(from_fields_of(Accepted, self._own.describe(old), incarnation=self._own.incarnation))
 
     async def remove(self, request: RemovePeering) -> None:
         """Delete a peering. The peer need not be reachable."""

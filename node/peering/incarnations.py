@@ -17,6 +17,8 @@ from raftstate.model.peering import INCARNATIONS_MAX, Peering
 REPLACE_AFTER_S = 3.0
 """How long a new incarnation must be the only live one before it is followed. The original redials within 2 s."""
 FORGET_AFTER_S = 6.0
+OLDER_RELEASE = "older-release"
+"""Stands for the ID of a cluster that has servers which send none."""
 
 
 class Sighting(NamedTuple):
@@ -47,9 +49,10 @@ class Sightings:
 
 def follows(row: Peering, incarnation: str) -> bool:
     """Whether to use a connection to this incarnation. It is empty for a server that does not report one."""
-    if row.deleted_at:
-        return incarnation not in row.copies
-    return not (incarnation and row.incarnations) or incarnation == row.incarnations[-1]
+    id = incarnation or OLDER_RELEASE
+    if row.deleted_at or row.incarnations[-1:] in ((), (OLDER_RELEASE,)):  # its servers may be being upgraded
+        return id not in row.copies
+    return id == row.incarnations[-1]
 
 
 def after_sightings(row: Peering, seen: Mapping[str, Sighting], now: float) -> Peering:
@@ -65,11 +68,13 @@ def after_sightings(row: Peering, seen: Mapping[str, Sighting], now: float) -> P
             if new.until > followed.since:
                 return replace(row, copies=(*row.copies, id)[-INCARNATIONS_MAX:])
         elif not row.incarnations or new.until - new.since >= REPLACE_AFTER_S:
-            return replace(row, incarnations=(*row.incarnations, id)[-INCARNATIONS_MAX:])
+            earlier = (item for item in row.incarnations if item != OLDER_RELEASE)
+            return replace(row, incarnations=(*earlier, id)[-INCARNATIONS_MAX:])
     return row
 
 
 def chosen(row: Peering, incarnation: str) -> Peering:
     """Return a peering that was established again with this incarnation, which makes all others copies."""
-    copies = tuple(id for id in (*row.copies, *row.incarnations) if id != incarnation)[-INCARNATIONS_MAX:]
-    return replace(row, incarnations=(incarnation,) if incarnation else (), copies=copies if incarnation else ())
+    new = incarnation or OLDER_RELEASE
+    copies = tuple(id for id in (*row.copies, *row.incarnations) if id != new)
+    return replace(row, incarnations=(new,), copies=copies[-INCARNATIONS_MAX:])

@@ -23,7 +23,7 @@ from node.errors import NodeError, NoLeader, PkiError, TimedOut, Unreachable
 from node.peering.connections import ExportConnection, ImportConnection
 from node.peering.dialing import DIAL_TIMEOUT_S, dial_peer
 from node.peering.exporting import Exports
-from node.peering.incarnations import FORGET_AFTER_S, Sightings, follows
+from node.peering.incarnations import FORGET_AFTER_S, OLDER_RELEASE, Sightings, follows
 from node.peering.messages import (
     HEARTBEAT,
     QUERY,
@@ -241,8 +241,9 @@ class PeerLink:
                 return
             raise
         reply = self._replies[connection] = decode(body, HeartbeatReply)
-        if reply.incarnation and reply.known_leader and not reply.deleted:
-            self.sightings.record(reply.incarnation, connection.peer.node, asked_at, loop.time())
+        is_being_upgraded = reply.incarnation and not reply.is_upgraded  # it must not pass for two clusters
+        if reply.known_leader and not (reply.deleted or is_being_upgraded):
+            self.sightings.record(reply.incarnation or OLDER_RELEASE, connection.peer.node, asked_at, loop.time())
         if reply.is_copy:
             self._called_copy_at = loop.time()
         if reply != previous:
@@ -260,7 +261,12 @@ class PeerLink:
 
     def _answer_heartbeat(self, ended: asyncio.Event, call: Call) -> bytes:
         heartbeat, replica = decode(call.body, Heartbeat), self._own.local.replica
-        reply = HeartbeatReply(replica.is_leader, replica.leader is not None, incarnation=replica.cluster_id)
+        reply = HeartbeatReply(
+            replica.is_leader,
+            replica.leader is not None,
+            incarnation=replica.cluster_id,
+            is_upgraded=bool(self._own.incarnation),
+        )
         is_followed = follows(self.row, heartbeat.incarnation)
         if is_followed:
             self._acknowledged = heartbeat.stored

@@ -66,6 +66,8 @@ class HeartbeatReply(_Body, frozen=True):
     incarnation: Incarnation = ""
     is_copy: bool = False
     """Whether the responder regards the heartbeat's sender as a copy."""
+    is_upgraded: bool = False
+    """Whether all servers of the responder's cluster send their `Incarnation`."""
 
 
 class PeerRequest(_Body, frozen=True):

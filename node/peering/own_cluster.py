@@ -65,6 +65,11 @@ class OwnCluster:
         """Whether all servers can store them. Until then, every incarnation of a peer is followed."""
         return level_of(self.local.store()) >= INCARNATIONS_LEVEL
 
+    @property
+    def incarnation(self) -> str:
+        """The ID by which a peer can recognize all of this cluster's servers; empty if some may send none."""
+        return self.local.replica.cluster_id if self.stores_incarnations else ""
+
     def established(self, row: Peering, peer_id: str, remote: PeerDescription, incarnation: str) -> Peering:
         """Return a peering after a token was used with this incarnation of the peer."""
         row = replace(row, state=ESTABLISHING, peer_id=peer_id, remote=remote)

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-from contextlib import closing, suppress
+from contextlib import AsyncExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from node.server.forced_recovery import force_members, parse_peers
 from tests.e2e.test_peer_traffic import resolve
 from tests.e2e.test_peering import addresses, register
 from tests.e2e.test_replication import SETTINGS, defaults, lictor, responds
 from tests.support.federation import Datacenter, Federation, federation
+from tests.support.mesh_gateways import Gateway
 from tests.support.peering import clusters, export, peer, wait_for_state, wait_until
 
 
@@ -72,6 +74,18 @@ async def test_a_datacenter_whose_disks_were_rolled_back_is_followed(tmp_path: P
         assert await resolve(dc1, "api.service.dc2.consul") == ["192.0.2.1"]
 
 
+async def test_a_peer_that_recovered_from_a_lost_quorum_is_followed(tmp_path: Path) -> None:
+    async with clusters(tmp_path, us={}, eu={}) as made:
+        us, eu = made["us"], made["eu"]
+        await export(eu, us=["api"])
+        await peer(us, eu, "us", "eu")
+        await eu.stop()
+        force_members(eu.config, eu.config.node("server-1"), parse_peers("server-1", eu.config))
+        await eu.start()
+        await register(eu, "api", "192.0.2.2")
+        await wait_until(partial(addresses, us, "api", "eu"), ["192.0.2.2"])
+
+
 async def restore_on_new_servers(made: Federation, original: Datacenter, backup: bytes, **options: Any) -> Datacenter:
     """Start a cluster with the keys of ``original``, and restore a backup in which ``api`` is then 192.0.2.2."""
     restored = made.add("copy", name=original.name, **options)
@@ -91,8 +105,11 @@ async def causes(cluster: Datacenter, node: str = "server-1") -> list[str]:
 
 
 async def test_a_peer_keeps_to_the_original_until_the_copy_is_chosen(tmp_path: Path) -> None:
-    async with clusters(tmp_path, us={}, eu={"servers": 3}) as made:
+    async with clusters(tmp_path, us={}, eu={"servers": 3}) as made, AsyncExitStack() as stack:
         us, eu = made["us"], made["eu"]
+        # Through a gateway, the original and the copy may reach different servers.
+        await eu.put("/v1/config", {"Kind": "mesh", "Peering": {"PeerThroughMeshGateways": True}})
+        await Gateway(stack, eu).start()
         seen = partial(addresses, eu, "api", "us")
         await register(us, "api", "192.0.2.1")
         await export(us, eu=["api"])

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import pytest
 
-from node.peering.incarnations import Sightings, after_sightings, chosen, follows
+from node.peering.incarnations import OLDER_RELEASE, Sightings, after_sightings, chosen, follows
 from raftstate.model.peering import ACTIVE, INCARNATIONS_MAX, Peering
 
 
 def after(timeline: str) -> Peering:
-    """Each word is one second, and has a letter for each cluster that is alive in it."""
+    """Each word is one second, and has a letter for each cluster that is alive in it; ``o`` sends no ID."""
     row, sightings = Peering("us", "1", ACTIVE), Sightings()
     for second, alive in enumerate(timeline.split()):
         for position, id in enumerate(alive.strip("-")):
             at = second + position / 10
-            sightings.record(id, "server", at, at + 0.01)
+            sightings.record(OLDER_RELEASE if id == "o" else id, "server", at, at + 0.01)
             row = after_sightings(row, sightings.recent(at + 0.01), at + 0.01)
     return row
 
@@ -43,9 +43,19 @@ def test_a_new_token_switches_to_the_copy_for_good() -> None:
     assert (row.incarnations, row.copies) == (("b",), ("a",))
 
 
-def test_a_server_of_an_older_release_is_always_followed() -> None:
-    assert follows(after("a ab ab"), "")
-    assert follows(chosen(after("a ab ab"), ""), "b")
+@pytest.mark.parametrize(
+    ("timeline", "followed"),
+    [
+        ("o a", ["", "a", "b"]),
+        ("o a a a a a", ["a"]),
+        ("o a a a a a ao ao", ["a"]),
+        ("o ob ob", ["", "a"]),
+        ("o ob ob ab ab ab ab ab", ["a"]),
+        ("a o o o o o", ["", "a", "b"]),
+    ],
+)
+def test_an_upgrade_is_followed_without_a_pause_but_its_rehearsal_is_not(timeline: str, followed: list[str]) -> None:
+    assert [id for id in ("", "a", "b") if follows(after(timeline), id)] == followed
 
 
 def test_invented_incarnations_are_bounded() -> None:
