@@ -17,8 +17,8 @@ from cli.errors import CliError, Rejected, UsageError
 from cli.flags import Args, Commands, Flag, duration
 from cli.member_versions import mixed_versions, version_of
 from cli.output import echo, note, one_line, print_json, print_table
-from cli.upgrade.changes import Preview, preview
 from cli.upgrade.inventory import Inventory
+from cli.upgrade.preview import Preview, preview
 from cli.upgrade.progress import ClusterIdentity, Progress
 from node.version import LICTOR_VERSION
 

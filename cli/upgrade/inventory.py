@@ -10,14 +10,17 @@ import msgspec
 
 from cli.client import Api, quote
 from cli.errors import Rejected
+from cli.output import note
 from node.diagnosis.access import Access
 from node.diagnosis.evidence import Evidence
 from node.mesh.problems import Mesh
 from raftstate.chain import stored_kinds
+from raftstate.model.catalog import InstanceHealth, ServiceProxy
 from raftstate.model.intention import Intention
 
 _UNKNOWN_TO_RELEASE = (400, 401, 404, 405, 501)
 """The statuses for a kind or an endpoint that the release does not have, or for ACL objects if ACLs are disabled."""
+_QUICK_READS = 200
 
 
 class Inventory:
@@ -52,17 +55,34 @@ class Inventory:
         """The names of the services in the catalog."""
         return sorted(self.read("/v1/catalog/services") or ())
 
-    def instances(self, service: str) -> list[dict[str, Any]]:
-        """Return the instances of a service, with their nodes and checks."""
-        return self.read(f"/v1/health/service/{quote(service)}") or []
+    @cached_property
+    def instances(self) -> list[InstanceHealth]:
+        """All instances and proxies, with their nodes and checks."""
+        if len(services := self.services) > _QUICK_READS:
+            note(f"Reading the instances of {len(services):,} services")
+        rows = [row for name in services for row in self.read(f"/v1/health/service/{quote(name)}") or ()]
+        for row in rows:
+            row["Service"]["Node"] = row["Node"]["Node"]
+        return msgspec.convert(_without_nulls(rows), list[InstanceHealth])
+
+    @property
+    def sidecars(self) -> list[tuple[InstanceHealth, ServiceProxy]]:
+        """The sidecars, each with its settings."""
+        return [
+            (row, proxy) for row in self.instances if (proxy := row.service.proxy) and proxy.destination_service_name
+        ]
+
+    @property
+    def traffic(self) -> Mapping[str, Any]:
+        """The proxies that are running, and their recent calls."""
+        return self.read("/v1/mesh/traffic") or {"Sidecars": []}
 
     @cached_property
     def evidence(self) -> Evidence:
         """The entries, intentions and proxies, in the form that the rules of ``lictor status`` use."""
         entries = {(kind, name): entry for kind in stored_kinds() for name, entry in self.entries(kind)}
-        traffic = self.read("/v1/mesh/traffic") or {"Sidecars": []}
         return Evidence(
-            Mesh(traffic, entries=entries),
+            Mesh(self.traffic, entries=entries),
             frozenset(self.services),
             intentions=msgspec.convert(self.read("/v1/connect/intentions") or [], list[Intention]),
             default_allow=self.read("/v1/agent/self")["DebugConfig"].get("DefaultIntentionPolicy") == "allow",
@@ -72,3 +92,12 @@ class Inventory:
     def access(self) -> Access:
         """Evaluates the cluster's routing and intentions."""
         return Access(self.evidence)
+
+
+def _without_nulls(value: Any) -> Any:
+    """Remove the fields that the API, like Consul's, returns as null if they are empty."""
+    if isinstance(value, list):
+        return list(map(_without_nulls, value))
+    if isinstance(value, dict):
+        return {key: _without_nulls(item) for key, item in value.items() if item is not None}
+    return value

@@ -50,7 +50,7 @@ class Cluster:
         if path == "/v1/operator/autopilot/health":
             return {"Healthy": True, "FailureTolerance": 1, "Servers": [{"Name": "server-1", "Healthy": True}]}
         if path == "/v1/agent/self":
-            return {"Config": {"Datacenter": self.datacenter}, "DebugConfig": {}}
+            return {"Config": {"Datacenter": self.datacenter}, "DebugConfig": {}, "Member": {"Tags": {}}}
         node = path.rpartition("/")[2]
         return [
             {"CheckID": id, "Status": "critical", "Output": "down"} for id, at in self.critical.items() if at == node
@@ -193,3 +193,49 @@ def test_a_newly_failing_check_stops_the_upgrade(
     fake.script = after
     assert run(fake, "-within", "10ms", "--", "touch upgraded") == 1
     assert "check new of server-2 is critical: down" in capsys.readouterr().err
+
+
+def preview_of(replies: dict[str, Any], capsys: pytest.CaptureFixture[str], cluster: Cluster) -> str:
+    def answer(number: int, path: str) -> Any:
+        reply = replies.get(path.partition("?")[0])
+        return (
+            cluster.answer(number, path)
+            if reply is None
+            else reply
+            if isinstance(reply, tuple)
+            else (200, json.dumps(reply).encode())
+        )
+
+    with agent(answer) as fake:
+        assert run(fake, "-dry-run") == 0
+    return capsys.readouterr().out
+
+
+def test_a_dry_run_names_plaintext_calls_that_enter_the_mesh(
+    cluster: Cluster, capsys: pytest.CaptureFixture[str]
+) -> None:
+    hosts = ("api.service.dc1.dc.consul", "legacy.service.dc1.dc.consul", "api.example.com")
+    proxy = {"ID": "p", "Service": "p", "Kind": "connect-proxy", "Proxy": {"DestinationServiceName": "api"}}
+    replies = {
+        "/v1/mesh/traffic": {
+            "Sidecars": [],
+            "Egress": [{"Source": "web", "Host": host, "Port": 80} for host in hosts],
+        },
+        "/v1/catalog/services": {"api": []},
+        "/v1/health/service/api": [{"Node": {"Node": "n1", "Address": "10.0.0.1"}, "Service": proxy}],
+    }
+    out = preview_of(replies, capsys, cluster)
+    (line,) = (line for line in out.splitlines() if line.startswith("- "))
+    assert line.startswith("- service web: its calls to api.service.dc1.dc.consul:80 go through the mesh")
+    assert "lictor intentions create web api" in out
+
+
+@pytest.mark.parametrize(
+    "reply", [(403, b"Permission denied"), (200, b"[]", {"X-Consul-Results-Filtered-By-ACLs": "true"})]
+)
+def test_a_dry_run_says_what_it_could_not_read(
+    reply: Any, cluster: Cluster, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert "No object behaves differently" in preview_of({}, capsys, cluster)
+    out = preview_of({"/v1/config/http-route": reply}, capsys, cluster)
+    assert ("Not everything was checked" in out, "No object behaves differently" in out) == (True, False)
