@@ -15,7 +15,7 @@ def print_instructions(
     """Print commands to try, how to stop the demo, and the web UI's URL."""
     host, other = hosts
     cluster = directory / "cluster"
-    echo("\nEverything keeps running. Try:")
+    echo("\nEverything keeps running, except echo-server-2: it was killed in step 7, and is shown as down. Try:")
     echo(f"   export LICTOR_HTTP_ADDR={host}          # client-1; client-2 is {other}")
     echo("   lictor members; lictor intentions list; lictor health echo-server")
     echo(f"   curl http://{upstream}/            # through the client's sidecar")
