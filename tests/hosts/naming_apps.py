@@ -1,0 +1,96 @@
+"""The programs of `test_addressing`: a backend that identifies itself, a DNS server, and a caller."""
+
+from __future__ import annotations
+
+import json
+import socket
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
+CALLS = 3
+"""For each address of a target, so that a wrong endpoint among right ones is found."""
+TIMEOUT_S = 15
+RESULT = "result "
+
+
+def serve(identity: str, *ports: str) -> None:
+    """Reply to each request with the identity, and the address and port at which it arrived."""
+
+    def reply(client: socket.socket) -> None:
+        with suppress(OSError), client, client.makefile("rb") as lines:
+            body = json.dumps([identity, *client.getsockname()]).encode()
+            for line in lines:
+                if line == b"\r\n":
+                    client.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body))
+
+    def accept(server: socket.socket) -> None:
+        while True:
+            threading.Thread(target=reply, args=(server.accept()[0],)).start()
+
+    for port in ports:
+        threading.Thread(target=accept, args=(socket.create_server(("", int(port)), backlog=256),)).start()
+    threading.Event().wait()
+
+
+def resolve(address: str) -> None:
+    """Serve ``hN.…`` as 192.0.2.N, and ``NAME.cname.example`` as a CNAME that was followed to ``address``."""
+    from dnslib import CNAME, QTYPE, RR, A, DNSRecord
+
+    server = socket.socket(type=socket.SOCK_DGRAM)
+    server.bind(("", 53))
+    while True:
+        query, client = server.recvfrom(999)
+        reply = DNSRecord.parse(query).reply()
+        first, second, *_ = f"{reply.q.qname}.".split(".")
+        if reply.q.qtype == QTYPE.A and second == "cname":
+            target = f"{first}.service.consul"
+            reply.add_answer(RR(reply.q.qname, QTYPE.CNAME, rdata=CNAME(target)), RR(target, rdata=A(address)))
+        elif reply.q.qtype == QTYPE.A and first[1:].isdigit():
+            reply.add_answer(RR(reply.q.qname, rdata=A(f"192.0.2.{first[1:]}")))
+        server.sendto(reply.pack(), client)
+
+
+def _endpoints(host: str, port: int) -> list[tuple[str, int]]:
+    """Return all that a name resolves to. Port 0 asks for SRV records."""
+    from dnslib import DNSRecord
+
+    if not port:
+        records = DNSRecord.parse(DNSRecord.question(host, "SRV").send("127.0.0.1", timeout=TIMEOUT_S)).rr
+        return [item for record in records for item in _endpoints(str(record.rdata.target), record.rdata.port)]
+    try:
+        return [
+            (str(item[4][0]), port) for item in socket.getaddrinfo(host, port, socket.AF_INET, socket.SOCK_STREAM)
+        ]
+    except socket.gaierror:
+        return []
+
+
+def _call(host: str, endpoint: tuple[str, int]) -> object:
+    from http.client import HTTPConnection, HTTPException
+
+    connection = HTTPConnection(*endpoint, timeout=TIMEOUT_S)
+    try:
+        connection.request("GET", "/", headers={"Host": f"{host}:{endpoint[1]}"})
+        response = connection.getresponse()
+        return json.load(response) if response.status == 200 else None
+    except (OSError, HTTPException):
+        return None
+    finally:
+        connection.close()
+
+
+def call() -> None:
+    """Read lists of hosts and ports, and print the replies of each. A failure is null."""
+
+    def replies(target: tuple[str, int]) -> list[object]:
+        return [_call(target[0], endpoint) for endpoint in _endpoints(*target) * CALLS] or [None]
+
+    with ThreadPoolExecutor(16) as pool:
+        for line in sys.stdin:
+            print(RESULT + json.dumps(list(pool.map(replies, json.loads(line)))), flush=True)
+
+
+if __name__ == "__main__":
+    globals()[sys.argv[1]](*sys.argv[2:])
