@@ -35,6 +35,7 @@ from node.errors import NoPath
 from raftstate.model.clusters import cluster_of, peer_of, qualified_name
 from raftstate.model.dns_name import (
     ADDR,
+    BUILTIN_DOMAINS,
     CONNECT,
     INGRESS,
     LOOKUPS,
@@ -52,7 +53,6 @@ if TYPE_CHECKING:
     from node.dns.datacenters import OtherDatacenters
 
 REFRESH_S, RETRY_S, EXPIRE_S, NEGATIVE_TTL_S = 3600, 600, 86400, 0
-BUILTIN_DOMAINS = ("consul", "lictor")
 NAME_SERVERS_MAX = 3
 CNAMES_MAX = 3
 """The maximum length of a CNAME chain."""

@@ -154,7 +154,18 @@ class _FederatedDirectory:
         def by_key() -> dict[str, str]:
             return {row.key: row.name for row in result.decode(list[MeshService]) if row.had_sidecars}
 
-        return self._shared.memo((self._datacenter, "mesh"), result, by_key).get(service.lower(), "")
+        # A prepared query with its own token may return a service that the DNS token cannot see in the table.
+        names = self._shared.memo((self._datacenter, "mesh"), result, by_key)
+        return names.get(service.lower()) or await self._mesh_name_in("link.instances", service)
+
+    async def _mesh_name_in(self, query: str, service: str) -> str:
+        for row in (await self.read(query, {"service": service})).decode(list[InstanceHealth]):
+            item = row.service
+            name = item.service if item.proxy is None else item.proxy.destination_service_name
+            is_in_mesh = item.proxy is not None or item.connect_native or TAGGED_ADDRESS in item.tagged_addresses
+            if is_in_mesh and name.lower() == service.lower():
+                return name
+        return ""
 
     async def gateways(self, service: str) -> Instances:
         depend_on(always_stale)
@@ -195,13 +206,10 @@ class _PeerDirectory(_FederatedDirectory):
     """See `Directory`. A peer exports neither its ingress gateways nor its prepared queries."""
 
     async def mesh_name(self, service: str) -> str:
-        for query in ("health.service", "health.connect"):  # older peers tag only sidecars
-            for row in (await self.read(query, {"service": service})).decode(list[InstanceHealth]):
-                proxy = row.service.proxy
-                name = row.service.service if proxy is None else proxy.destination_service_name
-                if name.lower() == service.lower() and TAGGED_ADDRESS in row.service.tagged_addresses:
-                    return name
-        return ""
+        # Older peers do not tag the instances themselves.
+        return await self._mesh_name_in("health.service", service) or await self._mesh_name_in(
+            "health.connect", service
+        )
 
     async def gateways(self, service: str) -> Instances:
         return Instances(())

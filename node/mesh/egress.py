@@ -20,6 +20,8 @@ from raftstate.chain.kinds.mesh import MESH, is_mesh_only
 from raftstate.chain.kinds.service_defaults import SERVICE_DEFAULTS
 from raftstate.chain.kinds.terminating_gateway import ALL, TERMINATING_GATEWAY
 from raftstate.model.address import host_port, is_ip
+from raftstate.model.clusters import peer_of
+from raftstate.model.dns_name import BUILTIN_DOMAINS, SERVICE, parse_name, split_domain
 from raftstate.model.identity import Identity
 from raftstate.model.transparent import (
     BLOCK_REASONS,
@@ -38,7 +40,6 @@ CHAIN_KINDS = ("service-resolver", "service-router", "service-splitter")
 OTHER_DESTINATIONS = "(other destinations)"
 NAME_CHARS_MAX = 50
 """The length at which the host is cut in a generated service name, which must be one DNS label."""
-_CATALOG_NAME = re.compile(r"([^.]+)\.service\.(?:[^.]+\.)?(?:consul|lictor)")
 
 
 def destination_of(row: Row) -> str:
@@ -67,8 +68,8 @@ class ExternalServices:
     def service_of(self, row: Row) -> str:
         """Return the service that stands for a row's destination, linked to a gateway or not; empty if none does."""
         host, port = row["Host"], row["Port"]
-        if catalog_name := _CATALOG_NAME.fullmatch(host):
-            return catalog_name[1]
+        if catalog_name := _catalog_name(host):
+            return catalog_name
         if is_ip(host):
             return parse_upstream_name(self._destinations.by_endpoint.get((ip_address(host).packed, port), ""))[0]
         return parse_upstream_name(self._destinations.for_host(host, port))[0]
@@ -101,7 +102,14 @@ def narrow_callers(sidecars: Iterable[Row]) -> set[str]:
 
 def catalog_services(rows: Iterable[Row]) -> set[str]:
     """Return the services that are called by their names in the catalog."""
-    return {match[1] for row in rows if (match := _CATALOG_NAME.fullmatch(row["Host"]))}
+    return {name for row in rows if (name := _catalog_name(row["Host"]))}
+
+
+def _catalog_name(host: str) -> str:
+    """Return the service that a host names as a whole, in any datacenter; empty if there is none."""
+    labels, domain = split_domain(host, BUILTIN_DOMAINS)
+    name = parse_name(labels, "") if domain else None
+    return name.name if name and name.lookup == SERVICE and not name.tag and not peer_of(name.cluster) else ""
 
 
 def _diversion(service: str, rows: Iterable[Row], entries: Entries, registered: Set[int]) -> str:

@@ -14,6 +14,7 @@ from raftstate.model.clusters import cluster_of, qualified_name
 SERVICE, CONNECT, INGRESS, VIRTUAL = "service", "connect", "ingress", "virtual"
 QUERY, NODE, ADDR = "query", "node", "addr"
 LOOKUPS = (SERVICE, CONNECT, INGRESS, VIRTUAL, QUERY, NODE, ADDR)
+BUILTIN_DOMAINS = ("consul", "lictor")
 LABELS_MAX = 16
 _LABEL = re.compile(r"[a-z0-9_-]+")
 

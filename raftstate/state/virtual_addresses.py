@@ -148,12 +148,15 @@ def _describe(store: Store, name: str, old: MeshService | None) -> MeshService |
     )
     if not had_sidecars or levels.level_of(store) < 3:
         return row
-    registered_direct = name in services.dialed_directly if spellings else old is not None and old.registered_direct
+    registered_direct = name in services.dialed_directly
+    addresses = _registered_addresses(services.with_virtual_address.get(row.key, {}).values())
+    if old is not None and not spellings:  # what the sidecars have registered applies until one returns
+        registered_direct, addresses = old.registered_direct, addresses or old.registered_addresses
     return replace(
         row,
         dialed_directly=is_direct or registered_direct,
         registered_direct=registered_direct,
-        registered_addresses=_registered_addresses(services.with_virtual_address.get(row.key, {}).values()),
+        registered_addresses=addresses,
     )
 
 

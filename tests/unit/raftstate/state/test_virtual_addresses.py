@@ -216,3 +216,13 @@ def test_the_tagged_address_virtual_leads_to_a_service_unless_it_is_disputed() -
     for address in ("10.0.0.7", "127.0.0.1", services(log)["api"].address, "db.example"):
         tag("db", address)
         assert addresses("db") == ((), ())
+
+
+def test_a_sidecars_tagged_address_outlasts_it() -> None:
+    log = with_api(level=3)
+    fields = {"kind": "connect-proxy", "proxy": ServiceProxy("plain", "plain")}
+    log.service("n1", "proxy", "proxy", tagged_addresses={"virtual": {"Address": "10.9.0.5"}}, **fields)
+    log.do(c.DeregisterService("n1", "proxy"))
+    assert services(log)["plain"].manual_addresses == ("10.9.0.5",)
+    log.service("n1", "proxy", "proxy", **fields)
+    assert services(log)["plain"].manual_addresses == ()
