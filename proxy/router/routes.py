@@ -184,7 +184,8 @@ class Routing:
             # /api and /api/ commonly have rules of their own, so only a restriction counts between these two.
             jwt = self._jwt_of(other)
             is_closed = not other.rule.backends and other.rule.action.redirect is None
-            if not is_bare_prefix or is_closed or _lacks_guard(route, other) or jwt not in (None, *route.jwt):
+            needs_other_jwt = jwt is not None and jwt not in route.jwt
+            if not is_bare_prefix or is_closed or _lacks_guard(route, other) or needs_other_jwt:
                 return True
         return False
 
