@@ -129,7 +129,7 @@ def access(snapshot: Snapshot) -> Access:
             continue
         if item.source == ANY_CALLER:
             sources = None
-        elif sources is not None:
+        elif sources is not None and not is_revoked(item.source[0], "", snapshot.revocations):
             sources.add(spiffe_uri(item.source[0], snapshot))
     policies = policies_for("", all_decisions, snapshot)
     return Access(policies, http, headers, None if sources is None else tuple(sorted(sources)), tuple(all_decisions))

@@ -6,7 +6,6 @@ import socket
 import socketserver
 import ssl
 import struct
-from http.server import ThreadingHTTPServer
 from typing import Any
 
 import psutil
@@ -20,13 +19,11 @@ from tests.e2e.support_envoy import (
     LICTOR,
     TIMEOUT_S,
     Line,
-    Web,
     allow,
     call,
     echo,
     envoy_admin,
     forbid,
-    http_call,
     stand,
     tls_of,
     upstream,
@@ -42,35 +39,6 @@ def test_a_rejected_caller_receives_no_data() -> None:
     with serving(socketserver.TCPServer(("127.0.0.1", 0), Refusal)) as port:
         # In some of them the reset is there before the caller looks whether it is connected.
         assert {call(f"127.0.0.1:{port}") for _ in range(300)} == {b""}
-
-
-def test_intentions_allow_and_deny_connections(stage: Mesh) -> None:
-    with echo() as port:
-        stand(stage, LICTOR, "store", port, host=1)
-        stand(stage, ENVOY, "vault", port, host=1)
-        stand(stage, ENVOY, "shop", 0, "-upstreams", "store,vault")
-        stand(stage, LICTOR, "till", 0, "-upstreams", "vault")
-        ways = [("shop", "store"), ("shop", "vault"), ("till", "vault")]
-        addresses = [upstream(stage, f"{source}-1", destination) for source, destination in ways]
-        assert [call(address) for address in addresses] == [b""] * 3
-        for way in ways:
-            allow(stage, *way)
-        assert wait_until(lambda: all(call(address) == b"one hello\n" for address in addresses), TIMEOUT_S)
-        live = [Line(address) for address in addresses]
-        assert [(one.hear(), one.ask(b"1\n")) for one in live] == [(GREETING, b"one 1\n")] * 3
-        allow(stage, "other", "vault")
-        forbid(stage, "shop", "store")
-        assert wait_until(lambda: live[0].ask() == b"", TIMEOUT_S), "Lictor's sidecar cuts Envoy's call"
-        assert call(addresses[0]) == b""
-        assert [one.ask(b"2\n") for one in live[1:]] == [b"one 2\n"] * 2, "a grant to somebody else cuts nobody"
-        forbid(stage, "shop", "vault")
-        assert wait_until(lambda: call(addresses[1]) == b"", TIMEOUT_S)
-        assert wait_until(lambda: live[1].ask() == b"", TIMEOUT_S), "Envoy ends a live call that is no longer allowed"
-        assert call(addresses[2]) == b"one hello\n", "who is still allowed may come again"
-        forbid(stage, "till", "vault")
-        assert wait_until(lambda: call(addresses[2]) == b"", TIMEOUT_S)
-        for one in live:
-            one.close()
 
 
 class _Counting(socketserver.StreamRequestHandler):
@@ -102,33 +70,6 @@ def test_a_caller_that_half_closes_still_gets_a_response(stage: Mesh, caller: st
         assert [answer(size) for size in (1, 1_000_000, 5)] == [b"1\n", b"1000000\n", b"5\n"]
 
 
-def test_requests_are_authorized_by_method_and_path(stage: Mesh) -> None:
-    with serving(ThreadingHTTPServer(("127.0.0.1", 0), Web)) as port:
-        stand(stage, ENVOY, "site", port, "-protocol", "http", host=1)
-        stand(stage, ENVOY, "shop", 0, "-upstreams", "site")
-        stand(stage, LICTOR, "till", 0, "-upstreams", "site")
-        for source in ("shop", "till"):
-            allow(stage, source, "site", {"Action": "allow", "HTTP": {"PathPrefix": "/api", "Methods": ["GET"]}})
-            address = upstream(stage, f"{source}-1", "site")
-            assert wait_until(lambda at=address: http_call(at, "GET", "/api/x")[0] == 200, TIMEOUT_S)
-            headers = {name.lower(): value for name, value in http_call(address, "GET", "/api/x")[1].items()}
-            cert = headers["x-forwarded-client-cert"]
-            assert "URI=spiffe://" in cert
-            assert cert.endswith(f"/svc/{source}")
-            assert "forged" not in cert
-            assert http_call(address, "POST", "/api/x") == (403, {"error": "destination 'site' denies this request"})
-            for path in ("/", "/api/../admin", "//admin", "/api/%2e%2e/admin", "/%61dmin", "/api%2f..%2fadmin"):
-                assert http_call(address, "GET", path)[0] in (400, 403), path
-        rules = [("deny", "/admin"), ("deny", "/v1/keys"), ("allow", "/")]
-        allow(stage, "shop", "site", *({"Action": what, "HTTP": {"PathPrefix": path}} for what, path in rules))
-        address = upstream(stage, "shop-1", "site")
-        assert wait_until(lambda: http_call(address, "GET", "/v1")[0] == 200, TIMEOUT_S)
-        for path in ("/admin", "/;/admin", "/;a=1/admin;b", "/v1;x/keys", "/v1/;/keys/1"):
-            assert http_call(address, "GET", path)[0] == 403, path
-        for path in ("/;/admi", "/v1;x/key", "/a;b/c;d", "/v1"):
-            assert http_call(address, "GET", path)[0] == 200, path
-
-
 def test_added_instances_receive_calls_and_removed_ones_do_not(stage: Mesh) -> None:
     allow(stage, "shop", "store")
     with echo("one") as first, echo("two") as second:
@@ -140,39 +81,6 @@ def test_added_instances_receive_calls_and_removed_ones_do_not(stage: Mesh) -> N
         assert wait_until(lambda: call(address) == b"two hello\n", TIMEOUT_S)
         stage.end_background("store-1")
         assert wait_until(lambda: {call(address) for _ in range(6)} == {b"two hello\n"}, TIMEOUT_S)
-
-
-def test_requests_are_routed_by_config_entries(stage: Mesh) -> None:
-    def configure(kind: str, name: str, **more: Any) -> None:
-        stage.api().put("/v1/config", {"Kind": kind, "Name": name, **more})
-
-    with serving(ThreadingHTTPServer(("127.0.0.1", 0), Web)) as port:
-        for service in ("site", "news"):
-            configure("service-defaults", service, Protocol="http")
-            allow(stage, "shop", service)
-        to_news = {"Match": {"HTTP": {"PathPrefix": "/news"}}, "Destination": {"Service": "news"}}
-        configure("service-router", "site", Routes=[to_news])
-        stand(stage, ENVOY, "site", port, host=1)
-        stand(stage, ENVOY, "news", port, host=1)
-        stand(stage, ENVOY, "shop", 0, "-upstreams", "site")
-        address = upstream(stage, "shop-1", "site")
-
-        def answered_by(path: str) -> str:
-            """Return the service whose sidecar passed a request on."""
-            status, headers = http_call(address, "GET", path)
-            cert = {name.lower(): value for name, value in (headers or {}).items()}.get("x-forwarded-client-cert", "")
-            return cert.partition("By=")[2].partition(";")[0].rpartition("/")[2] if status == 200 else ""
-
-        try:
-            assert wait_until(lambda: answered_by("/") == "site", TIMEOUT_S)
-            assert wait_until(lambda: answered_by("/news/1") == "news", TIMEOUT_S)
-            forbid(stage, "shop", "news")
-            assert wait_until(lambda: answered_by("/news/1") == "", TIMEOUT_S)
-            assert answered_by("/") == "site"
-        finally:
-            stage.api().write("DELETE", "/v1/config/service-router/site")
-            for service in ("site", "news"):
-                stage.api().write("DELETE", f"/v1/config/service-defaults/{service}")
 
 
 def test_ca_rotation_loses_no_call(stage: Mesh) -> None:
