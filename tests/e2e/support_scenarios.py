@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import http.client
 import json
+import urllib.request
 import uuid
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
@@ -100,6 +101,12 @@ class Mesh:
         Api(agent).put("/v1/agent/service/register", body)
         flags = ("-sidecar-for", id, "-drain", "0s", "-http-addr", agent)
         self.run(id, "connect", *(("envoy", *flags, "--", "--concurrency", "1") if proxy == ENVOY else flags))
+
+    def active_listeners(self, instance: str) -> str:
+        """Return the listeners that an instance's Envoy is using, as text."""
+        admin = (self._directory / f"{instance}.log").read_text().partition("admin     ")[2].split()[0]
+        with urllib.request.urlopen(f"{admin}config_dump?resource=dynamic_listeners", timeout=TIMEOUT_S) as response:
+            return json.dumps([row.get("active_state") for row in json.load(response).get("configs", ())])
 
     def wait_until_ready(self, but_last: int = 0) -> None:
         for log in self._logs[: -but_last or None]:

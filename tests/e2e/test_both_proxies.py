@@ -95,6 +95,8 @@ def connections_follow_intentions(run: Run) -> None:
     assert wait_until(lambda: set(map(call, addresses.values())) == {b""}, TIMEOUT_S)
     allow(*PROXIES)(run)
     assert wait_until(lambda: set(map(call, addresses.values())) == {HELLO}, TIMEOUT_S)
+    if run.proxy == ENVOY:  # until a caller has its own filter chain, it is disconnected with the others
+        assert wait_until(lambda: f'"from-{LICTOR} #' in run.mesh.active_listeners(f"{run.upstream}-1"), TIMEOUT_S)
     live = {caller: run.undo.enter_context(closing(Line(address))) for caller, address in addresses.items()}
     assert {(line.hear(), line.ask()) for line in live.values()} == {(GREETING, HELLO)}
     allow(*PROXIES, "other")(run)
