@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gc
 import itertools
 import os
 import random
@@ -48,6 +49,7 @@ STOP_TIMEOUT_S = 60.0
 FORGET_S = 90.0
 """How long files, metrics, logs and the catalog may still name an instance that was removed."""
 FIRST_DEPLOYED = 1000
+VIEWS_PER_SIDECAR, VIEWS_KEPT_S = 2, 120.0
 
 
 class Soak:
@@ -180,12 +182,12 @@ class Soak:
             await self.stop(instance := next(stops))
             await self.again(instance)
 
-    async def kill(self, instance: str) -> None:
+    async def kill(self, instance: str, harm: str = KILLS) -> None:
         """End a sidecar with what is under way."""
         self.referee.kills.append((instance.split("-")[1], instance, time.monotonic()))
         os.killpg(self.sidecars[instance].pid, signal.SIGKILL)
         await asyncio.to_thread(self.sidecars[instance].wait)
-        self.harmed[KILLS][instance] += 1
+        self.harmed[harm][instance] += 1
 
     async def stop(self, instance: str, harm: str = STOPS) -> None:
         """Ask a sidecar to end, which loses no call: only what is kept open ends with it."""
@@ -205,7 +207,7 @@ class Soak:
             await self.stand(instance)
 
     async def deploy(self) -> None:
-        """Add an instance under a new ID, let it take or make calls, and remove it."""
+        """Add an instance under a new ID, let it take or make calls, then stop or kill it and remove it."""
         for number, service in enumerate(itertools.cycle((*SERVICES, STEADY)), FIRST_DEPLOYED):
             instance = f"soak-{service}-{number}"
             async with contextlib.AsyncExitStack() as stack:
@@ -222,7 +224,7 @@ class Soak:
                     async with self._calm:
                         await self.stand(instance, port=app.port)
                 await asyncio.sleep(self.rng.uniform(0.5, 1.0))
-                await self.stop(instance, DEPLOYS)
+                await self.rng.choice((self.stop, self.kill))(instance, DEPLOYS)
             del self.sidecars[instance]
             api = self.stage.api(number % 2, wait_s=30.0)
             if instance in (await asyncio.to_thread(api.get, "/v1/agent/services")).json():
@@ -346,15 +348,19 @@ class Soak:
     async def check_quiet(self, before: dict[str, Held]) -> None:
         """Once the load is gone nothing may be left of it."""
         left: dict[str, str] = {}
-        deadline = time.monotonic() + QUIET_TIMEOUT_S
+        # Agents watch the views of removed sidecars for two more minutes, which a short run does not wait for.
+        is_long = self.plan.minutes >= MEMORY_MINUTES
+        more = FEW if is_long else FEW + VIEWS_PER_SIDECAR * len(self.removed)
+        deadline = time.monotonic() + QUIET_TIMEOUT_S + (VIEWS_KEPT_S if is_long else 0.0)
         while time.monotonic() < deadline:
+            gc.collect()  # grpcio keeps a closed channel's connection until its calls are collected
             held = await self.held()
             left = {
-                name: f"{now}, before {before[name]}" for name, now in held.items() if now.exceeds(before[name], FEW)
+                name: f"{now}, before {before[name]}" for name, now in held.items() if now.exceeds(before[name], more)
             }
             if not left:
                 return
-            await asyncio.sleep(0.2)
+            await asyncio.sleep(0.5)
         for name, what in left.items():
             self.referee.fault(f"left over in {name}: {what}")
 
@@ -391,8 +397,8 @@ class Soak:
                 withdrawal.lifting = min(withdrawal.lifting, time.monotonic())
         for load in loads:
             await load.stop()
-        await self.check_quiet(before)
         await self.check_forgotten()
+        await self.check_quiet(before)
         return self._report()
 
     async def _tell(self, began: float) -> None:
