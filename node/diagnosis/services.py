@@ -80,7 +80,7 @@ def _config_errors(proxy: ProxyState) -> Sequence[ConfigError]:
 
 def _config_finding(proxy: ProxyState, error: ConfigError) -> Finding:
     text = f"the Envoy of {proxy.display_name} does not apply part of its configuration: {one_line(error.text)}"
-    remedy = f"correct what the error names; the agent's log on {proxy.node} has the details"
+    remedy = f"correct what the error names; Envoy's output and the agent's log on {proxy.node} have the details"
     cause = "upstream" if error.upstream else "sidecar"
     return failing(cause, text, remedy, source=proxy.service, node=proxy.node)
 

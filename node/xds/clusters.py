@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 from urllib.parse import quote
 
 from node.xds import http1, plan, rbac, types, withdrawn_endpoints
-from node.xds.hostnames import ResolvedEndpoint
+from node.xds.hostnames import other_addresses
 from node.xds.mesh_gateways import (
     gateway_route,
     routed_name,
@@ -256,7 +256,8 @@ def _endpoint(
 ) -> EnvoyConfig:
     identity = {"instance": instance.service_id, "node": instance.node}
     endpoint: EnvoyConfig = {"address": address(instance.address, instance.port)}
-    if isinstance(instance, ResolvedEndpoint) and (others := instance.other_addresses):
+    if others := other_addresses(instance):
+        endpoint["hostname"] = hashed_label(*others)  # Envoy ignores a change of these addresses alone
         endpoint["additional_addresses"] = [{"address": address(host, instance.port)} for host in others]
     if check_address is not None:
         endpoint["health_check_config"] = {

@@ -44,6 +44,11 @@ class ResolvedEndpoint(Endpoint, frozen=True):
     other_addresses: tuple[str, ...] = ()
 
 
+def other_addresses(endpoint: Endpoint) -> tuple[str, ...]:
+    """Return the addresses to try after an endpoint's first."""
+    return endpoint.other_addresses if isinstance(endpoint, ResolvedEndpoint) else ()
+
+
 def _is_ip(host: str) -> bool:
     """Whether Envoy accepts an address. A scoped IPv6 address does not count, since it may name no interface."""
     return host.isascii() and host.isprintable() and numeric_address(host, 0) is not None
@@ -145,6 +150,6 @@ async def _look_up(host: str, previous: tuple[str, ...]) -> tuple[Lookup, float]
     except OSError as error:
         return Lookup(() if isinstance(error, NameNotFound) else previous, error.strerror or str(error)), 0.0
     current = [str(address[0]) for _, address in answer]
-    # Keep the order, which DNS servers rotate: Envoy replaces an endpoint whose first address changes.
+    # Keep the order, which DNS servers rotate: Envoy replaces an endpoint whose list of addresses changes.
     addresses = dict.fromkeys(item for item in (*previous, *current) if item in current and _is_ip(item))
     return Lookup(tuple(addresses)[:ADDRESSES_MAX], "" if addresses else "it has no usable address"), ttl_s

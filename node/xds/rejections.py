@@ -20,8 +20,8 @@ log = logging.getLogger("lictor.xds")
 
 SUMMARY_CHARS_MAX = 500
 """Maximum length of the text about rejected resources in the sidecar's check."""
-LOGGED_CHARS_MAX = 2000
-"""Maximum length of an Envoy's error message in the log."""
+REASON_CHARS_MAX, LOGGED_CHARS_MAX = 400, 2000
+"""Maximum length of an Envoy's error message in reports, and in the log."""
 _REGEX_TOO_LONG = "max program size"
 """Part of the error from an Envoy whose bootstrap allows only short regular expressions."""
 _RBAC_TYPES = types.NETWORK_RBAC_TYPE, types.HTTP_RBAC_TYPE
@@ -91,13 +91,13 @@ class Rejections:
                 "restart it with a new bootstrap (lictor connect envoy), which allows longer regular expressions: "
                 f"{message}"
             )
-        message = message[:LOGGED_CHARS_MAX]
-        if all(self.rejected.get((type_url, name)) == message[:SUMMARY_CHARS_MAX] for name in names):
+        reason = _shortened(" ".join(message.split()), REASON_CHARS_MAX)
+        if all(self.rejected.get((type_url, name)) == reason for name in names):
             return  # already reported
-        self.rejected.update({(type_url, name): message[:SUMMARY_CHARS_MAX] for name in names})
+        self.rejected.update({(type_url, name): reason for name in names})
         log.error(
             "Envoy of %s rejected %s %s and keeps its previous version, if any: %s",
-            self._sidecar_id, type_url.rpartition(".")[2], ", ".join(names), message,
+            self._sidecar_id, type_url.rpartition(".")[2], ", ".join(names), _shortened(message, LOGGED_CHARS_MAX),
         )  # fmt: skip
 
     def fail_closed(
@@ -193,6 +193,12 @@ class Rejections:
         """Return the rejected resources, each with a description that includes Envoy's error message."""
         rejected = self.rejected.copy()  # the session may be compiling in a thread
         return [(key, f"{key[0].rpartition('.')[2]} {key[1]}: {reason}") for key, reason in rejected.items()]
+
+
+def _shortened(message: str, length: int) -> str:
+    """Cut out the middle of a long message. Envoy may quote the whole resource before it gives the reason."""
+    half = length // 2
+    return message if len(message) <= length else f"{message[:half]} ... {message[-half:]}"
 
 
 def _controls_access(key: Key) -> bool:

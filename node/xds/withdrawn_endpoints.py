@@ -19,6 +19,7 @@ from collections.abc import Iterator, Mapping, Sequence
 import msgspec
 
 from node.xds import plan, rbac
+from node.xds.hostnames import other_addresses
 from node.xds.snapshot import Snapshot
 from node.xds.types import UPSTREAM, is_http
 from raftstate.model.sidecar import Endpoint, Key, SidecarUpstream, key_of
@@ -146,6 +147,8 @@ class WithdrawnEndpoints:
         withdrawn = self._withdrawn.setdefault(cluster, {})
         untracked = False
         for key, (group, item) in before.items():
+            if key in live and other_addresses(live[key][1]) != other_addresses(item):
+                untracked = True  # Envoy replaces the endpoint
             if key in live or key in withdrawn:
                 continue
             if key in deregistered or rbac.is_endpoint_revoked(item, snapshot):

@@ -277,7 +277,8 @@ def test_a_rejection_is_tracked_until_the_resource_is_accepted_or_removed() -> N
 
     session.request(request(types.CLUSTER))
     assert session.rejection_summary == ""
-    respond(session, "no " + "x" * 10_000)
+    respond(session, "no " + "x" * 10_000 + " the reason")
+    assert session.errors()[0].text.endswith("xxx the reason")
     assert session.rejection_summary.startswith("Cluster local_app: no xxx")
     assert session.rejected_count == 2
     assert len(session.rejection_summary) <= SUMMARY_CHARS_MAX

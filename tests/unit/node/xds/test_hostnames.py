@@ -53,6 +53,19 @@ def test_a_hostname_is_one_endpoint_that_follows_its_addresses() -> None:
     assert dialed(session) == [["192.0.2.2"], ["192.0.2.7"]]
 
 
+def test_envoy_replaces_an_endpoint_whose_other_addresses_change() -> None:
+    def hostname() -> str:
+        (group,) = session._resources[types.ENDPOINTS]["upstream:db"]["endpoints"]
+        return str(group["lb_endpoints"][0]["endpoint"]["hostname"])
+
+    session = session_with(at(("db.example", 1)))
+    before = hostname()
+    assert not session._generations.untracked
+    session.update(SidecarUpdate(0), {"db.example": Lookup(("2001:db8::1", "192.0.2.2"))})
+    assert hostname() != before
+    assert session._generations.untracked == {"upstream:db"}, "a revocation must still close the older connections"
+
+
 def test_the_connections_to_a_deregistered_hostname_are_closed() -> None:
     db = at(("db.example", 1))
     session = session_with(db)
