@@ -8,11 +8,13 @@ from collections.abc import Iterator
 from cli.upgrade.inventory import Inventory
 from cli.upgrade.rules import Affected, Rule, entries_with, values
 from raftstate.chain.destination import stored_destination
+from raftstate.chain.protocols import declared_protocol
 from raftstate.chain.transparent import transparent_proxy_of
 from raftstate.model.address import host_port
 from raftstate.model.catalog import InstanceHealth
 from raftstate.model.clusters import peer_of, qualified_name, split_qualified_name
 from raftstate.model.dns_name import CONNECT, QUERY, SERVICE, parse_name, split_domain
+from raftstate.model.plan import HTTP_PROTOCOLS
 from raftstate.model.transparent import REGISTERED_ADDRESS
 
 _FORWARDED_HOST = "have the load balancer set or remove X-Forwarded-Host, so that clients cannot choose the hostname"
@@ -136,6 +138,13 @@ def _peer_protocols(inventory: Inventory) -> Iterator[Affected]:
             yield Affected("service", caller, change.format(name), remedy)
 
 
+def _exported_protocols(inventory: Inventory) -> Iterator[Affected]:
+    for row in inventory.read("/v1/exported-services") or ():
+        if (protocol := declared_protocol(inventory.evidence.entries, row["Service"])) in HTTP_PROTOCOLS:
+            change = f"once a peer is upgraded, it calls this service as {protocol}, and balances by request"
+            yield Affected("service", row["Service"], change)
+
+
 def _legacy_acl_keys(inventory: Inventory) -> Iterator[Affected]:
     """Yield the agents without ACLs. The API does not show the keys in their files."""
     change = "ACLs are off, and turn on if a Consul configuration file sets acl_datacenter"
@@ -170,5 +179,7 @@ RULES: tuple[Rule, ...] = (
     _virtual_addresses,
     _dialed_directly,
     _peer_protocols,
+    _exported_protocols,
+    entries_with("service-resolver", "Redirect.Peer", "its calls use the protocol that the peer exports"),
     _legacy_acl_keys,
 )

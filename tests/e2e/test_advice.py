@@ -141,8 +141,8 @@ ALLOWED, SIDECAR, GATEWAY = (
 )
 
 REPAIRS = [
-    Repair("intentions create", STATUS, (NO_INTENTION,), "access.denial", ALLOWED),
-    Repair("intentions create", STATUS, (DENY,), "access.denial", ALLOWED),
+    Repair("intentions create", STATUS, (NO_INTENTION,), "access.denied", ALLOWED),
+    Repair("intentions create", STATUS, (DENY,), "access.denied", ALLOWED),
     Repair("intentions create", STATUS, (AUDIT, NO_INTENTION, send()), "problems.allow_remedy", ALLOWED),
     Repair("intentions create", STATUS, (AUDIT, DENY, send()), "problems.allow_remedy", ALLOWED),
     Repair("intentions create", WHY, (NO_INTENTION,), "why._denied", ALLOWED),

@@ -100,7 +100,7 @@ def deploy(site: Site, peer: str, ports: Mapping[str, int]) -> None:
 def upgrade(name: str, site: Site, traffic: Traffic) -> None:
     site.install(ROOT)
     preview = json.loads(site.lictor("upgrade", "-dry-run", "-json").stdout)
-    assert ("service", "web") in {(row["Kind"], row["Name"]) for row in preview["Changes"]}
+    assert {row["Name"] for row in preview["Changes"] if row["Kind"] == "service"} == {"web", "http"}
     supervisor = site.supervisor
     for node in (row["Name"] for row in preview["Nodes"]):
         with traffic.during(f"the restart of {node} in {name}"):
