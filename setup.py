@@ -14,14 +14,19 @@ from __future__ import annotations
 
 import functools
 import hashlib
+import itertools
 import os
 import runpy
 import shutil
 import sys
 import sysconfig
 import tempfile
+import threading
 import time
+from collections import Counter
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from importlib.metadata import version
 from pathlib import Path
 from typing import Any
@@ -176,6 +181,7 @@ KEPT = Path(os.environ.get("LICTOR_COMPILED") or HERE / "build" / "compiled")
 the README's second installation reuses the first one's libraries."""
 STARTED_S = time.time()
 PROCESSORS = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+PRECOMPILED_USES_MIN = 20
 BUILDING = {"bdist_wheel", "build", "build_ext", "develop", "editable_wheel", "install"}
 """The commands that need the compiled modules; the others only need metadata."""
 
@@ -217,17 +223,62 @@ def keep(build_lib: Path, libraries: set[Path]) -> None:
     (KEPT / "new").rename(KEPT / made_of())
 
 
+class Compiler:
+    """Compiles single C files with precompiled headers, and reports the progress.
+
+    Nearly all files start with one of two sets of includes, and parsing those again for each file would take a
+    quarter of the time. The generated code is the same.
+    """
+
+    def __init__(self, compile_files: Callable[..., list[str]], sources: list[str], directory: Path) -> None:
+        self._compile_files, self._directory = compile_files, directory
+        self._includes = {source: leading_includes(source) for source in sources}
+        self._uses = Counter(self._includes.values())
+        self._headers: dict[str, list[str]] = {}
+        self._total, self._done = sum(map(os.path.getsize, sources)), 0
+        self._lock = threading.Lock()
+
+    def compile(self, source: str, options: dict[str, Any]) -> str:
+        """Compile a file, and return the path of its object."""
+        with self._lock:
+            arguments = self._header_arguments(self._includes[source], options)
+        (result,) = self._compile_files([source], **{**options, "extra_preargs": arguments})
+        with self._lock:
+            before, self._done = self._done, self._done + os.path.getsize(source)
+            if (tenths := 10 * self._done // self._total) > 10 * before // self._total:
+                say(f"compiled {10 * tenths} % of the proxy")
+        return result
+
+    def _header_arguments(self, includes: str, options: dict[str, Any]) -> list[str]:
+        if includes not in self._headers:
+            self._headers[includes] = []
+            if includes and self._uses[includes] >= PRECOMPILED_USES_MIN:
+                header = self._directory / f"includes{len(self._headers)}.c"
+                header.write_text(includes)
+                with suppress(BaseError, CCompilerError):  # the files also compile without it
+                    settings = {**options, "output_dir": str(self._directory), "extra_preargs": ["-x", "c-header"]}
+                    Path(*self._compile_files([str(header)], **settings)).rename(f"{header}.gch")
+                    self._headers[includes] = ["-include", str(header)]
+        return self._headers[includes]
+
+
+def leading_includes(source: str) -> str:
+    """Return the ``#include`` lines with which a C file starts."""
+    with open(source, encoding="utf-8") as file:
+        return "".join(itertools.takewhile(lambda line: line.startswith("#include"), file))
+
+
 class Build(build_ext):
     """Builds extensions on all processors, and removes those left by other builds."""
 
     def build_extensions(self) -> None:
-        compile_serially = self.compiler.compile
         self.parallel = self.parallel or PROCESSORS
-        with ThreadPoolExecutor(self.parallel) as pool:
+        sources = [source for extension in self.extensions for source in extension.sources]
+        with ThreadPoolExecutor(self.parallel) as pool, tempfile.TemporaryDirectory() as headers:
+            compiler = Compiler(self.compiler.compile, sources, Path(headers))
 
             def compile_in_parallel(sources: list[str], **options: Any) -> list[str]:
-                objects = pool.map(lambda source: compile_serially([source], **options), sources)
-                return [path for paths in objects for path in paths]
+                return list(pool.map(lambda source: compiler.compile(source, options), sources))
 
             self.compiler.compile = compile_in_parallel
             super().build_extensions()
@@ -317,6 +368,7 @@ def extensions() -> list[Any]:
 
     from mypyc.build import mypycify
 
+    say("translating the proxy to C")
     # pip's isolated build environment lacks the dependencies' types, so they are not required.
     flags = ["--config-file=", "--ignore-missing-imports", "--no-warn-unused-ignores"]
     # Nearly all of the time goes into calls of CPython's functions: -O2 and -O3 gain nothing and take twice as long,

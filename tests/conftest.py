@@ -16,6 +16,7 @@ from hypothesis import HealthCheck, settings
 from cli.cluster.processes import reap
 from cli.compiled import stale_warning
 from tests.support.reruns import ProcessLeak, record_failures
+from tests.support.selection import is_plain
 
 # No example of a property test has a deadline, and no slow generation of examples fails one: on a loaded machine both
 # would measure the machine. Each test as a whole has pytest's timeout. Examples are the same in every run.
@@ -29,9 +30,6 @@ os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
 LONG = ("packages", "simulation", "soak", "chaos", "hosts", "e2e", "ui")
 """The layers with files that take minutes, the longest first."""
-
-WHOLE_RUN = "all tests: about 35 minutes on two processors; pytest tests/unit is much quicker"
-"""Told before a run of all tests."""
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -48,11 +46,6 @@ def pytest_cmdline_main(config: pytest.Config) -> None:
         options.dist, options.loadscopereorder = "loadfile", False
 
 
-def pytest_addoption(parser: pytest.Parser) -> None:
-    """Accept ``--all``, which scripts written for release 0.3.0 pass."""
-    parser.addoption("--all", action="store_true", help="no effect: all tests run by default")
-
-
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Run the slow files first so that none delays the end, each after a quick file that shows progress."""
@@ -67,8 +60,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 def pytest_report_header(config: pytest.Config) -> str | None:
-    """Print how long a full run is expected to take."""
-    return None if config.option.file_or_dir else WHOLE_RUN
+    """Print how long a plain run is expected to take."""
+    return "this run takes five to ten minutes on two cores" if is_plain(config) else None
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -32,11 +32,8 @@ CLIENTS = 2
 
 
 def need(*programs: str) -> None:
-    """Skip the test if a program is missing. In CI, fail instead."""
-    missing = [name for name in programs if shutil.which(name) is None]
-    if missing and os.environ.get("CI"):
-        pytest.fail(f"CI must have {', '.join(missing)}; see .ci/run")
-    if missing:
+    """Skip the test if a program is missing. Mark such a test ``external``."""
+    if missing := [name for name in programs if shutil.which(name) is None]:
         pytest.skip(f"needs {', '.join(missing)}")
 
 

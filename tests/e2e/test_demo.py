@@ -74,7 +74,7 @@ def plain_users_home() -> Iterator[Path]:
 @pytest.mark.timeout(1100)
 def test_readmes_first_command_from_a_fresh_clone_as_a_plain_user(plain_users_home: Path) -> None:
     command = next(line.strip() for line in (ROOT / "README.md").read_text().splitlines() if "lictor demo" in line)
-    assert command.startswith("python3 -m venv"), command
+    assert command.startswith("packaging/install"), command
     clone = plain_users_home / "clone"
     subprocess.run(["git", "clone", "-q", "--no-hardlinks", str(ROOT), str(clone)], check=True)
     become: list[str] = []

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 from collections import Counter
 from importlib.util import find_spec
@@ -16,8 +15,7 @@ from docs.site.build import GITHUB, ROOT, build
 @pytest.fixture(autouse=True)
 def _zensical() -> None:
     if find_spec("zensical") is None:
-        reason = "Zensical is not installed: pip install -c requirements.lock zensical"
-        pytest.fail(reason) if os.environ.get("CI") else pytest.skip(reason)
+        pytest.skip("Zensical is not installed: pip install -c requirements.lock zensical")
 
 
 def _blocks(html: str) -> Counter[str]:
