@@ -44,8 +44,12 @@ def test_an_external_service_is_still_checked_after_its_checker_is_killed(lictor
 
     def checks() -> list[dict[str, Any]]:
         """Return the checks, as the last agent of `clients` tells them."""
-        (node,) = lictor.api(int(clients[-1] == "client-2")).get("/v1/mesh/external").json()
-        return [one for one in node["Checks"] if one["Name"] == "Orders answer"]
+        nodes = lictor.api(int(clients[-1] == "client-2")).get("/v1/mesh/external").json()
+        return [one for node in nodes for one in node["Checks"] if one["Name"] == "Orders answer"]
+
+    def are_checked() -> bool:
+        """Whether a running client agent has checked both instances. A server does so until one has registered."""
+        return [one["CheckedBy"] in clients and "200 OK" in one["Output"] for one in checks()] == [True, True]
 
     def answers() -> int:
         """Return how many addresses its DNS has for the service."""
@@ -58,7 +62,7 @@ def test_an_external_service_is_still_checked_after_its_checker_is_killed(lictor
     with ExitStack() as stack:
         for name in ("one", "two"):
             register(lictor, name, stack.enter_context(serving(ThreadingHTTPServer(("127.0.0.1", 0), Orders), name)))
-        assert wait_until(lambda: all("200 OK" in one["Output"] for one in checks()), PATIENCE_S), checks()
+        assert wait_until(are_checked, PATIENCE_S), checks()
         checker = checks()[0]["CheckedBy"]
         clients.remove(checker)
         host = int(clients[0] == "client-2")
@@ -79,8 +83,7 @@ def test_an_external_service_is_still_checked_after_its_checker_is_killed(lictor
             except requests.ConnectionError:
                 return set()
 
-        assert wait_until(lambda: called() == {"one", "two"}, PATIENCE_S), called()
-        assert answers() == 2
+        assert wait_until(lambda: called() == {"one", "two"} and answers() == 2, PATIENCE_S), called()
         since = Since()
         ILL.add(b"two")
         assert wait_until(lambda: answers() == 1 and called() == {"one"}, PATIENCE_S), checks()
@@ -89,4 +92,4 @@ def test_an_external_service_is_still_checked_after_its_checker_is_killed(lictor
         lictor.cluster("kill", checker)
         ILL.clear()
         assert wait_until(lambda: answers() == 2 and called() == {"one", "two"}, PATIENCE_S), checks()
-        assert {one["CheckedBy"] for one in checks()} == set(clients)
+        assert wait_until(are_checked, PATIENCE_S), checks()

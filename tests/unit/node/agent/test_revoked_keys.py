@@ -47,7 +47,10 @@ async def test_sidecars_lose_the_key_and_a_restart_does_not_bring_it_back(tmp_pa
     issuer, sets = Issuer(), KeySets(tmp_path)
 
     def on_disk() -> bool:
-        return any(OLD.id in path.read_text() for path in tmp_path.glob("*.json"))
+        try:
+            return any(OLD.id in path.read_text() for path in tmp_path.glob("*.json"))
+        except FileNotFoundError:  # the file is being replaced
+            return on_disk()
 
     async with answering(issuer.respond) as url:
         held = sets.acquire(KeySource(remote=RemoteKeys(str(url))))
