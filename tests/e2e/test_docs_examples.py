@@ -20,7 +20,7 @@ EXAMPLE = re.compile(
 )
 EXAMPLE_COUNTS = {
     "concepts/sidecars.md": 1,
-    "tasks/circuit-breaking.md": 1,
+    "tasks/circuit-breaking.md": 2,
     "tasks/egress.md": 3,
     "tasks/fault-injection.md": 1,
     "tasks/intentions.md": 2,

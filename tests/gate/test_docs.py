@@ -103,7 +103,7 @@ def test_commands_and_flags_exist(page: Path) -> None:
 
 
 def test_every_upstream_setting_is_documented() -> None:
-    first_cells = re.findall(r"^\| ([^|]+)", (DOCS / "tasks/load-balancing.md").read_text(), re.MULTILINE)
+    first_cells = re.findall(r"^\| ([^|]+)", (DOCS / "reference/traffic-management.md").read_text(), re.MULTILINE)
     assert upstream_settings._KNOWN - {"protocol"} <= set(CODE_SPAN.findall(" ".join(first_cells)))
 
 
