@@ -6,6 +6,7 @@ import gc
 import itertools
 import os
 import resource
+import signal
 import sys
 from collections.abc import Iterator
 
@@ -27,6 +28,11 @@ settings.load_profile("lictor")
 # compile 900 modules anew, which is more than half of what its start takes.
 sys.dont_write_bytecode = False
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+
+# A run in the background or under nohup ignores these signals. Wrapped commands would inherit that.
+for number in (signal.SIGINT, signal.SIGHUP, signal.SIGQUIT):
+    if signal.getsignal(number) == signal.SIG_IGN:
+        signal.signal(number, lambda number, frame: None)
 
 LONG = ("packages", "simulation", "soak", "chaos", "hosts", "e2e", "ui")
 """The layers with files that take minutes, the longest first."""

@@ -16,7 +16,7 @@ from cli.commands.lock_protocol import Lock, Semaphore, SessionLock
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, duration, whole_number
 from cli.output import called_as_consul, note
-from cli.wrapped.relay import RelayedProcess, survive_app_signals
+from cli.wrapped.relay import IGNORED_SIGNALS, RelayedProcess, survive_app_signals
 
 TTL_S, TTL_S_MIN = 15.0, 10.0
 KILL_AFTER_S = 5.0
@@ -41,7 +41,7 @@ def _interruptible(child: list[subprocess.Popen[bytes]]) -> Iterator[None]:
     """Let a signal abort the wait for the lock, but not its release after the program has run."""
 
     def handle(number: int, _: FrameType | None) -> None:
-        if not child:
+        if not child and number not in IGNORED_SIGNALS:
             raise _Interrupted(number)
 
     previous_handlers = [signal.signal(number, handle) for number in _INTERRUPTING]

@@ -28,7 +28,14 @@ from cli.sidecar.traffic_reports import TrafficReports
 from cli.sidecar.ttl_check import keep_passing
 from cli.sidecar.upstreams import address_for_app, environment
 from cli.transparent.app_namespace import CONTROL_SOCKET, AppNamespace
-from cli.wrapped.relay import JOB_CONTROL_SIGNALS, SignalRelay, exit_code, has_reached
+from cli.wrapped.relay import (
+    IGNORED_SIGNALS,
+    JOB_CONTROL_SIGNALS,
+    SignalRelay,
+    callers_descriptors,
+    exit_code,
+    has_reached,
+)
 from node.host.service_manager import inherited_sockets, notify, notify_ready
 from proxy.errors import ProxyError
 from proxy.logs.backlog import LogBacklog
@@ -374,7 +381,7 @@ class Runner:
             for number in APP_SIGNALS | JOB_CONTROL_SIGNALS:
                 asyncio.get_running_loop().add_signal_handler(number, self._on_app_signal, number)
             self._child = await asyncio.create_subprocess_exec(
-                *command, env=variables, preexec_fn=self._prepare_child
+                *command, env=variables, pass_fds=callers_descriptors(), preexec_fn=self._prepare_child
             )
         except OSError as error:
             raise CliError(f"cannot run {command[0]}: {error.strerror}") from None
@@ -434,6 +441,8 @@ class Runner:
                 self._signal_child(number, is_for_group=is_for_group)
             return
         if reopens_log or (number != signal.SIGTERM and WRAPPED_VARIABLE in os.environ):
+            return
+        if self.plan.command and number != signal.SIGTERM and number in IGNORED_SIGNALS:
             return
         self._signals.append(number)
         self.stopping.set()

@@ -13,18 +13,40 @@ import socket
 import subprocess
 import sys
 import threading
-from collections.abc import Sequence
-from contextlib import ExitStack
+from collections.abc import Iterable, Sequence
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
+from node.host.service_manager import stored_descriptors
 from proxy.net.signals import APP_SIGNALS, CONTROL_SIGNALS, survive
 
 JOB_CONTROL_SIGNALS: frozenset[int] = frozenset({signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU})
 RELAYED_SIGNALS = APP_SIGNALS | CONTROL_SIGNALS | JOB_CONTROL_SIGNALS
+IGNORED_SIGNALS = frozenset(number for number in RELAYED_SIGNALS if signal.getsignal(number) == signal.SIG_IGN)
+"""The signals that this process was started to ignore, as by ``nohup``. They are read before any handler is set."""
 WITNESS_TIMEOUT_S = 5.0
 _PYTHON = "/proc/self/exe" if os.path.exists("/proc/self/exe") else sys.executable
 _WITNESS = (_PYTHON, "-I", "-S", "-", "signal-witness")
 """It names neither Lictor nor Python, so that ``pkill`` of this process does not look like a signal to the group."""
+
+
+def _inheritable(descriptors: Iterable[int]) -> list[int]:
+    found = []
+    for descriptor in descriptors:
+        with suppress(OSError):  # it is closed
+            if descriptor > 2 and os.get_inheritable(descriptor):
+                found.append(descriptor)
+    return found
+
+
+_OPEN_AT_START = map(int, os.listdir("/dev/fd")) if os.path.isdir("/dev/fd") else ()
+_CALLERS_DESCRIPTORS = _inheritable(set(_OPEN_AT_START) - set(stored_descriptors()))
+"""Listed at the start, because sockets that are received from other processes later are inheritable too."""
+
+
+def callers_descriptors() -> list[int]:
+    """Return the descriptors, besides the standard streams, that this process's caller left open for the command."""
+    return _inheritable(_CALLERS_DESCRIPTORS)
 
 
 def survive_app_signals() -> None:
@@ -36,7 +58,6 @@ class SignalRelay:
     """Create it in the main thread, before the command starts and before its signals are handled. Raises OSError."""
 
     def __init__(self) -> None:
-        self._ignored = [number for number in RELAYED_SIGNALS if signal.getsignal(number) == signal.SIG_IGN]
         self._socket, theirs = socket.socketpair()
         self._socket.settimeout(WITNESS_TIMEOUT_S)
         with theirs, Path(__file__).with_name("witness.py").open("rb") as source:
@@ -56,7 +77,7 @@ class SignalRelay:
 
     def prepare_child(self) -> None:
         """Let the command inherit the signals that this process was started to ignore. Call between fork and exec."""
-        for number in self._ignored:
+        for number in IGNORED_SIGNALS:
             signal.signal(number, signal.SIG_IGN)
 
     def receive(self, number: int) -> bool:
@@ -108,8 +129,13 @@ class RelayedProcess:
             cleanup.callback(signal.set_wakeup_fd, signal.set_wakeup_fd(self._wakeup.fileno()))
             for number in RELAYED_SIGNALS:
                 cleanup.callback(signal.signal, number, signal.signal(number, lambda number, frame: None))
-            prepare = self._relay.prepare_child
-            self.process = subprocess.Popen(command, env=env, stdin=stdin, preexec_fn=prepare)  # noqa: PLW1509 - no locks
+            self.process = subprocess.Popen(
+                command,
+                env=env,
+                stdin=stdin,
+                pass_fds=callers_descriptors(),
+                preexec_fn=self._relay.prepare_child,  # noqa: PLW1509 - no locks
+            )
             self._cleanup = cleanup.pop_all()
 
     def wait(self, stdin: bytes | None = None) -> int:

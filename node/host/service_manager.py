@@ -53,22 +53,28 @@ def take_ownership_of_sockets() -> None:
             remove_stored_socket(name)
 
 
+def stored_descriptors() -> range:
+    """Return the descriptors that the service manager has passed, until :func:`inherited_sockets` takes them."""
+    count = os.environ.get("LISTEN_FDS", "")
+    is_ours = os.environ.get("LISTEN_PID") == str(os.getpid()) and count.isdigit()
+    return range(FIRST_FD, FIRST_FD + int(count) if is_ours else FIRST_FD)
+
+
 def inherited_sockets() -> dict[str, socket.socket]:
     """Return the sockets kept from the previous process, by name.
 
     Only the first call returns them, and child processes do not inherit them.
     """
-    count, owner = os.environ.pop("LISTEN_FDS", ""), os.environ.pop("LISTEN_PID", "")
-    names = os.environ.pop("LISTEN_FDNAMES", "").split(":")
+    descriptors, names = stored_descriptors(), os.environ.get("LISTEN_FDNAMES", "").split(":")
+    for variable in ("LISTEN_FDS", "LISTEN_PID", "LISTEN_FDNAMES"):
+        os.environ.pop(variable, None)
     sockets: dict[str, socket.socket] = {}
-    if owner != str(os.getpid()) or not count.isdigit():
-        return sockets
-    for number in range(int(count)):
-        os.set_inheritable(FIRST_FD + number, False)
+    for number, descriptor in enumerate(descriptors):
+        os.set_inheritable(descriptor, False)
         try:
-            sock = socket.socket(fileno=FIRST_FD + number)
+            sock = socket.socket(fileno=descriptor)
         except OSError:  # not a socket, so not ours
-            os.close(FIRST_FD + number)
+            os.close(descriptor)
             continue
         sock.setblocking(False)
         name = names[number] if number < len(names) else ""
