@@ -13,6 +13,7 @@ from proxy.authz.request import AMBIGUITY_ADVICE, AmbiguousPath, normalize_path,
 from proxy.filters.context import FilterContext
 from proxy.http.exchange import Exchange
 from proxy.http.pipeline import Filter
+from proxy.limits.rate_limiter import RequestLimiter
 from proxy.matching.method_override import overriding_methods
 from proxy.message.local_reply import BAD_REQUEST, METHOD_OVERRIDE_DENIED, LocalReply
 from proxy.router.router import Router
@@ -25,7 +26,10 @@ _AMBIGUOUS_ROUTE: Final = LocalReply(
     "path parameters, unnecessary percent-encoding, or repeated headers and query parameters",
 )
 _SKIPS_RULE: Final = LocalReply(
-    400, BAD_REQUEST, "the rewritten path belongs to another route: send exactly one slash after the route's prefix"
+    400,
+    BAD_REQUEST,
+    "the rewritten path belongs to another route or rate limit: send exactly one slash after the route's prefix, "
+    "and no dot segments, path parameters or unnecessary percent-encoding",
 )
 _OVERRIDE: Final = LocalReply(
     403, METHOD_OVERRIDE_DENIED, "the route does not allow the method that the request's method-override header names"
@@ -40,8 +44,9 @@ _HEAD_AS_GET: Final = LocalReply(
 class RouteFilter(Filter):
     """Matches the request against the router's current routes."""
 
-    def __init__(self, router: Router, *, normalizes: bool) -> None:
+    def __init__(self, router: Router, *, normalizes: bool, limiter: RequestLimiter | None = None) -> None:
         self._router = router
+        self._limiter = limiter
         self._normalizes = normalizes
 
     def on_request(self, exchange: Exchange) -> LocalReply | None:
@@ -58,7 +63,7 @@ class RouteFilter(Filter):
             exchange.keep_trailers = False
         if routing.restricts_access and route.service and routing.bypasses_restriction(exchange, route):
             return _AMBIGUOUS_ROUTE
-        if route.rewrites and routing.rewrite_skips_rule(exchange, route):
+        if route.rewrites and routing.rewrite_skips_rule(exchange, route, self._limiter):
             return _SKIPS_RULE
         if routing.by_method and route.service and not routing.allows_overrides(exchange, route):
             return _OVERRIDE if overriding_methods(exchange.method_name, exchange.headers) else _HEAD_AS_GET
@@ -83,4 +88,5 @@ def build(context: FilterContext) -> Filter | None:
     """Return the filter if the upstream has routes."""
     if context.router is None or not context.has_routes:
         return None
-    return RouteFilter(context.router, normalizes=context.ingress is not None and not context.normalization.disabled)
+    normalizes = context.ingress is not None and not context.normalization.disabled
+    return RouteFilter(context.router, normalizes=normalizes, limiter=context.limiter)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from proxy.authz.request import plain_path_length
 from proxy.http.errors import BadRequest
 from proxy.http.route import PrefixRewrite
 from proxy.matching.path_interpretations import escapes_prefix
@@ -25,17 +26,32 @@ def rewrite_target(target: bytes, rewrites: tuple[PrefixRewrite, ...]) -> bytes:
     return path + mark + query
 
 
-def target_alias(target: bytes, rewrite: PrefixRewrite) -> bytes:
-    """Return the regular spelling of a target whose rewrite adds or drops the slash after the prefix; else ``b""``.
+def is_regular(target: bytes, rewrites: tuple[PrefixRewrite, ...]) -> bool:
+    """Whether a target is the usual spelling of what the rewrites make of it. Raises :class:`BadRequest`.
 
-    If ``/api`` is stripped, ``/apiadmin`` becomes the same path as its alias ``/api/admin``.
+    If ``/api`` is stripped, ``/api/admin`` is regular, but ``/apiadmin`` and ``/api//admin`` are not.
     """
-    size, ends_with_slash = len(rewrite.prefix), rewrite.replacement.endswith(b"/")
-    if not size or not (ends_with_slash or rewrite.whole_segments) or target[:1] != b"/":
-        return b""
-    following = target[size : size + 1]
-    if rewrite.prefix.endswith(b"/"):
-        return target[:size] + target[size + 1 :] if following == b"/" else b""
-    if following == b"/" or (following in (b"", b"?") and not ends_with_slash):
-        return b""
-    return target[:size] + b"/" + target[size:]
+    if not plain_path_length(target.decode("latin-1")):
+        return False
+    rewrite = rewrites[0]
+    prefix = rewrite.prefix
+    if not target.startswith(prefix):
+        return False
+    if prefix and not prefix.endswith(b"/") and rewrite.joins_segments:
+        following = target[len(prefix) : len(prefix) + 1]
+        if following != b"/" and (following not in (b"", b"?") or rewrite.replacement.endswith(b"/")):
+            return False
+    return len(rewrites) == 1 or is_regular(rewrite_target(target, rewrites[:1]), rewrites[1:])
+
+
+def regular_path(rewritten: str, rewrites: tuple[PrefixRewrite, ...]) -> str:
+    """Return the regular path that the rewrites turn into ``rewritten``; empty if there is none."""
+    path = rewritten
+    for rewrite in reversed(rewrites):
+        prefix, replacement = rewrite.prefix.decode("latin-1"), rewrite.replacement.decode("latin-1")
+        if rewrite.joins_segments and (path != replacement or path.endswith("/")):
+            prefix, replacement = prefix.removesuffix("/") + "/", replacement.removesuffix("/") + "/"
+        if not rewrite.prefix or not path.startswith(replacement):
+            return ""
+        path = prefix + path[len(replacement) :]
+    return path

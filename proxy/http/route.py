@@ -42,6 +42,8 @@ class PrefixRewrite:
         self.replacement = replacement.encode()
         self.whole_segments = whole_segments or prefix.endswith("/")
         """Whether the rest of the path starts a new segment, instead of extending the replacement's last one."""
+        self.joins_segments = self.whole_segments or replacement.endswith("/")
+        """Whether a slash always separates the replacement from the rest of the path."""
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)

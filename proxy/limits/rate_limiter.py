@@ -258,6 +258,21 @@ class RequestLimiter:
             bucket.admitted += 1
         return None
 
+    def limits_only(self, aliases: list[Interpretation], request: DecodedRequest) -> bool:
+        """Whether a limit applies to an alias of a request, but would not count the request itself.
+
+        Raises :class:`TooManyInterpretations`.
+        """
+        if not aliases or not self._has_conditions:
+            return False
+        own = interpretations_as(request.method, request, by_headers_or_query=False)
+        for first_only, limits in self._entries:
+            counting = _matching(limits, own, first_only)
+            for limit in _matching(limits, aliases, first_only):
+                if limit not in counting and not limit.conditions.matches(request):
+                    return True
+        return False
+
     def _interpretations(self, request: Request) -> list[Interpretation]:
         """Return every way in which the app may interpret a request; empty if there are too many.
 

@@ -17,14 +17,15 @@ from msgspec.structs import replace
 from proxy.clusters.balancer import Balancer
 from proxy.http.counters import RouteCounters
 from proxy.http.errors import BadRequest
-from proxy.http.rewrite import rewrite_target, target_alias
-from proxy.http.route import PrefixRewrite
+from proxy.http.rewrite import is_regular, rewrite_target
+from proxy.limits.rate_limiter import RequestLimiter
 from proxy.matching.conditions import DecodedRequest
 from proxy.matching.interpretations import Interpretation, interpretations_as, other_interpretations
 from proxy.matching.method_override import OVERRIDES_MAX, overriding_methods
 from proxy.matching.path_interpretations import TooManyInterpretations
 from proxy.message.head import RequestView
 from proxy.router.plan_nodes import CompiledRouter, PlanNodes, WeightedDestination
+from proxy.router.rewrite_aliases import aliases_by_method, only_adds_slash
 from proxy.router.route import HeaderEdits, PlanRoute
 from proxy.router.route_index import IndexedMatch, RouteIndex
 from proxy.router.rule_ambiguity import selects_one_gateway_rule, selects_one_router_rule, stays_in_prefix
@@ -148,45 +149,54 @@ class Routing:
                 return True
         return False
 
-    def rewrite_skips_rule(self, view: RequestView, route: PlanRoute) -> bool:
-        """Whether a rewrite gives the app a path for which clients would otherwise have to pass another rule."""
+    def rewrite_skips_rule(self, view: RequestView, route: PlanRoute, limiter: RequestLimiter | None) -> bool:
+        """Whether rewrites give the app a path for which clients must otherwise pass another rule or limit."""
         if self._fixed_route is not None or route.redirect is not None:
             return False
-        rule = route.router_rule
-        by_router = rule is not None and bool(rule.prefix_rewrite)
-        by_gateway = len(route.rewrites) > int(by_router)
-        if len(route.rewrites) == 1 and not target_alias(view.target, route.rewrites[0]):
-            return False
-        match = self._index.find(DecodedRequest(view))
         try:
-            if match is not None and by_gateway and self._skips_gateway_rule(view, route, match):
-                return True
-            if rule is None or not by_router:
+            if is_regular(view.target, route.rewrites):
                 return False
-            forwarded = view if match is None else self._as_forwarded(view, match, route.backend)
-            router, alias = self._nodes.router(self._start_node(route.backend)), _alias(forwarded, route.rewrites[-1])
-            if router is None or alias is None or len(DecodedRequest(forwarded).path) == len(rule.match.path_prefix):
-                return False
-            others = map(router.match_any, interpretations_as(alias.method, alias, by_headers_or_query=False))
-            return any(replace(other, match=rule.match) != rule for other in others)
+            for request, aliases in aliases_by_method(view, route.rewrites):
+                if self._skips_gateway_rule(request, aliases, route):
+                    return True
+                others = [alias for alias in aliases if not only_adds_slash(request, alias)]
+                if limiter is not None and limiter.limits_only(others, request):
+                    return True
+            return self._skips_router_rule(view, route)
         except TooManyInterpretations:
             return True
+        except BadRequest:
+            return False  # the rewrite filter will reject this request
 
-    def _skips_gateway_rule(self, view: RequestView, route: PlanRoute, match: IndexedMatch) -> bool:
-        alias = _alias(view, route.rewrites[0])
-        if alias is None:
-            return False
-        is_bare_prefix = len(DecodedRequest(view).path) == len(match.match.path_prefix)
-        for interpretation in interpretations_as(alias.method, alias, by_headers_or_query=False):
-            other = self._index.find_any(interpretation)
-            if other is None or replace(other.rule, matches=match.rule.matches) == match.rule:
+    def _skips_gateway_rule(self, request: DecodedRequest, aliases: list[Interpretation], route: PlanRoute) -> bool:
+        match = self._index.find(request)
+        for alias in aliases:
+            other = self._index.find_any(alias)
+            if other is None:
                 continue
-            # /api and /api/ commonly have rules of their own, so only a restriction counts between these two.
+            if match is not None:
+                if replace(other.rule, matches=match.rule.matches) == match.rule:
+                    continue
+                if not match.match.path_regex and other.conditions.matches(request):
+                    continue  # a more specific rule makes an exception, as /api-docs does from /api
             jwt = self._jwt_of(other)
             is_closed = not other.rule.backends and other.rule.action.redirect is None
             needs_other_jwt = jwt is not None and jwt not in route.jwt
-            if not is_bare_prefix or is_closed or _lacks_guard(route, other) or needs_other_jwt:
+            if not only_adds_slash(request, alias) or is_closed or _lacks_guard(route, other) or needs_other_jwt:
                 return True
+        return False
+
+    def _skips_router_rule(self, view: RequestView, route: PlanRoute) -> bool:
+        router = self._nodes.router(self._start_node(route.backend))
+        if router is None or route.router_rule is None or not route.router_rule.prefix_rewrite:
+            return False
+        match = self._index.find(DecodedRequest(view))
+        forwarded = view if match is None else self._as_forwarded(view, match, route.backend)
+        for request, aliases in aliases_by_method(forwarded, route.rewrites[-1:]):
+            rule = router.match_any([request])
+            for alias in aliases:
+                if not only_adds_slash(request, alias) and replace(router.match_any(alias), match=rule.match) != rule:
+                    return True
         return False
 
     def allows_overrides(self, view: RequestView, route: PlanRoute) -> bool:
@@ -333,11 +343,6 @@ class Routing:
             if weighted.split is not None:
                 route.add_header_changes(weighted.split.request_headers, weighted.split.response_headers)
         return route
-
-
-def _alias(view: RequestView, rewrite: PrefixRewrite) -> DecodedRequest | None:
-    target = target_alias(view.target, rewrite)
-    return DecodedRequest(RequestView(view.method, target, view.headers)) if target else None
 
 
 def _services(match: IndexedMatch) -> set[str]:

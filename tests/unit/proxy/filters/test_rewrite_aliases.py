@@ -10,17 +10,22 @@ import pytest
 
 from node.xds.plan import http_routes
 from proxy.clusters.balancer import Balancer
+from proxy.limits.rate_limiter import RequestLimiter
 from proxy.message.head import RequestView
 from proxy.message.headers import headers_of
 from proxy.router.routes import Routing
 from raftstate.chain import check_entry, compile_plan
+from raftstate.chain.rate_limits import rate_limits
 from raftstate.model.plan import Plan
 from tests.support.gateways import PARENTS, Entries, listener_plan
 
 HTTP: Entries = {("proxy-defaults", "global"): {"Config": {"protocol": "http"}}}
 EDGE: Entries = HTTP | {("api-gateway", "edge"): {"Listeners": [{"Name": "web", "Port": 80}]}}
 SKIPPING = ["/apiadmin", "/apiadmin/users?q", "/api%61dmin", "/api%2fadmin", "/api./admin", "/api;x/admin"]
-HARMLESS = ["/api", "/api/", "/api?q", "/api/x", "/apiary", "/api/admin", "/api/a/../b", "/other"]
+AMBIGUOUS = ["/api//admin", "/api/./admin", "/api/x/../admin", "/api/%61dmin", "/api/;x/admin", "/api/%2e%2Fadmin"]
+SKIPPING += AMBIGUOUS
+HARMLESS = ["/api", "/api/", "/api?q", "/api/x", "/apiary", "/api/admin", "/api/a/../b", "/other", "/api.json"]
+HARMLESS += ["/api;jsessionid=1", "/api//x", "/api/a%2Fb", "/api/x/admin", "/api%20x", "/api/.well-known/admin"]
 
 
 def rule(prefix: str, service: str = "", rewrite: Any = None, **filters: Any) -> dict[str, Any]:
@@ -45,13 +50,13 @@ def sidecar(entries: Entries) -> Plan:
     return compile_plan("shop", lambda kind, name: checked.get((kind, name)), "dc1")
 
 
-def rejected(plan: Plan, *targets: str) -> list[str]:
+def rejected(plan: Plan, *targets: str, method: bytes = b"GET", limiter: RequestLimiter | None = None) -> list[str]:
     routing = Routing(plan, {id: Balancer(random.random) for id in plan.targets}, random.random)
 
     def is_rejected(target: str) -> bool:
-        view = RequestView(b"GET", target.encode(), headers_of([(b"host", b"shop")]))
+        view = RequestView(method, target.encode(), headers_of([(b"host", b"shop")]))
         route = routing.request(view)
-        return bool(route.rewrites) and routing.rewrite_skips_rule(view, route)
+        return bool(route.rewrites) and routing.rewrite_skips_rule(view, route, limiter)
 
     return list(filter(is_rejected, targets))
 
@@ -77,6 +82,39 @@ def test_a_gateway_rejects_only_the_requests_that_skip_a_rule(rewrite: Any) -> N
     assert rejected(plan, *SKIPPING, *HARMLESS) == SKIPPING
 
 
+@pytest.mark.parametrize(("public", "rewrite"), [("", None), ("/shop", "/"), ("/shop", {"ReplacePrefixMatch": ""})])
+@pytest.mark.parametrize("filters", [{"ForwardAuth": {"Service": "a"}}, {"TimeoutFilter": {"RequestTimeout": "1s"}}])
+def test_a_routers_rewrite_skips_no_rule_of_the_gateway(public: str, rewrite: Any, filters: dict[str, Any]) -> None:
+    rules = rule(public or "/", "shop", rewrite), rule(f"{public}/api/admin", "shop", **filters)
+    plan = gateway(*rules, more=router(({"PathPrefix": "/api"}, {"PrefixRewrite": "/"})))
+    skipping = [public + path for path in SKIPPING] + (["/shopapiadmin"] if public else [])
+    assert rejected(plan, *skipping, *(public + path for path in HARMLESS)) == skipping
+
+
+def test_a_more_specific_rule_publishes_a_path_that_a_router_rewrites() -> None:
+    rules = rule("/api", "shop", ForwardAuth={"Service": "a"}), rule("/api-docs", "shop")
+    assert not rejected(gateway(*rules, more=router(({"PathPrefix": "/api"}, {"PrefixRewrite": "/"}))), "/api-docs")
+
+
+@pytest.mark.parametrize("by_router", [False, True])
+def test_a_rewrite_skips_no_rate_limit(by_router: bool) -> None:
+    routes = router(({"PathPrefix": "/api"}, {"PrefixRewrite": "/"}))
+    plan = gateway(rule("/", "shop"), more=routes) if by_router else gateway(rule("/api", "shop", "/"))
+    limits = {"RequestsPerSecond": 9, "Routes": [{"PathPrefix": "/api/admin", "RequestsPerSecond": 1}]}
+    limiter = RequestLimiter(rate_limits({"Name": "edge", "RateLimits": {"InstanceLevel": limits}}))
+    assert rejected(plan, "/apiadmin", *AMBIGUOUS, *HARMLESS, limiter=limiter) == [
+        "/apiadmin"
+    ]  # it counts the others
+
+
+def test_head_skips_no_rule_for_get() -> None:
+    admin = rule("/api/admin", "shop", ForwardAuth={"Service": "a"})
+    admin["Matches"][0]["Method"] = "GET"
+    assert rejected(gateway(rule("/api", "shop", "/"), admin), "/apiadmin", "/apiary", method=b"HEAD") == [
+        "/apiadmin"
+    ]
+
+
 def test_a_bare_prefix_skips_only_a_restriction() -> None:
     assert not rejected(gateway(rule("/api", "shop", "/"), rule("/api/", "other")), "/api")
     assert rejected(gateway(rule("/api", "shop", "/"), rule("/api/", "shop", ForwardAuth={"Service": "a"})), "/api")
@@ -98,7 +136,17 @@ def test_a_router_rejects_only_the_requests_that_skip_a_route(proxy: Any, admin:
 
     assert proxy(plan("/api", "/"), *SKIPPING, *HARMLESS) == SKIPPING
     assert proxy(plan("/api/", "/v2"), "/api//admin", "/api//x", "/api/x") == ["/api//admin"]
-    assert not proxy(plan("/api", "/v2"), "/apiadmin")
+    assert proxy(plan("/api", "/v2"), "/apiadmin", *AMBIGUOUS, *HARMLESS) == AMBIGUOUS
+    assert proxy(plan("/api", "/"), "/api//host/admin")
+    assert not proxy(plan("/API", "/"), "/API/admin")
+
+
+@pytest.mark.parametrize("proxy", [rejected, rejected_by_envoy])
+@pytest.mark.parametrize("other", [{"PathExact": "/api/p/b"}, {"PathRegex": "^/api/p/(b|c)$"}])
+def test_a_route_protects_only_the_paths_that_it_matches(proxy: Any, other: dict[str, Any]) -> None:
+    plan = sidecar(router((other, {"Service": "admin"}), ({"PathPrefix": "/api"}, {"PrefixRewrite": "/"})))
+    skipping = ["/apip/b", "/api/p//b", "/api/p;x/./b", "/api/p%2Fb"]
+    assert proxy(plan, *skipping, "/api/p/bb", "/apip/bb", "/api/p/d", *HARMLESS) == skipping
 
 
 @pytest.mark.parametrize("proxy", [rejected, rejected_by_envoy])
