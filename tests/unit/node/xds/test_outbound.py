@@ -1,0 +1,51 @@
+"""Which filter chain a transparent Envoy selects for a connection's original destination."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+import pytest
+
+from node.xds.outbound import PASSTHROUGH, REJECTED, outbound_listener
+from raftstate.model.transparent import MeshService, TransparentConfig
+from tests.support.xds import make_snapshot
+
+OWN, DISPUTED, BARE = "192.0.2.1", "192.0.2.2", "192.0.2.3"
+DB = MeshService("db", "240.0.0.9", manual_addresses=(OWN,), ambiguous_addresses=(DISPUTED,))
+
+
+def chain_for(address: str, *services: MeshService, mesh_only: bool) -> dict[str, Any]:
+    """Evaluate the listener's matcher as Envoy does."""
+    config = TransparentConfig(15001, mesh_destinations_only=mesh_only, services=services)
+    chains = {"db.virtual": {"name": "db", "filters": ["to db"]}}
+    listener = outbound_listener(make_snapshot(), config, chains, report=False)
+    result = {"matcher": listener["filter_chain_matcher"]}
+    while matcher := result.get("matcher"):
+        if tree := matcher.get("matcher_tree"):
+            assert tree["input"]["name"] == "DestinationIPInput"
+            found = tree["exact_match_map"]["map"].get(address)
+        else:
+            (item,) = matcher["matcher_list"]["matchers"]
+            regex = item["predicate"]["single_predicate"]["value_match"]["safe_regex"]["regex"]
+            found = re.fullmatch(regex, address) and item["on_match"]
+        result = found or matcher["on_no_match"]
+    (chain,) = (
+        item for item in listener["filter_chains"] if item["name"] == result["action"]["typed_config"]["value"]
+    )
+    return dict(chain)
+
+
+@pytest.mark.parametrize("services", [(), (DB,)])
+def test_a_bare_address_is_passed_through_unless_only_mesh_destinations_are_allowed(
+    services: tuple[MeshService, ...],
+) -> None:
+    assert chain_for(BARE, *services, mesh_only=True) == {"name": REJECTED, "filters": []}
+    (proxy,) = chain_for(BARE, *services, mesh_only=False)["filters"]
+    assert proxy["typed_config"]["cluster"] == PASSTHROUGH
+
+
+@pytest.mark.parametrize("mesh_only", [False, True])
+def test_a_tagged_virtual_address_leads_to_its_service_unless_it_is_disputed(mesh_only: bool) -> None:
+    assert chain_for(OWN, DB, mesh_only=mesh_only)["filters"] == ["to db"]
+    assert chain_for(DISPUTED, DB, mesh_only=mesh_only) == {"name": REJECTED, "filters": []}
