@@ -12,10 +12,11 @@ from msgspec.structs import replace
 from node.agent.options import AgentOptions
 from node.agent.upstream_feed import UpstreamFeed
 from node.agent.views import View, ViewSet
+from node.mesh.problems import join_names
 from raftstate.acl import ALLOW_ALL, READ, Authorizer
 from raftstate.chain.kinds.mesh import is_mesh_only
 from raftstate.chain.transparent import transparent_proxy_of
-from raftstate.model.address import LOOPBACK, is_ip
+from raftstate.model.address import LOOPBACK, host_port, is_ip
 from raftstate.model.catalog import ServiceProxy, Upstream
 from raftstate.model.clusters import federated_datacenter, peer_of, split_qualified_name
 from raftstate.model.sidecar import Endpoint, SidecarUpstream, settings_of
@@ -37,10 +38,7 @@ Entry = Mapping[str, Any] | None
 NewFeed = Callable[[Upstream, ViewSet], UpstreamFeed]
 Configure = Callable[[UpstreamFeed], SidecarUpstream | None]
 UNREADABLE_MAX = 100
-AMBIGUOUS_ERROR = (
-    "several services or instances are registered at the address that was dialed; call the service by name, or give "
-    "each its own address or port"
-)
+SHARED_ADDRESSES_MAX = 5
 _UNNAMED_SERVICE = "\0"
 _WILDCARDS = {"0.0.0.0": LOOPBACK, "::": "::1"}
 
@@ -196,11 +194,26 @@ class TransparentFeed:
                     item = _OnDemand(name, (service, cluster), self._view_set, self._new_feed)
                 item.update(proxy, configure)
             self._upstreams[name] = item
-            result.append(item.config)
+            config = item.config
+            if config is not None and parse_upstream_name(name)[1] == AMBIGUOUS:
+                config = replace(config, error=shared_addresses(item.destination[0], self._visible[2]))
+            result.append(config)
         for name, item in before.items():
             if self._upstreams.get(name) is not item:
                 item.feed.close()
         return list(filter(None, result))
+
+
+def shared_addresses(name: str, services: Iterable[MeshService]) -> str:
+    """Describe the addresses of a service that others claim too, each with its services; empty if there are none."""
+    claims: dict[str, set[str]] = {}
+    for service in services:
+        endpoints = (host_port(item.address, item.port) for item in service.instances if item.id == AMBIGUOUS)
+        for address in (*endpoints, *service.ambiguous_addresses):
+            claims.setdefault(address, set()).add(service.name)
+    shared = [f"{address} ({join_names(sorted(names))})" for address, names in claims.items() if name in names]
+    listed = "; ".join(shared[:SHARED_ADDRESSES_MAX])
+    return listed and f"several services or instances are registered at {listed}"
 
 
 def _restrictions(service: MeshService) -> Iterator[str]:
@@ -262,5 +275,4 @@ def _on_demand(upstream: SidecarUpstream) -> SidecarUpstream:
         upstream,
         endpoints=selected(upstream.endpoints),
         targets={id: selected(endpoints) for id, endpoints in upstream.targets.items()},
-        error=AMBIGUOUS_ERROR if instance == AMBIGUOUS else upstream.error,
     )

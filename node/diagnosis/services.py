@@ -23,6 +23,7 @@ from raftstate.chain.listener_name import is_listener
 from raftstate.model.clusters import split_qualified_name
 from raftstate.model.observations import ANY_SERVICE, ConfigError, UpstreamState
 from raftstate.model.sidecar import ProbeResult
+from raftstate.model.transparent import AMBIGUOUS, parse_upstream_name
 
 
 def needed_services(entries: Entries, proxies: Sequence[ProxyState]) -> dict[str, list[str]]:
@@ -109,6 +110,10 @@ def _unusable(evidence: Evidence, proxy: ProxyState, upstream: UpstreamState) ->
     for config_error in _config_errors(proxy):
         if config_error.upstream == upstream.name:
             return _config_finding(proxy, config_error)
+    if upstream.error and upstream.on_demand and parse_upstream_name(upstream.name)[1] == AMBIGUOUS:
+        text = f"{proxy.display_name} has dialed a shared address: {upstream.error}"
+        remedy = f"call a name such as {upstream.service}.virtual.consul, or give each its own address or port"
+        return failing("upstream", text, remedy, service=upstream.service, source=proxy.service, node=proxy.node)
     if upstream.error and (cluster := split_qualified_name(upstream.service)[1]):
         if cluster not in evidence.trusted_clusters:
             return None  # reported for the service

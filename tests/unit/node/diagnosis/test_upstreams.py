@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from node.agent.transparent import shared_addresses
 from node.diagnosis.evidence import Evidence, proxies_of
 from node.diagnosis.mesh_gateways import relay_findings
 from node.diagnosis.report import Report, diagnose
@@ -22,6 +23,7 @@ from raftstate.model.observations import (
     UpstreamState,
 )
 from raftstate.model.sidecar import ProbeResult
+from raftstate.model.transparent import AMBIGUOUS, DirectInstance, MeshService, upstream_name
 from tests.ui import meshes
 
 
@@ -51,6 +53,21 @@ def test_a_blocked_upstream_port_is_a_problem() -> None:
     assert (problem.cause, problem.object) == ("port", "upstream/web/api")
     assert "127.0.0.1:21000" in problem.text
     assert "firewall" in problem.remedy
+
+
+def test_a_call_to_a_shared_address_is_reported_with_the_address_and_its_services() -> None:
+    shared, own = DirectInstance(AMBIGUOUS, "192.0.2.1", 6379), DirectInstance("b-2", "192.0.2.2", 6379)
+    a = MeshService("a", "240.0.0.1", instances=(shared, shared))
+    b = MeshService("b", "240.0.0.2", instances=(shared, own), ambiguous_addresses=("192.0.2.9",))
+    c = MeshService("c", "240.0.0.3", ambiguous_addresses=("192.0.2.9", "192.0.2.10"))
+    assert not shared_addresses("b", [a, MeshService("b", "240.0.0.2", instances=(own,))])
+    upstream = UpstreamState(upstream_name("b", AMBIGUOUS), "b", shared_addresses("b", [a, b, c]), on_demand=True)
+    web = meshes.sidecar("web", "n1") | {"Dependencies": msgspec.to_builtins(Dependencies((upstream,)))}
+    mesh = Mesh({"Pairs": [], "Sidecars": [web, meshes.sidecar("b", "n1")], "Silent": []}, now=time.time())
+    (problem,) = diagnose(Evidence(mesh, frozenset(("web", "b")), default_allow=True)).problems
+    assert "192.0.2.1:6379 (a and b); 192.0.2.9 (b and c)" in problem.text
+    assert not any(text in problem.text for text in (AMBIGUOUS, "192.0.2.2", "192.0.2.10"))
+    assert "b.virtual.consul" in problem.remedy
 
 
 def test_a_few_abandoned_requests_are_noise_but_timeouts_are_not() -> None:
