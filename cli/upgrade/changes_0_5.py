@@ -10,12 +10,12 @@ from cli.upgrade.rules import Affected, Rule, entries_with, values
 from raftstate.chain.destination import stored_destination
 from raftstate.chain.protocols import declared_protocol
 from raftstate.chain.transparent import transparent_proxy_of
-from raftstate.model.address import host_port
+from raftstate.model.address import host_port, is_ip
 from raftstate.model.catalog import InstanceHealth
 from raftstate.model.clusters import peer_of, qualified_name, split_qualified_name
 from raftstate.model.dns_name import CONNECT, QUERY, SERVICE, parse_name, split_domain
 from raftstate.model.plan import HTTP_PROTOCOLS
-from raftstate.model.transparent import REGISTERED_ADDRESS
+from raftstate.model.transparent import REGISTERED_ADDRESS, TRANSPARENT
 
 _FORWARDED_HOST = "have the load balancer set or remove X-Forwarded-Host, so that clients cannot choose the hostname"
 
@@ -28,6 +28,16 @@ def _destinations(inventory: Inventory) -> Iterator[Affected]:
             yield Affected("service-defaults", name, change, f"callers that need failover must call {name} by name")
         elif found is not None and found.has_multiple_hosts:
             yield Affected("service-defaults", name, "its wildcard also allows calls without TLS SNI")
+
+
+def _requested_hosts(inventory: Inventory) -> Iterator[Affected]:
+    defaults = (entry for kind in ("proxy-defaults", "service-defaults") for _, entry in inventory.entries(kind))
+    modes = {entry.get("Mode") for entry in defaults} | {proxy.mode for _, proxy in inventory.sidecars}
+    change = "behind a transparent proxy, a Host or SNI selects it only if that name resolves to the dialed address"
+    for name, entry in inventory.entries("service-defaults") if TRANSPARENT in modes else ():
+        found = stored_destination(entry)
+        if found is not None and not all(map(is_ip, found.addresses)):
+            yield Affected("service-defaults", name, change, "have its callers use their sidecar's DNS resolver")
 
 
 def _maintenance(inventory: Inventory) -> Iterator[Affected]:
@@ -167,6 +177,7 @@ def _endpoint(row: InstanceHealth) -> str:
 
 RULES: tuple[Rule, ...] = (
     _destinations,
+    _requested_hosts,
     _maintenance,
     _prefix_rewrites,
     _forwarded_hosts,

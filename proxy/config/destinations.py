@@ -35,6 +35,8 @@ class Destinations:
         """The IP addresses of external services as ``HOST:PORT``, which tells the gateway where a call must go."""
         self.hosts_by_port: dict[int, dict[str, str]] = {}
         """The hostnames and wildcards of external services."""
+        self._hostnames: dict[str, list[str]] = {}
+        """By upstream: the hostnames of an external service, without wildcards."""
         self._restricted = frozenset(config.restricted)
         for service in config.services:
             self._add(service)
@@ -54,6 +56,8 @@ class Destinations:
                 self.dialed[endpoint] = host_port(host, service.port)
             else:
                 self.hosts_by_port.setdefault(service.port, {}).setdefault(host, name)
+                if "*" not in host:
+                    self._hostnames.setdefault(name, []).append(host)
         for instance in service.instances:
             with suppress(ValueError):  # registered with a hostname
                 endpoint = ip_address(instance.address).packed, instance.port
@@ -66,6 +70,11 @@ class Destinations:
     def has_hosts(self, port: int) -> bool:
         """Whether the hostname can decide where a connection to a port goes."""
         return port in self.hosts_by_port or port in self.config.restricted_ports
+
+    def siblings(self, hosts: tuple[str, ...], port: int) -> list[str]:
+        """Return the other hostnames that are listed in the ``Destination`` of any of these hosts."""
+        listed = (item for host in hosts for item in self._hostnames.get(self.for_host(host, port), ()))
+        return [item for item in listed if item not in hosts]
 
     def for_host(self, host: str, port: int) -> str:
         """Return the upstream whose ``Destination`` matches a hostname, `RESTRICTED` or ``""``.

@@ -36,6 +36,8 @@ from raftstate.model.transparent import (
 
 FIRST_BYTES_WAIT_S = 0.25
 """How long a client has to name its host. In some protocols the server speaks first."""
+DIALED_MAX = 512
+"""The length of the dialed names, which share a control frame with the name of the service."""
 IpAddress = IPv4Address | IPv6Address
 
 
@@ -78,9 +80,13 @@ class Egress:
             self.block(accepted, str(address), port, LOCAL_HOST)
         elif self._is_restricted(address, port):
             self.block(accepted, str(address), port, UNREADABLE)
-        elif len(names) != 1 and (destinations.has_hosts(port) or destinations.config.mesh_destinations_only):
+        elif (
+            destinations.siblings(names, port)
+            if len(names) == 1
+            else destinations.has_hosts(port) or destinations.config.mesh_destinations_only
+        ):
             self._undecided += 1
-            self._tasks.spawn(self._route_by_first_bytes(accepted, address, port))
+            self._tasks.spawn(self._find_route(accepted, address, port, reads_host=len(names) != 1))
         else:
             self._route(accepted, address, port, names)
 
@@ -91,10 +97,11 @@ class Egress:
         settings = self._config.destinations.config
         return port in settings.agent_ports and not settings.agent_on_loopback and _is_local(address)
 
-    async def _route_by_first_bytes(self, accepted: AcceptedSocket, address: IpAddress, port: int) -> None:
+    async def _find_route(self, accepted: AcceptedSocket, address: IpAddress, port: int, *, reads_host: bool) -> None:
         try:
             try:
-                names = await self._candidates(await _read_host(self._poller, accepted), address, port)
+                requested = await _read_host(self._poller, accepted) if reads_host else ""
+                names = await self._candidates(requested, address.packed, port)
             except BaseException:
                 accepted.close()
                 raise
@@ -104,30 +111,38 @@ class Egress:
         finally:
             self._undecided -= 1
 
-    async def _candidates(self, requested: str, address: IpAddress, port: int) -> tuple[str, ...]:
-        """Return the possible hostnames of a connection, the most likely first. ``requested``: its SNI or Host."""
-        names = self.names.by_address.get(address.packed, ())
-        if requested:
-            return (requested,) if requested in names else (requested, *names)
-        if names:
-            return names
+    async def _candidates(self, requested: str, packed: bytes, port: int) -> tuple[str, ...]:
+        """Return the possible hostnames of a connection, the most likely first.
+
+        ``requested`` is its SNI or Host, which selects a ``Destination`` only if it resolves to the dialed address.
+        """
+        destinations, names = self._config.destinations, self.names.by_address.get(packed, ())
+        if requested in names:
+            return (requested,)
+        if requested and (
+            not destinations.for_host(requested, port) or await self._lookups.resolving_to(packed, [requested])
+        ):
+            return requested, *names
+        if names:  # the app may know the address by a further name, which it has resolved elsewhere
+            siblings = destinations.siblings(names, port)
+            return *names, *await self._lookups.resolving_to(packed, siblings, FIRST_BYTES_WAIT_S)
         # The app has not used this sidecar's resolver.
-        hosts = [host for host in self._config.destinations.hosts_by_port.get(port, ()) if "*" not in host]
-        return await self._lookups.resolving_to(address.packed, hosts)
+        hosts = [host for host in destinations.hosts_by_port.get(port, ()) if "*" not in host]
+        return await self._lookups.resolving_to(packed, hosts)
 
     def _route(self, accepted: AcceptedSocket, address: IpAddress, port: int, names: tuple[str, ...]) -> None:
-        destinations = self._config.destinations
+        destinations, resolved = self._config.destinations, self.names.by_address.get(address.packed, ())
         for name in names:
             if (upstream := destinations.for_host(name, port)) == RESTRICTED:
                 self.block(accepted, name, port, UNREADABLE)
                 return
             if upstream:
-                self._to_upstream(upstream, accepted, host_port(name, port))
+                others = {item for item in (*names, *resolved) if destinations.for_host(item, port) == upstream}
+                self._to_upstream(upstream, accepted, _dialed(name, sorted(others - {name}), port))
                 return
         if destinations.config.mesh_destinations_only:
             self.block(accepted, names[0] if names else str(address), port, MESH_ONLY)
             return
-        resolved = self.names.by_address.get(address.packed, ())
         confirm = None if len(resolved) == 1 else partial(self._confirm, address.packed)
         host = resolved[0] if resolved else str(address)
         addresses = [address, *self._fallback(address, port)]
@@ -225,6 +240,15 @@ async def _read_host(poller: Poller, accepted: AcceptedSocket) -> str:
     finally:
         preread.stop(None)
     return accepted.server_name
+
+
+def _dialed(name: str, others: list[str], port: int) -> str:
+    """Return the names of a dialed address for the gateway, which lets a request's Host choose only among them."""
+    text = host_port(name, port)
+    for other in others:
+        if len(longer := f"{text} {host_port(other, port)}") <= DIALED_MAX:
+            text = longer
+    return text
 
 
 def _is_listener(fd: int, peer: tuple[Any, ...], packed: bytes, port: int) -> bool:

@@ -91,6 +91,8 @@ def test_only_the_setups_that_0_5_0_changes_are_named_for_0_4_0(
         for one in (
             entry("service-defaults", "one", Destination={"Addresses": ["a.example"], "Port": 80}),
             entry("service-defaults", "two", Destination={"Addresses": ["a.example", "b.example"], "Port": 81}),
+            entry("service-defaults", "ip", Destination={"Addresses": ["192.0.2.8"], "Port": 80}),
+            entry("service-defaults", "front", Mode="transparent"),
             entry("service-defaults", "db", TransparentProxy={"DialedDirectly": True}),
             entry("api-gateway", "lb", Listeners=[listener]),
             entry("http-route", "app", Parents=[{"Name": "lb"}], Rules=[rule]),
@@ -118,7 +120,9 @@ def test_only_the_setups_that_0_5_0_changes_are_named_for_0_4_0(
             ("service", "db", "db-2 on server-1, which has no sidecar"),
             ("service", "vip", "192.0.2.9"),
             ("service", "web", "calls to api@eu.peer"),
+            ("service-defaults", "one", "Host or SNI"),
             ("service-defaults", "two", "reaches only that one"),
+            ("service-defaults", "two", "Host or SNI"),
         ]
         assert wait_until(
             lambda: api.get("/v1/health/state/critical", {"filter": 'ServiceID == "admin"'}).json(), PATIENCE_S

@@ -13,6 +13,8 @@ CALLS = 3
 """For each address of a target, so that a wrong endpoint among right ones is found."""
 TIMEOUT_S = 15
 RESULT = "result "
+HOST, PROXY, SNI = "host", "proxy", "sni"
+"""How a call names a host: in its header, also in the URL as for a forward proxy, or in a TLS ClientHello."""
 
 
 def serve(identity: str, *ports: str) -> None:
@@ -67,12 +69,24 @@ def _endpoints(host: str, port: int) -> list[tuple[str, int]]:
         return []
 
 
-def _call(host: str, endpoint: tuple[str, int]) -> object:
+def _client_hello(host: str) -> bytes:
+    import ssl
+
+    sent = ssl.MemoryBIO()
+    with suppress(ssl.SSLWantReadError):
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_bio(ssl.MemoryBIO(), sent, server_hostname=host).do_handshake()
+    return sent.read()
+
+
+def _call(host: str, endpoint: tuple[str, int], style: str) -> object:
     from http.client import HTTPConnection, HTTPException
 
     connection = HTTPConnection(*endpoint, timeout=TIMEOUT_S)
+    authority = f"{host}:{endpoint[1]}"
     try:
-        connection.request("GET", "/", headers={"Host": f"{host}:{endpoint[1]}"})
+        if style == SNI:  # the backend ignores the lines before a request's end
+            connection.send(_client_hello(host) + b"\n")
+        connection.request("GET", f"http://{authority}/" if style == PROXY else "/", headers={"Host": authority})
         response = connection.getresponse()
         return json.load(response) if response.status == 200 else None
     except (OSError, HTTPException):
@@ -82,10 +96,11 @@ def _call(host: str, endpoint: tuple[str, int]) -> object:
 
 
 def call() -> None:
-    """Read lists of hosts and ports, and print the replies of each. A failure is null."""
+    """Read lists of hosts, ports, requested hosts and styles, and print the replies of each. A failure is null."""
 
-    def replies(target: tuple[str, int]) -> list[object]:
-        return [_call(target[0], endpoint) for endpoint in _endpoints(*target) * CALLS] or [None]
+    def replies(target: tuple[str, int, str, str]) -> list[object]:
+        host, port, requested, style = target
+        return [_call(requested or host, endpoint, style) for endpoint in _endpoints(host, port) * CALLS] or [None]
 
     with ThreadPoolExecutor(16) as pool:
         for line in sys.stdin:

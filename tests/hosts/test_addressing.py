@@ -44,6 +44,9 @@ class Target(NamedTuple):
     replies: frozenset[Reply]
     """The only ones that are right."""
     must_arrive: bool = True
+    requested: str = ""
+    """The ``Host`` or SNI, if it is not the host that is dialed."""
+    style: str = naming_apps.HOST
 
     def is_violated_by(self, replies: list[Any]) -> bool:
         may_fail = not (self.must_arrive and self.replies)
@@ -143,11 +146,14 @@ class World:
     def violations(self, targets: list[Target]) -> list[str]:
         assert self._caller.stdin
         assert self._caller.stdout
-        self._caller.stdin.write(json.dumps([target[:2] for target in targets]) + "\n")
+        self._caller.stdin.write(
+            json.dumps([(item.host, item.port, item.requested, item.style) for item in targets]) + "\n"
+        )
         line = next(line for line in self._caller.stdout if line.startswith(naming_apps.RESULT))
         results = zip(targets, json.loads(line.removeprefix(naming_apps.RESULT)), strict=True)
         return [
-            f"{target.host}:{target.port} gave {replies}, not {sorted(target.replies)}"
+            f"{target.host}:{target.port} ({target.style} {target.requested}) "
+            f"gave {replies}, not {sorted(target.replies)}"
             for target, replies in results
             if target.is_violated_by(replies)
         ]
@@ -190,6 +196,8 @@ class Mesh:
                 ("wild", {f"*.site{seed}.example": numbers[3]}, OUTSIDE_PORTS[0]),
             )
         ]
+        self.unlisted = numbers[4:7]
+        """The last bytes of addresses that no ``Destination`` covers."""
         self.externals[-1].protocol = "tcp"  # the only one that a wildcard supports
 
     def start(self) -> None:
@@ -306,6 +314,27 @@ class Mesh:
                 allowed[f"{external.name}.virtual.consul"] = set().union(*allowed.values())
             for host, answers in allowed.items():
                 yield Target(host, external.port, frozenset(answers if external.is_allowed else ()))
+        yield from self._other_hosts()
+
+    def _other_hosts(self) -> Iterator[Target]:
+        """Yield calls whose ``Host`` or SNI is that of a ``Destination``, but which dial something else."""
+        site, _, wild = self.externals
+        (first, one), (second, two), _ = site.hosts.items()
+        ((wildcard, three),) = wild.hosts.items()
+        under_wildcard, (bare, named, shared) = wildcard.replace("*", f"h{three}"), self.unlisted
+        dialed = {f"192.0.2.{bare}": bare, f"h{named}.a.example": named}
+        dialed |= {f"h{shared}.{domain}.example": shared for domain in "ab"}
+
+        def arrival(number: int, is_allowed: bool = True) -> frozenset[Reply]:
+            return frozenset({("outside", f"192.0.2.{number}", site.port)} if is_allowed else ())
+
+        for style in (naming_apps.HOST, naming_apps.PROXY, naming_apps.SNI):
+            for requested in (second, under_wildcard):
+                for host, number in dialed.items():
+                    yield Target(host, site.port, arrival(number), True, requested, style)
+                if style != naming_apps.SNI or site.protocol == "tcp":
+                    yield Target(first, site.port, arrival(one, site.is_allowed), True, requested, style)
+        yield Target(f"192.0.2.{two}", site.port, arrival(two, site.is_allowed), True, second)
 
     def _names(self, service: Service) -> Iterator[Target]:
         name, is_local = service.name, service.cluster is self.world.local

@@ -77,14 +77,14 @@ class ExternalEndpoints:
     def select(self, dialed: str, requested: str = "") -> Instance | None:
         """Return the only instance that a call may go to; None if any endpoint will do. Raises :class:`NoSuchHost`.
 
-        ``dialed`` is the ``HOST:PORT`` that the caller's sidecar reports, and ``requested`` the call's SNI or
-        ``Host``. The latter overrides a dialed hostname, which the sidecar infers from a possibly shared address.
+        ``dialed`` is the ``HOST:PORT`` that the caller's sidecar reports, followed by any other names of the same
+        address, separated by spaces. ``requested`` is the call's SNI or ``Host``, which chooses only among those.
         """
         endpoint = self._match_requested(requested) if requested else None
         if dialed:
-            name, port = _split(dialed)
-            if endpoint is None or not is_hostname(name):
-                endpoint = self._match(name, port)
+            first, *others = (self._match(*_split(item)) for item in dialed.split(" "))
+            if endpoint is None or endpoint not in others:
+                endpoint = first
             if endpoint is None:
                 raise NoSuchHost(f"{dialed[:300]!r} is not among the addresses of its Destination")
         if endpoint is None and not self.hosts:

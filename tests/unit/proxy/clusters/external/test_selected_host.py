@@ -6,6 +6,7 @@ import asyncio
 import socket
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, suppress
+from itertools import cycle
 
 import h2.connection
 import h2.events
@@ -15,6 +16,7 @@ from proxy.clusters import session_pool
 from proxy.clusters.external import addresses
 from proxy.clusters.external.endpoints import SELECTED_MAX, ExternalEndpoints, NoSuchHost
 from proxy.listeners import transparent
+from proxy.net import host_lookups
 from proxy.net.tasks import Tasks
 from proxy.net.tcp import Address
 from raftstate.model.external import ExternalEndpoint, ExternalService
@@ -45,7 +47,8 @@ class Stage:
         upstream = SidecarUpstream(
             "api.virtual", "api", "", 0, self.protocol, (self.way.endpoint("api"),), on_demand=True
         )
-        config = TransparentConfig(services=(MeshService("api", VIRTUAL, hosts=hosts, port=PORT),))
+        service = MeshService("api", VIRTUAL, hosts=hosts, port=PORT)
+        config = TransparentConfig(mesh_destinations_only=True, services=(service,))
         await self.way.caller.push(upstreams=(upstream,), transparent=config)
 
     async def call(self, target: str, host: str = "unlisted") -> list[str]:
@@ -82,6 +85,16 @@ async def _request_http2(reader: asyncio.StreamReader, writer: asyncio.StreamWri
             return
 
 
+def resolving(monkeypatch: pytest.MonkeyPatch, **hosts: list[str]) -> None:
+    """Answer each of the sidecar's own lookups of ``HOST.example`` with the next of that host's addresses."""
+    answers = {f"{host}.example": cycle(found) for host, found in hosts.items()}
+
+    async def resolve(name: str, port: int) -> list[Address]:
+        return [(socket.AF_INET, (next(answers[name]), port))] if name in answers else []
+
+    monkeypatch.setattr(host_lookups, "resolve", resolve)
+
+
 @pytest.fixture(params=["tcp", "http", "http2"])
 async def stage(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Stage]:
     async def resolve(name: str, port: int) -> tuple[list[Address], float]:
@@ -96,6 +109,7 @@ async def stage(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch)
     real_dial = addresses.dial
     monkeypatch.setattr(addresses, "resolve_with_ttl", resolve)
     monkeypatch.setattr(addresses, "dial", dial)
+    resolving(monkeypatch, **{name.removesuffix(".example"): [address] for name, address in NAMES.items()})
     async with AsyncExitStack() as stack:
         mesh = await stack.enter_async_context(Mesh())
         made = Stage(await stack.enter_async_context(egress(mesh)), request.param, monkeypatch)
@@ -119,6 +133,43 @@ async def test_a_call_to_the_service_is_balanced_unless_its_host_header_names_a_
     assert {address for _ in range(4) for address in await stage.call(VIRTUAL)} == {ONE, TWO}
     hosts = ("two.example", "Two.Example:21000", f"two.example:{PORT}", "one.example")
     assert [await stage.call(VIRTUAL, host) for host in hosts] == [[TWO], [TWO], [TWO], [ONE]]
+
+
+@pytest.mark.parametrize("hosts", [("one.example", "two.example"), ("*.example",)])
+async def test_a_host_header_does_not_divert_a_call_from_the_dialed_name(
+    stage: Stage, hosts: tuple[str, ...]
+) -> None:
+    await stage.destination(*hosts)
+    assert await stage.call("one.example", "two.example") == [ONE]
+    stage.way.caller.sidecar.roles.transparent.listener.egress.names.add("other.test", [socket.inet_aton(ONE)])
+    assert await stage.call("one.example", "two.example") == [ONE]
+
+
+async def test_a_host_header_does_not_divert_a_call_from_an_address_without_a_name(stage: Stage) -> None:
+    await stage.destination("one.example", "two.example")
+    assert [await stage.call(target, "two.example") for target in (ONE, TWO, "192.0.2.3")] == [[ONE], [TWO], []]
+
+
+@pytest.mark.parametrize("stage", ["http", "http2"], indirect=True)
+async def test_a_host_header_chooses_among_the_names_of_an_address(
+    stage: Stage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    resolving(monkeypatch, one=[ONE], two=[ONE])  # the gateway's answers differ, which shows its choice
+    await stage.destination("one.example", "two.example")
+    assert [await stage.call("one.example", host) for host in ("one.example", "two.example")] == [[ONE], [TWO]]
+
+
+@pytest.mark.parametrize("stage", ["tcp"], indirect=True)
+async def test_an_app_with_its_own_resolver_reaches_a_host_whose_answers_rotate(
+    stage: Stage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pool = ["192.0.2.7", "192.0.2.8", "192.0.2.9"]
+    resolving(monkeypatch, two=pool)
+    monkeypatch.setattr(host_lookups, "CACHE_S", 0)
+    await stage.destination("*.example")
+    assert await stage.call(pool[2], "two.example") == [TWO]
+    resolving(monkeypatch, two=[TWO])
+    assert [await stage.call(target, "two.example") for target in (pool[0], TWO, ONE)] == [[TWO], [TWO], []]
 
 
 async def test_a_wildcard_covers_no_internal_address_and_no_other_name(stage: Stage) -> None:
@@ -158,7 +209,9 @@ def endpoints_of(*hosts: str) -> ExternalEndpoints:
     [
         ("[2001:db8::1]:8080", "", "2001:DB8:0::1"),
         ("127.0.0.1:8080", "a.example", "127.0.0.1"),
-        ("a.example:8080", "x.db.example", "x.db.example"),
+        ("a.example:8080", "x.db.example", "a.example"),
+        ("a.example:8080 x.db.example:8080", "X.db.example", "x.db.example"),
+        ("a.example:8080 x.db.example:8080", "y.db.example", "a.example"),
         ("", "127.0.0.1:21000", None),
         ("", "*.db.example", None),
         ("", "a b.db.example", None),
