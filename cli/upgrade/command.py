@@ -18,7 +18,7 @@ from cli.flags import Args, Commands, Flag, duration
 from cli.member_versions import mixed_versions, version_of
 from cli.output import echo, note, one_line, print_json, print_table
 from cli.upgrade.inventory import Inventory
-from cli.upgrade.preview import Preview, preview
+from cli.upgrade.preview import Preview, preview, release
 from cli.upgrade.progress import ClusterIdentity, Progress
 from node.version import LICTOR_VERSION
 
@@ -125,6 +125,12 @@ def wait_until_healthy(api: Api, node: str, already_failing: dict[str, str], tim
     "upgrade",
     Flag("node", "only this node; may be repeated (default: all)", "NAME", many=True),
     Flag("dry-run", "show the order, and the objects whose behavior will change", switch=True),
+    Flag(
+        "from",
+        "with -dry-run: the oldest release that still runs (default: that of the oldest agent)",
+        "VERSION",
+        parse=release,
+    ),
     Flag("json", "with -dry-run: print JSON", switch=True),
     Flag("within", "how long a node may take to become healthy again (default 5m)", "TIME", parse=duration),
     Flag("progress", f"file that records the upgraded nodes (default {PROGRESS_FILE})", "FILE"),
@@ -144,8 +150,8 @@ def upgrade(args: Args) -> int:
     changes nothing.
     """
     command, dry_run = program(args), args.boolean("dry-run")
-    if args.boolean("json") and not dry_run:
-        raise UsageError("lictor upgrade: -json requires -dry-run")
+    if not dry_run and (args.boolean("json") or args.given("from")):
+        raise UsageError("lictor upgrade: -json and -from require -dry-run")
     if not (command or dry_run):
         raise UsageError("lictor upgrade: the command that upgrades a node is missing. See: lictor upgrade -help")
     api, timeout_s = Api.of(args), args.seconds("within", HEALTH_TIMEOUT_S)
@@ -161,7 +167,7 @@ def upgrade(args: Args) -> int:
     if not args.boolean("json"):
         _print_plan(plan, command, progress.done if progress else ())
     if dry_run or progress is None:
-        found = preview(Inventory(api), (member.version for member in members))
+        found = preview(Inventory(api), (member.version for member in members), args.text("from"))
         if args.boolean("json"):
             nodes = [
                 {"Name": item.name, "Type": item.role, "Address": item.address, "Version": item.version}

@@ -31,15 +31,17 @@ class Preview(Wire, frozen=True):
     """Why the list may be incomplete."""
 
 
-def preview(inventory: Inventory, versions: Iterable[str]) -> Preview:
-    """Apply the rules of every release that one of the versions, those of the cluster's agents, does not include."""
-    oldest = min(map(_numbers, versions))
+def preview(inventory: Inventory, agent_versions: Iterable[str], since: str = "") -> Preview:
+    """Apply the rules of every release after ``since``, or else after that of the oldest agent."""
+    oldest = min(map(_numbers, [since] if since else agent_versions))
     changes: list[Change] = []
     unchecked: dict[str, None] = {}
-    for release, rules in RULES.items():
-        for rule in rules if oldest < _numbers(release) else ():
+    if not since and oldest >= max(map(_numbers, RULES)):
+        unchecked["all agents are upgraded. If proxies still run an older release, name it with -from VERSION"] = None
+    for version, rules in RULES.items():
+        for rule in rules if oldest < _numbers(version) else ():
             try:
-                changes += (Change(release, *affected) for affected in rule(inventory))
+                changes += (Change(version, *affected) for affected in rule(inventory))
             except NoAgent:
                 raise
             except CliError as error:
@@ -49,6 +51,13 @@ def preview(inventory: Inventory, versions: Iterable[str]) -> Preview:
     return Preview(sorted(dict.fromkeys(changes), key=lambda item: (item.kind, item.name)), list(unchecked))
 
 
+def release(text: str) -> str:
+    """Parse the value of ``-from``. Raises ValueError."""
+    if not re.fullmatch(r"v?\d+\.\d+(\.\d+)?", text):
+        raise ValueError("a version such as 0.4.0")
+    return text
+
+
 def _numbers(version: str) -> tuple[int, ...]:
-    """Return the numbers of a version; those of the first one for a range, and none if it is unknown."""
-    return tuple(map(int, re.findall(r"\d+", version)[:3]))
+    """Return the numbers of a version; those of the first one for a range, and zeros if it is unknown."""
+    return (*map(int, re.findall(r"\d+", version)), 0, 0, 0)[:3]

@@ -12,6 +12,7 @@ import pytest
 from cli.main import main
 from cli.upgrade import command as upgrade
 from cli.upgrade.command import Member, upgrade_order
+from node.version import LICTOR_VERSION
 from tests.support.fake_agent import FakeAgent, agent
 
 NODES = {"web": "client", "server-1": "server", "server-2": "server", "server-3": "server"}
@@ -195,7 +196,7 @@ def test_a_newly_failing_check_stops_the_upgrade(
     assert "check new of server-2 is critical: down" in capsys.readouterr().err
 
 
-def preview_of(replies: dict[str, Any], capsys: pytest.CaptureFixture[str], cluster: Cluster) -> str:
+def preview_of(replies: dict[str, Any], capsys: pytest.CaptureFixture[str], cluster: Cluster, *flags: str) -> str:
     def answer(number: int, path: str) -> Any:
         reply = replies.get(path.partition("?")[0])
         return (
@@ -207,7 +208,7 @@ def preview_of(replies: dict[str, Any], capsys: pytest.CaptureFixture[str], clus
         )
 
     with agent(answer) as fake:
-        assert run(fake, "-dry-run") == 0
+        assert run(fake, "-dry-run", *flags) == 0
     return capsys.readouterr().out
 
 
@@ -239,3 +240,13 @@ def test_a_dry_run_says_what_it_could_not_read(
     assert "No object behaves differently" in preview_of({}, capsys, cluster)
     out = preview_of({"/v1/config/http-route": reply}, capsys, cluster)
     assert ("Not everything was checked" in out, "No object behaves differently" in out) == (True, False)
+
+
+def test_a_dry_run_gives_no_all_clear_for_proxies_behind_upgraded_agents(capsys: pytest.CaptureFixture[str]) -> None:
+    cluster = Cluster()
+    members = [row | {"Tags": row["Tags"] | {"lictor": LICTOR_VERSION}} for row in cluster.found("/v1/agent/members")]
+    entry = {"Name": "db", "Destination": {"Addresses": ["a.example", "b.example"], "Port": 5432}}
+    replies = {"/v1/agent/members": members, "/v1/config/service-defaults": [entry]}
+    out = preview_of(replies, capsys, cluster)
+    assert ("name it with -from VERSION" in out, "behave" in out) == (True, False)
+    assert "- service-defaults db: " in preview_of(replies, capsys, cluster, "-from", "0.4")
