@@ -26,7 +26,7 @@ asyncio.run(join_cluster(("127.0.0.1", port), token, directory.name, directory, 
 async def test_a_host_of_an_earlier_release_gets_only_settings_that_it_knows(
     release: Release, tmp_path: Path
 ) -> None:
-    tree = released(tmp_path / "released", release)
+    tree = released(release)
     settings = {"dc1": 'primary_datacenter = "dc1"\nacl_key_list_policy = true'}
     async with federation(tmp_path / "federation", datacenters=1, settings=settings) as fed:
         server = await fed["dc1"].leader()

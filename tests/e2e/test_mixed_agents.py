@@ -86,10 +86,8 @@ def echoes(protocol: str, port: int) -> bool:
 
 
 @pytest.mark.parametrize("release", [V0_3, V0_4], ids=lambda release: release.commit)
-def test_old_and_new_sidecars_call_each_other_under_either_agent(
-    lictor: Mesh, release: Release, tmp_path: Path
-) -> None:
-    tree = released(tmp_path, release)
+def test_old_and_new_sidecars_call_each_other_under_either_agent(lictor: Mesh, release: Release) -> None:
+    tree = released(release)
     code = {"new": {}, "old": {"PYTHONPATH": str(tree)}}
     placements = {f"{age}{host}": (host, code[age]) for age in code for host in (CURRENT_AGENT, OLD_AGENT)}
     callees = {f"{protocol}{placement}": (protocol, placement) for protocol in CLIENTS for placement in placements}
@@ -140,7 +138,7 @@ def test_the_cli_works_against_an_old_agent(lictor: Mesh, release: Release, tmp_
     }
     file = tmp_path / "mesh.json"
     file.write_text(json.dumps(mesh))
-    with old_agent(lictor, released(tmp_path / "released", release)), cleaned(lictor):
+    with old_agent(lictor, released(release)), cleaned(lictor):
         assert "Applied." in lictor.lictor("apply", str(file), host=OLD_AGENT).stdout
         assert json.loads(lictor.lictor("export", "-format=json", host=OLD_AGENT).stdout) == mesh
         assert "Nothing to do" in lictor.lictor("apply", "-prune", str(file), host=OLD_AGENT).stdout
@@ -164,10 +162,8 @@ def status_at(port: int, host: str, path: str) -> int:
 
 
 @pytest.mark.parametrize("release", [V0_3, V0_4], ids=lambda release: release.commit)
-def test_old_and_new_gateways_route_by_host_under_either_agent(
-    lictor: Mesh, release: Release, tmp_path: Path
-) -> None:
-    tree = released(tmp_path, release)
+def test_old_and_new_gateways_route_by_host_under_either_agent(lictor: Mesh, release: Release) -> None:
+    tree = released(release)
     old = {"PYTHONPATH": str(tree)}
     gateways = {"old-at-new": (CURRENT_AGENT, old), "new-at-old": (OLD_AGENT, {}), "old-at-old": (OLD_AGENT, old)}
     *listeners, app_port = free_ports(8080, len(gateways) + 1)

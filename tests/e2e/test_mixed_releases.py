@@ -150,7 +150,7 @@ async def no_way_back(running: Cluster, tree: Path, old: dict[str, Agent], caplo
 async def test_rolling_upgrade_under_writes(
     release: Release, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    tree = released(tmp_path / "released", release)
+    tree = released(release)
     running = Cluster(make_config(tmp_path, 3, 1))
     config = running.config
     with agents() as old, new_field(release.level + 1), new_kind(release.level + 1):

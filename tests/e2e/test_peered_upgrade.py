@@ -114,7 +114,7 @@ def upgrade(name: str, site: Site, traffic: Traffic) -> None:
 
 
 def test_no_call_between_peers_fails_during_their_upgrades(tmp_path: Path) -> None:
-    tree, traffic, sites = released(tmp_path / "released"), Traffic(), {}
+    tree, traffic, sites = released(), Traffic(), {}
     with ExitStack() as stack:
         ports = {
             "tcp": stack.enter_context(serving(socketserver.ThreadingTCPServer(("127.0.0.1", 0), TcpEcho))),

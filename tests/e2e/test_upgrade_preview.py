@@ -38,7 +38,7 @@ def server_of(release: Release, directory: Path) -> Iterator[Api]:
     config.path.write_text(config.path.read_text().replace("http_port = 0", f"http_port = {port}"))
     api = Api(f"127.0.0.1:{port}", wait_s=PATIENCE_S)
     with agents() as running:
-        running["server-1"] = Agent(released(directory / "released", release), config.path, "server-1")
+        running["server-1"] = Agent(released(release), config.path, "server-1")
         assert wait_until(api.is_reachable, PATIENCE_S)
         for source, destination in (("edge", "shop"), ("all", "*"), ("front", "shop")):
             pair = {"source": source, "destination": destination}

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import subprocess
 from collections.abc import Iterator
-from pathlib import Path
 
 import msgspec
 from hypothesis import given, settings
@@ -38,9 +37,9 @@ for line in sys.stdin:
 
 
 @contextlib.contextmanager
-def last_release(directory: Path) -> Iterator[subprocess.Popen[str]]:
+def last_release() -> Iterator[subprocess.Popen[str]]:
     """Run a process that replays logs, one per line, and prints the digest after each command."""
-    arguments = command(released(directory), "-c", REPLAY)
+    arguments = command(released(), "-c", REPLAY)
     with subprocess.Popen(arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
         yield process
 
@@ -72,8 +71,8 @@ def configuration_log(seed: int) -> Iterator[c.Command]:
         yield generator.random.choice((*writes, *writes, *others))
 
 
-def test_random_commands_give_the_same_state(tmp_path: Path) -> None:
-    with last_release(tmp_path) as release:
+def test_random_commands_give_the_same_state() -> None:
+    with last_release() as release:
 
         @settings(max_examples=40, derandomize=True)
         @given(st.lists(state_commands.commands, min_size=10, max_size=60))
@@ -85,16 +84,16 @@ def test_random_commands_give_the_same_state(tmp_path: Path) -> None:
             assert_same_states(release, list(configuration_log(seed)))
 
 
-def test_rows_with_unused_new_fields_give_the_same_state(tmp_path: Path) -> None:
+def test_rows_with_unused_new_fields_give_the_same_state() -> None:
     query = PreparedQuery(id="q1", name="web", service=ServiceQuery("web"))
-    with last_release(tmp_path) as release:
+    with last_release() as release:
         assert_same_states(release, [c.UpsertPreparedQuery(query, new=True), c.SetAutopilot(AutopilotConfig())])
         proxy = ServiceProxy(destination_service_name="web", upstreams=(Upstream(destination_name="db"),))
         sidecar = ServiceInstance("n1", "sidecar", "sidecar", kind="connect-proxy", port=80, proxy=proxy)
         assert_same_states(release, [c.RegisterNode(Node("n1", "10.0.0.1")), c.Txn((c.TxnService("set", sidecar),))])
 
 
-def test_reworded_errors_give_the_same_state(tmp_path: Path) -> None:
+def test_reworded_errors_give_the_same_state() -> None:
     """A rejection may be worded differently; the errors of a transaction change only with the feature level."""
     web = ServiceInstance("n1", "web", "web")
     names = [f"n{number}" for number in range(1000)]
@@ -106,7 +105,7 @@ def test_reworded_errors_give_the_same_state(tmp_path: Path) -> None:
     }
     node = c.RegisterNode(Node("n1", "10.0.0.1"))
     transaction = c.Txn(tuple(c.TxnService("set", service) for service in invalid.values()))
-    with last_release(tmp_path) as release:
+    with last_release() as release:
         assert_same_states(release, [node, *map(c.RegisterService, invalid.values()), transaction])
 
     machine = StateMachine()

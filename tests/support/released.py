@@ -7,8 +7,9 @@ import signal
 import subprocess
 import sys
 import tarfile
+import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -34,10 +35,19 @@ RELEASES = (V0_2, V0_3, V0_4)
 """The releases from which a rolling upgrade is tested, oldest first."""
 
 
-def released(directory: Path, release: Release = RELEASES[-1]) -> Path:
-    """Unpack the release's packages and return their directory. Skips the test if the git history lacks the
-    release.
-    """
+def released(release: Release = RELEASES[-1]) -> Path:
+    """Return the directory of a release's packages, which all tests share. Skips the test if git lacks it."""
+    tree = ROOT / "build" / "released" / release.commit
+    if not tree.exists():
+        tree.parent.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=tree.parent) as temporary:
+            _unpack(release, Path(temporary, "tree"))
+            with suppress(OSError):  # another worker was first
+                Path(temporary, "tree").rename(tree)
+    return tree
+
+
+def _unpack(release: Release, directory: Path) -> None:
     packed = subprocess.run(
         ["git", "-C", str(ROOT), "archive", release.commit, *PACKAGES], capture_output=True, check=False
     )
@@ -51,7 +61,6 @@ def released(directory: Path, release: Release = RELEASES[-1]) -> Path:
     metadata.write_text(f"Metadata-Version: 2.1\nName: lictor\nVersion: {release.reported_version}\n")
     # Compiled once, and not by each of the processes that start together.
     subprocess.run(command(directory, "-c", "import node.main, node.host_services, node.server.node"), check=True)
-    return directory
 
 
 def command(tree: Path, *arguments: str) -> list[str]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import subprocess
 from collections.abc import Callable, Sequence
-from pathlib import Path
 
 import msgspec
 import pytest
@@ -206,9 +205,7 @@ def filled(kind):
     ],
     ids=[release.commit for release in RELEASES],
 )
-def test_a_released_agent_can_parse_a_full_report(
-    release: Release, parser: str, watch: Watch, tmp_path: Path
-) -> None:
+def test_a_released_agent_can_parse_a_full_report(release: Release, parser: str, watch: Watch) -> None:
     class Busy(Counted):
         def report(self) -> ProxyReport:
             return ProxyReport(traffic=(filled(CallerCounts),), ejected=(filled(EjectedInstance),))
@@ -220,7 +217,5 @@ def test_a_released_agent_can_parse_a_full_report(
         "parser.loads(sys.stdin.buffer.read(), SidecarTraffic)"
     )
     report = to_json(reports.report_if_due(10.0))
-    done = subprocess.run(
-        command(released(tmp_path, release), "-c", script), input=report, capture_output=True, check=False
-    )
+    done = subprocess.run(command(released(release), "-c", script), input=report, capture_output=True, check=False)
     assert done.returncode == 0, done.stderr.decode()

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -44,8 +43,8 @@ def smallest_entries(arguments: list[str]) -> list[Any]:
     return list(json.loads(subprocess.run(arguments, capture_output=True, check=True).stdout))
 
 
-def test_exactly_the_keys_added_since_the_last_release_declare_the_new_level(tmp_path: Path) -> None:
-    known = smallest_entries(command(released(tmp_path), "-c", SMALLEST_ENTRIES))
+def test_exactly_the_keys_added_since_the_last_release_declare_the_new_level() -> None:
+    known = smallest_entries(command(released(), "-c", SMALLEST_ENTRIES))
     current = smallest_entries([sys.executable, "-c", SMALLEST_ENTRIES])
     assert [one for one in known if one not in current] == []
     for kind, entry in current:
