@@ -52,7 +52,7 @@ def _maintenance(inventory: Inventory) -> Iterator[Affected]:
 def _prefix_rewrites(inventory: Inventory) -> Iterator[Affected]:
     change = "a request gets a 400 if its rewritten path skips another rule, as /apiadmin does with /api stripped"
     routes = dict(inventory.entries("http-route"))
-    if len(list(values(list(routes.values()), "Rules"))) > 1:
+    if len(list(values(list(routes.values()), "Rules"))) > 1 or any(inventory.entries("request-limits")):
         for name, route in routes.items():
             if any(values(route, "Rules.Filters.URLRewrite.Path")) or any(
                 values(route, "Rules.Services.Filters.URLRewrite.Path")

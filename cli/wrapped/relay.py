@@ -22,8 +22,13 @@ from proxy.net.signals import APP_SIGNALS, CONTROL_SIGNALS, survive
 
 JOB_CONTROL_SIGNALS: frozenset[int] = frozenset({signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU})
 RELAYED_SIGNALS = APP_SIGNALS | CONTROL_SIGNALS | JOB_CONTROL_SIGNALS
-IGNORED_SIGNALS = frozenset(number for number in RELAYED_SIGNALS if signal.getsignal(number) == signal.SIG_IGN)
-"""The signals that this process was started to ignore, as by ``nohup``. They are read before any handler is set."""
+IGNORED_SIGNALS = {number for number in RELAYED_SIGNALS if signal.getsignal(number) == signal.SIG_IGN} - {
+    signal.SIGINT
+}
+"""The signals that this process was started to ignore, as by ``nohup``. They are read before any handler is set.
+
+A shell ignores SIGINT for every background job, and scripts stop their sidecars with it all the same.
+"""
 WITNESS_TIMEOUT_S = 5.0
 _PYTHON = "/proc/self/exe" if os.path.exists("/proc/self/exe") else sys.executable
 _WITNESS = (_PYTHON, "-I", "-S", "-", "signal-witness")

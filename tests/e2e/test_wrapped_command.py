@@ -181,7 +181,15 @@ def test_ctrl_z_suspends_the_whole_job_and_ignored_signals_stay_ignored(agent: s
 @pytest.mark.parametrize("words", ["connect -register -name heir", "lock heir"])
 def test_a_command_inherits_ignored_signals_and_descriptors_but_no_stored_socket(agent: str, words: str) -> None:
     caller = 'trap "" HUP INT; export LISTEN_PID=$$ LISTEN_FDS=1; exec "$@" 3</dev/null 7<&0'
-    script = "kill -HUP $$ $PPID; kill -INT $$ $PPID; cat <&7; ls /proc/$$/fd; exit 7"
+    script = "kill -HUP $$ $PPID; cat <&7; ls /proc/$$/fd; exit 7"
     command = ["sh", "-c", caller, "sh", *LICTOR, *words.split(), "-http-addr", agent, "--", "sh", "-c", script]
     result = subprocess.run(command, input=b"input\n", stdout=subprocess.PIPE, timeout=2 * PATIENCE_S, check=False)
     assert (result.returncode, result.stdout.split()) == (7, [b"input", b"0", b"1", b"2", b"7"])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("words", ["connect -register -name job", "lock job"])
+def test_sigint_stops_a_background_job_of_a_script(agent: str, words: str) -> None:
+    command = [*LICTOR, *words.split(), "-http-addr", agent, "--", "sh", "-c", "kill -INT $PPID; exec sleep 600"]
+    result = subprocess.run(["sh", "-c", '"$@" & wait $!', "sh", *command], timeout=2 * PATIENCE_S, check=False)
+    assert result.returncode == 130
