@@ -57,6 +57,7 @@ class LocalAgent:
             self.views,
             directory / "leaves",
             is_registered=self._has_instance,
+            services=lambda: {item.row.service for item in self.local.services.values()},
             retention_s=options.cache_retention_s,
             datacenter=options.datacenter,
         )

@@ -7,6 +7,7 @@ A leaf is renewed at two thirds of its lifetime, with jitter to spread the load 
 changes. If renewal fails, the old leaf stays in use.
 
 The leaf of an instance is no longer renewed once the instance is deregistered, and its file is deleted soon after.
+The same goes for the leaf of a whole service that was registered here, once API clients stop requesting it.
 """
 
 from __future__ import annotations
@@ -17,10 +18,11 @@ import importlib
 import logging
 import random
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from types import ModuleType
+from typing import NamedTuple
 
 import msgspec
 
@@ -55,6 +57,16 @@ SWEEPS = 20
 
 Key = tuple[str, str]
 """A leaf's service and instance."""
+
+
+class _SavedLeaf(NamedTuple):
+    """The contents of a leaf's file. Older agents reject the last field, so it is written only if it is true."""
+
+    service: str
+    instance: str
+    leaf: msgspec.Raw
+    was_registered: bool = False
+    """For the leaf of a whole service: whether the service has been registered here."""
 
 
 class LeafEntry(Observable):
@@ -108,10 +120,17 @@ class LeafManager:
         directory: Path,
         *,
         is_registered: Callable[[str, str], bool],
+        services: Callable[[], Collection[str]],
         retention_s: float,
         datacenter: str = "dc1",
     ) -> None:
-        """``is_registered`` takes a service and an instance. ``retention_s``: see `AgentOptions`."""
+        """``is_registered`` takes a service and an instance, and ``services`` returns the registered names.
+
+        ``retention_s``: see `AgentOptions`.
+        """
+        self._services = services
+        self._is_gone: dict[Key, bool] = {}
+        """For each leaf of a whole service that has been registered here: whether it no longer is."""
         self._is_registered, self._retention_s = is_registered, retention_s
         self._backend, self._directory = backend, directory
         self._datacenter = datacenter
@@ -126,7 +145,7 @@ class LeafManager:
     async def start(self) -> None:
         """Start watching the root certificates, and deleting unused leaves."""
         self._roots = self._views.acquire("connect.roots")
-        self._unused_s = await asyncio.to_thread(self._scan)
+        self._unused_s, self._is_gone = await asyncio.to_thread(self._scan)
         self._tasks.spawn(self._sweep())
 
     async def stop(self) -> None:
@@ -138,13 +157,22 @@ class LeafManager:
         """Return the trust bundle, None while it is not known."""
         return next(iter(self._roots.typed(CARoots)), None)
 
-    def requested(self, service: str) -> LeafEntry:
-        """Return the entry of a service's leaf for an API client. Raises Busy if there are too many of them."""
+    @contextmanager
+    def requested(self, service: str) -> Iterator[LeafEntry]:
+        """Hold the entry of a service's leaf for an API client. Raises Busy if there are too many of them."""
         if (service, "") not in self._entries and sum(not instance for _, instance in self._entries) >= ENTRIES_MAX:
             raise Busy(
                 f"this agent has reached its limit of {ENTRIES_MAX} leaf certificates; request fewer services from it"
             )
-        return self.entry(service)
+        if service in self._services():
+            self._is_gone[service, ""] = False
+        entry = self.entry(service)
+        entry.refcount += 1
+        try:
+            yield entry
+        finally:
+            entry.refcount -= 1
+            entry.used_at = asyncio.get_running_loop().time()
 
     def entry(self, service: str, instance: str = "") -> LeafEntry:
         """Return a leaf's entry. From the first call on, the leaf is requested and renewed."""
@@ -185,7 +213,8 @@ class LeafManager:
             return False
         if entry.instance and not self._is_registered(entry.service, entry.instance):
             return True
-        return asyncio.get_running_loop().time() - entry.used_at > IDLE_TIMEOUT_S
+        timeout_s = self._retention_s if self._is_gone.get((entry.service, entry.instance)) else IDLE_TIMEOUT_S
+        return asyncio.get_running_loop().time() - entry.used_at > timeout_s
 
     async def _sweep(self) -> None:
         """Delete the files of unused leaves after a delay, because a restarting sidecar also deregisters.
@@ -196,39 +225,51 @@ class LeafManager:
         while True:
             await asyncio.sleep(interval_s)
             elapsed_s = interval_s if self._backend.contact().known_leader else 0.0
+            registered = {(service, "") for service in self._services()} & self._unused_s.keys()
+            self._is_gone = {key: key not in registered for key in registered.union(self._is_gone)}
             for key in tuple(self._unused_s):
                 entry = self._entries.get(key)
                 if entry is not None and self._is_idle(entry):
                     entry.due.set()  # ends its task
-                if (entry is not None and entry.refcount) or self._is_registered(*key):
+                if (
+                    (entry is not None and entry.refcount)
+                    or self._is_gone.get(key) is False
+                    or self._is_registered(*key)
+                ):
                     self._unused_s[key] = 0.0
                     continue
                 self._unused_s[key] += elapsed_s
-                is_due = self._unused_s[key] >= (self._retention_s if key[1] else IDLE_TIMEOUT_S)
+                is_due = self._unused_s[key] >= (
+                    self._retention_s if key[1] or key in self._is_gone else IDLE_TIMEOUT_S
+                )
                 if is_due and elapsed_s and entry is None:
                     del self._unused_s[key]
+                    self._is_gone.pop(key, None)
                     try:
                         await asyncio.to_thread(self._path(key).unlink, missing_ok=True)
                     except OSError as error:
                         log.warning("cannot delete the leaf certificate and key of %s %s: %s", *key, error)
 
-    def _scan(self) -> dict[Key, float]:
-        """Return how long each saved leaf has been unused, and remove damaged files. Blocks on the disk."""
+    def _scan(self) -> tuple[dict[Key, float], dict[Key, bool]]:
+        """Return `_unused_s` and `_is_gone` for the saved leaves, and remove damaged files. Blocks on the disk."""
+        is_gone: dict[Key, bool] = {}
         unused_s: dict[Key, float] = {}
         with suppress(OSError):
             for path in list(self._directory.iterdir()):
                 with suppress(OSError):  # it may be only temporarily unreadable
                     try:
-                        service, instance, _ = msgspec.json.decode(
-                            path.read_bytes(), type=tuple[str, str, msgspec.Raw]
-                        )
+                        service, instance, _, was_registered = msgspec.json.decode(path.read_bytes(), type=_SavedLeaf)
                     except ValueError:
-                        service = instance = ""
+                        service, instance, was_registered = "", "", False
                     if path == self._path((service, instance)):
-                        unused_s[service, instance] = 0.0 if instance else time.time() - path.stat().st_mtime
+                        unused_s[service, instance] = (
+                            0.0 if instance or was_registered else time.time() - path.stat().st_mtime
+                        )
+                        if was_registered:
+                            is_gone[service, instance] = False  # until the first sweep
                     else:
                         path.unlink()  # damaged, or left by an interrupted write; it may hold a key
-        return unused_s
+        return unused_s, is_gone
 
     def _path(self, key: Key) -> Path:
         return self._directory / file_name("\0".join(key))
@@ -294,9 +335,10 @@ class LeafManager:
                 f"the new one is valid from {leaf.valid_after} to {leaf.valid_before}, so the clocks of this host "
                 "and the leader differ; keeping the current one until they agree"
             )
-        path = self._path((entry.service, entry.instance))
+        name = (entry.service, entry.instance)
+        saved = (*name, leaf, True) if name in self._is_gone else (*name, leaf)
         try:
-            await asyncio.to_thread(write_private, path, msgspec.json.encode((entry.service, entry.instance, leaf)))
+            await asyncio.to_thread(write_private, self._path(name), msgspec.json.encode(saved))
         except OSError as error:
             # The file is needed only after a restart: a full disk must not prevent a renewal.
             log.warning("cannot save the leaf certificate of %s %s: %s", entry.service, entry.instance, error)
@@ -314,7 +356,8 @@ class LeafManager:
     def _load(self, key: Key) -> Leaf | None:
         _leaf_keys()  # imported in this thread, not on the event loop
         try:
-            service, instance, leaf = msgspec.json.decode(self._path(key).read_bytes(), type=tuple[str, str, Leaf])
+            service, instance, raw, _ = msgspec.json.decode(self._path(key).read_bytes(), type=_SavedLeaf)
+            leaf = msgspec.json.decode(raw, type=Leaf)
             datacenter = SpiffeId.parse(leaf.service_uri).datacenter
         except FileNotFoundError:
             return None

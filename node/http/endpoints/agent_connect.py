@@ -80,11 +80,11 @@ async def leaf(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A service's leaf certificate and its locally generated key; a blocking query waits for renewal."""
     service = path_part(request, "service", "service name")
     options = read_options(request.query, request.headers)
-    entry = ctx.agent.leaves.requested(service)
-    hit = entry.leaf is not None
-    certificate = await entry.wait(0, LEAF_WAIT_S)
-    if options.min_index:
-        certificate = await entry.wait(options.min_index, options.wait_s)
+    with ctx.agent.leaves.requested(service) as entry:
+        hit = entry.leaf is not None
+        certificate = await entry.wait(0, LEAF_WAIT_S)
+        if options.min_index:
+            certificate = await entry.wait(options.min_index, options.wait_s)
     headers = query_headers(certificate.modify_index, True, 0, "leader") | {"X-Cache": "HIT" if hit else "MISS"}
     return json_response(certificate, headers=headers)
 

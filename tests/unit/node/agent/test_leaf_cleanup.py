@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from pathlib import Path
 
@@ -84,8 +85,8 @@ async def test_api_clients_cannot_use_up_the_leaves_of_sidecars(
     async with agent(tmp_path, servers) as node:
         await deploy(node, "first")
         await node.get("/v1/agent/connect/ca/leaf/native")
-        with pytest.raises(Busy):
-            node.agent.leaves.requested("another")
+        with pytest.raises(Busy), node.agent.leaves.requested("another"):
+            pass
         await deploy(node, "second")
 
 
@@ -101,3 +102,38 @@ async def test_a_valid_leaf_is_kept_while_the_leaders_clock_is_wrong(
         assert entry.leaf is valid
         servers.ca.ahead_s = 0.0
         await eventually(lambda: entry.leaf is not valid)
+
+
+async def deploy_native(node: Node, service: str) -> None:
+    await node.put("/v1/agent/service/register", {"Name": service, "Connect": {"Native": True}})
+    await node.get(f"/v1/agent/connect/ca/leaf/{service}")
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_the_key_of_a_deregistered_service_is_deleted(tmp_path: Path, servers: Servers, restarts: bool) -> None:
+    async with agent(tmp_path, servers, cache_retention_s=60.0 if restarts else 0.1) as node:
+        await deploy_native(node, "stays")
+        await node.get("/v1/agent/connect/ca/leaf/never-registered")
+        kept = files(tmp_path)
+        await deploy_native(node, "gone")
+        await node.put("/v1/agent/service/deregister/gone")
+        if not restarts:
+            await eventually(lambda: files(tmp_path) == kept)
+            assert node.agent.leaves.cached("gone") is None
+            return
+    async with agent(tmp_path, servers, cache_retention_s=0.1):
+        await eventually(lambda: files(tmp_path) == kept)
+
+
+async def test_a_watched_leaf_is_renewed_after_deregistration(tmp_path: Path, servers: Servers) -> None:
+    async with agent(tmp_path, servers, cache_retention_s=0.1) as node:
+        for service in ("watched", "gone"):
+            await deploy_native(node, service)
+        first = await node.get("/v1/agent/connect/ca/leaf/watched")
+        watch = asyncio.ensure_future(node.get(f"/v1/agent/connect/ca/leaf/watched?index={first['ModifyIndex']}"))
+        for service in ("watched", "gone"):
+            await node.put(f"/v1/agent/service/deregister/{service}")
+        await eventually(lambda: len(files(tmp_path)) == 1)
+        await rotate(servers)
+        assert (await watch)["SerialNumber"] != first["SerialNumber"]
+        await eventually(lambda: not files(tmp_path))
