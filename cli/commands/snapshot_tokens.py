@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from raftstate.model.acl import Token
 
 _EFFECTS = {
+    "command": "this command's own token will stop working",
     "sidecar": "the sidecar of {Name} on {Node} will reject all inbound calls",
     "gateway": "the gateway {Name} on {Node} will get no more updates, and a terminating one will reject all calls",
     "agent": "the agent on {Node} will lose its {Name} token",
@@ -49,12 +50,22 @@ def warn_of_lost_tokens(api: Api, saved: Collection[Token]) -> None:
         usage = api.get("/v1/mesh/tokens").json()
     except CliError:
         usage = {"Users": [], "Unknown": ["this cluster"]}  # an older release
+    own_id = _own_accessor_id(api)
     note(f"Warning: the snapshot lacks {len(lost)} of the current ACL tokens, so the restore deletes them:")
-    for line in _lines(lost, usage["Users"]):
+    for line in _lines(lost, [{"AccessorID": own_id, "Kind": "command"}, *usage["Users"]]):
         note(f"  {one_line(line)}")
     if usage["Unknown"]:
         note(f"Sidecars, gateways and agents of {one_line(', '.join(usage['Unknown']))} may use them too.")
     note(_REMEDY)
+    if own_id in lost:
+        note("If you hold no management token of the snapshot, see docs/tasks/acl.md#recover-access.")
+
+
+def _own_accessor_id(api: Api) -> str:
+    try:
+        return str(api.get("/v1/acl/token/self").json()["AccessorID"])
+    except CliError:
+        return ""
 
 
 def _lines(lost: dict[str, dict[str, Any]], users: Iterable[dict[str, str]]) -> Iterator[str]:

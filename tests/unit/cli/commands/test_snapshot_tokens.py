@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from cli.client import Api
+from cli.commands.snapshot_tokens import warn_of_lost_tokens
 from cli.main import main
 from node.agent.token_users import token_users
 from node.http.context import CONTEXT
@@ -48,3 +50,13 @@ async def test_the_users_of_newer_tokens_are_named(tmp_path: Path, capsys: pytes
     assert "unable to register echo-server-1 again" in warning
     assert "no known user (for people)" in warning
     assert not any(text in warning for text in ("older", new, "may use them too"))
+
+
+async def test_the_commands_own_token_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    async with guarded(tmp_path) as node:
+        token = await token_with(node.backend, 'acl = "write"')
+        await asyncio.to_thread(warn_of_lost_tokens, Api(node.url, token=token), ())
+    warning = capsys.readouterr().err
+    assert "this command's own token" in warning
+    assert "docs/tasks/acl.md#recover-access" in warning
+    assert "no known user" not in warning
