@@ -108,10 +108,12 @@ class Facts(Wire, frozen=True):
     """A description of calls between the two services that keep failing, but do not block this one."""
     remote_problem: Reason | None = None
     """Why a target in another cluster has no instances."""
+    root_valid_from: str = ""
+    """When the active root certificate becomes valid, if that is in the future."""
     is_unexported: bool = False
     """Whether the source is in a peer to which the destination is not exported."""
     remote_caller_problem: Reason | None = None
-    """Why a source in another cluster is not trusted."""
+    """Why a source in another cluster is not trusted, or is given no target."""
     hidden_callers: Reason | None = None
     """The permission that the request's token lacks to see the callers or their sidecars."""
     hidden_callees: Reason | None = None

@@ -228,6 +228,9 @@ def token_error(checks: Iterable[Check]) -> str:
 
 def health_problem(instance: InstanceStatus, service: str) -> Reason | None:
     """Return why an instance is unhealthy, according to its checks, or None."""
+    if instance.maintenance is not None and instance.cluster:
+        remedy = f"when maintenance is finished, in {describe_cluster(instance.cluster)}: lictor maint -disable"
+        return Reason("unhealthy", f"{instance.display_name} is in maintenance mode", f"{remedy} [-service ID]")
     if instance.maintenance is not None:
         flags = "" if instance.maintenance.check_id == NODE_MAINTENANCE else f" -service {shlex.quote(instance.id)}"
         reason = " ".join(instance.maintenance.notes.split()) or "no reason given"

@@ -40,6 +40,9 @@ def probe_reason(facts: Facts, callee: InstanceStatus, probe: ProbeResult) -> Re
     clock_skew = next((side.clock for side in (*facts.callers, callee) if side.clock), "")
     if probe.cause in _CERTIFICATE_CAUSES and clock_skew:
         return Reason("clock", f"{clock_skew} ({probe.text})", CLOCK_REMEDY)
+    if probe.cause in _CERTIFICATE_CAUSES and facts.root_valid_from:
+        text = f"the active root certificate is not valid until {facts.root_valid_from} ({probe.text})"
+        return Reason("certificate", text, "if the clocks are right now, replace it: lictor ca rotate")
     if callee.cluster and probe.cause in ("peer-rejects-us", "app-down", "unusable-answer"):
         text, where = (
             f"{callee.display_name} does not accept the call: {probe.text}",

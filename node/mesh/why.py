@@ -421,6 +421,7 @@ def instance_problems(statuses: Iterable[InstanceStatus], cause: str) -> list[st
             instance.revoked,
             _LOCAL_ONLY if instance.local_only else "",
             instance.hung,
+            "it is in maintenance mode" if instance.maintenance is not None and instance.cluster else "",
             f"it is failing health check {failing}" if failing and instance.cluster else failing,
             instance.jwt_error,
             "; ".join(filter(None, (probe_detail(probe), instance.ejected)))

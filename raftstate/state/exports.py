@@ -5,7 +5,7 @@ Service names are compared without regard to case, as in the catalog.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
 from raftstate.chain.compiler import RESOLVER, ROUTER, SPLITTER, Lookup, compile_plan
@@ -83,6 +83,15 @@ def exported_to(store: Store, peer: str, *, only_routed: bool = False) -> list[s
     if not _is_established(store, peer):
         return []
     return sorted(service for service, peers in _resolved(store, only_routed=only_routed).items() if peer in peers)
+
+
+def applies_routing(entry: Mapping[str, Any], service: str, peer: str) -> bool:
+    """Whether an ``exported-services`` entry applies an exported service's resolver and splitter to a peer."""
+    return any(
+        export.get(ROUTING_FIELD) and export["Name"].lower() in (service.lower(), WILDCARD) and item["Peer"] == peer
+        for export in entry.get("Services") or ()
+        for item in export["Consumers"]
+    )
 
 
 def exported_splits(

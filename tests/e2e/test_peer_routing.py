@@ -148,3 +148,31 @@ async def test_an_ingress_gateway_uses_the_exported_protocol(tmp_path: Path) -> 
         await Workload(stack, us, "edge").start(gateway="api-gateway", config={"bind_address": "127.0.0.1"})
         await wait_until(partial(grpc_versions, port), {b"v1", b"v2"})
         assert await echo_over_websocket(port) == "hello"
+
+
+@pytest.mark.slow
+async def test_why_explains_maintenance_and_redirects_of_an_export(tmp_path: Path) -> None:
+    async with clusters(tmp_path, us={}, eu={}) as made, AsyncExitStack() as stack:
+        us, eu = made["us"], made["eu"]
+        await peer(us, eu, "us", "eu")
+        api = {"Name": "api", "Consumers": [{"Peer": "us"}], "ApplyResolverAndSplitter": True}
+        await eu.put("/v1/config", {"Kind": "exported-services", "Name": "default", "Services": [api]})
+        await allow(eu, "web", "api", Peer="us")
+        await Workload(stack, eu, "api").start()
+        await Workload(stack, us, "web").start("api@eu.peer")
+        await why(us, "web", "api@eu.peer", "nothing")
+
+        await eu.put("/v1/agent/service/maintenance/api-1?enable=true")
+        text = await why(us, "web", "api@eu.peer", "unhealthy")
+        assert "so calls fail" in text
+        assert "is in maintenance mode" in text
+
+        await set_entry(eu, "resolver", "api", Redirect={"Service": "api2"})
+        assert "to api2, which is not exported to peer us" in await why(eu, "web@us.peer", "api", "route")
+        text = await why(us, "web", "api@eu.peer", "route")
+        assert "is exported, but" in text
+        assert "api2" not in text
+
+        await lictor(eu, "services export -name api2 -consumer-peers us")
+        await Workload(stack, eu, "api2").start()
+        assert "to call api2" in await why(eu, "web@us.peer", "api", "denied")

@@ -6,6 +6,7 @@ import asyncio
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from datetime import datetime
 from typing import Any
 
 import msgspec
@@ -20,7 +21,14 @@ from node.http.endpoints.gateways import ingress_routes_to
 from node.http.endpoints.intentions import peer_intentions
 from node.http.endpoints.why_hidden import hidden_instances
 from node.http.endpoints.why_names import external_services
-from node.http.endpoints.why_remote import locate, remote_callees, remote_caller_problem, with_peer_exports
+from node.http.endpoints.why_remote import (
+    locate,
+    no_exported_target,
+    remote_callees,
+    remote_caller_problem,
+    splits_for_peer,
+    with_peer_exports,
+)
 from node.http.errors import BadRequest
 from node.http.evidence import probe_apps
 from node.mesh.call_facts import Facts, RecentCalls, Share, Verdict
@@ -53,6 +61,7 @@ from raftstate.model.clusters import peer_of, qualified_name, service_key, split
 from raftstate.model.filter import BadFilter
 from raftstate.model.identity import Identity
 from raftstate.model.intention import ALLOW_JWT, AUDIT, Intention, without_jwt
+from raftstate.model.peering import ExportedSplit
 from raftstate.model.plan import Plan, ResolverNode, RouterNode, SplitterNode, Target
 from raftstate.model.sidecar import PROBE_TARGETS_MAX, Endpoint, ProbeResult
 from raftstate.model.wire import to_msgpack
@@ -65,6 +74,22 @@ class _Split:
 
     percent: float
     targets: tuple[Target, ...]
+
+
+def _local_splits(exported: Sequence[ExportedSplit]) -> list[_Split]:
+    """Return the splits that a peer is given, with their targets in this cluster."""
+    total = sum(split.weight for split in exported)
+    return [
+        _Split(
+            100 * split.weight / total,
+            tuple(
+                Target("", item.service, subset=item.subset, filter=item.filter, only_passing=item.only_passing)
+                for item in split.targets
+            ),
+        )
+        for split in exported
+        if split.weight
+    ]
 
 
 class FactCollector:
@@ -115,6 +140,13 @@ class FactCollector:
             plan = await self._rows("discovery.chain", Plan, service=destination, **params)
             plan = await with_peer_exports(self._ctx, plan)
         splits, routed_by = self._splits(plan)
+        if (peer := peer_of(self._source_cluster)) and (
+            exported := await splits_for_peer(self._ctx, destination, peer)
+        ):
+            if any(split.weight and split.targets for split in exported):
+                splits, routed_by = _local_splits(exported), f"the resolver or splitter of {destination}"
+            else:
+                caller_problem = caller_problem or await no_exported_target(self._ctx, destination, peer)
         # Failover targets come last.
         targets = list(
             dict.fromkeys(
@@ -202,6 +234,7 @@ class FactCollector:
             hidden_callees=None
             if any(item.is_usable for item in callees)
             else next(filter(None, hidden_targets), None),
+            root_valid_from=self._root_valid_from(),
             is_unexported=await self._is_unexported(destination),
             request=" ".join(self._request_line or ()),
             uses_envoy=bool(sidecars)
@@ -326,6 +359,11 @@ class FactCollector:
         if not await reports() and any(row.status() != CRITICAL for row in sidecars):
             await self._ctx.mesh.refresh()  # it has just started
         return any(row.get("Transparent") for row in await reports())
+
+    def _root_valid_from(self) -> str:
+        bundle = self._ctx.agent.leaves.roots()
+        start = next((root.not_before for root in bundle.roots if root.active), "") if bundle else ""
+        return start if start and datetime.fromisoformat(start).timestamp() > time.time() else ""
 
     async def _is_unexported(self, service: str) -> bool:
         peer = peer_of(self._source_cluster)

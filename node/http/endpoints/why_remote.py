@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from contextlib import suppress
 from dataclasses import dataclass, field
 
@@ -15,13 +16,16 @@ from node.errors import NodeError
 from node.http.context import Context
 from node.http.endpoints.why_hidden import hidden_nodes
 from node.mesh.instance_status import InstanceStatus, Reason
+from node.queries.gateways import entries_of
+from raftstate.chain.kinds.exported_services import EXPORTED_SERVICES, NAME
 from raftstate.model.catalog import CRITICAL, STREAM_CHECK, InstanceHealth
 from raftstate.model.clusters import LinkedTrust, describe_cluster, peer_of, qualified_name, split_qualified_name
 from raftstate.model.filter import BadFilter
 from raftstate.model.identity import Identity
-from raftstate.model.peering import ExportedService
-from raftstate.model.plan import Plan, Target
+from raftstate.model.peering import ExportedService, ExportedSplit
+from raftstate.model.plan import NO_INSTANCES, Plan, Target
 from raftstate.model.sidecar import Endpoint
+from raftstate.state.exports import applies_routing, exported_splits
 
 
 @dataclass
@@ -73,11 +77,43 @@ async def with_peer_exports(ctx: Context, plan: Plan) -> Plan:
     return with_exports(plan, exports)
 
 
+async def splits_for_peer(ctx: Context, service: str, peer: str) -> tuple[ExportedSplit, ...]:
+    """Return where a service's resolver and splitter send a peer's calls; nothing if they do not apply."""
+    entries = await entries_of(ctx.unfiltered)
+    if not applies_routing(entries.get((EXPORTED_SERVICES.name, NAME)) or {}, service, peer):
+        return ()
+    rows = (await ctx.unfiltered.query("exports.list")).value
+    exported = {row["Service"].lower() for row in rows if peer in row["Consumers"]["Peers"]}
+    if service.lower() not in exported:
+        return ()
+    return exported_splits(service, lambda kind, name: entries.get((kind, name)), ctx.datacenter, exported)
+
+
+async def no_exported_target(ctx: Context, service: str, peer: str) -> Reason:
+    """Return the diagnosis for an export whose resolver and splitter lead to nothing that the peer may call."""
+    entries, chain = await entries_of(ctx.unfiltered), f"lictor config chain {shlex.quote(service)}"
+    params = {"service": service, "datacenter": ctx.datacenter}
+    plan = (await ctx.backend.query("discovery.chain", params)).decode(Plan)
+    visible = {item.service.lower() for item in plan.targets.values() if ctx.may_read("service", item.service)}
+    splits = exported_splits(service, lambda kind, name: entries.get((kind, name)), ctx.datacenter, visible)
+    if name := next((item.service for split in splits if split.weight for item in split.targets), ""):
+        text = f"calls to {service} are routed to {name}, which is not exported to peer {peer}"
+        export = f"lictor services export -name {shlex.quote(name)} -consumer-peers {peer}"
+        return Reason("route", text, f"{export}, or change the route: {chain}")
+    return Reason("route", f"calls to {service} are routed to no service that is exported to peer {peer}", chain)
+
+
 async def remote_callees(ctx: Context, target: Target) -> RemoteCallees:
     """Read a target's instances, as the callers' agents do."""
     cluster = target.cluster
     if all(row.cluster != cluster for row in await _linked_trust(ctx)):
         return RemoteCallees(problem=not_trusted(cluster))
+    if target.remote_filter == NO_INSTANCES:  # the peer does not reveal the names of services that it does not export
+        text = f"{target.description} is exported, but its resolver or splitter there leads to no exported service"
+        remedy = (
+            f"in {describe_cluster(cluster)}: export the targets of lictor config chain {shlex.quote(target.service)}"
+        )
+        return RemoteCallees(problem=Reason("route", text, remedy))
     try:
         backend = backend_of(ctx.unfiltered, cluster)
         result = await backend.query(instances_query(cluster), {"service": target.service}, mode="stale")
@@ -97,6 +133,8 @@ async def remote_callees(ctx: Context, target: Target) -> RemoteCallees:
         node = qualified_name(endpoint.node, cluster)
         failing = next((check.name or check.check_id for check in row.checks if check.status == CRITICAL), "")
         status = InstanceStatus(endpoint.service_id, node, cluster=cluster, service=target.service)
+        if not endpoint.in_service:
+            status = replace(status, maintenance=next(check for check in row.checks if check.status == CRITICAL))
         detail = ": its sidecar is not running, or not connected to its agent" if failing == STREAM_CHECK else ""
         callees.statuses.append(replace(status, failing=f"{failing!r}{detail}") if failing else status)
         callees.endpoints[node, endpoint.service_id] = endpoint

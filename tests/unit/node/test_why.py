@@ -338,3 +338,9 @@ def test_callers_that_support_other_clusters_send_the_probes() -> None:
     assert "older release" in explain(with_older_proxies(replace(facts, callers=callers[:1]), proxies)).text
     local = replace(facts, callees=(InstanceStatus("api-1", "n2"),))
     assert with_older_proxies(local, proxies) == local
+
+
+def test_a_root_that_is_not_valid_yet_needs_a_rotation() -> None:
+    facts = Facts("web", "api", callers=(WEB,), callees=_tried("certificate"), root_valid_from="2099-01-01T00:00:00Z")
+    assert "not valid until 2099" in explain(facts).text
+    assert "lictor ca rotate" in explain(facts).remedy
