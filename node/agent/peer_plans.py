@@ -14,6 +14,7 @@ from raftstate.model.peering import ExportedService
 from raftstate.model.plan import (
     HTTP_PROTOCOLS,
     NO_INSTANCES,
+    PEER_HTTP2,
     Node,
     Plan,
     ResolverNode,
@@ -43,7 +44,7 @@ class PeerPlan:
         """Return the plan with the exports applied; None while they are not known."""
         if plan is not self._plan:
             self._plan, self._completed = plan, None
-            self._targets = [target for target in plan.targets.values() if peer_of(target.cluster)]
+            self._targets = [target for target in plan.targets.values() if target.cluster and peer_of(target.cluster)]
             self._watch({target.cluster for target in self._targets})
         if not (allow_unknown or all(view.is_loaded for view in self._views.values())):
             return None
@@ -85,9 +86,8 @@ def _with_protocols(plan: Plan, exports: Exports) -> Plan:
     """Use the exported protocols where this cluster's entries set none."""
     protocols = {id: export.protocol for id, export in exports.items() if export.protocol in HTTP_PROTOCOLS}
     if is_listener(plan.service):
-        # Not ``grpc``, with which a gateway rejects HTTP/1.1 clients.
         unset = (plan.targets[id] for id in protocols if protocols[id] != "http" and not plan.targets[id].protocol)
-        return replace(plan, targets=plan.targets | {item.id: replace(item, protocol="http2") for item in unset})
+        return replace(plan, targets=plan.targets | {item.id: replace(item, protocol=PEER_HTTP2) for item in unset})
     if plan.protocol or protocols.keys() != plan.targets.keys():
         return plan
     # Not ``http``, with which a sidecar accepts only HTTP/1.1, although the peer's sidecar accepts both versions.

@@ -12,13 +12,11 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from raftstate.model.peering import INCARNATIONS_MAX, Peering
+from raftstate.model.peering import INCARNATIONS_MAX, OLDER_RELEASE, Peering
 
 REPLACE_AFTER_S = 3.0
 """How long a new incarnation must be the only live one before it is followed. The original redials within 2 s."""
 FORGET_AFTER_S = 6.0
-OLDER_RELEASE = "older-release"
-"""Stands for the ID of a cluster that has servers which send none."""
 
 
 class Sighting(NamedTuple):
@@ -71,10 +69,3 @@ def after_sightings(row: Peering, seen: Mapping[str, Sighting], now: float) -> P
             earlier = (item for item in row.incarnations if item != OLDER_RELEASE)
             return replace(row, incarnations=(*earlier, id)[-INCARNATIONS_MAX:])
     return row
-
-
-def chosen(row: Peering, incarnation: str) -> Peering:
-    """Return a peering that was established again with this incarnation, which makes all others copies."""
-    new = incarnation or OLDER_RELEASE
-    copies = tuple(id for id in (*row.copies, *row.incarnations) if id != new)
-    return replace(row, incarnations=(new,), copies=copies[-INCARNATIONS_MAX:])

@@ -23,7 +23,7 @@ from node.errors import NodeError, NoLeader, PkiError, TimedOut, Unreachable
 from node.peering.connections import ExportConnection, ImportConnection
 from node.peering.dialing import DIAL_TIMEOUT_S, dial_peer
 from node.peering.exporting import Exports
-from node.peering.incarnations import FORGET_AFTER_S, OLDER_RELEASE, Sightings, follows
+from node.peering.incarnations import FORGET_AFTER_S, Sightings, follows
 from node.peering.messages import (
     HEARTBEAT,
     QUERY,
@@ -43,7 +43,7 @@ from node.rpc.server import Call, Methods
 from node.tasks import Tasks, wait_for_event
 from node.tls.contexts import ALPN_LINK, PEERING_ORIGIN, REVERSE_SUFFIX, Peer, peer_of
 from raftstate.model.link import SERVERS_MAX
-from raftstate.model.peering import PeerDescription, Peering
+from raftstate.model.peering import OLDER_RELEASE, PeerDescription, Peering
 
 log = logging.getLogger("lictor.peering")
 

@@ -10,19 +10,33 @@ from msgspec.structs import replace
 
 from node.errors import NoLeader
 from node.federation.local_cluster import LocalCluster
-from node.peering.incarnations import chosen
 from node.server_names import SERVER_SERVICE
 from node.tls.contexts import ALPN_LINK, ALPN_LINK_FROM, TlsFiles, link_context
 from raftstate.model.address import host_port
 from raftstate.model.link import SERVERS_MAX, LinkServer, is_server_address
 from raftstate.model.mesh_gateway import HostPort, usable
-from raftstate.model.peering import ESTABLISHING, INCARNATIONS_LEVEL, PEERING_PORT_KEY, PeerDescription, Peering
+from raftstate.model.peering import (
+    ESTABLISHING,
+    INCARNATIONS_LEVEL,
+    INCARNATIONS_MAX,
+    OLDER_RELEASE,
+    PEERING_PORT_KEY,
+    PeerDescription,
+    Peering,
+)
 from raftstate.state import certificate_authority as ca
 from raftstate.state.commands import SetPeering
 from raftstate.state.levels import level_of
 from raftstate.state.peering_routes import link_gateways
 from raftstate.state.peerings import DeletedPeerings, Peerings
 from raftstate.transport.link import server_address
+
+
+def chosen(row: Peering, incarnation: str) -> Peering:
+    """Return a peering that was established again with this incarnation, which makes all others copies."""
+    new = incarnation or OLDER_RELEASE
+    copies = tuple(id for id in (*row.copies, *row.incarnations) if id != new)
+    return replace(row, incarnations=(new,), copies=copies[-INCARNATIONS_MAX:])
 
 
 class OwnCluster:

@@ -22,6 +22,7 @@ from proxy.mux.core import MuxStream
 from proxy.router.attempts import REPLAY_BYTES, Attempts
 from proxy.router.route import InstancePicker
 from proxy.router.router import Router
+from raftstate.model.plan import PEER_HTTP2
 
 _GRPC_NEEDS_HTTP2: Final = LocalReply(505, BAD_REQUEST, "this is a gRPC service, which requires HTTP/2")
 _NO_TUNNELS: Final = LocalReply(405, BAD_REQUEST, "CONNECT is not supported for a service that speaks HTTP/2")
@@ -51,7 +52,7 @@ class RoutedHttp1Connection(Http1Connection):
     def _route(self, message: Message, exchange: Exchange) -> None:
         router = self._router
         protocol = exchange.route.protocol if exchange.route is not None else ""
-        if protocol and exchange.upgrade and exchange.upgrade.lower() == b"websocket":
+        if exchange.upgrade and protocol == PEER_HTTP2:
             protocol = ""  # it cannot be translated, and most HTTP/2 servers also accept HTTP/1.1
         self._source = self._pools.for_http1(protocol)
         reply = _prepare_for_http2(exchange, protocol) if self._source is not self._pools.http1 else None

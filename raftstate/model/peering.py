@@ -14,6 +14,8 @@ PENDING, ESTABLISHING, ACTIVE, FAILING, TERMINATED = "PENDING", "ESTABLISHING", 
 PEERING_PORT_KEY = "grpc_tls_port"
 """The key in the metadata of a server's ``consul`` service that holds its peering port, as in Consul."""
 PEERINGS_MAX = 256
+OLDER_RELEASE = "older-release"
+"""Stands for the ID of a cluster that has servers which send none."""
 INCARNATIONS_MAX = 16
 INCARNATIONS_LEVEL = 3
 NODE_CA_CHARS_MAX = 16 * 1024

@@ -23,6 +23,9 @@ from raftstate.model.route_filters import PathModifier, RouteFilters
 from raftstate.model.wire import Wire
 
 PROTOCOLS = ("tcp", "http", "http2", "grpc")
+PEER_HTTP2 = "peer-http2"
+"""The protocol of a gateway's target that only its peer declares as ``http2`` or ``grpc``. Requests are sent over
+HTTP/2, except upgrades. A gateway that does not know this value uses HTTP/1.1, as for a target without a protocol."""
 HTTP_PROTOCOLS = ("http", "http2", "grpc")
 POLICIES = ("random", "round_robin", "least_request", "ring_hash", "maglev")
 CONNECT_TIMEOUT_S = 5.0

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from node.peering.incarnations import OLDER_RELEASE, Sightings, after_sightings, chosen, follows
-from raftstate.model.peering import ACTIVE, INCARNATIONS_MAX, Peering
+from node.peering.incarnations import Sightings, after_sightings, follows
+from node.peering.own_cluster import chosen
+from raftstate.model.peering import ACTIVE, INCARNATIONS_MAX, OLDER_RELEASE, Peering
 
 
 def after(timeline: str) -> Peering:
