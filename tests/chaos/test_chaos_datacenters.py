@@ -16,6 +16,8 @@ from cli.cluster.layout import Layout, Plan
 from cli.cluster.processes import LICTOR
 from tests.chaos import planted_server
 
+pytestmark = pytest.mark.slow
+
 SEED = 34
 """Its first faults are a cut of the links that lasts long enough to be detected, then a kill."""
 

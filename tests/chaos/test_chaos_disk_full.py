@@ -18,6 +18,8 @@ from cli.cluster.processes import DEAD
 from cli.cluster.supervisor import Supervisor
 from tests.chaos.support_chaos import leader_of, server_processes, until
 
+pytestmark = pytest.mark.slow
+
 DISK_BYTES = 48 << 20
 VALUE = "v" * (96 << 10)
 """Large, so that the journal soon needs more than the room it has allocated ahead."""
@@ -89,7 +91,9 @@ def _keys(supervisor: Supervisor, node: str, mode: str) -> set[str]:
 
 
 @pytest.mark.timeout(240)
-@pytest.mark.parametrize(("means", "role"), [("tmpfs", "leader"), ("rlimit", "follower")])
+@pytest.mark.parametrize(
+    ("means", "role"), [pytest.param("tmpfs", "leader", marks=pytest.mark.root), ("rlimit", "follower")]
+)
 def test_a_server_with_a_full_disk_stops_and_recovers(means: str, role: str, tmp_path: Path) -> None:
     if means == "tmpfs" and not _may_mount(tmp_path / "mount"):
         pytest.skip("mounting a small tmpfs needs root and CAP_SYS_ADMIN; the rlimit variant runs anywhere")

@@ -21,6 +21,7 @@ async def test_power_failure_of_all_servers_loses_and_duplicates_no_acknowledged
     assert ledger.retried >= 4
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize(
     ("bug", "seen"), [("skip the fsync", "is lost"), ("apply a retry twice", "was applied twice")]

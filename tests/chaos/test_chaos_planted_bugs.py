@@ -20,6 +20,8 @@ from tests.chaos.support_chaos import (
     server_processes,
 )
 
+pytestmark = pytest.mark.slow
+
 PATIENT = '\n[raft]\nelection_timeout_min = "900ms"\nelection_timeout_max = "1300ms"\n'
 """Time for a move between a leader's isolation and its end."""
 MOVES = 3

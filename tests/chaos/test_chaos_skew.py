@@ -19,6 +19,8 @@ from cli.cluster.supervisor import Supervisor
 from cli.errors import CliError
 from tests.chaos.support_chaos import leader_of, server_processes, until
 
+pytestmark = pytest.mark.external
+
 SKEWS_S = {"server-1": -120.0, "server-2": 120.0}
 SESSION_TTL_S = 60
 """Less than the clocks differ: whoever compares times of day of two servers finds it expired."""

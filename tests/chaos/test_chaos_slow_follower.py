@@ -17,6 +17,8 @@ from node.http.context import HttpOptions
 from tests.chaos.support_chaos import leader_of, server_processes
 from tests.support.promises import PATIENCE_S
 
+pytestmark = pytest.mark.slow
+
 HEALTHY_S, STOPPED_S, STOPPED_S_MAX = 3.0, 22.0, 90.0
 WRITERS = 8
 MEMORY_GROWTH_MAX = 96 << 20

@@ -20,6 +20,8 @@ from tests.e2e.support_envoy import TIMEOUT_S, allow, call, echo, http_call, sta
 from tests.support.apps import serving
 from tests.support.otlp import decode
 
+pytestmark = pytest.mark.slow
+
 
 def lines(path: Path) -> list[dict[str, Any]]:
     return [json.loads(line) for line in path.read_bytes().splitlines()] if path.exists() else []

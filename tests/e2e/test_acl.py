@@ -30,6 +30,8 @@ from tests.e2e.support_foreign import npm_home
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S, Since
 
+pytestmark = pytest.mark.slow
+
 SERVERS, CLIENTS = 3, 2
 WITHDRAWN_S = 2.0
 """How soon a deleted token is good for nothing at any node."""
@@ -185,6 +187,7 @@ def test_py_consul_manages_and_uses_tokens(cluster: Guarded) -> None:
     assert policy["ID"] not in {one["ID"] for one in admin.acl.policy.list()}
 
 
+@pytest.mark.external
 def test_npm_consul_uses_a_token(cluster: Guarded, tmp_path: Path) -> None:
     need("node", "npm")
     home = npm_home(tmp_path / "npm")

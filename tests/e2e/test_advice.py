@@ -22,6 +22,8 @@ from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 from tests.support.small_mesh import SmallMesh, poll, small_mesh
 
+pytestmark = pytest.mark.slow
+
 Step = str | dict[str, Any] | Callable[[SmallMesh], Awaitable[object]]
 """A command to run, an entry to write, or a function."""
 STATUS, WHY, WHY_GATEWAY = "status", "why web shop", "why edge shop"

@@ -8,12 +8,16 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
+import pytest
+
 from cli.demo.stage import wait_until
 from tests.e2e.support_e2e import Mesh, running
 from tests.e2e.support_envoy import ENVOY, register_sidecar, stand
 from tests.support.advice import Advice, command_name, commands_in
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
+
+pytestmark = pytest.mark.slow
 
 REPAIRS = {
     Advice("root_causes._start_command", "cluster up"),

@@ -26,6 +26,8 @@ from node.tls.join_tokens import create_token, derive_token
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 
+pytestmark = pytest.mark.slow
+
 KEYS = ("pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s=", "aPuGh+5UDskRAbkLaXRzFoSOcSM+5vAK+NEYOWHJH7w=")
 
 

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import sys
 
+import pytest
+
 from cli.client import Api
 from cli.demo.stage import app, is_listening, wait_until
 from tests.e2e.support_e2e import Mesh, a_free_port, running
 from tests.support.promises import PATIENCE_S
+
+pytestmark = pytest.mark.slow
 
 
 def test_a_call_to_an_instance_deregistered_during_an_outage_closes_despite_a_new_plan(lictor: Mesh) -> None:

@@ -8,6 +8,7 @@ import socket
 from contextlib import AsyncExitStack
 from pathlib import Path
 
+import pytest
 from dnslib import DNSRecord
 
 from proxy.listeners.preread import AcceptedSocket
@@ -17,6 +18,8 @@ from tests.support.linked_mesh import Connection, Workload, allow
 from tests.support.ports import free_ports
 from tests.support.sidecars import naming
 from tests.support.small_mesh import poll
+
+pytestmark = pytest.mark.slow
 
 SECRET = "5f0f3c1e-7a51-4c0e-9d55-0a8d6f1b2c3d"
 

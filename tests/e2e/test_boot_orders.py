@@ -31,6 +31,8 @@ from tests.support.gateways import certificate_for
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 
+pytestmark = pytest.mark.slow
+
 MANAGEMENT = "6b1d0c52-0000-4000-8000-000000000001"
 PROXIES = {
     "edge": ["gateway", "edge"],

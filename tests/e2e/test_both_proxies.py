@@ -27,6 +27,8 @@ from tests.e2e.support_scenarios import (
     write,
 )
 
+pytestmark = pytest.mark.slow
+
 BLUE = "blue-1 /", "blue-2 /"
 HELLO = b"one hello\n"
 

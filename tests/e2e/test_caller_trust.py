@@ -20,6 +20,8 @@ from tests.support.gateways import Mirror
 from tests.support.promises import PATIENCE_S
 from tests.support.provider import Signer
 
+pytestmark = pytest.mark.slow
+
 SIGNER = Signer()
 LOGIN = {"Providers": [{"Name": "login"}]}
 FORGED = {"X-User": "root", "X_User": "root", "X.User": "root"}

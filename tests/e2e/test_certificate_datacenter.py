@@ -14,6 +14,8 @@ from raftstate.clock import utc_now
 from tests.e2e.test_replication import FEDERATION, lictor, until
 from tests.support.federation import Datacenter, federation
 
+pytestmark = pytest.mark.slow
+
 CAUSE = "is for datacenter dc1, not dc2"
 FIX = "lictor tls cert create -node server-1 -role server -dc dc2"
 

@@ -19,6 +19,8 @@ from tests.support.http_api import serving
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 
+pytestmark = pytest.mark.slow
+
 PATIENT = '[liveness]\nnode_ttl = "60s"\n'
 """All nodes share one loop here, which a busy machine may stop for seconds."""
 

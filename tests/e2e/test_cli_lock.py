@@ -11,10 +11,14 @@ import uuid
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from cli.demo.stage import wait_until
 from tests.e2e.support_e2e import Mesh
 from tests.e2e.support_foreign import Lines, leader_killed
 from tests.support.promises import PATIENCE_S
+
+pytestmark = pytest.mark.slow
 
 SERVERS = 3
 WORKER = """

@@ -16,6 +16,8 @@ from tests.e2e.test_agent_encrypt import agent, has_members
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 
+pytestmark = pytest.mark.slow
+
 TOKEN = "11111111-2222-3333-4444-555555555555"
 
 

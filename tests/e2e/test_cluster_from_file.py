@@ -23,6 +23,8 @@ from tests.e2e.support_e2e import ROOT, running
 from tests.support.ports import cluster_offset
 from tests.support.promises import PATIENCE_S
 
+pytestmark = pytest.mark.slow
+
 ENTRIES = """
 ConfigEntries = [
   {{ Kind = "proxy-defaults", Name = "global", Config = {{ protocol = "http" }} }},

@@ -15,6 +15,8 @@ from tests.e2e.test_replication import until
 from tests.support.federation import Datacenter, federation
 from tests.unit.node.consul_config.test_translate import agent_of
 
+pytestmark = pytest.mark.slow
+
 WEB = {"service": {"name": "web", "port": 80}}
 
 

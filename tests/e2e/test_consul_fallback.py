@@ -30,6 +30,8 @@ from tests.support.federation import Datacenter, federation
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 
+pytestmark = pytest.mark.external
+
 CONSUL = os.environ.get("CONSUL_PROGRAM", "")
 needs_consul = pytest.mark.skipif(not CONSUL, reason="CONSUL_PROGRAM names no program")
 

@@ -15,6 +15,8 @@ from tests.support.certs import TRUST_DOMAIN
 from tests.support.consul_peer import consul_peer
 from tests.support.sidecars import Mesh, digest, hang_up
 
+pytestmark = pytest.mark.external
+
 BACKEND = f"spiffe://{TRUST_DOMAIN}/ns/default/dc/dc1/svc/backend"
 WEB = f"spiffe://{TRUST_DOMAIN}/ns/default/dc/dc1/svc/web"
 

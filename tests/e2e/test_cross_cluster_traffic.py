@@ -18,6 +18,8 @@ from tests.support.linked_mesh import Workload, allow
 from tests.support.rpc import eventually
 from tests.support.small_mesh import poll
 
+pytestmark = pytest.mark.slow
+
 REPAIRS = {Advice("instance_status.remote_allow_remedy", "intentions create")}
 INSPECTIONS = {"sidecars"}
 """What this file covers, for ``tests/gate/test_advice.py``."""

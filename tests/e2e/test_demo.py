@@ -71,6 +71,7 @@ def plain_users_home() -> Iterator[Path]:
         shutil.rmtree(home, ignore_errors=True)
 
 
+@pytest.mark.external
 @pytest.mark.timeout(1100)
 def test_readmes_first_command_from_a_fresh_clone_as_a_plain_user(plain_users_home: Path) -> None:
     command = next(line.strip() for line in (ROOT / "README.md").read_text().splitlines() if "lictor demo" in line)

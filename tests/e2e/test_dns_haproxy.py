@@ -7,12 +7,15 @@ from collections import Counter
 from pathlib import Path
 
 import aiohttp
+import pytest
 from aiohttp import web
 
 from cli.cluster.ports import free_ports
 from node.dns.server import DnsServer
 from tests.e2e.support_e2e import need
 from tests.support.http_api import Node, serving
+
+pytestmark = pytest.mark.external
 
 CONFIG = """
 global

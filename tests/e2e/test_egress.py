@@ -23,6 +23,8 @@ from tests.support.apps import serving
 from tests.support.gateways import certificate_for, stored
 from tests.support.promises import PATIENCE_S, Since
 
+pytestmark = pytest.mark.external
+
 NGINX = """
 daemon off; pid {home}/nginx.pid; error_log {home}/error.log; worker_processes 1; events {{}}
 http {{

@@ -14,6 +14,8 @@ from tests.e2e.support_e2e import Mesh, running
 from tests.support.apps import serving
 from tests.support.promises import PATIENCE_S
 
+pytestmark = pytest.mark.slow
+
 
 class Echo(socketserver.BaseRequestHandler):
     def handle(self):

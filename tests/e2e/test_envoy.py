@@ -30,6 +30,8 @@ from tests.e2e.support_envoy import (
 )
 from tests.support.apps import serving
 
+pytestmark = pytest.mark.slow
+
 
 def test_a_rejected_caller_receives_no_data() -> None:
     class Refusal(socketserver.BaseRequestHandler):

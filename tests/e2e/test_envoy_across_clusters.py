@@ -8,6 +8,7 @@ from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 
 import aiohttp
+import pytest
 
 from cli.ready_line import READY
 from tests.e2e.support_envoy import need_envoy
@@ -21,6 +22,8 @@ from tests.support.promises import PATIENCE_S
 from tests.support.rpc import eventually
 from tests.support.sidecars import App, Handler, naming
 from tests.support.small_mesh import poll
+
+pytestmark = pytest.mark.slow
 
 
 class EnvoyWorkload(Workload):

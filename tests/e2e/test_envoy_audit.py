@@ -12,6 +12,8 @@ from tests.e2e.support_e2e import Mesh
 from tests.e2e.support_envoy import ENVOY, LICTOR, TIMEOUT_S, Line, Web, allow, call, echo, http_call, stand, upstream
 from tests.support.apps import serving_http
 
+pytestmark = pytest.mark.slow
+
 PERMISSION = {"Action": "allow", "HTTP": {"PathExact": "/a"}}
 
 

@@ -27,6 +27,8 @@ from tests.e2e.test_envoy import streaming
 from tests.e2e.test_envoy_withdrawal import Busy, busy, untouched
 from tests.support.promises import Since
 
+pytestmark = pytest.mark.slow
+
 PROMPT_S = 1.0
 
 

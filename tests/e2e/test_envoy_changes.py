@@ -28,6 +28,8 @@ from tests.e2e.support_envoy import (
 )
 from tests.support.apps import serving_http
 
+pytestmark = pytest.mark.slow
+
 FLIPS = 12
 
 

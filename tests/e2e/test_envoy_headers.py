@@ -15,6 +15,8 @@ from tests.e2e.support_envoy import ENVOY, LICTOR, TIMEOUT_S, Web, allow, http_c
 from tests.e2e.test_envoy_withdrawal import Stranger
 from tests.support.apps import serving_http
 
+pytestmark = pytest.mark.slow
+
 STEERING = {
     "x-envoy-retry-on": "5xx,retriable-4xx",
     "x-envoy-retry-grpc-on": "unavailable",

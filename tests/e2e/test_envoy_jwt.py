@@ -22,6 +22,8 @@ from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 from tests.support.provider import Signer
 
+pytestmark = pytest.mark.slow
+
 SIGNER = Signer()
 CLAIMS: dict[str, tuple[Any, str | None]] = {
     "https://example.com/role": ("admin", "admin"),

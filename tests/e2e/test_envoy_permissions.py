@@ -30,6 +30,8 @@ from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 from tests.support.provider import Signer
 
+pytestmark = pytest.mark.slow
+
 Headers = Sequence[tuple[str, str]]
 Request = tuple[str, str, Headers]
 

@@ -17,6 +17,8 @@ from tests.e2e.support_envoy import need_envoy
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 
+pytestmark = pytest.mark.slow
+
 
 def status(address: str) -> int:
     """Return the status of the answer to a plain GET; 0 for none."""

@@ -26,6 +26,8 @@ from tests.e2e.support_envoy_calls import Stream, chains, ends, stat, untouched
 from tests.support.apps import serving
 from tests.support.promises import Since
 
+pytestmark = pytest.mark.slow
+
 
 class StreamingApp(Web):
     """Answers at once, and below ``/stream`` for as long as the caller listens."""

@@ -16,6 +16,8 @@ from tests.support.apps import QuietHandler, serving_http
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 
+pytestmark = pytest.mark.slow
+
 ZIPKIN = {
     "@type": "type.googleapis.com/envoy.config.trace.v3.ZipkinConfig",
     "collector_cluster": "collector",

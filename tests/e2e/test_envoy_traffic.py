@@ -6,11 +6,15 @@ import sys
 from http.server import ThreadingHTTPServer
 from typing import Any
 
+import pytest
+
 from cli.demo.stage import wait_until
 from tests.e2e.support_e2e import Mesh, running
 from tests.e2e.support_envoy import ENVOY, LICTOR, TIMEOUT_S, allow, http_call, stand, upstream
 from tests.support.apps import QuietHandler, serving
 from tests.support.ports import free_ports
+
+pytestmark = pytest.mark.slow
 
 
 class Status(QuietHandler):

@@ -31,6 +31,8 @@ from tests.e2e.support_envoy import (
 from tests.e2e.support_envoy_calls import ENDED_S, Busy, answer, chains, ends, untouched
 from tests.support.promises import Since
 
+pytestmark = pytest.mark.slow
+
 
 @contextmanager
 def busy(*addresses: str) -> Iterator[list[Busy]]:

@@ -8,6 +8,7 @@ from contextlib import ExitStack
 from http.server import ThreadingHTTPServer
 from typing import Any
 
+import pytest
 import requests
 from dnslib import DNSRecord
 
@@ -15,6 +16,8 @@ from cli.demo.stage import wait_until
 from tests.e2e.support_e2e import Mesh, running
 from tests.support.apps import QuietHandler, serving
 from tests.support.promises import PATIENCE_S, Since
+
+pytestmark = pytest.mark.slow
 
 SERVERS = 3
 

@@ -17,6 +17,8 @@ from tests.support.local_backend import LocalBackend
 from tests.support.newer import new_field
 from tests.support.rpc import eventually
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def made_up_field() -> Iterator[None]:

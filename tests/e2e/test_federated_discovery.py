@@ -23,6 +23,8 @@ from tests.support.discovery_across_datacenters import (
 from tests.support.federation import Datacenter, federation
 from tests.support.promises import PATIENCE_S
 
+pytestmark = pytest.mark.slow
+
 TRANSLATE = "translate_wan_addrs = true"
 
 

@@ -21,6 +21,8 @@ from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 from tests.support.rpc import eventually
 
+pytestmark = pytest.mark.slow
+
 
 def address_of(datacenter: Datacenter) -> str:
     return datacenter.config.servers()[0].rpc_endpoint

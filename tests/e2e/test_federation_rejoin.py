@@ -15,6 +15,8 @@ from tests.support.federation import Datacenter, Federation, federation
 from tests.support.promises import PATIENCE_S
 from tests.support.rpc import eventually
 
+pytestmark = pytest.mark.slow
+
 ENTRIES = "/v1/config/service-defaults"
 
 

@@ -19,7 +19,7 @@ from tests.e2e.test_replication import (
 )
 from tests.support.federation import Datacenter, Federation, federation
 
-pytestmark = pytest.mark.asyncio(loop_scope="module")
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 ENTRIES = "/v1/config/service-defaults"
 
 

@@ -20,6 +20,8 @@ from tests.support.advice import Advice, command_name, commands_in
 from tests.support.federation import Datacenter, federation
 from tests.support.promises import PATIENCE_S
 
+pytestmark = pytest.mark.slow
+
 REPAIRS = {
     Advice("datacenters._link_down", "force-leave"),
     Advice("root_causes._former_server", "force-leave"),

@@ -24,6 +24,8 @@ from tests.e2e.test_dns_haproxy import CONFIG, until_served_by
 from tests.support.apps import QuietHandler, serving_http
 from tests.support.promises import PATIENCE_S
 
+pytestmark = pytest.mark.external
+
 SERVERS = 3
 
 
@@ -198,6 +200,7 @@ class Targets:
         return sum(one["health"] == "up" for one in self.active(job).values())
 
 
+@pytest.mark.root
 @pytest.mark.parametrize("job", ["http", "dns"])
 def test_prometheus_finds_targets_across_a_leader_failure(cluster: Mesh, tmp_path: Path, job: str) -> None:
     need("prometheus", "dnsmasq", "unshare")

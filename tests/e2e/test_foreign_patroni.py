@@ -17,11 +17,15 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+import pytest
+
 from cli.cluster.ports import free_ports
 from cli.demo.stage import wait_until
 from tests.e2e.support_e2e import Mesh, need, running
 from tests.e2e.support_foreign import is_root, leader_killed
 from tests.support.promises import PATIENCE_S
+
+pytestmark = pytest.mark.external
 
 SERVERS = 3
 SCOPE = "pg"

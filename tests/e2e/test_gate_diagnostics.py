@@ -20,6 +20,8 @@ from node.mesh.why import CAUSES
 from tests.support.promises import PATIENCE_S
 from tests.support.small_mesh import SmallMesh, poll, route, small_mesh
 
+pytestmark = pytest.mark.slow
+
 ELSEWHERE = {"ClientAddresses": {"Allow": ["10.0.0.0/8"]}}
 OLD_PATHS = {"Match": {"HTTP": {"PathPrefix": "/old/"}}, "Destination": {"PrefixRewrite": "/cart/"}}
 

@@ -19,6 +19,8 @@ from tests.e2e.support_e2e import ROOT, Mesh, need, running
 from tests.support.gateways import certificate_for
 from tests.support.promises import PATIENCE_S
 
+pytestmark = pytest.mark.slow
+
 
 def get(url: str, trusted: str | None = None) -> tuple[int, str]:
     """Return status and body; 0 where nobody listens. ``trusted``: a certificate that HTTPS may show."""
@@ -74,6 +76,7 @@ def test_ingress_calls_need_a_route_and_an_intention(lictor: Mesh, edge: str) ->
     assert wait_until(lambda: get(f"{edge}/shop/1")[0] == 403, PATIENCE_S)
 
 
+@pytest.mark.external
 def test_the_documented_steps_set_up_https(lictor: Mesh) -> None:
     """Type what docs/tasks/ingress.md says."""
     page = (ROOT / "docs/tasks/ingress.md").read_text()

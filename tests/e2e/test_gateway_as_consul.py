@@ -17,6 +17,8 @@ from cli.demo.stage import app, wait_until
 from tests.e2e.support_e2e import Mesh, need, running
 from tests.support.promises import PATIENCE_S
 
+pytestmark = pytest.mark.external
+
 TUTORIAL = """
 openssl genrsa -out site.key 4096
 openssl req -new -key site.key -out site.csr -config site.cnf

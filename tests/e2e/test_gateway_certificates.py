@@ -5,12 +5,16 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
+import pytest
+
 from cli.cluster.ports import free_ports
 from cli.demo.stage import wait_until
 from tests.e2e.support_e2e import Mesh, running
 from tests.e2e.test_gateway import get
 from tests.support.gateways import certificate_for, stored
 from tests.support.promises import PATIENCE_S
+
+pytestmark = pytest.mark.slow
 
 
 def test_an_expiring_or_unreadable_certificate_is_reported(lictor: Mesh, tmp_path: Path) -> None:

@@ -9,12 +9,16 @@ import tarfile
 import urllib.request
 from pathlib import Path
 
+import pytest
+
 from cli.cluster.ports import free_ports
 from cli.demo.stage import app, wait_until
 from tests.e2e.support_e2e import Mesh, running
 from tests.e2e.test_gateway import get
 from tests.support.gateways import certificate_for
 from tests.support.promises import PATIENCE_S
+
+pytestmark = pytest.mark.slow
 
 
 def test_no_interface_exposes_the_private_key(lictor: Mesh, tmp_path: Path) -> None:

@@ -20,6 +20,8 @@ from tests.support.gateways import gateway, to_all
 from tests.support.ports import free_ports
 from tests.support.sidecars import Mesh, until
 
+pytestmark = pytest.mark.external
+
 VERDACCIO, MINIO = os.environ.get("VERDACCIO_PROGRAM", ""), os.environ.get("MINIO_PROGRAM", "")
 KEYS = ("a b+c", "a%2Fb", "100%", "back\\slash", "café/ü", "v;p=1", "q?x#y", "a/..b/.c", "tab\there", "x%2e%2e")
 

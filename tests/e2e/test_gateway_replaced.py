@@ -22,6 +22,8 @@ from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 from tests.support.sidecars import until
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:

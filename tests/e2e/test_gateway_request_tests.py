@@ -5,11 +5,15 @@ from __future__ import annotations
 import sys
 from contextlib import ExitStack
 
+import pytest
+
 from cli.cluster.ports import free_ports
 from cli.demo.stage import app, wait_until
 from tests.e2e.support_e2e import Mesh, running
 from tests.e2e.test_gateway import get
 from tests.support.promises import PATIENCE_S
+
+pytestmark = pytest.mark.slow
 
 
 def test_gateways_of_both_kinds_inject_faults_and_mirror_requests(lictor: Mesh) -> None:

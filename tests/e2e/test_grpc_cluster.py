@@ -21,6 +21,8 @@ from tests.e2e.support_envoy import ENVOY, LICTOR, envoy_admin, stand, tls_of, u
 from tests.support.grpc_echo import BOTH, UNARY, grpc_echo_in_thread
 from tests.support.promises import PATIENCE_S, Since
 
+pytestmark = pytest.mark.slow
+
 IN_FORCE_S = 1.0
 """How soon after it was acknowledged a write must be in force everywhere."""
 DEFAULTS = 'Kind = "service-defaults"\nName = "grpc-echo"\nProtocol = "grpc"\n'

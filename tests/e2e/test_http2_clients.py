@@ -19,6 +19,8 @@ from tests.e2e.support_e2e import need
 from tests.support.ports import free_ports
 from tests.support.sidecars import Mesh
 
+pytestmark = pytest.mark.external
+
 ALLOWED = Intention(
     source_name="web",
     destination_name="backend",

@@ -20,6 +20,8 @@ from tests.support.grpc_echo import GrpcEcho
 from tests.support.sidecars import Member, Mesh, hang_up, until
 from tests.support.tls_peers import context
 
+pytestmark = pytest.mark.slow
+
 METHODS = Intention(
     source_name="web",
     destination_name="backend",

@@ -19,6 +19,8 @@ from tests.support.grpc_echo import BOTH, DOWN, HANG, UNARY, UP, GrpcEcho
 from tests.support.sidecars import Member, Mesh, hang_up, until
 from tests.support.traffic import SUBSETS
 
+pytestmark = pytest.mark.slow
+
 
 async def test_calls_of_one_connection_are_spread_over_the_instances() -> None:
     async with stage("b1", "b2", "b3") as s, s.channel() as channel:

@@ -132,6 +132,7 @@ def _listens(port: int) -> bool:
         return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
+@pytest.mark.external
 @pytest.mark.parametrize("protocol", ["http2", "tcp"])
 async def test_no_request_is_lost_when_an_app_periodically_closes_connections(tmp_path: Path, protocol: str) -> None:
     """``tcp``: the instance's sidecar only relays, so the app's GOAWAYs are the caller's to deal with."""

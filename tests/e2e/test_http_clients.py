@@ -14,6 +14,8 @@ import pytest
 from tests.e2e.support_e2e import Mesh, need, wait_until
 from tests.support.promises import PATIENCE_S
 
+pytestmark = pytest.mark.slow
+
 SERVERS = 3
 
 
@@ -115,6 +117,7 @@ def test_reads_and_watches_survive_a_leader_failure(cluster: Mesh) -> None:
         assert watcher.woken_falsely == 0
 
 
+@pytest.mark.external
 @pytest.mark.parametrize("over", ["+notcp", "+tcp"])
 def test_dig_finds_services_and_nodes(cluster: Mesh, over: str) -> None:
     need("dig")

@@ -14,6 +14,8 @@ from tests.support.loops import with_mesh
 from tests.support.promises import PATIENCE_S
 from tests.support.sidecars import Mesh, hang_up, until
 
+pytestmark = pytest.mark.slow
+
 
 def post(body: bytes) -> bytes:
     return b"POST / HTTP/1.1\r\nHost: backend\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body)

@@ -21,7 +21,7 @@ from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 
 CONSUL = os.environ.get("CONSUL_PROGRAM", "")
-pytestmark = pytest.mark.skipif(not CONSUL, reason="CONSUL_PROGRAM names no program")
+pytestmark = [pytest.mark.external, pytest.mark.skipif(not CONSUL, reason="CONSUL_PROGRAM names no program")]
 
 OLD_ROOT, NEW_ROOT = str(uuid.UUID(int=1 << 64)), str(uuid.UUID(int=2 << 64))
 READS = "".join(f'{name}_prefix "" {{ policy = "read" }}\n' for name in ("key", "node", "service", "query"))

@@ -19,6 +19,8 @@ from tests.support.federation import Datacenter, Federation, federation
 from tests.support.mesh_gateways import Gateway
 from tests.support.peering import clusters, export, peer, wait_for_state, wait_until
 
+pytestmark = pytest.mark.slow
+
 
 async def write_history(cluster: Datacenter) -> None:
     """Advance the log beyond the index that a rebuilt or restored cluster reaches in a test."""

@@ -17,6 +17,8 @@ from proxy.identity.ingress_tls import names_of
 from tests.e2e.support_e2e import Mesh, running
 from tests.support.promises import PATIENCE_S
 
+pytestmark = pytest.mark.slow
+
 
 def get(port: int, host: str) -> str:
     """Return the body for a host; empty where nobody answers with one."""

@@ -12,6 +12,8 @@ from node.tls.join_tokens import parse_token
 from tests.support.federation import federation
 from tests.support.released import V0_3, V0_4, Release, command, released
 
+pytestmark = pytest.mark.slow
+
 JOIN = """
 import asyncio, pathlib, sys
 from node.rpc.join import join_cluster

@@ -14,6 +14,8 @@ from tests.support.gateways import Mirror
 from tests.support.promises import PATIENCE_S
 from tests.support.provider import Signer, provider
 
+pytestmark = pytest.mark.external
+
 __all__ = ["stand"]  # the fixture
 
 

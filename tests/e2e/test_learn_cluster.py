@@ -9,10 +9,14 @@ import socketserver
 from contextlib import ExitStack
 from typing import Any
 
+import pytest
+
 from cli.demo.stage import wait_until
 from tests.e2e.support_e2e import Mesh
 from tests.support.apps import QuietHandler, serving, serving_http
 from tests.support.promises import PATIENCE_S
+
+pytestmark = pytest.mark.slow
 
 AUDIT = {"Kind": "proxy-defaults", "Name": "global", "Meta": {"lictor-intentions": "audit"}}
 SEEN = [("web", "GET", "/a"), ("web", "POST", "/b%20c"), ("cart", "GET", "/a"), ("cart", "GET", "/@scope%2fname")]

@@ -18,6 +18,8 @@ from node.mesh.why import CAUSES
 from tests.support.ports import free_ports
 from tests.support.small_mesh import SmallMesh, poll, route, small_mesh
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 async def mesh(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[SmallMesh]:

@@ -20,6 +20,8 @@ from raftstate.storage.snapshot_format import SnapshotDecoder
 from tests.support.cluster import Cluster, cluster
 from tests.support.rpc import eventually
 
+pytestmark = pytest.mark.slow
+
 NAMES = ("server-1", "server-2", "server-3")
 KEYS = 20
 

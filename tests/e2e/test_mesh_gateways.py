@@ -23,6 +23,8 @@ from tests.support.promises import PATIENCE_S
 from tests.support.rpc import eventually
 from tests.support.small_mesh import poll
 
+pytestmark = pytest.mark.slow
+
 
 async def set_mode(datacenter: Datacenter, mode: str) -> None:
     await datacenter.put("/v1/config", {"Kind": "proxy-defaults", "Name": "global", "MeshGateway": {"Mode": mode}})

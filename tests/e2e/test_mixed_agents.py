@@ -27,6 +27,8 @@ from tests.support.large_entries import entry, hosts, route, rules
 from tests.support.promises import PATIENCE_S
 from tests.support.released import RELEASES, V0_3, V0_4, Release, released
 
+pytestmark = pytest.mark.slow
+
 CURRENT_AGENT, OLD_AGENT = 0, 1
 PAYLOAD = bytes(range(256)) * 2048
 """Larger than a stream's initial window, so that flow control is part of every call."""

@@ -34,6 +34,8 @@ from tests.support.promises import PATIENCE_S
 from tests.support.released import RELEASES, V0_2, Agent, Release, agents, released, stored_digest
 from tests.support.rpc import eventually
 
+pytestmark = pytest.mark.slow
+
 NAMES = ("server-1", "server-2", "server-3")
 NEW = c.KVSet("new", b"", flags=7)
 """The last release does not know the flags of a key, as `new_field` has it."""

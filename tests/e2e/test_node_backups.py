@@ -21,6 +21,8 @@ from tests.support.cluster import cluster
 from tests.support.promises import PATIENCE_S
 from tests.support.rpc import eventually
 
+pytestmark = pytest.mark.slow
+
 
 async def pieces_of(data: bytes, size: int = 100_000) -> AsyncIterator[bytes]:
     for start in range(0, len(data), size):

@@ -32,6 +32,8 @@ from tests.support.cluster import cluster
 from tests.support.ports import free_ports
 from tests.support.rpc import eventually
 
+pytestmark = pytest.mark.slow
+
 
 def request(trust_domain: str, service: str, instance: str = "") -> str:
     """A CSR as an agent makes it."""

@@ -24,6 +24,8 @@ from tests.support.cluster import cluster
 from tests.support.promises import PATIENCE_S, promptly
 from tests.support.rpc import eventually
 
+pytestmark = pytest.mark.slow
+
 FAST_LIVENESS = '[liveness]\nheartbeat = "100ms"\nnode_ttl = "2s"\n'
 
 

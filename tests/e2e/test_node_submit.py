@@ -6,12 +6,16 @@ import asyncio
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from node.backend import Applied
 from node.errors import NodeError
 from raftstate.state.commands import KVCas, KVLock, KVSet, SessionRenew
 from tests.support.cluster import cluster
 from tests.support.promises import PATIENCE_S
 from tests.support.rpc import eventually
+
+pytestmark = pytest.mark.slow
 
 
 class Caller:

@@ -9,12 +9,16 @@ import urllib.request
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
+import pytest
+
 from cli.client import Api
 from cli.demo.stage import wait_until
 from tests.e2e.support_dev import LICTOR, answers
 from tests.e2e.support_envoy import call, echo
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
+
+pytestmark = pytest.mark.slow
 
 DROPPED = 'lictor_log_lines_dropped_total{to="stderr"} '
 

@@ -17,6 +17,8 @@ from tests.e2e.support_e2e import running
 from tests.support.ports import free_ports
 from tests.support.small_mesh import SmallMesh, poll, route, small_mesh
 
+pytestmark = pytest.mark.slow
+
 REWRITE = {"Match": {"HTTP": {"PathPrefix": "/"}}, "Destination": {"PrefixRewrite": "/v2/"}}
 
 

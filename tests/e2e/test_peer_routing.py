@@ -29,6 +29,8 @@ from tests.support.peering import clusters, export, peer, wait_until
 from tests.support.ports import free_ports
 from tests.support.reserved_plan import with_reserved_ports
 
+pytestmark = pytest.mark.slow
+
 
 @asynccontextmanager
 async def sidecar(cluster: Datacenter, service: str, version: str, port: int) -> AsyncIterator[None]:

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import aiohttp
+import pytest
 from dnslib import DNSRecord
 
 from tests.support.federation import Datacenter
@@ -16,6 +17,8 @@ from tests.support.peering import clusters, export, peer
 from tests.support.ports import free_ports
 from tests.support.sidecars import naming
 from tests.support.small_mesh import poll
+
+pytestmark = pytest.mark.slow
 
 ALLOW_BY_DEFAULT = 'default_intention_policy = "allow"'
 

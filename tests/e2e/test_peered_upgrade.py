@@ -12,6 +12,8 @@ from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
+import pytest
+
 from cli.compiled import ROOT
 from cli.demo.stage import wait_until
 from node.version import LICTOR_VERSION
@@ -21,6 +23,8 @@ from tests.support.apps import serving, serving_http
 from tests.support.ports import cluster_offset
 from tests.support.promises import PATIENCE_S
 from tests.support.released import RELEASES, released
+
+pytestmark = pytest.mark.slow
 
 LAUNCHER = """
 import os, sys

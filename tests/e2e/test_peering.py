@@ -22,6 +22,8 @@ from tests.support.mesh_gateways import Gateway
 from tests.support.peering import clusters, establish, export, generate_token, peer, wait_for_state, wait_until
 from tests.support.ports import free_ports
 
+pytestmark = pytest.mark.slow
+
 REPAIRS = {Advice("peerings._problems", f"peering {name}") for name in ("generate-token", "establish", "delete")}
 """The advised commands that these tests run."""
 

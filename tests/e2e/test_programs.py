@@ -19,6 +19,8 @@ from cli.demo.stage import is_listening, wait_until
 from tests.e2e.support_e2e import Mesh, a_free_port, need, running
 from tests.support.promises import PATIENCE_S
 
+pytestmark = pytest.mark.external
+
 
 @pytest.fixture
 def allowed(lictor: Mesh) -> Iterator[Mesh]:

@@ -23,6 +23,8 @@ from tests.support.promises import PATIENCE_S
 from tests.support.provider import Signer
 from tests.support.rpc import eventually
 
+pytestmark = pytest.mark.slow
+
 ENTRIES = "/v1/config/service-defaults"
 
 

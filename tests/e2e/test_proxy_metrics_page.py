@@ -76,6 +76,7 @@ async def pair_of_http(mesh: Mesh) -> tuple[Member, Member]:
     return client, server
 
 
+@pytest.mark.external
 @with_mesh
 async def test_metrics_of_both_sidecars_are_valid_for_prometheus(mesh: Mesh) -> None:
     need("promtool")
@@ -107,6 +108,7 @@ async def test_metrics_of_both_sidecars_are_valid_for_prometheus(mesh: Mesh) -> 
     assert value(client, "lictor_ejections_total", **PAIR) >= 1
 
 
+@pytest.mark.external
 @with_mesh
 async def test_metrics_of_several_workers_are_valid_for_prometheus(mesh: Mesh) -> None:
     need("promtool")

@@ -21,6 +21,8 @@ from tests.support.loops import with_mesh
 from tests.support.ports import free_ports
 from tests.support.sidecars import Member, Mesh, echo, hang_up, naming, until
 
+pytestmark = pytest.mark.slow
+
 
 async def is_let_in(port: int) -> bool:
     """Whether a connection to the port is taken, by the kernel at least."""

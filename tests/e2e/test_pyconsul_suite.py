@@ -15,6 +15,8 @@ import pytest
 from tests.support.archives import unpack
 from tests.support.hosts import require_hosts
 
+pytestmark = pytest.mark.external
+
 REPOSITORY = Path(__file__).parents[2]
 LEFT_OUT = {
     "tests/api/test_catalog.py::TestCatalog::test_catalog_gateway_services": "gateways",

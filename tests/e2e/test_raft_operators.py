@@ -21,6 +21,8 @@ from cli.errors import CliError
 from tests.support.ports import cluster_offset
 from tests.support.promises import PATIENCE_S
 
+pytestmark = pytest.mark.slow
+
 LIVENESS = '\n[liveness]\nheartbeat = "200ms"\nnode_ttl = "3s"\nremove_server_after = "4s"\n'
 
 

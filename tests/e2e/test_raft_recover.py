@@ -20,6 +20,8 @@ from tests.support.cluster import cluster, make_config
 from tests.support.promises import PATIENCE_S
 from tests.support.rpc import eventually
 
+pytestmark = pytest.mark.slow
+
 
 def damage(raft: Path) -> None:
     """Turn a bit in the middle of what the journal certainly held durably."""

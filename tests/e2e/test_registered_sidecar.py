@@ -6,11 +6,14 @@ import sys
 from pathlib import Path
 
 import psutil
+import pytest
 
 from cli.cluster.ports import free_ports
 from cli.demo.stage import app, is_listening, wait_until
 from tests.e2e.support_e2e import Mesh, running
 from tests.support.promises import PATIENCE_S
+
+pytestmark = pytest.mark.slow
 
 
 def test_a_sidecar_runs_as_registered_and_keeps_its_registration(lictor: Mesh, tmp_path: Path) -> None:

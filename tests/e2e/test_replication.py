@@ -27,7 +27,7 @@ from tests.support.key_pairs import Pair
 from tests.support.promises import PATIENCE_S
 from tests.support.provider import Signer
 
-pytestmark = pytest.mark.asyncio(loop_scope="module")
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 PRIMARY_IS_DC1 = 'primary_datacenter = "dc1"'
 SETTINGS = dict.fromkeys(("dc1", "dc2", "dc3"), PRIMARY_IS_DC1)
 FEDERATION = "/v1/operator/federation"

@@ -18,6 +18,8 @@ from tests.e2e.support_e2e import Mesh, running
 from tests.e2e.test_gateway import get
 from tests.support.promises import PATIENCE_S
 
+pytestmark = pytest.mark.slow
+
 GATEWAYS = ["127.0.0.1", "127.0.0.2", "127.0.0.3"]
 LIMIT = 20
 SETTLED_S, MEASURED_S = 5.0, 6.0

@@ -16,7 +16,7 @@ from tests.e2e.test_federation_status import PRIMARY_IS_DC1, lictor, problems
 from tests.support.federation import Federation, federation
 from tests.support.promises import PATIENCE_S
 
-pytestmark = pytest.mark.asyncio(loop_scope="module")
+pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 DENY = {"Intentions": [{"SourceName": "web", "DestinationName": "shop", "Action": "deny"}]}
 GATEWAY = {"Kind": "api-gateway", "Name": "edge", "Listeners": [{"Name": "web", "Port": 80, "Protocol": "http"}]}
 ROUTE = {

@@ -14,6 +14,8 @@ from http.client import HTTPException
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from cli.cluster.ports import free_ports
 from cli.demo.stage import wait_until
 from tests.e2e.support_e2e import Mesh, mesh, running
@@ -23,6 +25,8 @@ from tests.support.advice import commands_in
 from tests.support.firewall import Firewall, private_network
 from tests.support.gateways import certificate_for
 from tests.support.promises import PATIENCE_S
+
+pytestmark = pytest.mark.slow
 
 SEED = 7
 REPORTED_S = 15.0
@@ -224,6 +228,7 @@ def test_each_breakage_is_named_and_its_repair_restores_health(lictor: Mesh) -> 
         )
 
 
+@pytest.mark.external
 def test_a_firewall_on_any_hop_is_named(tmp_path: Path) -> None:
     with private_network() as firewall, mesh(tmp_path, servers=1) as lictor, ExitStack() as stack:
         shop = Shop(lictor, stack)

@@ -15,6 +15,8 @@ from node.diagnosis import failures
 from proxy.telemetry import request_history
 from tests.support.small_mesh import SmallMesh, poll, route, small_mesh
 
+pytestmark = pytest.mark.slow
+
 GET = b"GET /cart/events HTTP/1.1\r\nHost: shop\r\n"
 REQUESTS = {"http/1.1": GET + b"\r\n", "websocket": GET + b"Connection: upgrade\r\nUpgrade: websocket\r\n\r\n"}
 

@@ -20,7 +20,7 @@ from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 
 TRAEFIK = os.environ.get("TRAEFIK_PROGRAM", "")
-pytestmark = pytest.mark.skipif(not TRAEFIK, reason="TRAEFIK_PROGRAM names no program")
+pytestmark = [pytest.mark.external, pytest.mark.skipif(not TRAEFIK, reason="TRAEFIK_PROGRAM names no program")]
 
 
 def test_traefik_calls_services_of_the_catalog_and_of_the_mesh(tmp_path: Path) -> None:

@@ -9,11 +9,15 @@ from collections import Counter
 from contextlib import AbstractContextManager, ExitStack
 from typing import Any
 
+import pytest
+
 from cli.commands.hcl_entry import hcl_to_dict
 from cli.demo.stage import wait_until
 from tests.e2e.support_e2e import Mesh
 from tests.support.apps import QuietHandler, serving_http
 from tests.support.promises import PATIENCE_S, Since
+
+pytestmark = pytest.mark.slow
 
 TIMEOUT_S = PATIENCE_S
 

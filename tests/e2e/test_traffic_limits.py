@@ -17,6 +17,8 @@ from tests.support.promises import PATIENCE_S, Since, promptly
 from tests.support.sidecars import Mesh, hang_up, naming, until
 from tests.support.traffic import Stage
 
+pytestmark = pytest.mark.slow
+
 
 @with_mesh
 async def test_a_route_enforces_its_request_timeout(mesh: Mesh) -> None:

@@ -16,6 +16,8 @@ from cli.demo.stage import wait_until
 from tests.e2e.support_e2e import ROOT, need
 from tests.support.promises import PATIENCE_S
 
+pytestmark = pytest.mark.external
+
 PAGE = ROOT / "docs/getting-started/tutorial.md"
 VARYING = re.compile(r"\d+\.\d s\)|\d+ %|\d+(?= running | On sale)")
 """Durations, error rates, pids and the counts of a random split."""

@@ -21,6 +21,8 @@ from tests.support.managed import Managed
 from tests.support.ports import free_ports
 from tests.support.sidecars import until
 
+pytestmark = pytest.mark.slow
+
 
 class Unit:
     """A gateway that fails to start while its token file is missing."""

@@ -18,6 +18,8 @@ from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 from tests.support.released import V0_2, V0_3, V0_4, Agent, Release, agents, released
 
+pytestmark = pytest.mark.slow
+
 TO_ADMIN = {"Match": {"HTTP": {"PathPrefix": "/admin"}}, "Destination": {"Service": "admin"}}
 NO_ACLS = ("datacenter", "dc1", "ACLs are off, and turn on if a Consul configuration file sets acl_datacenter")
 GATEWAYS = (

@@ -21,6 +21,8 @@ from tests.e2e.support_dev import dev_agent, running
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 
+pytestmark = pytest.mark.external
+
 VAULT, TERRAFORM = os.environ.get("VAULT_PROGRAM", ""), os.environ.get("TERRAFORM_PROGRAM", "")
 
 

@@ -10,10 +10,14 @@ from dataclasses import dataclass, field
 from http.client import HTTPConnection
 from typing import Any
 
+import pytest
+
 from cli.demo.stage import wait_until
 from tests.e2e.support_e2e import Mesh
 from tests.e2e.support_foreign import leader_killed
 from tests.support.promises import PATIENCE_S
+
+pytestmark = pytest.mark.slow
 
 SERVERS = 3
 

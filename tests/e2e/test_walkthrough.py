@@ -40,7 +40,7 @@ def go_programs(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return target
 
 
-@pytest.fixture(params=["go", "python"])
+@pytest.fixture(params=[pytest.param("go", marks=pytest.mark.external), "python"])
 def programs(request: pytest.FixtureRequest) -> tuple[list[str], list[str]]:
     """The commands of echo-server and echo-client."""
     if request.param == "python":

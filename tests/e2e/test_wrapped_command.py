@@ -21,6 +21,8 @@ from tests.e2e.support_dev import LICTOR, dev_agent
 from tests.hosts.cluster import wait_until
 from tests.support.promises import PATIENCE_S
 
+pytestmark = pytest.mark.slow
+
 APP = """
 import os, signal, sys
 signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())

@@ -11,6 +11,8 @@ import pytest
 
 from docs.site.build import GITHUB, ROOT, build
 
+pytestmark = pytest.mark.external
+
 
 @pytest.fixture(autouse=True)
 def _zensical() -> None:

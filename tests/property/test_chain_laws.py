@@ -102,6 +102,7 @@ def followed(plan: Plan, node: str, above: tuple[str, ...] = ()) -> None:
             assert plan.targets[target].id == target
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(entries(), services)
 def test_entries_compile_to_a_valid_plan_or_one_error(given_: Entries, service: str) -> None:

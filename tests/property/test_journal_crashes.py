@@ -96,6 +96,7 @@ def test_damage_to_any_marked_byte_is_rejected(operations: list[tuple[str, int]]
                 assert state_of(Journal(disk, DIRECTORY)) == run.history[-1], (path, newest)
 
 
+@pytest.mark.slow
 @settings(max_examples=10, deadline=None)
 @given(calm_steps, calm_steps)
 def test_a_tail_torn_at_any_byte_is_truncated_to_a_written_state(

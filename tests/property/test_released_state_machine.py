@@ -7,6 +7,7 @@ import subprocess
 from collections.abc import Iterator
 
 import msgspec
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -71,6 +72,7 @@ def configuration_log(seed: int) -> Iterator[c.Command]:
         yield generator.random.choice((*writes, *writes, *others))
 
 
+@pytest.mark.slow
 def test_random_commands_give_the_same_state() -> None:
     with last_release() as release:
 
@@ -84,6 +86,7 @@ def test_random_commands_give_the_same_state() -> None:
             assert_same_states(release, list(configuration_log(seed)))
 
 
+@pytest.mark.slow
 def test_rows_with_unused_new_fields_give_the_same_state() -> None:
     query = PreparedQuery(id="q1", name="web", service=ServiceQuery("web"))
     with last_release() as release:
@@ -93,6 +96,7 @@ def test_rows_with_unused_new_fields_give_the_same_state() -> None:
         assert_same_states(release, [c.RegisterNode(Node("n1", "10.0.0.1")), c.Txn((c.TxnService("set", sidecar),))])
 
 
+@pytest.mark.slow
 def test_reworded_errors_give_the_same_state() -> None:
     """A rejection may be worded differently; the errors of a transaction change only with the feature level."""
     web = ServiceInstance("n1", "web", "web")

@@ -10,6 +10,7 @@ from tests.security.test_http_schema import Node
 from tests.support.consul_replay import unexplained
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_responses_match_consul(tmp_path: Path) -> None:
     # An agent would find out that nobody answers for a node that was registered as passing.

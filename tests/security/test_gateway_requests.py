@@ -76,6 +76,7 @@ async def answers(edge: Gateway, sent: bytes) -> bytes:
     return got
 
 
+@pytest.mark.external
 async def test_smuggled_requests_reach_no_app(edge: tuple[Gateway, list[str]]) -> None:
     way, seen = edge
     smuggled = {name: sent for name, sent in REFUSED.items() if not sent.startswith(PREFACE)}
@@ -117,6 +118,7 @@ async def test_http2_translation_allows_no_smuggling(edge: tuple[Gateway, list[s
     assert seen == ["/x"], "what is a body remains one"
 
 
+@pytest.mark.external
 async def test_a_client_that_floods_resets_is_disconnected_without_affecting_others(
     edge: tuple[Gateway, list[str]],
 ) -> None:

@@ -62,6 +62,7 @@ ROUTES = [
 """All but those that end the agent, and streams, which may have no end."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2])
 async def test_invalid_input_never_causes_an_internal_error(tmp_path: Path, seed: int) -> None:
     rng = random.Random(seed)

@@ -120,6 +120,7 @@ def check(case: Any, session: Any) -> None:
     case.validate_response(answer, checks=checks)
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.filterwarnings("ignore:Do not use the `random` module")  # the server does, in its thread
 def test_the_api_conforms_to_its_openapi_schema(node: Node) -> None:

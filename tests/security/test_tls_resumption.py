@@ -139,6 +139,7 @@ async def test_renewing_the_leaf_invalidates_all_tickets(mesh: Mesh) -> None:
     assert (again.answer, again.resumed) == (b"hi\n", False)
 
 
+@pytest.mark.external
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="needs the program openssl")
 @with_mesh
 async def test_one_ticket_is_issued_and_allows_no_early_data(mesh: Mesh, tmp_path: Path) -> None:

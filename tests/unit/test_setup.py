@@ -29,6 +29,7 @@ def _answer(checkout: Path) -> str:
     return done.stdout.strip()
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(os.environ.get("LICTOR_PURE") == "1", reason="nothing is to be compiled: LICTOR_PURE=1")
 def test_compiled_output_is_reused_until_a_source_changes(tmp_path: Path) -> None:
     modules = re.compile(r"^COMPILED = \[.*?^\]", re.MULTILINE | re.DOTALL)

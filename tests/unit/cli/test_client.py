@@ -132,6 +132,7 @@ def test_a_request_to_a_busy_agent_is_retried() -> None:
         assert Api(fake.address).get("/v1/x").json() == 1
 
 
+@pytest.mark.slow
 def test_a_slow_rejection_is_not_reported_as_an_unknown_outcome(monkeypatch: pytest.MonkeyPatch) -> None:
     def script(n: int, path: str) -> Reply:
         time.sleep(1.2)

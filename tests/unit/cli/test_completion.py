@@ -27,6 +27,7 @@ SCRIPT = """
 """
 
 
+@pytest.mark.slow
 async def test_bash_offers_names_where_one_is_expected(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         for name in ("web", "api", "web-sidecar-proxy", "$(echo x)"):

@@ -111,6 +111,7 @@ async def test_a_service_that_dies_turns_critical_and_another_agent_takes_over(s
     assert "Connection refused" in (await server.until("db", "tcp", CRITICAL)).output
 
 
+@pytest.mark.slow
 async def test_results_are_written_only_when_they_change(server: Server) -> None:
     await server.join("one")
     async with app() as port:
@@ -187,6 +188,7 @@ async def test_agents_run_no_checks_while_consul_esm_is_healthy(server: Server) 
     assert server.external.version("one")
 
 
+@pytest.mark.root
 @pytest.mark.skipif(not may_ping(), reason="this process may not send ICMP: net.ipv4.ping_group_range")
 async def test_nodes_marked_for_probing_are_pinged(server: Server) -> None:
     await server.join("one")
@@ -196,6 +198,7 @@ async def test_nodes_marked_for_probing_are_pinged(server: Server) -> None:
     assert server.check("db", NODE_HEALTH).status == PASSING
 
 
+@pytest.mark.root
 @pytest.mark.skipif(not may_ping(), reason="this process may not send ICMP: net.ipv4.ping_group_range")
 async def test_a_host_that_has_never_answered_a_ping_is_not_marked_dead(server: Server) -> None:
     """Here its address is one that the agent may not ask."""

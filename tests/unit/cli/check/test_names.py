@@ -7,6 +7,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+import pytest
 from dnslib import RR, DNSRecord
 
 from cli.check.command import check_dns
@@ -34,6 +35,7 @@ def _dns(address: str) -> Iterator[int]:
         thread.join()
 
 
+@pytest.mark.slow
 def test_the_agents_dns() -> None:
     for address, status in (("10.0.0.1", OK), ("", WARNING)):
         with _dns(address) as port:

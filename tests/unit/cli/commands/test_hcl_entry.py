@@ -130,6 +130,7 @@ def hcl(value: Any) -> str:
     return "[" + ", ".join(map(hcl, value)) + "]" if isinstance(value, list) else json.dumps(value)
 
 
+@pytest.mark.slow
 @given(st.dictionaries(names, values, max_size=5))
 def test_written_hcl_round_trips(entry: dict[str, Any]) -> None:
     assert hcl_to_dict("\n".join(f"{key} = {hcl(value)}" for key, value in entry.items())) == entry

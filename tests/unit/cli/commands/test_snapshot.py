@@ -81,6 +81,7 @@ def test_inspect_matches_consuls_output_when_invoked_as_consul(
     assert ["Type", "Count", "Size"] in lines
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pack", [bytes, gzip.compress, _archived])
 def test_any_flipped_or_missing_byte_is_refused(
     pack: type[bytes], tmp_path: Path, capsys: pytest.CaptureFixture[str]

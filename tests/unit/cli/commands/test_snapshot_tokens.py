@@ -22,6 +22,7 @@ from tests.unit.node.http.test_walkthrough import SERVER_SIDECAR
 RULES = 'service_prefix "" { policy = "write" } node_prefix "" { policy = "read" }'
 
 
+@pytest.mark.slow
 async def test_the_users_of_newer_tokens_are_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     async with guarded(tmp_path) as node:
         access = node.runner.app[CONTEXT].access

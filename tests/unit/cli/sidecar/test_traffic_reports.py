@@ -196,6 +196,7 @@ def filled(kind):
     return kind(**{field.name: values[field.type] for field in msgspec.structs.fields(kind) if field.type in values})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("release", "parser", "watch"),
     [

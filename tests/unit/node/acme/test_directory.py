@@ -22,6 +22,8 @@ from tests.support.gateways import certificate_for, stored
 from tests.support.pebble import LocalPebble, local_pebble
 from tests.support.ports import free_ports
 
+pytestmark = pytest.mark.external
+
 KEY = base64.urlsafe_b64encode(b"k" * 48).decode()
 
 

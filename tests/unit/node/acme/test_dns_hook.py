@@ -85,6 +85,7 @@ async def test_a_cancelled_order_kills_the_hook_and_its_children_and_cleans_up(t
     assert (tmp_path / "cleaned").exists()
 
 
+@pytest.mark.external
 async def test_pebble_validates_a_wildcard_and_its_apex_by_the_published_records(tmp_path: Path) -> None:
     with local_dns() as dns, local_pebble(tmp_path, dns_server=dns.address) as pebble:
         record = r"{\"host\": \"$2\", \"value\": \"$3\"}"

@@ -31,6 +31,8 @@ from tests.support.pebble import LocalPebble, local_pebble
 from tests.support.rpc import eventually
 from tests.support.state_log import Log
 
+pytestmark = pytest.mark.external
+
 SECRETS = TokenSecrets(bytes(32))
 GATEWAY = {"Listeners": [
     {"Name": "web", "Port": 443, "Protocol": "http", "TLS": {"Certificates": [

@@ -164,6 +164,7 @@ async def new_external_service(stream: Stream, count: int) -> Change:
     return lambda n: add(range(count + n, count + n + 1))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "prepare", [new_instance, new_route, new_resolver, renewed_certificate, new_external_service]
 )

@@ -124,6 +124,7 @@ async def test_keys_stay_cached_while_their_source_is_unreachable_even_after_a_r
     await after.close()
 
 
+@pytest.mark.slow
 async def test_a_key_file_is_reloaded_and_a_damaged_one_is_ignored(tmp_path: Path) -> None:
     path, old, new = tmp_path / "keys", Signer(), Signer()
     sets = KeySets(tmp_path)
@@ -149,6 +150,7 @@ def test_key_refreshes_allow_a_burst_and_are_then_rate_limited() -> None:
     assert [limiter.try_acquire(), limiter.try_acquire()] == [True, False]
 
 
+@pytest.mark.slow
 async def test_status_reports_keys_that_cannot_be_refreshed(tmp_path: Path) -> None:
     path, keys = tmp_path / "keys", json.dumps({"keys": [Signer().jwk()]})
     path.write_text(keys)

@@ -84,6 +84,7 @@ async def test_an_outdated_version_in_the_catalog_is_replaced(
     await made.close()
 
 
+@pytest.mark.slow
 async def test_the_catalog_is_reconciled_in_both_directions(tmp_path: Path) -> None:
     made = await backend()
     async with serving(tmp_path, backend=made) as node:
@@ -282,6 +283,7 @@ async def test_failing_app_makes_its_endpoint_unhealthy(tmp_path: Path) -> None:
         client.response.close()
 
 
+@pytest.mark.slow
 async def test_leaf_is_renewed_and_follows_the_root(tmp_path: Path) -> None:
     made = SigningBackend(TestCa(lifetime_s=1.5))
     await made.use_root()

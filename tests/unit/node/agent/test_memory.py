@@ -8,6 +8,8 @@ from pathlib import Path
 from types import FunctionType, ModuleType
 from typing import Any
 
+import pytest
+
 from node.agent.views import View, Views
 from tests.support.http_api import eventually, serving
 from tests.support.local_backend import LocalBackend
@@ -33,6 +35,7 @@ def texts_within(root: object) -> set[str]:
     return found
 
 
+@pytest.mark.slow
 async def test_ids_of_removed_services_are_forgotten(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         for at in range(3):
@@ -54,6 +57,7 @@ async def test_ids_of_removed_services_are_forgotten(tmp_path: Path) -> None:
         await eventually(lambda: not texts_within(node.agent))
 
 
+@pytest.mark.slow
 async def test_removed_checks_are_forgotten(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         for at in range(3):

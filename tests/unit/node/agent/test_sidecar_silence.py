@@ -36,6 +36,7 @@ def status(node: Node) -> tuple[str, str]:
     return row.status, row.output
 
 
+@pytest.mark.slow
 async def test_a_sidecar_that_does_not_acknowledge_its_lines_is_critical_until_it_does(tmp_path: Path) -> None:
     async with serving(tmp_path, sidecar_ack_timeout_s=2.0, heartbeat_s=0.05) as node:
         await register(node)

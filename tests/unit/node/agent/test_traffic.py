@@ -8,6 +8,7 @@ from typing import Any
 from unittest.mock import Mock
 
 import aiohttp
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec import to_builtins
@@ -280,6 +281,7 @@ def test_the_former_targets_that_a_sidecar_may_name_are_limited() -> None:
     assert len(departures.deregistered) == DEREGISTERED_MAX
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(
     st.lists(

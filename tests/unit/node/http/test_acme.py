@@ -39,6 +39,7 @@ ISSUED = AcmeCertificate(
 )
 
 
+@pytest.mark.slow
 async def test_the_reason_for_a_missing_certificate_is_reported_to_operators(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

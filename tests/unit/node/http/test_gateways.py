@@ -78,6 +78,7 @@ async def test_the_services_behind_a_gateway_and_the_gateways_of_a_service(tmp_p
         assert await node.get("/v1/health/ingress/other") == []
 
 
+@pytest.mark.slow
 async def test_ingress_paths_to_a_service_are_reported_with_their_errors(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -134,6 +135,7 @@ async def test_why_advises_no_route_to_a_service_that_a_gateway_only_mirrors_to_
         assert "has no route to next" not in await explanation()
 
 
+@pytest.mark.slow
 async def test_a_route_is_blocked_by_its_authentication_service(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -56,6 +56,7 @@ def test_the_dashboard_is_json_with_a_query_in_every_panel() -> None:
     assert len({panel["id"] for panel in dashboard["panels"]}) == len(dashboard["panels"])
 
 
+@pytest.mark.external
 @pytest.mark.parametrize(
     "arguments",
     [["check", "rules", "rules.yml"], ["test", "rules", "rules_test.yml"], ["check", "config", "prometheus.yml"]],

@@ -81,6 +81,7 @@ def costs() -> dict[tuple[str, str], dict[str, Any]]:
     return {(row["kind"], row["shape"]): row for row in map(json.loads, done.stdout.splitlines())}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_each_kind_at_its_limits_is_served_under_a_memory_cap(
     kind: str, costs: dict[tuple[str, str], dict[str, Any]]
@@ -113,6 +114,7 @@ async def test_an_oversized_entry_does_not_reach_the_log() -> None:
     assert leader.log.index == 0
 
 
+@pytest.mark.slow
 async def test_concurrent_writes_cannot_exceed_a_limit_together() -> None:
     leader = Leader()
     defaults, *splitters = nested_splitters(14)
@@ -121,6 +123,7 @@ async def test_concurrent_writes_cannot_exceed_a_limit_together() -> None:
     assert any("too large" in one for one in refusals)
 
 
+@pytest.mark.slow
 async def test_a_stored_oversized_entry_is_replayed_and_may_be_rewritten_or_shrunk() -> None:
     leader = Leader()
     large = [route(Hostnames=hosts(10_002)), *nested_splitters(13)]

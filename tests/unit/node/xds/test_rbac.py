@@ -128,6 +128,7 @@ def test_a_services_own_chains_admit_the_same_callers_as_the_full_policy(
     assert not any(f"/svc/{other}" in str(narrow) for other in others), "and nothing of other services"
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=60)
 @given(intention_lists(l7=True), st.booleans())
 def test_never_admits_a_request_that_lictor_refuses(intentions: list[Intention], default_allow: bool) -> None:

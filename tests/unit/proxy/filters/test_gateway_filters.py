@@ -105,6 +105,7 @@ def test_address_lists_treat_mapped_addresses_as_ipv4() -> None:
     assert not any(map(lists.admits, ("10.1.0.1", "::ffff:10.1.0.1", "11.0.0.1", "::1", "")))
 
 
+@pytest.mark.external
 @both_versions
 async def test_address_lists_use_the_address_that_a_trusted_proxy_reports(version: str) -> None:
     async with serving({"ClientAddresses": {"Allow": ["10.0.0.0/8"]}}, "/admin") as edge:
@@ -114,6 +115,7 @@ async def test_address_lists_use_the_address_that_a_trusted_proxy_reports(versio
         assert (await fetch(edge, version, "/%61dmin"))[0] in (400, 403)
 
 
+@pytest.mark.external
 async def test_the_address_lists_of_the_listener_and_the_route_both_apply() -> None:
     async with serving({}) as edge:
         endpoints = {one.service: one for targets in edge.spec.targets.values() for one in targets}
@@ -131,6 +133,7 @@ async def test_the_address_lists_of_the_listener_and_the_route_both_apply() -> N
         assert [(await fetch(edge, "--http1.1", "/", "-H", client))[0] for client in clients] == [403, 200, 403]
 
 
+@pytest.mark.external
 @pytest.mark.parametrize(("protocol", "denied"), [("http", 403), ("tcp", 0)])
 async def test_a_listener_has_its_own_address_lists(protocol: str, denied: int) -> None:
     async with serving({}) as edge:
@@ -150,6 +153,7 @@ async def test_a_listener_has_its_own_address_lists(protocol: str, denied: int) 
         assert reasons == (["address-denied"] if protocol == "tcp" else [])
 
 
+@pytest.mark.external
 @pytest.mark.parametrize("guard", [{"ClientAddresses": {"Deny": ["10.0.0.1"]}}, {"ForwardAuth": {"Service": "auth"}}])
 async def test_head_beside_a_restricted_get_rule_is_rejected_with_advice(guard: dict[str, Any]) -> None:
     async with serving(guard) as edge:
@@ -164,6 +168,7 @@ async def test_head_beside_a_restricted_get_rule_is_rejected_with_advice(guard: 
         assert "add a match for HEAD" in headers["grpc-message"]
 
 
+@pytest.mark.external
 @both_versions
 async def test_forward_auth_admits_relays_and_fails_closed(version: str) -> None:
     settings = {"Service": "auth", "Path": "/check", "CopyHeaders": ["X-User"], "Timeout": "2s", "SignInURL": "/in"}
@@ -179,6 +184,7 @@ async def test_forward_auth_admits_relays_and_fails_closed(version: str) -> None
             assert (await fetch(edge, version, "/app", "-b", f"session={session}"))[0] == 503
 
 
+@pytest.mark.external
 @both_versions
 async def test_the_authentication_service_gets_the_clients_headers_and_the_public_host(version: str) -> None:
     sent = {
@@ -205,6 +211,7 @@ async def test_the_authentication_service_gets_the_clients_headers_and_the_publi
             assert (await described(**{"x-forwarded-host": value}))["x-forwarded-host"] == host
 
 
+@pytest.mark.external
 @both_versions
 async def test_compression_and_its_exceptions(version: str) -> None:
     accept = ("-H", "Accept-Encoding: br, gzip")
@@ -224,6 +231,7 @@ async def test_compression_and_its_exceptions(version: str) -> None:
             assert "content-encoding" not in (await fetch(edge, version, path, *accept, *options))[1], path
 
 
+@pytest.mark.external
 @both_versions
 async def test_a_slow_client_gets_the_whole_compressed_response(version: str) -> None:
     async with serving({"Compression": {}}) as edge:
@@ -232,6 +240,7 @@ async def test_a_slow_client_gets_the_whole_compressed_response(version: str) ->
         assert body == TEXT * 8
 
 
+@pytest.mark.external
 @both_versions
 async def test_a_compressed_stream_is_not_delayed(version: str) -> None:
     async with serving({"Compression": {}}) as edge:
@@ -259,6 +268,7 @@ def test_a_text_response_is_padded_only_after_a_frame() -> None:
     assert output == b"".join(map(base64.b64encode, frames))
 
 
+@pytest.mark.external
 @both_versions
 async def test_grpc_web_reaches_a_grpc_server(version: str) -> None:
     async def twice(request: bytes, context: Any) -> AsyncIterator[bytes]:

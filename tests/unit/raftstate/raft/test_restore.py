@@ -143,6 +143,7 @@ async def test_a_backup_from_a_later_version_changes_nothing_and_reports_what_it
         await leader.apply(set_key("mine", b"2"))
 
 
+@pytest.mark.slow
 async def test_one_of_two_concurrent_restores_is_rejected_and_they_never_mix(tmp_path: Path) -> None:
     machines = [far_machine(3_000, 5_000_000), far_machine(2_000, 9_000_000)]
     async with ReplicaCluster(tmp_path, 3, config=PATIENT, machine=StateMachine) as cluster:
@@ -200,6 +201,7 @@ async def test_losing_the_leader_mid_restore_leaves_the_old_state_and_no_trace(t
         assert len({replica.machine.digest() for replica in cluster.replicas.values()}) == 1  # type: ignore[attr-defined]
 
 
+@pytest.mark.slow
 async def test_under_load_every_server_switches_state_atomically_even_after_a_crash(
     tmp_path: Path,
 ) -> None:

@@ -53,6 +53,7 @@ async def test_a_write_is_applied_on_every_server(tmp_path: Path) -> None:
             assert registers(replica) == {"k": "v"}
 
 
+@pytest.mark.slow
 async def test_writes_survive_a_stall_of_the_whole_machine(tmp_path: Path) -> None:
     async with ReplicaCluster(tmp_path, 3) as cluster:
         for number in range(30):
@@ -140,6 +141,7 @@ async def test_limits_are_enforced(tmp_path: Path) -> None:
         cluster.wire.cut.clear()
 
 
+@pytest.mark.slow
 async def test_everything_acknowledged_survives_a_crash_of_all(tmp_path: Path) -> None:
     async with ReplicaCluster(tmp_path, 3) as cluster:
         for round_ in range(3):
@@ -211,6 +213,7 @@ async def test_a_far_behind_server_gets_a_snapshot(tmp_path: Path) -> None:
         assert registers(replica) == registers(leader)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damaged", ["newest", "all"])
 async def test_a_leader_with_a_corrupt_snapshot_creates_another_and_continues(tmp_path: Path, damaged: str) -> None:
     """What it holds in memory is well: it must neither stop nor wait for a restart that the damage would prevent."""
@@ -359,6 +362,7 @@ async def test_a_failed_sync_stops_the_server(
             replica._journal.close()
 
 
+@pytest.mark.slow
 async def test_a_backup_replaces_the_state_on_every_server(tmp_path: Path) -> None:
     async with ReplicaCluster(tmp_path / "old", 3) as cluster:
         leader = await cluster.leader()

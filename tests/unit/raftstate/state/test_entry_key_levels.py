@@ -43,6 +43,7 @@ def smallest_entries(arguments: list[str]) -> list[Any]:
     return list(json.loads(subprocess.run(arguments, capture_output=True, check=True).stdout))
 
 
+@pytest.mark.slow
 def test_exactly_the_keys_added_since_the_last_release_declare_the_new_level() -> None:
     known = smallest_entries(command(released(), "-c", SMALLEST_ENTRIES))
     current = smallest_entries([sys.executable, "-c", SMALLEST_ENTRIES])

@@ -62,6 +62,7 @@ def show_later_rows_in_a_snapshot(patch: pytest.MonkeyPatch) -> None:
     patch.setattr("raftstate.state.kv_tables._OrderedCursor.preserve", lambda self, key, old: None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("plant", "caught_by"),
     [

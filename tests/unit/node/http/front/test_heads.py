@@ -26,6 +26,7 @@ def test_every_streaming_route_is_known_to_the_listener() -> None:
     assert cache.head(b"GET /v1/agent/%6Donitor HTTP/1.1\r\nHost: a\r\n\r\n") is None
 
 
+@pytest.mark.slow
 async def test_the_routes_found_are_the_ones_that_aiohttp_finds(tmp_path: Path) -> None:
     async with both(tmp_path) as (node, _, _):
         app = node.runner.app

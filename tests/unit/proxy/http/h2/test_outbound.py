@@ -291,6 +291,7 @@ async def fuzz(pieces: list[tuple[bool, bytes]]) -> None:
             await asyncio.sleep(0)  # a connection that was being made is made, for nobody
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(st.lists(st.tuples(st.booleans(), st.one_of(frames, st.binary(max_size=60))), max_size=14))
 def test_arbitrary_frames_from_either_side_are_handled_cleanly(pieces: list[tuple[bool, bytes]]) -> None:

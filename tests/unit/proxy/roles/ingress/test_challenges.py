@@ -17,6 +17,8 @@ from raftstate.model.sidecar import GatewayListener, ListenerTls
 from tests.support.gateways import Gateway, certificate_for, gateway, https, to_all
 from tests.support.sidecars import Mesh
 
+pytestmark = pytest.mark.external
+
 ASKED = AcmeChallenge("shop.example", "token-1", "token-1.thumbprint")
 PATH = "/.well-known/acme-challenge/"
 TO_HTTPS = {

@@ -20,6 +20,7 @@ SHOP, PARTNER, STRANGER = (
 )
 
 
+@pytest.mark.external
 async def test_client_certificates_must_come_from_the_listeners_cas(tmp_path: Path) -> None:
     shown = {}
     for name, certificate in (("partner", PARTNER), ("stranger", STRANGER)):

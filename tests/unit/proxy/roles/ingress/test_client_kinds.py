@@ -6,9 +6,13 @@ import socket
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from raftstate.model.sidecar import ClientValidation, GatewayListener, ListenerCertificate
 from tests.support.gateways import certificate_for, gateway, https
 from tests.support.sidecars import Mesh
+
+pytestmark = pytest.mark.external
 
 
 def issue(folder: Path, name: str, issuer: str = "") -> ListenerCertificate:

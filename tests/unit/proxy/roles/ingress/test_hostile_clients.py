@@ -75,6 +75,7 @@ async def answer(edge: Gateway, sent: bytes) -> bytes:
     return got
 
 
+@pytest.mark.slow
 async def test_slow_heads_idle_connections_and_huge_heads_are_closed(edge: Gateway) -> None:
     assert b" 408 " in await answer(edge, b"GET / HTTP/1.1\r\nHost: a")
     assert b" 431 " in await answer(edge, b"GET / HTTP/1.1\r\nHost: a\r\nX: " + b"x" * 100_000)
@@ -113,6 +114,7 @@ def test_a_client_gets_no_more_than_remains_for_others() -> None:
     assert client_of("::ffff:10.0.0.1") == "10.0.0.1"
 
 
+@pytest.mark.external
 async def test_one_address_cannot_take_all_connections_or_requests(
     edge: Gateway, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -166,6 +168,7 @@ async def test_an_unread_response_times_out(edge: Gateway, version: str, monkeyp
     writer.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("secure", [False, True])
 @pytest.mark.parametrize("version", BIG_ASKED)
 async def test_a_steady_reader_is_neither_too_slow_nor_idle(
@@ -202,6 +205,7 @@ async def test_a_steady_reader_is_neither_too_slow_nor_idle(
             assert await asyncio.to_thread(read_steadily, edge.port) >= len(BIG)
 
 
+@pytest.mark.external
 async def test_the_client_with_the_most_buffered_data_is_dropped_when_memory_is_low(
     edge: Gateway, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -230,6 +234,7 @@ async def test_the_client_with_the_most_buffered_data_is_dropped_when_memory_is_
     assert (await edge.curl("/", "--http2-prior-knowledge"))[0] == 200
 
 
+@pytest.mark.external
 @pytest.mark.parametrize(
     "frame",
     [PING, SETTINGS, priority(3, 0), window(1, 0), data(stream=1)],

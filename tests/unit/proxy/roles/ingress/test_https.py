@@ -58,6 +58,7 @@ async def serve(edge: Gateway, site: Member, listener: GatewayListener) -> None:
     await edge.serve({("http-route", "site"): to_all("site")}, {"site": site}, listener)
 
 
+@pytest.mark.external
 async def test_sni_selects_the_certificate_and_requests_for_another_host_get_421(
     site: tuple[Mesh, Member],
 ) -> None:
@@ -94,6 +95,7 @@ async def test_tls_versions_are_limited_as_the_listener_specifies(site: tuple[Me
         assert (await shown(edge.port, "a.example"))[1] == "TLSv1.2"
 
 
+@pytest.mark.external
 async def test_a_listener_whose_certificate_is_missing_serves_nobody(site: tuple[Mesh, Member]) -> None:
     mesh, member = site
     async with gateway(mesh, secure=True) as edge:
@@ -103,6 +105,7 @@ async def test_a_listener_whose_certificate_is_missing_serves_nobody(site: tuple
         assert (await edge.curl("/"))[0] == 0, "least of all in plain text"
 
 
+@pytest.mark.external
 @pytest.mark.parametrize("kept", ["in a file", "in the entry"])
 async def test_a_replaced_certificate_is_loaded_without_losing_requests(
     site: tuple[Mesh, Member], tmp_path: Path, kept: str

@@ -12,6 +12,8 @@ from tests.support.gateways import PARENTS, Mirror, gateway
 from tests.support.sidecars import Mesh
 from tests.unit.proxy.authz.test_jwt import ISSUER, SIGNER, provider
 
+pytestmark = pytest.mark.external
+
 JWT = {"Providers": [{"Name": "okta", "VerifyClaims": [{"Path": ["role"], "Value": "admin"}]}]}
 ADMIN = {
     "Matches": [{"Path": {"Match": "prefix", "Value": "/admin"}}],

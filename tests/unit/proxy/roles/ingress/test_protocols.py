@@ -80,6 +80,7 @@ async def edge() -> AsyncIterator[Gateway]:
                 yield edge
 
 
+@pytest.mark.external
 async def test_http2_browsers_get_pages_from_http1_apps(edge: Gateway) -> None:
     assert await edge.curl("/pages/big", "--http2") == (200, "2", "x" * BIG)
     assert await edge.curl("/pages/until-end", "--http2") == (200, "2", "all of it")
@@ -91,12 +92,14 @@ async def test_http2_browsers_get_pages_from_http1_apps(edge: Gateway) -> None:
     assert "content-length: 1234" in head
 
 
+@pytest.mark.external
 async def test_a_routes_edits_to_one_response_do_not_leak_into_the_next(edge: Gateway) -> None:
     for path, version, times in (("/once", "--http1.1", 1), ("/once", "--http2", 1), ("/mirror", "--http2", 0)):
         _, _, said = await edge.curl(path, version, "-i")
         assert said.lower().count("x-once: 1") == times, (path, version)
 
 
+@pytest.mark.external
 @pytest.mark.parametrize("options", [(), ("-H", "Expect: 100-continue"), ("-H", "Content-Length:")])
 async def test_http2_uploads_reach_http1_apps(edge: Gateway, options: tuple[str, ...]) -> None:
     code, _, said = await edge.curl("/mirror", "--http2", "-d", "y" * 100_000, *options)
@@ -114,6 +117,7 @@ async def test_grpc_and_a_website_share_a_port(edge: Gateway) -> None:
         assert refused.value.code() is grpc.StatusCode.UNIMPLEMENTED
 
 
+@pytest.mark.external
 async def test_http1_clients_reach_services_that_speak_http2(edge: Gateway, tmp_path: Path) -> None:
     for size in (2, 60, 200_000):
         (asked := tmp_path / "body").write_bytes(b"\0" + size.to_bytes(4, "big") + b"x" * size)
@@ -123,6 +127,7 @@ async def test_http1_clients_reach_services_that_speak_http2(edge: Gateway, tmp_
             assert (code, version, said.encode()) == (200, "1.1", asked.read_bytes())
 
 
+@pytest.mark.external
 async def test_http1_clients_of_a_grpc_service_get_an_error_naming_the_protocol(edge: Gateway) -> None:
     code, _, said = await edge.curl("/test.Echo/Unary", "--http1.1")
     assert code == 505

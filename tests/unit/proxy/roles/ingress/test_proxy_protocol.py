@@ -43,6 +43,7 @@ def test_invalid_headers_are_rejected(data: bytes) -> None:
         parse_header(data)
 
 
+@pytest.mark.external
 async def test_the_header_is_required_from_trusted_proxies_and_not_read_from_others() -> None:
     listener = {"Name": "web", "TrustedProxies": ["127.0.0.1"], "ProxyProtocol": {"Accept": True}}
     with serving_http(Mirror) as port:

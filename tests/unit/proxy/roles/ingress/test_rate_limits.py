@@ -11,6 +11,8 @@ from tests.support.apps import serving_http
 from tests.support.gateways import Mirror, gateway, to_all
 from tests.support.sidecars import Mesh
 
+pytestmark = pytest.mark.external
+
 
 @pytest.mark.parametrize("version", ["--http1.1", "--http2-prior-knowledge"])
 async def test_each_client_has_its_own_limit_despite_spoofed_headers(version: str) -> None:

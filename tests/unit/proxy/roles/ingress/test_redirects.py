@@ -38,6 +38,7 @@ def test_the_redirect_url_combines_the_request_and_the_route(
     assert location(to, *came, b"/x?y=1") == leads
 
 
+@pytest.mark.external
 @pytest.mark.parametrize("version", ["--http1.1", "--http2"])
 async def test_clients_are_redirected(version: str) -> None:
     async with Mesh() as mesh, gateway(mesh, secure=True) as edge:
@@ -50,6 +51,7 @@ async def test_clients_are_redirected(version: str) -> None:
         assert (await edge.curl("/a", version))[0] == 308
 
 
+@pytest.mark.external
 @pytest.mark.parametrize(("trusted", "host"), [(("127.0.0.1",), "public.example"), ((), "shop.example")])
 async def test_a_redirect_has_the_host_that_a_trusted_proxy_reports(trusted: tuple[str, ...], host: str) -> None:
     async with Mesh() as mesh, gateway(mesh) as edge:
@@ -58,6 +60,7 @@ async def test_a_redirect_has_the_host_that_a_trusted_proxy_reports(trusted: tup
         assert f"location: https://{host}/a" in head.lower()
 
 
+@pytest.mark.external
 async def test_plain_http_is_redirected_to_https() -> None:
     async with Mesh() as mesh, gateway(mesh) as edge:
         await edge.serve({("http-route", "safe"): route(Scheme="https", Port=8443)}, {})

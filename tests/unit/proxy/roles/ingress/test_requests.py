@@ -11,6 +11,8 @@ from tests.support.apps import serving_http
 from tests.support.gateways import Gateway, Mirror, certificate_for, gateway, https, to_all
 from tests.support.sidecars import Mesh
 
+pytestmark = pytest.mark.external
+
 VERSIONS = ["--http1.1", "--http2"]
 
 

@@ -85,6 +85,7 @@ async def get(connection: Connection, host: str, path: str) -> tuple[int, bytes]
     return int(head.split()[1]), await reader.readexactly(length)
 
 
+@pytest.mark.external
 @pytest.mark.parametrize("workers", [0, 2])
 async def test_each_plaintext_request_gets_only_the_routes_of_the_most_specific_listener(
     site: Site, workers: int
@@ -112,6 +113,7 @@ async def test_open_connections_follow_listeners_that_are_added_and_removed(site
                     assert status == (200 if name == owner else 404)
 
 
+@pytest.mark.external
 @pytest.mark.parametrize("secure", [False, True])
 async def test_a_route_on_two_listeners_needs_the_jwt_of_the_one_that_has_the_host(site: Site, secure: bool) -> None:
     mesh, services = site
@@ -134,6 +136,7 @@ async def test_a_route_on_two_listeners_needs_the_jwt_of_the_one_that_has_the_ho
             assert status == (421 if secure else rejected)
 
 
+@pytest.mark.external
 async def test_sni_selects_certificates_and_client_validation(site: Site, tmp_path: Path) -> None:
     mesh, services = site
     partner = certificate_for("partner")
@@ -172,6 +175,7 @@ async def test_requiring_client_certificates_closes_connections_without_one(site
             assert await connection[0].read() == b""
 
 
+@pytest.mark.external
 async def test_passthrough_and_terminating_listeners_share_a_port(site: Site, tmp_path: Path) -> None:
     mesh, services = site
     own = certificate_for("vault.example")

@@ -40,6 +40,7 @@ async def slow() -> AsyncIterator[tuple[Gateway, SlowApp]]:
             yield edge, slow
 
 
+@pytest.mark.external
 async def test_a_stopping_gateway_lets_requests_finish_and_accepts_no_more(slow: tuple[Gateway, SlowApp]) -> None:
     edge, app = slow
     calls = [asyncio.create_task(edge.curl("/", version)) for version in ("--http1.1", "--http2")]
@@ -52,6 +53,7 @@ async def test_a_stopping_gateway_lets_requests_finish_and_accepts_no_more(slow:
     assert [await call for call in calls] == [(200, "1.1", "first-last"), (200, "2", "first-last")]
 
 
+@pytest.mark.external
 async def test_deleting_an_intention_aborts_in_flight_requests_within_a_second(slow: tuple[Gateway, SlowApp]) -> None:
     edge, app = slow
     calls = [asyncio.create_task(edge.curl("/", version)) for version in ("--http1.1", "--http2")]

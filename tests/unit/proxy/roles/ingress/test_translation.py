@@ -89,6 +89,7 @@ async def converse(edge: Gateway, *turns: tuple[bytes, bytes]) -> bytes:
     return received.lower()
 
 
+@pytest.mark.external
 @pytest.mark.parametrize("body", ["ok", ""])
 async def test_http2_clients_get_the_hints_and_trailers_of_an_http1_app(body: str) -> None:
     chunk = b"2\r\nok\r\n" if body else b""
@@ -101,6 +102,7 @@ async def test_http2_clients_get_the_hints_and_trailers_of_an_http1_app(body: st
             assert output.endswith(f"\r\n\r\n{body}x-sum: 1\r\n")
 
 
+@pytest.mark.external
 async def test_an_http1_app_cannot_send_unlimited_hints() -> None:
     async with in_front_of(http1_app(HINT * 200), "http") as edge:
         assert (await edge.curl("/", "--http2-prior-knowledge", "-X", "POST"))[0] == 502
@@ -122,6 +124,7 @@ async def test_expect_and_trailers_pass_between_an_http1_client_and_an_http2_app
     assert response.endswith(b"hello\r\n0\r\nx-sum: 1\r\n\r\n")
 
 
+@pytest.mark.slow
 async def test_an_upgrade_is_ignored_for_an_http2_app() -> None:
     request = b"GET / HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n"
     async with in_front_of(http2_app, "http2") as edge:

@@ -49,6 +49,7 @@ def test_networks_are_accepted_in_common_notations() -> None:
         check_entry("api-gateway", "edge", {"Listeners": [listener]})
 
 
+@pytest.mark.external
 @pytest.mark.parametrize("version", VERSIONS)
 async def test_a_load_balancers_client_addresses_are_used_and_logged(version: str, tmp_path: Path) -> None:
     log = tmp_path / "calls.log"
@@ -73,6 +74,7 @@ async def test_a_load_balancers_client_addresses_are_used_and_logged(version: st
     assert [bool(line["reason"]) for line in lines] == [False, False, True]
 
 
+@pytest.mark.external
 async def test_the_log_has_tcp_client_addresses(tmp_path: Path) -> None:
     log = tmp_path / "calls.log"
     with serving_http(Mirror) as port:
