@@ -20,10 +20,10 @@ from cli.sidecar.ports import PUBLIC, UPSTREAM, AutoPortSockets, PortChoice
 from cli.sidecar.startup import RetryingApi, Startup, fetch_startup
 from cli.sidecar.successor import Predecessor
 from raftstate.model.sidecar import GatewayListener, ListenerCertificate, ListenerTls, SidecarUpdate, SidecarUpstream
+from tests.integration.cli.sidecar.test_run import scripted
 from tests.support import fake_agent
 from tests.support.http_api import Node, serving
 from tests.support.ports import free_ports
-from tests.unit.cli.sidecar.test_run import scripted
 
 UNVERIFIED = [
     (403, b"reworded", {"X-Lictor-Reason": "token-unverified"}),

@@ -11,10 +11,10 @@ import pytest
 from msgspec.structs import replace
 
 from node.diagnosis.failures import failures
+from tests.integration.proxy.roles.ingress.test_shared_ports import TLS, connected, get, routes, tcp_route
 from tests.support.apps import serving_http
 from tests.support.gateways import Mirror, certificate_for, gateway
 from tests.support.sidecars import Mesh
-from tests.unit.proxy.roles.ingress.test_shared_ports import TLS, connected, get, routes, tcp_route
 
 BALANCED = {"TrustedProxies": ["127.0.0.1"], "ProxyProtocol": {"Accept": True}}
 PASSTHROUGH = {"Protocol": "tcp", "Hostname": "a.example", "TLS": {"Mode": "passthrough"}}

@@ -12,11 +12,11 @@ import grpc.aio
 import msgspec
 import pytest
 
+from tests.integration.proxy.roles.ingress.test_https import client
 from tests.support.apps import QuietHandler, serving_http
 from tests.support.gateways import Gateway, Mirror, certificate_for, gateway, https, to_all
 from tests.support.grpc_echo import DOWN, UNARY, GrpcEcho
 from tests.support.sidecars import Member, Mesh
-from tests.unit.proxy.roles.ingress.test_https import client
 
 CERTIFICATE = certificate_for("shop.example")
 BIG = 3_000_000
