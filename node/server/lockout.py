@@ -32,11 +32,10 @@ async def apply_unless_lockout(
     backend: ServerBackend, datacenter: str, command: c.Command, *, request_id: str | None = None
 ) -> Applied:
     """Apply a write of the current `caller_token`. Raises BadRequest if it `locks_out` the operators."""
-    secret_hash = lookup_key(caller_token.get())
-    if locks_out(backend.replica.machine.store, datacenter, secret_hash, command):
-        # Another management token may be so new that this server does not have it yet.
+    if _acl_changes(command):
+        # This server may not know yet that a management token was just created or deleted.
         await backend.catch_up((await backend.query("acl.bootstrap")).applied_index)
-        if locks_out(backend.replica.machine.store, datacenter, secret_hash, command):
+        if locks_out(backend.replica.machine.store, datacenter, lookup_key(caller_token.get()), command):
             raise BadRequest(
                 "Deletion of the request's authorization token, or of its acl:write permission, is not permitted, "
                 "because no other management token would remain. First create one that does not expire: lictor acl "
@@ -50,8 +49,7 @@ def locks_out(store: Store, datacenter: str, secret_hash: str, command: c.Comman
 
     Tokens that expire or come from a login are not permanent. In a secondary datacenter, local ones do not count.
     """
-    writes = [change.command for change in command.changes] if isinstance(command, c.Batch) else [command]
-    changes = [write for write in writes if isinstance(write, _ACL_CHANGES)]
+    changes = _acl_changes(command)
     caller = store.tokens.by_secret_hash.get(secret_hash) if secret_hash else store.tokens.rows.get(ANONYMOUS_ID)
     if caller is None or not changes:
         return False
@@ -74,6 +72,11 @@ def locks_out(store: Store, datacenter: str, secret_hash: str, command: c.Comman
         and not grants(after, permanent((store.tokens.rows | changed_tokens).values()), is_enough)
         for is_enough in (_is_management, _writes_acls)
     )
+
+
+def _acl_changes(command: c.Command) -> list[c.Command]:
+    writes = [change.command for change in command.changes] if isinstance(command, c.Batch) else [command]
+    return [write for write in writes if isinstance(write, _ACL_CHANGES)]
 
 
 def _changed(store: Store, changes: Iterable[Any]) -> tuple[Store, dict[str, Token | None]]:

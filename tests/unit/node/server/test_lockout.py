@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
-from node.acl_tokens import hash_secret
-from node.server.lockout import locks_out
+from node.acl_tokens import hash_secret, using_token
+from node.errors import BadRequest
+from node.server.lockout import apply_unless_lockout, locks_out
 from raftstate.model.acl import MANAGEMENT_ID, Policy, Role, Token
 from raftstate.state import commands as c
 from tests.support.state_log import Log
@@ -65,3 +67,23 @@ def test_writes_that_lock_nobody_out_are_accepted() -> None:
     assert not is_rejected(c.DeleteToken("other"), LOGIN, MANAGEMENT)
     assert not is_rejected(c.UpsertToken(token("own", **BY_POLICY)), MANAGEMENT, {})
     assert not is_rejected(c.DeleteToken("own"), MANAGEMENT, MANAGEMENT | {"local": True})
+
+
+@pytest.mark.parametrize(
+    ("known", "missed"),
+    [
+        (("own", "other"), [c.DeleteToken("other")]),
+        (("other",), [c.UpsertToken(token("own", **MANAGEMENT)), c.DeleteToken("other")]),
+    ],
+)
+async def test_a_server_that_lags_decides_on_the_current_tokens(
+    known: tuple[str, ...], missed: list[c.Command]
+) -> None:
+    log, backend = Log(), AsyncMock()
+    for name in known:
+        log.do(c.UpsertToken(token(name, **MANAGEMENT)))
+    backend.replica.machine = log.machine
+    backend.catch_up.side_effect = lambda index: [log.do(command) for command in missed]
+    with using_token("own"), pytest.raises(BadRequest, match="no other management token"):
+        await apply_unless_lockout(backend, "dc1", c.DeleteToken("own"))
+    backend.apply.assert_not_called()
