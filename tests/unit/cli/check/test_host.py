@@ -12,11 +12,15 @@ from typing import NamedTuple
 import pytest
 
 from cli.check import host
+from cli.check.cluster import warnings
 from cli.check.finding import FAILED, OK, SKIPPED, WARNING, Finding
 from node import host_services
 from node.config import ClusterConfig
 from node.config_file import parse_config
+from node.host.x509 import LONG_SKEW
 from node.tls import certificates as pki
+from node.tls.clock import HostClock
+from raftstate.model.catalog import NODE_WARNING
 from tests.support.ports import free_ports
 
 NOW = datetime.datetime.now(datetime.UTC)
@@ -80,8 +84,10 @@ def test_a_nodes_certificate(tmp_path: Path) -> None:
     assert "has no certificate yet" in host.certificates(config, node, NOW).text
     files = pki.ensure_local_pki(config)
     now = datetime.datetime.now(datetime.UTC)
-    ages = [datetime.timedelta(days=days) for days in (0, pki.NODE_DAYS - 10, pki.NODE_DAYS + 1, -1)]
-    assert [host.certificates(config, node, now + age).status for age in ages] == [OK, WARNING, FAILED, FAILED]
+    ages = [datetime.timedelta(days=days) for days in (0, pki.NODE_DAYS - 10, pki.NODE_DAYS + 1)]
+    assert [host.certificates(config, node, now + age).status for age in ages] == [OK, WARNING, FAILED]
+    early = host.certificates(config, node, now - LONG_SKEW - datetime.timedelta(minutes=1))
+    assert (early.status, early.text) == (FAILED, "the certificate of server-1 is not valid yet")
 
     files.key(node.name).chmod(0o644)
     assert host.certificates(config, node, now).status == FAILED
@@ -92,6 +98,19 @@ def test_a_nodes_certificate(tmp_path: Path) -> None:
     assert "cannot be verified with" in host.certificates(config, node, now).text
     files.cert(node.name).write_text("nothing")
     assert host.certificates(config, node, now).status == FAILED
+
+
+def test_a_clock_that_is_hours_behind_fails_the_check_although_the_certificate_is_valid(tmp_path: Path) -> None:
+    config = _config(tmp_path)
+    pki.ensure_local_pki(config)
+    now = datetime.datetime.now(datetime.UTC)
+    behind = now - datetime.timedelta(hours=3)
+    assert host.certificates(config, config.node("server-1"), behind).status == OK
+    clock = HostClock("server-1")
+    clock.compare(now.timestamp(), behind.timestamp(), behind.timestamp())
+    (finding,) = warnings([{"Node": "server-1", "CheckID": f"{NODE_WARNING}clock", "Output": clock.warning}])
+    assert finding.status == FAILED
+    assert "is 10800 s behind" in finding.text
 
 
 def test_a_node_warns_of_a_disk_that_is_nearly_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
