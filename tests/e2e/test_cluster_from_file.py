@@ -126,7 +126,9 @@ def test_an_app_or_a_gateway_that_has_exited_is_reported_as_such(project):
     def printed(words, *command):
         assert wait_until(lambda: words in project.run(*command, *flags, code=None).stdout, PATIENCE_S), words
 
-    psutil.Process(nodes["api-1"]["pid"]).children()[0].kill()
+    children = psutil.Process(nodes["api-1"]["pid"]).children()
+    (app,) = (child for child in children if str(ROOT / "examples/echo_server.py") in child.cmdline())
+    app.kill()
     printed("the application api-1 on client-1 is down", "why", "edge", "api")
     printed("lictor cluster start api-1", "why", "edge", "api")
     project.run("cluster", "start", "api-1")
