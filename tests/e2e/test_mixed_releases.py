@@ -7,10 +7,10 @@ import itertools
 import shutil
 import signal
 import uuid
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import cast
+from typing import Any, cast
 
 import msgspec
 import pytest
@@ -22,8 +22,12 @@ from node.levels import LEVEL_UNKNOWN, LEVEL_UNSUPPORTED
 from node.operator_rpcs import TransferLeader, call_operator
 from node.protocol import APPLY, ApplyReply, ApplyRequest, decode, encode
 from node.server.node import ServerNode
+from raftstate.model.catalog import KIND_CONNECT_PROXY, Node, ServiceInstance, ServiceProxy
 from raftstate.model.intention import Intention
+from raftstate.model.kv import Session
 from raftstate.model.levels import LEVEL
+from raftstate.model.peering import PENDING, Peering
+from raftstate.model.transparent import TransparentProxy
 from raftstate.model.wire import to_msgpack
 from raftstate.state import commands as c
 from raftstate.state.machine import StateMachine
@@ -77,8 +81,8 @@ async def writing(backend: RpcBackend, prefix: str) -> AsyncIterator[list[str]]:
         assert task.cancelled(), task.exception()
 
 
-async def write_changed_behaviour(backend: RpcBackend, name: str) -> None:
-    """Write commands that releases apply differently. Until all servers are upgraded, the old behaviour must hold."""
+async def write_changed_at_level_2(backend: RpcBackend, name: str) -> None:
+    """Write commands whose results differ from feature level 2 on."""
     provider = {"Issuer": "sso", "JSONWebKeySet": {"Remote": {"URI": "https://sso.example/keys"}}}
     sources = [{"Name": "web", "Action": "allow"}]
     listeners = [{"Name": "web", "Port": 8080, "Protocol": "http"}]
@@ -97,6 +101,38 @@ async def write_changed_behaviour(backend: RpcBackend, name: str) -> None:
         c.SetConfigEntry("http-route", name, route),
     ):
         (await backend.apply(command, timeout_s=PATIENCE_S)).unwrap()
+
+
+async def write_changed_at_level_3(backend: RpcBackend, name: str) -> None:
+    """Write commands whose results differ from feature level 3 on."""
+
+    def register(service: str, *, is_direct: bool = False, **fields: Any) -> Iterator[c.Command]:
+        proxy = ServiceProxy(service, service, transparent_proxy=TransparentProxy(dialed_directly=is_direct))
+        yield c.RegisterService(ServiceInstance(node, service, service, port=5432, **fields))
+        sidecar = f"{service}-proxy"
+        yield c.RegisterService(ServiceInstance(node, sidecar, sidecar, KIND_CONNECT_PROXY, port=20000, proxy=proxy))
+
+    node, session = f"{name}-host", str(uuid.uuid4())
+    tagged, direct, by_entry = (f"{name}-{kind}" for kind in ("tagged", "direct", "by-entry"))
+    exports = [{"Name": tagged, "Consumers": [{"Peer": f"{name}-peer"}]}]
+    for command in (
+        c.RegisterNode(Node(node=node, address="192.0.2.1")),
+        *register(tagged, tagged_addresses={"virtual": {"Address": "192.0.2.9", "Port": 80}}),
+        *register(direct, is_direct=True),
+        c.DeregisterService(node, f"{direct}-proxy"),
+        c.SetConfigEntry("service-defaults", by_entry, {"TransparentProxy": {"DialedDirectly": True}}),
+        *register(by_entry),
+        c.DeregisterService(node, f"{by_entry}-proxy"),
+        c.SessionCreate(Session(session, node, lock_delay=60 * 10**9, node_checks=())),
+        c.KVLock(f"{name}-lock", b"", session),
+        c.SessionDestroy(session),
+        c.SetConfigEntry("exported-services", "default", {"Services": exports}),
+    ):
+        (await backend.apply(command, timeout_s=PATIENCE_S)).unwrap()
+
+
+WRITE_CHANGED = {1: write_changed_at_level_2, 2: write_changed_at_level_3}
+"""By the old release's level. Until all servers are upgraded, the old behaviour must hold."""
 
 
 async def rejected_for_old_servers(backend: Backend, old: list[str]) -> None:
@@ -166,7 +202,7 @@ async def test_rolling_upgrade_under_writes(
                 async with writing(client, name) as written:
                     await eventually(lambda: len(written) > 20)
                     if release != V0_2:  # it has neither JWTs nor gateways
-                        await write_changed_behaviour(client, name)
+                        await WRITE_CHANGED[release.level](client, name)
                     await rejected_for_old_servers(client, list(old))
                     if name != NAMES[-1]:
                         await asyncio.to_thread(old.pop(name).end)
@@ -185,6 +221,9 @@ async def test_rolling_upgrade_under_writes(
                 await rejected_for_old_servers(server.backend, list(old))
                 request_id = with_digest(server.node.name, "a-digest-that-old-servers-must-not-see")
                 (await server.backend.apply(c.KVSet("retried"), request_id=request_id)).unwrap()
+                if release.level >= 2:  # the row has fields that old servers lack, and only a server may write it
+                    peering = Peering(f"{server.node.name}-peer", str(uuid.uuid4()), PENDING)
+                    (await server.backend.apply(c.SetPeering(peering), timeout_s=PATIENCE_S)).unwrap()
 
             last = await client.apply(c.KVSet("last"), timeout_s=PATIENCE_S)
             state = await state_of_all(list(running.servers.values()), last.index)
