@@ -49,6 +49,8 @@ STOP_TIMEOUT_S = 60.0
 FORGET_S = 90.0
 """How long files, metrics, logs and the catalog may still name an instance that was removed."""
 FIRST_DEPLOYED = 1000
+SHORT_DEPLOY_PAUSE_S = 3.0
+"""Starting a sidecar takes much CPU. Only a run that measures memory needs many deploys; a short one, one of each."""
 VIEWS_PER_SIDECAR, VIEWS_KEPT_S = 2, 120.0
 
 
@@ -230,6 +232,8 @@ class Soak:
             if instance in (await asyncio.to_thread(api.get, "/v1/agent/services")).json():
                 await asyncio.to_thread(api.put, f"/v1/agent/service/deregister/{instance}")
             self.removed[instance] = time.monotonic()
+            if self.plan.minutes < MEMORY_MINUTES:
+                await asyncio.sleep(SHORT_DEPLOY_PAUSE_S)
 
     async def jump(self) -> None:
         """Have the sidecars' clocks jump ahead and back."""
