@@ -149,6 +149,17 @@ class Host:
         logs = lambda: "\n".join(f"== {name}\n{self.log(name)[-1500:]}" for name in self.processes)  # noqa: E731
         assert wait_until(lambda: self.working() == wanted, PATIENCE_S), f"{self.working()}\n{logs()}"
 
+    def has_cached_intention(self, source: str, destination: str) -> bool:
+        """Whether the agent's disk has this intention for the destination's proxy."""
+        files = (self.directory / "data" / "agent" / "agent" / "cache" / "views").glob("*.cache")
+        views = (msgspec.msgpack.decode(file.read_bytes(), type=ViewFile) for file in files)
+        return any(
+            row["SourceName"] == source
+            for view in views
+            if view.name == "intentions.match" and {"destination", destination} <= set(map(str, view.params.values()))
+            for row in view.rows.values()
+        )
+
     def troubles(self) -> str:
         return json.dumps(self.api.get("/v1/mesh/status").json()["Troubles"])
 
@@ -229,7 +240,10 @@ def test_proxies_first_then_the_agent_and_no_server(host: Host) -> None:
         "DELETE", "/v1/connect/intentions/exact", None, pair
     )
     host.serves("edge-api", "web-ext", "shop-api")
+    assert wait_until(lambda: not host.has_cached_intention(**pair), PATIENCE_S)
     host.api.put("/v1/connect/intentions/exact", {"Action": "allow"}, pair)
+    # Proxies get it before the disk does, and the next test cuts the power.
+    assert wait_until(lambda: host.has_cached_intention(**pair), PATIENCE_S)
 
 
 def test_an_incomplete_cache_affects_only_the_calls_that_need_the_missing_data(host: Host) -> None:
