@@ -172,7 +172,7 @@ def overview() -> str:
     for title, examples in (("Getting started", FIRST_COMMANDS), ("When something is wrong", DIAGNOSTIC_COMMANDS)):
         column = max(map(len, examples))
         lines += [f"{title}:", *(f"  lictor {line:<{column}}  {text}" for line, text in examples.items()), ""]
-    lines.append("All commands (lictor COMMAND -help shows the flags and an example):")
+    lines += ["lictor COMMAND -help shows a command's flags and an example.", "", "Commands:"]
     for title, words in GROUPS.items():
         lines += [f"  {title}", *(f"  {word:<{width}}  {TOP_LEVEL_COMMANDS[word][1]}" for word in words)]
     lines += [

@@ -7,7 +7,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from raftstate.model.levels import without_unused_fields
-from raftstate.model.peering import PEERINGS_MAX, Peering, peering_problem
+from raftstate.model.peering import OLDER_RELEASE, PEERINGS_MAX, Peering, peering_problem
 from raftstate.state.commands import DeletePeering, ForgetPeering, SetPeering
 from raftstate.state.refusal import INVALID, TOO_LARGE, Refused
 from raftstate.state.result import ReadResult
@@ -51,8 +51,21 @@ def put(step: Step, command: SetPeering) -> bool:
     )
     if is_new_trust and (problem := trust_domain_conflict(step.store, peering.name, peering.trust_domain)):
         raise Refused(INVALID, problem)
-    step.put(table, peering, PEERINGS)
+    if old is not None and _only_identifies(old, peering):  # an upgrade must not look like an edit of the peering
+        table.put(old.name, replace(old, incarnations=peering.incarnations))
+        step.touch(*PEERINGS)
+    else:
+        step.put(table, peering, PEERINGS)
     return True
+
+
+def _only_identifies(old: Peering, new: Peering) -> bool:
+    """Whether a write only records the peer's first cluster ID, which the API does not show."""
+    is_first = old.incarnations in ((), (OLDER_RELEASE,)) and new.incarnations != old.incarnations
+    unchanged = replace(
+        new, incarnations=old.incarnations, create_index=old.create_index, modify_index=old.modify_index
+    )
+    return is_first and unchanged == old
 
 
 def trust_domain_conflict(store: Store, name: str, trust_domain: str) -> str:

@@ -21,7 +21,7 @@ def test_the_help_lists_every_command_once() -> None:
 
 def test_the_help_starts_with_valid_commands_for_beginners(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["-help"]) == 0
-    lines = re.findall(r"^  lictor (.*?)  ", capsys.readouterr().out.partition("All commands")[0], re.MULTILINE)
+    lines = re.findall(r"^  lictor (.*?)  ", capsys.readouterr().out.partition("\nCommands:\n")[0], re.MULTILINE)
     assert lines[0] == "demo"
     assert {"status", "check", "health", "why"} <= {line.split()[0] for line in lines}
     for word, *arguments in map(str.split, lines):

@@ -7,8 +7,9 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
-from raftstate.model.peering import ACTIVE, PeerDescription, Peering
+from raftstate.model.peering import ACTIVE, OLDER_RELEASE, PeerDescription, Peering
 from raftstate.state import peerings
 from raftstate.state.commands import DeletePeering, SetPeering
 from raftstate.state.families import family_tables
@@ -48,3 +49,13 @@ def test_only_a_cluster_that_never_had_a_peering_restores_them() -> None:
         keep_federation(backup, current, 10)
         assert list(backup.of(peerings.Peerings).rows) == expected
         apply(establish(current, "eu", "a.consul"), peerings.delete, DeletePeering("eu"))
+
+
+def test_learning_a_peers_first_cluster_id_is_no_edit() -> None:
+    store = establish(Store(family_tables()), "eu", "a.consul")
+    rows, indexes = store.of(peerings.Peerings).rows, []
+    for incarnations in ((OLDER_RELEASE,), ("one",), ("one", "two")):
+        apply(store, peerings.put, SetPeering(replace(rows["eu"], incarnations=incarnations, modify_index=0)))
+        assert (rows["eu"].incarnations, peerings.get(store, "eu").index) == (incarnations, store.index)
+        indexes.append(rows["eu"].modify_index)
+    assert indexes == [1, 1, 4]
