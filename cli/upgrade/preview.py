@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from cli.errors import CliError, NoAgent
 from cli.upgrade import changes_0_4, changes_0_5
 from cli.upgrade.inventory import Inventory
+from node.version import LICTOR_VERSION
 from raftstate.model.wire import Wire
 
 RULES = {"0.4.0": changes_0_4.RULES, "0.5.0": changes_0_5.RULES}
@@ -53,8 +54,8 @@ def preview(inventory: Inventory, agent_versions: Iterable[str], since: str = ""
 
 def release(text: str) -> str:
     """Parse the value of ``-from``. Raises ValueError."""
-    if not re.fullmatch(r"v?\d+\.\d+(\.\d+)?", text):
-        raise ValueError("a version such as 0.4.0")
+    if not re.fullmatch(r"v?\d+\.\d+(\.\d+)?", text) or _numbers(text) > _numbers(LICTOR_VERSION):
+        raise ValueError(f"a version such as 0.4.0, up to {LICTOR_VERSION}")
     return text
 
 

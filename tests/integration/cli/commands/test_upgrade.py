@@ -250,3 +250,4 @@ def test_a_dry_run_gives_no_all_clear_for_proxies_behind_upgraded_agents(capsys:
     out = preview_of(replies, capsys, cluster)
     assert ("name it with -from VERSION" in out, "behave" in out) == (True, False)
     assert "- service-defaults db: " in preview_of(replies, capsys, cluster, "-from", "0.4")
+    assert main(["upgrade", "-dry-run", "-from", "99.0"]) == 2
