@@ -33,11 +33,15 @@ def _destinations(inventory: Inventory) -> Iterator[Affected]:
 def _requested_hosts(inventory: Inventory) -> Iterator[Affected]:
     defaults = (entry for kind in ("proxy-defaults", "service-defaults") for _, entry in inventory.entries(kind))
     modes = {entry.get("Mode") for entry in defaults} | {proxy.mode for _, proxy in inventory.sidecars}
-    change = "behind a transparent proxy, a Host or SNI selects it only if that name resolves to the dialed address"
+    change = (
+        "behind a transparent proxy, a Host or SNI selects it only if that name resolves to the dialed address;"
+        " intentions do not apply to a call to any other address"
+    )
+    remedy = "have its callers use their sidecar's DNS resolver, and set MeshDestinationsOnly to block such calls"
     for name, entry in inventory.entries("service-defaults") if TRANSPARENT in modes else ():
         found = stored_destination(entry)
         if found is not None and not all(map(is_ip, found.addresses)):
-            yield Affected("service-defaults", name, change, "have its callers use their sidecar's DNS resolver")
+            yield Affected("service-defaults", name, change, remedy)
 
 
 def _maintenance(inventory: Inventory) -> Iterator[Affected]:

@@ -127,6 +127,8 @@ class Egress:
             siblings = destinations.siblings(names, port)
             return *names, *await self._lookups.resolving_to(packed, siblings, FIRST_BYTES_WAIT_S)
         # The app has not used this sidecar's resolver.
+        if requested:  # no Destination but the one that it names may take the connection
+            return await self._lookups.resolving_to(packed, destinations.siblings((requested,), port))
         hosts = [host for host in destinations.hosts_by_port.get(port, ()) if "*" not in host]
         return await self._lookups.resolving_to(packed, hosts)
 

@@ -51,6 +51,12 @@ class ExternalCluster(Cluster):
             self._authorities[key] = authority(spec, key.address, key.port)
         return self._authorities[key]
 
+    def keeps_host(self, dialed: str, headers: Headers) -> bool:
+        """Whether a request is for another site at the dialed address, so that its ``Host`` must not be rewritten."""
+        if not dialed:
+            return False
+        return self._connector.endpoints.is_other_site((headers.first(b"host") or b"").decode("latin-1"))
+
     def scheme(self) -> bytes:
         return b"" if self._connector.tls is None else b"https"
 

@@ -172,6 +172,28 @@ async def test_an_app_with_its_own_resolver_reaches_a_host_whose_answers_rotate(
     assert [await stage.call(target, "two.example") for target in (pool[0], TWO, ONE)] == [[TWO], [TWO], []]
 
 
+@pytest.mark.parametrize("stage", ["http", "http2"], indirect=True)
+async def test_a_request_for_another_site_at_the_dialed_address_keeps_its_host(stage: Stage) -> None:
+    await stage.destination("one.example")
+    own = f"one.example:{PORT}"
+    for host, expected in {"other.test": "other.test", "api": own, "api.virtual.consul": own, ONE: own}.items():
+        assert await stage.call("one.example", host) == [ONE]
+        assert stage.servers[ONE].hosts in ([expected], [expected.encode()])
+
+
+@pytest.mark.parametrize("stage", ["tcp"], indirect=True)
+async def test_a_call_that_names_one_destination_is_not_given_to_another(stage: Stage) -> None:
+    await stage.destination("one.example")
+    upstream = SidecarUpstream("api.virtual", "api", "", 0, "tcp", (stage.way.endpoint("api"),), on_demand=True)
+    services = (
+        MeshService("api", VIRTUAL, hosts=("one.example",), port=PORT),
+        MeshService("named", "240.0.0.10", hosts=("two.example",), port=PORT),
+    )
+    config = TransparentConfig(mesh_destinations_only=True, services=services)
+    await stage.way.caller.push(upstreams=(upstream,), transparent=config)
+    assert [await stage.call(ONE, host) for host in ("one.example", "two.example")] == [[ONE], []]
+
+
 async def test_a_wildcard_covers_no_internal_address_and_no_other_name(stage: Stage) -> None:
     await stage.destination("*.example")
     assert await stage.call(VIRTUAL, "two.example") == [TWO]
