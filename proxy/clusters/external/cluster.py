@@ -55,7 +55,8 @@ class ExternalCluster(Cluster):
         """Whether a request is for another site at the dialed address, so that its ``Host`` must not be rewritten."""
         if not dialed:
             return False
-        return self._connector.endpoints.is_other_site((headers.first(b"host") or b"").decode("latin-1"))
+        host, tls = (headers.first(b"host") or b"").decode("latin-1"), self._connector.spec.tls
+        return self._connector.endpoints.is_other_site(host, "" if tls is None else tls.sni)
 
     def scheme(self) -> bytes:
         return b"" if self._connector.tls is None else b"https"
@@ -70,8 +71,10 @@ class ExternalCluster(Cluster):
 
         Raises :class:`NoSuchHost`.
         """
-        endpoints = self._connector.endpoints
-        is_host_used = self._connector.spec.has_destination and endpoints.has_choice
+        endpoints, spec = self._connector.endpoints, self._connector.spec
+        if spec.tls is not None and not spec.keeps_host and self.keeps_host(dialed, headers):
+            raise NoSuchHost("the Host is not among the addresses of its Destination; add it, or correct the request")
+        is_host_used = spec.has_destination and endpoints.has_choice
         requested = (headers.first(b"host") or b"").decode("latin-1") if is_host_used else ""
         instance = endpoints.select(dialed, requested)
         return None if instance is None else instance.owner

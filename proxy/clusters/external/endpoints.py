@@ -93,12 +93,12 @@ class ExternalEndpoints:
             raise NoSuchHost(text if names else NO_ENDPOINTS)
         return self._instance_for(endpoint) if endpoint is not None and self.has_choice else None
 
-    def is_other_site(self, requested: str) -> bool:
-        """Whether a ``Host`` is a hostname that names neither the service nor one of its hosts."""
+    def is_other_site(self, requested: str, sni: str) -> bool:
+        """Whether a ``Host`` is a hostname that names neither the service, its ``sni`` nor one of its hosts."""
         name, service = _split(requested)[0], self._service.lower()
-        if self._match(name, 0) or name == service or name.startswith((f"{service}.virtual.", f"{service}.service.")):
+        if name in (service, _normalized(sni)) or name.startswith((f"{service}.virtual.", f"{service}.service.")):
             return False
-        return is_hostname(name) and not is_ip(name)
+        return is_hostname(name) and not is_ip(name) and self._match(name, 0) is None
 
     def _match_requested(self, requested: str) -> ExternalEndpoint | None:
         """A caller of an upstream's listener sends that listener's port, so only a domain name matches without it."""

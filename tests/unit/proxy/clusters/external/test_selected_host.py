@@ -7,6 +7,7 @@ import socket
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, suppress
 from itertools import cycle
+from pathlib import Path
 
 import h2.connection
 import h2.events
@@ -19,10 +20,10 @@ from proxy.listeners import transparent
 from proxy.net import host_lookups
 from proxy.net.tasks import Tasks
 from proxy.net.tcp import Address
-from raftstate.model.external import ExternalEndpoint, ExternalService
+from raftstate.model.external import ExternalEndpoint, ExternalService, ExternalTls
 from raftstate.model.sidecar import SidecarUpstream
 from raftstate.model.transparent import MeshService, TransparentConfig
-from tests.support.egress import Egress, egress, serving_tls
+from tests.support.egress import Egress, egress, server_tls, serving_tls, trusting
 from tests.support.sidecars import Mesh, allow, hang_up, until
 from tests.unit.proxy.clusters.external.test_kept_connections import Server
 
@@ -38,11 +39,13 @@ class Stage:
         self.way, self.protocol, self._monkeypatch = way, protocol, monkeypatch
         self.servers = {address: Server("http2" if protocol == "http2" else "http") for address in (ONE, TWO)}
 
-    async def destination(self, *hosts: str) -> None:
+    async def destination(self, *hosts: str, tls: ExternalTls | None = None) -> None:
         endpoints = tuple(ExternalEndpoint(host, PORT) for host in hosts)
         by_name = self.protocol == "tcp" and ONE not in hosts
         intentions = (allow("web", "api"),)
-        api = ExternalService("api", self.protocol, endpoints, by_name, intentions=intentions, has_destination=True)
+        api = ExternalService(
+            "api", self.protocol, endpoints, by_name, tls, intentions=intentions, has_destination=True
+        )
         await self.way.gateway.push(external=(api,))
         upstream = SidecarUpstream(
             "api.virtual", "api", "", 0, self.protocol, (self.way.endpoint("api"),), on_demand=True
@@ -179,6 +182,20 @@ async def test_a_request_for_another_site_at_the_dialed_address_keeps_its_host(s
     for host, expected in {"other.test": "other.test", "api": own, "api.virtual.consul": own, ONE: own}.items():
         assert await stage.call("one.example", host) == [ONE]
         assert stage.servers[ONE].hosts in ([expected], [expected.encode()])
+
+
+@pytest.mark.parametrize("stage", ["http"], indirect=True)
+@pytest.mark.parametrize("target", ["one.example", ONE])
+async def test_the_gateways_tls_session_carries_no_request_for_another_site(
+    stage: Stage, tmp_path: Path, target: str
+) -> None:
+    certificate, trust = trusting(tmp_path, "one.example")
+    server = stage.servers[ONE]
+    async with serving_tls(server_tls(tmp_path, certificate), server.serve) as server.port:
+        await stage.destination(target, tls=ExternalTls(trust.ca_file, sni="one.example"))
+        hosts = ("one.example", "other.test", "api")
+        assert [await stage.call(target, host) for host in hosts] == [[ONE], [], [ONE]]
+        await stage.way.gateway.push(external=())
 
 
 @pytest.mark.parametrize("stage", ["tcp"], indirect=True)
