@@ -35,8 +35,7 @@ def _requested_hosts(inventory: Inventory) -> Iterator[Affected]:
     modes = {entry.get("Mode") for entry in defaults} | {proxy.mode for _, proxy in inventory.sidecars}
     change = (
         "behind a transparent proxy, a Host or SNI selects it only if that name resolves to the dialed address;"
-        " intentions do not apply to a call to any other address; a Host outside it is not rewritten,"
-        " and fails if the gateway originates TLS"
+        " intentions do not apply to a call to any other address; an HTTP request with a Host outside it fails"
     )
     remedy = "have its callers use their sidecar's DNS resolver, and set MeshDestinationsOnly to block such calls"
     for name, entry in inventory.entries("service-defaults") if TRANSPARENT in modes else ():

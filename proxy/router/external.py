@@ -79,10 +79,6 @@ class EgressClient(Client):
         except OSError as error:
             return _NoHost(str(error))
 
-    def keeps_host(self, exchange: Exchange) -> bool:
-        """Whether a request is for another site at the address that the app dialed."""
-        return self._cluster.keeps_host(self.stream.dialed, exchange.headers)
-
     def report_bad_response(self, failure: str) -> None:
         """Report that the server sent no valid response to one of the client's requests."""
         self._on_bad_response(self.identity.name, failure)
@@ -113,7 +109,7 @@ class EgressHttp1Connection(RoutedHttp1Connection):
         assert replay is not None
         assert head is not None
         authority = self._router.cluster.authority(attempts.instance)
-        if authority and not self._caller.keeps_host(exchange):
+        if authority:
             replay[0] = head.serialize(exchange.target, exchange.headers.with_host(authority))
         self._caller.stats.bytes_out += sum(map(len, replay))
         super()._send(message, server)
@@ -167,9 +163,7 @@ class EgressHttp2Connection(RoutedHttp2Connection):
         assert attempts.instance is not None
         cluster = self._router.cluster
         authority = cluster.authority(attempts.instance)
-        headers = exchange.headers
-        if authority and not self._caller.keeps_host(exchange):
-            headers = headers.with_host(authority)
+        headers = exchange.headers.with_host(authority) if authority else exchange.headers
         request = RequestView(exchange.method, exchange.target, headers)
         fields = exchange.sent_fields = request_fields(request, cluster.scheme() or exchange.scheme)
         self._caller.stats.bytes_out += fields.size

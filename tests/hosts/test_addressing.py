@@ -333,7 +333,9 @@ class Mesh:
                 for host, number in dialed.items():
                     yield Target(host, site.port, arrival(number), True, requested, style)
                 if style != naming_apps.SNI or site.protocol == "tcp":
-                    yield Target(first, site.port, arrival(one, site.is_allowed), True, requested, style)
+                    # A gateway does not rewrite another site's Host.
+                    is_allowed = site.is_allowed and (site.protocol == "tcp" or requested == second)
+                    yield Target(first, site.port, arrival(one, is_allowed), True, requested, style)
         yield Target(f"192.0.2.{two}", site.port, arrival(two, site.is_allowed), True, second)
 
     def _names(self, service: Service) -> Iterator[Target]:

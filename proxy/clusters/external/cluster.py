@@ -51,13 +51,6 @@ class ExternalCluster(Cluster):
             self._authorities[key] = authority(spec, key.address, key.port)
         return self._authorities[key]
 
-    def keeps_host(self, dialed: str, headers: Headers) -> bool:
-        """Whether a request is for another site at the dialed address, so that its ``Host`` must not be rewritten."""
-        if not dialed:
-            return False
-        host, tls = (headers.first(b"host") or b"").decode("latin-1"), self._connector.spec.tls
-        return self._connector.endpoints.is_other_site(host, "" if tls is None else tls.sni)
-
     def scheme(self) -> bytes:
         return b"" if self._connector.tls is None else b"https"
 
@@ -72,11 +65,11 @@ class ExternalCluster(Cluster):
         Raises :class:`NoSuchHost`.
         """
         endpoints, spec = self._connector.endpoints, self._connector.spec
-        if spec.tls is not None and not spec.keeps_host and self.keeps_host(dialed, headers):
+        host = (headers.first(b"host") or b"").decode("latin-1") if spec.has_destination else ""
+        if dialed and not spec.keeps_host and endpoints.is_other_site(host, "" if spec.tls is None else spec.tls.sni):
+            # Rewriting its Host would give the request, and its credentials, to a site that it is not meant for.
             raise NoSuchHost("the Host is not among the addresses of its Destination; add it, or correct the request")
-        is_host_used = spec.has_destination and endpoints.has_choice
-        requested = (headers.first(b"host") or b"").decode("latin-1") if is_host_used else ""
-        instance = endpoints.select(dialed, requested)
+        instance = endpoints.select(dialed, host if endpoints.has_choice else "")
         return None if instance is None else instance.owner
 
     def needs_preconnect(self, dialed: str) -> bool:

@@ -54,7 +54,7 @@ class Stage:
         config = TransparentConfig(mesh_destinations_only=True, services=(service,))
         await self.way.caller.push(upstreams=(upstream,), transparent=config)
 
-    async def call(self, target: str, host: str = "unlisted") -> list[str]:
+    async def call(self, target: str, host: str = "api") -> list[str]:
         """Send a request to an address or a name that the app has resolved; return the servers that received it."""
         for server in self.servers.values():
             server.hosts.clear()
@@ -176,12 +176,13 @@ async def test_an_app_with_its_own_resolver_reaches_a_host_whose_answers_rotate(
 
 
 @pytest.mark.parametrize("stage", ["http", "http2"], indirect=True)
-async def test_a_request_for_another_site_at_the_dialed_address_keeps_its_host(stage: Stage) -> None:
+async def test_a_request_for_another_site_at_the_dialed_address_fails(stage: Stage) -> None:
     await stage.destination("one.example")
     own = f"one.example:{PORT}"
-    for host, expected in {"other.test": "other.test", "api": own, "api.virtual.consul": own, ONE: own}.items():
+    assert await stage.call("one.example", "other.test") == []
+    for host in ("api", "api.virtual.consul", ONE):
         assert await stage.call("one.example", host) == [ONE]
-        assert stage.servers[ONE].hosts in ([expected], [expected.encode()])
+        assert stage.servers[ONE].hosts in ([own], [own.encode()])
 
 
 @pytest.mark.parametrize("stage", ["http"], indirect=True)
