@@ -20,6 +20,8 @@ from cli.cluster.processes import DEAD
 from cli.cluster.supervisor import Supervisor
 from tests.chaos.support_chaos import leader_of, server_processes, term_of, until
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT_S = 8.0
 SLOW_ELECTIONS = f'\n[raft]\nelection_timeout_min = "{TIMEOUT_S:g}s"\nelection_timeout_max = "{TIMEOUT_S + 2:g}s"\n'
 _LINE = re.compile(r"^time=(\S+) .*msg=\"([^\"]*)\"", re.MULTILINE)

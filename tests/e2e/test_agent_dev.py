@@ -17,6 +17,8 @@ from cli.errors import CliError
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 
+pytestmark = pytest.mark.slow
+
 
 def test_dev_agent_serves_the_api_and_its_services_and_cleans_up(tmp_path: Path) -> None:
     http, dns, server, grpc = free_ports(4)

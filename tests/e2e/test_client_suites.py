@@ -30,6 +30,8 @@ from tests.e2e.support_dev import LICTOR, running
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 
+pytestmark = pytest.mark.slow
+
 NODE, TOKEN = "node-1", "root"
 AUTOPILOT = "operator/autopilot/configuration"
 

@@ -15,6 +15,8 @@ from tests.e2e.support_dev import LICTOR, running
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 
+pytestmark = pytest.mark.slow
+
 ROOT = str(uuid.UUID(int=1 << 64))
 
 

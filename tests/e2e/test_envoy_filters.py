@@ -26,6 +26,8 @@ from tests.support.apps import serving
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 
+pytestmark = pytest.mark.slow
+
 received: list[str] = []
 """The names of the headers and trailers that the app has received."""
 

@@ -18,6 +18,8 @@ from tests.support.apps import serving
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 
+pytestmark = pytest.mark.slow
+
 COOKIES = "".join(f"Set-Cookie: c{number}=1\r\n" for number in range(300))
 
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from cli.client import Api
 from cli.demo.stage import wait_until
 from raftstate.model.catalog import ENVOY_DRAIN_REASON
@@ -11,6 +13,8 @@ from tests.e2e.support_dev import LICTOR, dev_agent, running
 from tests.e2e.support_envoy import need_envoy
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
+
+pytestmark = pytest.mark.slow
 
 SIDECAR = "web-sidecar-proxy"
 

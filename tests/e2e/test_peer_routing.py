@@ -21,6 +21,7 @@ from tests.e2e.support_envoy import need_envoy
 from tests.e2e.test_envoy_across_clusters import EnvoyWorkload
 from tests.e2e.test_peer_traffic import why
 from tests.e2e.test_replication import lictor
+from tests.support.advice import commands_in
 from tests.support.federation import Datacenter
 from tests.support.grpc_echo import UNARY, GrpcEcho
 from tests.support.linked_mesh import Workload, allow
@@ -170,11 +171,14 @@ async def test_why_explains_maintenance_and_redirects_of_an_export(tmp_path: Pat
         assert "is in maintenance mode" in text
 
         await set_entry(eu, "resolver", "api", Redirect={"Service": "api2"})
-        assert "to api2, which is not exported to peer us" in await why(eu, "web@us.peer", "api", "route")
+        diagnosis = await why(eu, "web@us.peer", "api", "route")
+        assert "to api2, which is not exported to peer us" in diagnosis
         text = await why(us, "web", "api@eu.peer", "route")
         assert "is exported, but" in text
         assert "api2" not in text
 
-        await lictor(eu, "services export -name api2 -consumer-peers us")
+        advised, _ = commands_in(diagnosis)
+        assert advised[:2] == ["services", "export"]
+        await lictor(eu, " ".join(advised))
         await Workload(stack, eu, "api2").start()
         assert "to call api2" in await why(eu, "web@us.peer", "api", "denied")

@@ -23,6 +23,8 @@ from tests.support.loops import with_mesh
 from tests.support.ports import free_ports
 from tests.support.sidecars import Member, Mesh, naming, until
 
+pytestmark = pytest.mark.slow
+
 PROXY = Path(__file__).parents[2] / "proxy"
 PATHS = ("/ready", "/stats", "/metrics", "/config_dump", "/clusters", "/nothing")
 PAIR = {"source": "web", "destination": "backend"}

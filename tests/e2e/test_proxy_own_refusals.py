@@ -14,6 +14,8 @@ from tests.e2e.test_proxy_audit import get
 from tests.support.loops import with_mesh
 from tests.support.sidecars import Member, Mesh, until
 
+pytestmark = pytest.mark.slow
+
 
 def refused(member: Member) -> list[CallerCounts]:
     return [counts for counts in member.sidecar.report().traffic if counts.destination]

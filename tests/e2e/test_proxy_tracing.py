@@ -21,7 +21,7 @@ from tests.support.sidecars import Member, Mesh, hang_up, until
 from tests.support.tls_peers import context
 from tests.support.traffic import Stage
 
-pytestmark = pytest.mark.usefixtures("quick_export")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("quick_export")]
 
 
 def traced(*lines: str, path: str = "/a?token=5ecret", parent: str = CALLERS) -> bytes:

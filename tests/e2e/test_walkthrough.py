@@ -195,6 +195,7 @@ def test_sigterm_without_a_child_shuts_down_gracefully(shell: Shell) -> None:
     assert "sidecar-proxy" not in listed
 
 
+@pytest.mark.slow
 def test_a_second_sidecar_is_refused_and_names_the_first(shell: Shell) -> None:
     mesh = shell.mesh
     mesh.stand("echo-client", "echo-client-1")

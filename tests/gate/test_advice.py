@@ -16,6 +16,8 @@ from tests.support.advice import ROOT, SOURCES, Advice, advice_in, advice_in_sou
 IN_OTHER_FILES = {
     Advice("certificate_status.remedy_for", "acme renew"): "tests/hosts/test_acme.py",
     Advice("instance_status.exited_app", "cluster start"): "tests/e2e/test_cluster_from_file.py",
+    Advice("probe_reasons.probe_reason", "ca rotate"): "tests/e2e/test_future_root.py",
+    Advice("why_remote.no_exported_target", "services export"): "tests/e2e/test_peer_routing.py",
     Advice("redirection._reason", "connect redirect-traffic"): "tests/hosts/test_permissive.py",
     Advice("root_causes._node_problems", "operator autopilot health"): "tests/e2e/test_raft_operators.py",
 }

@@ -122,6 +122,7 @@ def test_entries_compile_to_a_valid_plan_or_one_error(given_: Entries, service: 
     assert instance is not None
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(entries(), services, st.sampled_from(("service-resolver", "service-splitter", "service-router")), st.data())
 def test_only_plans_reported_as_affected_change(given_: Entries, name: str, kind: str, data: st.DataObject) -> None:

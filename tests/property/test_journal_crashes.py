@@ -42,6 +42,7 @@ def run_seed(seed: int, disk: SimDisk) -> int:
     return run.crashes
 
 
+@pytest.mark.slow
 def test_many_seeds_of_long_runs() -> None:
     assert sum(run_seed(seed, SimDisk(seed)) for seed in range(400)) > 2000
 

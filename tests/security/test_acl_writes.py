@@ -103,6 +103,7 @@ async def test_bootstrap_is_repeated_only_with_the_reset_file_of_the_server(tmp_
     await backend.close()
 
 
+@pytest.mark.slow
 async def test_an_agent_writes_through_any_server_and_reads_what_it_wrote(tmp_path: Path) -> None:
     secret = tmp_path / "token"
     secret.write_text(SECRET)
@@ -133,6 +134,7 @@ async def test_an_agent_writes_through_any_server_and_reads_what_it_wrote(tmp_pa
                 await call_operator(backend, encode_write(SECRET, c.DeleteToken(last), ""))
 
 
+@pytest.mark.slow
 async def test_an_agent_handles_login_and_logout_through_any_server(tmp_path: Path) -> None:
     secret = tmp_path / "token"
     secret.write_text(SECRET)

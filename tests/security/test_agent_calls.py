@@ -181,6 +181,7 @@ async def test_servers_reject_a_deleted_token(tmp_path: Path) -> None:
         assert "a" not in leader.replica.machine.store.kv.rows  # type: ignore[attr-defined]
 
 
+@pytest.mark.slow
 async def test_older_agents_work_until_the_last_one_is_upgraded(tmp_path: Path) -> None:
     """They send neither tokens nor anything that says so: a call lacks the field, a heartbeat is a mere `true`."""
     async with cluster(tmp_path, servers=3, clients=1, extra=ACL) as made:

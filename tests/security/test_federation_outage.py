@@ -48,6 +48,7 @@ async def status(fed: Federation, node: str, token: Any) -> int:
     return (await fed["dc1"].request("GET", KEY, node=node, token=token["SecretID"])).status
 
 
+@pytest.mark.slow
 async def test_a_token_that_changes_during_an_outage_loses_its_cached_results(fed: Federation) -> None:
     dc1 = fed["dc1"]
     kept, deleted, emptied = [await create_token(fed, name) for name in ("kept", "deleted", "emptied")]

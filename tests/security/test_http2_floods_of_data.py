@@ -60,6 +60,7 @@ async def test_data_and_headers_on_closed_streams(direction: str) -> None:
         assert v.connection._endpoint.core._streams == {}
 
 
+@pytest.mark.slow
 @both
 async def test_flood_of_requests_with_local_replies(direction: str) -> None:
     """Whoever is denied, or gets nobody, asks again and again and reads no answer."""

@@ -201,6 +201,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Any:
         yield one
 
 
+@pytest.mark.slow
 def test_every_response_matches_the_schema(node: Node) -> None:
     base = f"http://127.0.0.1:{node.port}"
     with requests.Session() as session:

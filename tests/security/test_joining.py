@@ -138,6 +138,7 @@ def issuers(made: Cluster) -> set[str]:
     return {certificate.issuer.rfc4514_string() for certificate in found}
 
 
+@pytest.mark.slow
 async def test_a_rotated_node_ca_reaches_all_nodes_without_a_restart(tmp_path: Path) -> None:
     async with cluster(tmp_path, servers=3, clients=1, extra=QUICK) as made:
         leader = await made.leader()

@@ -155,6 +155,7 @@ async def test_an_unchanged_certificate_is_not_validated_again() -> None:
     assert await state.keys.seal(SealKey("site", weak.certificate, weak.key))
 
 
+@pytest.mark.slow
 def test_certificates_that_a_gateway_cannot_serve_are_reported() -> None:
     pair = Pair()
     assert key_problem(textwrap.indent(pair.certificate, "\t"), "\ufeff" + pair.combined.replace("\n", "\r\n")) == ""

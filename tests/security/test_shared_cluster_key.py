@@ -52,6 +52,7 @@ async def test_a_join_token_is_valid_only_in_the_cluster_that_created_it(tmp_pat
         await join(here, from_before_the_upgrade, "new")
 
 
+@pytest.mark.slow
 def test_a_server_keeps_the_keys_that_it_was_given(tmp_path: Path) -> None:
     tls = tmp_path / "first" / "tls"
     create_node_ca(tls)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from node.acl_tokens import using_token
 from raftstate.state import commands as c
 from tests.support.federation import federation
@@ -12,6 +14,7 @@ RULES = 'key_prefix "app/" { policy = "write" } key_prefix "app/secret/" { polic
 GET_TREE = {"KV": {"Verb": "get-tree", "Key": "app/"}}
 
 
+@pytest.mark.slow
 async def test_get_tree_omits_denied_keys(tmp_path: Path) -> None:
     async with federation(tmp_path, servers=3, clients=1, acl=True) as fed:
         dc1 = fed["dc1"]

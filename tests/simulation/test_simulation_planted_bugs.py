@@ -9,6 +9,8 @@ import pytest
 from tests.simulation.planted import PLANTED, SEEDS
 from tests.simulation.scenario import play
 
+pytestmark = pytest.mark.slow
+
 FROM = {
     "campaigns right after a restart": 6,
     "counts a vote twice": 144,

@@ -98,7 +98,7 @@ async def no_exported_target(ctx: Context, service: str, peer: str) -> Reason:
     splits = exported_splits(service, lambda kind, name: entries.get((kind, name)), ctx.datacenter, visible)
     if name := next((item.service for split in splits if split.weight for item in split.targets), ""):
         text = f"calls to {service} are routed to {name}, which is not exported to peer {peer}"
-        export = f"lictor services export -name {shlex.quote(name)} -consumer-peers {peer}"
+        export = f"lictor services export -name {shlex.quote(name)} -consumer-peers {shlex.quote(peer)}"
         return Reason("route", text, f"{export}, or change the route: {chain}")
     return Reason("route", f"calls to {service} are routed to no service that is exported to peer {peer}", chain)
 

@@ -75,6 +75,7 @@ def test_an_archive_of_the_repository_has_the_commit(clone: Path, tmp_path: Path
     assert commit(tmp_path / "source") == git(clone, "rev-parse", "--short", "HEAD").strip()
 
 
+@pytest.mark.slow
 def test_the_commit_passes_through_the_sdist_into_the_wheel(clone: Path, tmp_path: Path) -> None:
     with tarfile.open(build(clone, "sdist")) as archive:
         unpack(archive, tmp_path)

@@ -155,6 +155,7 @@ async def test_loopback_is_checked_only_if_the_agent_allows_it(server: Server) -
         assert (await server.checks())["tcp"].checked_by == "two"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("settings", ["local", "on"])
 async def test_a_dead_instance_is_deregistered_if_its_check_requests_it_and_could_run(
     server: Server, monkeypatch: pytest.MonkeyPatch, settings: str

@@ -95,6 +95,7 @@ def test_servers_without_the_table_agree_on_the_state_while_it_is_empty() -> Non
         assert not any(b"peers" in chunk and b"eu" in chunk for chunk in chunks)
 
 
+@pytest.mark.slow
 def test_random_commands_write_the_table_and_equal_logs_give_equal_bytes() -> None:
     law = laws.test_equal_logs_give_equal_bytes_with_snapshots_in_between.hypothesis.inner_test
     written: set[type[c.Command]] = set()

@@ -250,6 +250,7 @@ async def test_a_signal_ends_a_sidecar_without_a_child() -> None:
     assert agent.deregistered == ["web-1-sidecar-proxy"]
 
 
+@pytest.mark.slow
 async def test_a_multi_worker_sidecar_waits_for_all_workers_and_leaves_none_behind(
     capfd: pytest.CaptureFixture[str],
 ) -> None:

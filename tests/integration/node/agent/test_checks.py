@@ -243,6 +243,7 @@ async def test_runs_never_overlap() -> None:
     assert seen[0] == PASSING
 
 
+@pytest.mark.slow
 async def test_ttl_expires_and_alias_follows(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         await node.put("/v1/agent/service/register", {"Name": "web", "Check": {"TTL": "2s", "Status": "passing"}})

@@ -143,6 +143,7 @@ def histories(draw: st.DrawFn) -> list[Operation]:
     return ops
 
 
+@pytest.mark.slow
 @given(histories())
 @settings(max_examples=400, deadline=None)
 def test_search_agrees_with_brute_force(ops: list[Operation]) -> None:

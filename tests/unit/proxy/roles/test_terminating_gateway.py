@@ -178,6 +178,7 @@ async def test_a_caller_that_names_no_external_service_gets_a_hint_about_its_rel
         assert "callers must name an external service" in await trouble(way, way.endpoint("egress"))
 
 
+@pytest.mark.slow
 async def test_a_gateway_reports_external_certificates(tmp_path: Path) -> None:
     certificate, tls = trusting(tmp_path, "127.0.0.1", "db.example")
     async with serving_tls(server_tls(tmp_path, certificate)) as port, Mesh() as mesh, egress(mesh) as way:

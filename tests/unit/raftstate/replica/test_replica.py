@@ -250,6 +250,7 @@ async def test_a_server_that_knows_no_members_keeps_the_peers_it_was_given(tmp_p
     await joining.stop()
 
 
+@pytest.mark.slow
 async def test_servers_are_added_and_removed(tmp_path: Path) -> None:
     from raftstate.raft.core import Members
 
@@ -317,6 +318,7 @@ async def test_leadership_moves_without_a_gap(tmp_path: Path) -> None:
         since.took(FAST.election_timeout_min_s, "a transfer, which waits for no election timeout,")
 
 
+@pytest.mark.slow
 async def test_a_transfer_whose_target_loses_is_not_reported_as_complete(tmp_path: Path) -> None:
     async with ReplicaCluster(tmp_path, 3) as cluster:
         leader = await cluster.leader()

@@ -144,6 +144,7 @@ BIG_ASKED = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", SLOW_BODY)
 async def test_a_slow_body_times_out(edge: Gateway, version: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(slow_clients, "MIN_RATE_WINDOW_S", 0.5)
@@ -158,6 +159,7 @@ async def test_a_slow_body_times_out(edge: Gateway, version: str, monkeypatch: p
     assert refusals(edge, "slow-client") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", BIG_ASKED)
 async def test_an_unread_response_times_out(edge: Gateway, version: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(slow_clients, "MIN_RATE_WINDOW_S", 0.5)

@@ -6,6 +6,8 @@ import asyncio
 import socket
 import ssl
 
+import pytest
+
 from tests.support.apps import serving_http
 from tests.support.gateways import Mirror, certificate_for, gateway, https, to_all
 from tests.support.sidecars import Mesh, until
@@ -21,6 +23,7 @@ def call(port: int, context: ssl.SSLContext, session: ssl.SSLSession | None) -> 
             return status, bool(tls.session_reused), tls.session
 
 
+@pytest.mark.slow
 async def test_sessions_are_resumed_at_any_worker() -> None:
     context = ssl.create_default_context()
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE

@@ -91,6 +91,7 @@ async def test_a_slow_app_is_a_504() -> None:
         never.set()
 
 
+@pytest.mark.slow
 async def test_an_endless_response_times_out_but_a_long_upload_does_not() -> None:
     async def trickle(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 100000\r\n\r\n")

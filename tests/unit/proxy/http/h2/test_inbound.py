@@ -306,6 +306,7 @@ async def fuzz(pieces: list[bytes]) -> Sink:
     return client
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(st.lists(st.one_of(frames, st.binary(max_size=60)), max_size=12))
 def test_arbitrary_frames_are_handled_cleanly(pieces: list[bytes]) -> None:
