@@ -38,9 +38,11 @@ def _requested_hosts(inventory: Inventory) -> Iterator[Affected]:
         " intentions do not apply to a call to any other address; an HTTP request with a Host outside it fails"
     )
     remedy = "have its callers use their sidecar's DNS resolver, and set MeshDestinationsOnly to block such calls"
+    linked = values([entry for _, entry in inventory.entries("terminating-gateway")], "Services")
+    with_sni = {service["Name"] for service in linked if service.get("SNI")}
     for name, entry in inventory.entries("service-defaults") if TRANSPARENT in modes else ():
         found = stored_destination(entry)
-        if found is not None and not all(map(is_ip, found.addresses)):
+        if found is not None and (with_sni & {name, "*"} or not all(map(is_ip, found.addresses))):
             yield Affected("service-defaults", name, change, remedy)
 
 

@@ -137,19 +137,25 @@ class ExternalEndpoints:
         return instance
 
 
+def rewrites_host(spec: ExternalService) -> bool:
+    """Whether requests get another ``Host``. If no hostname is known, the caller's may be correct."""
+    knows_hostname = bool(spec.tls is not None and spec.tls.sni) or not all(
+        is_ip(item.host) for item in spec.endpoints
+    )
+    return knows_hostname and not spec.keeps_host
+
+
 def authority(spec: ExternalService, host: str, port: int) -> bytes:
     """Return the ``Host`` of requests to one endpoint; empty to keep the caller's.
 
     The port is included unless it is the scheme's default (RFC 9110, section 7.2).
     """
-    if spec.keeps_host:
+    if not rewrites_host(spec):
         return b""
     if not is_ip(host):
         host = host.rstrip(".").encode("idna").decode()
     elif spec.tls is not None and spec.tls.sni:
         host = spec.tls.sni
-    elif all(is_ip(endpoint.host) for endpoint in spec.endpoints):
-        return b""  # no hostname is known, and the caller's Host may be correct
     return host_port(host, port).removesuffix(":80" if spec.tls is None else ":443").encode()
 
 

@@ -186,6 +186,13 @@ async def test_a_request_for_another_site_at_the_dialed_address_fails(stage: Sta
 
 
 @pytest.mark.parametrize("stage", ["http"], indirect=True)
+async def test_a_destination_without_a_hostname_keeps_any_host(stage: Stage) -> None:
+    await stage.destination(ONE)
+    assert await stage.call(ONE, "other.test") == [ONE]
+    assert stage.servers[ONE].hosts in (["other.test"], [b"other.test"])
+
+
+@pytest.mark.parametrize("stage", ["http"], indirect=True)
 @pytest.mark.parametrize("target", ["one.example", ONE])
 async def test_the_gateways_tls_session_carries_no_request_for_another_site(
     stage: Stage, tmp_path: Path, target: str
