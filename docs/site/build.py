@@ -67,7 +67,7 @@ def python_markdown(text: str) -> str:
 
 
 class Pages:
-    """Copies the index of a repository's manual, and everything that it leads to, into a directory."""
+    """Copies the index of a repository's manual, and everything that it links to, into a directory."""
 
     def __init__(self, root: Path, directory: Path) -> None:
         self._root = root

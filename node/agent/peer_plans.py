@@ -144,7 +144,7 @@ def _with_splits(plan: Plan, exports: Exports) -> Plan:
 
 
 def _flat(split: Split, nodes: Mapping[str, Node]) -> list[Split]:
-    """Return a split as splits that lead to resolvers."""
+    """Return a split as splits whose next nodes are resolvers."""
     if not isinstance(node := nodes.get(split.next_node), SplitterNode):
         return [split]
     return [replace(split, weight=split.weight * item.weight / 100, next_node=item.next_node) for item in node.splits]

@@ -15,12 +15,12 @@ from raftstate.model.transparent import alias_address, instance_on_node, upstrea
 
 
 def service_alias(service: str, instances: Instances, upstreams: set[str]) -> Instances:
-    """Return one target that leads to a service as a whole, and add its upstream's name to ``upstreams``."""
+    """Return one target that routes to a service as a whole, and add its upstream's name to ``upstreams``."""
     return Instances([_aliased(next(instances.endpoints()), upstream_name(service), upstreams)])
 
 
 def instance_aliases(service: str, instances: Instances, sidecars: Instances, upstreams: set[str]) -> Instances:
-    """Return targets that lead to each instance, and add their upstreams' names to ``upstreams``.
+    """Return targets that route to each instance, and add their upstreams' names to ``upstreams``.
 
     Instances that have none of the usable ``sidecars`` are omitted, unless that would leave none.
     """

@@ -459,7 +459,7 @@ class Session:
         return blocked
 
     def inbound_listeners(self) -> list[str]:
-        """Return the names of the listeners that lead to the app, and that Envoy may have."""
+        """Return the names of the listeners that forward to the app, and that Envoy may have."""
         return sorted({types.MESH_LISTENER, *filter(types.is_inbound, self._subscriber.sent_names(types.LISTENER))})
 
     def close_inbound(self) -> list[Any]:

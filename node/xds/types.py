@@ -53,7 +53,7 @@ ADS: EnvoyConfig = {"ads": {}, "resource_api_version": "V3"}
 
 
 def is_inbound(listener: str) -> bool:
-    """Whether a listener leads to the app."""
+    """Whether a listener forwards to the app."""
     return listener != OUTBOUND_LISTENER and not listener.startswith(UPSTREAM)
 
 

@@ -90,7 +90,7 @@ async def splits_for_peer(ctx: Context, service: str, peer: str) -> tuple[Export
 
 
 async def no_exported_target(ctx: Context, service: str, peer: str) -> Reason:
-    """Return the diagnosis for an export whose resolver and splitter lead to nothing that the peer may call."""
+    """Return the diagnosis for an export whose resolver and splitter select nothing that the peer may call."""
     entries, chain = await entries_of(ctx.unfiltered), f"lictor config chain {shlex.quote(service)}"
     params = {"service": service, "datacenter": ctx.datacenter}
     plan = (await ctx.backend.query("discovery.chain", params)).decode(Plan)
@@ -109,7 +109,7 @@ async def remote_callees(ctx: Context, target: Target) -> RemoteCallees:
     if all(row.cluster != cluster for row in await _linked_trust(ctx)):
         return RemoteCallees(problem=not_trusted(cluster))
     if target.remote_filter == NO_INSTANCES:  # the peer does not reveal the names of services that it does not export
-        text = f"{target.description} is exported, but its resolver or splitter there leads to no exported service"
+        text = f"{target.description} is exported, but its resolver or splitter there selects no exported service"
         remedy = (
             f"in {describe_cluster(cluster)}: export the targets of lictor config chain {shlex.quote(target.service)}"
         )
