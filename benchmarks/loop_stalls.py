@@ -25,8 +25,8 @@ import uvloop
 
 from benchmarks.replication import free_ports
 from benchmarks.state_snapshot import filled
-from node.config import ClusterConfig
-from node.config_file import load_config
+from node.config.file import load_config
+from node.config.settings import ClusterConfig
 from node.main import configure_garbage_collection
 from node.server.node import ServerNode
 from node.tls.certificates import ensure_local_pki

@@ -33,10 +33,10 @@ import uvloop
 from node.client.backend import RpcBackend
 from node.client.known_servers import KnownServers
 from node.client.server_link import ServerLink
-from node.config import ClusterConfig
+from node.config.settings import ClusterConfig
 from node.errors import NodeError
 from node.rpc.client import ClientConnection
-from node.simulated_partitions import FaultFilter
+from node.rpc.simulated_partitions import FaultFilter
 from node.tls import certificates as pki
 from node.tls.certificates import issue_node_cert
 from node.tls.contexts import ALPN_RPC, TlsFiles, client_context

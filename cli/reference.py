@@ -185,8 +185,8 @@ A sidecar started with `-admin-port` serves these at `GET /metrics` on that port
 
 def metrics_page() -> str:
     """Return the text of ``metrics.md``."""
-    import node.host_services
-    import node.server.node  # noqa: F401 - importing a node's modules registers their metrics
+    import node.server.node  # importing a node's modules registers their metrics
+    import node.startup.host_services  # noqa: F401
     from node.http.endpoints.exposition import prometheus_name
     from node.http.endpoints.metrics import HELP_TEXTS
     from node.http.endpoints.table import all_routes

@@ -3,7 +3,7 @@
 A value is either a model object, or plain dicts and lists with Consul's field names (*builtins*).
 :class:`QueryResult` provides both forms, whether the value was read on this node or came over RPC.
 
-The RPCs that `Backend.operator` runs are in `node.operator_rpcs`.
+The RPCs that `Backend.operator` runs are in `node.protocol.operator_rpcs`.
 """
 
 from __future__ import annotations
@@ -180,7 +180,7 @@ class Reads(Protocol):
         """Return whether this node knows a leader, and the age of its state."""
 
     async def operator(self, rpc_name: str, params: Mapping[str, Any] | None = None) -> Any:
-        """Run an operator RPC by name and parameters; `node.operator_rpcs.call_operator` is the typed equivalent."""
+        """Run an operator RPC by name and parameters; `call_operator` is the typed equivalent."""
 
 
 class Backend(Reads, Protocol):
@@ -189,7 +189,7 @@ class Backend(Reads, Protocol):
     def at(self, datacenter: str) -> Backend:
         """Return the backend of a datacenter, or this backend if the name is empty or the local datacenter's.
 
-        Another datacenter has its own indexes, and checks each call against `node.acl_tokens.caller_token`. If it is
+        Another datacenter has its own indexes, and checks each call against `caller_token`. If it is
         unknown or unreachable, the calls raise NoPath.
         """
 

@@ -14,16 +14,16 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from node.backend import Backend
-from node.config import ClusterConfig, NodeConfig
-from node.config_file import load_config
+from node.config.file import load_config
+from node.config.reload import Changes, reloaded
+from node.config.settings import ClusterConfig, NodeConfig
+from node.config.state_ownership import open_data_dir
 from node.errors import NodeError, NoLeader
 from node.host.inherited_listeners import LISTENERS
 from node.host.logs import set_log_level, setup_logging
 from node.host.service_manager import notify_ready
 from node.join_port.discovery import AgentInfo
-from node.operator_rpcs import GetRaftConfiguration, call_operator
-from node.reload import Changes, reloaded
-from node.state_ownership import open_data_dir
+from node.protocol.operator_rpcs import GetRaftConfiguration, call_operator
 from node.tasks import Tasks
 from proxy.net.descriptors import raise_limit
 from raftstate.clock import boot_clock
@@ -35,11 +35,11 @@ from raftstate.model.input_warnings import WarningsTo
 if TYPE_CHECKING:
     from node.agent.options import AgentOptions
     from node.client.node import ClientNode
-    from node.configured import ConfiguredAgent
     from node.consul_config.agent import ConsulAgent
-    from node.host_services import HostServices
     from node.join_port.port import JoinPort
     from node.server.node import ServerNode
+    from node.startup.configured import ConfiguredAgent
+    from node.startup.host_services import HostServices
 
 log = logging.getLogger("lictor.node")
 
@@ -151,7 +151,7 @@ class NodeProcess:
 
         # Imported late: the other servers are waiting for this server's Raft, while only local programs wait for
         # these services.
-        module = await asyncio.to_thread(importlib.import_module, "node.host_services")
+        module = await asyncio.to_thread(importlib.import_module, "node.startup.host_services")
         services: HostServices = module.HostServices(
             config,
             node,
@@ -204,12 +204,12 @@ class NodeProcess:
     async def _configured_scripts(self) -> frozenset[tuple[str, ...]]:
         if self._consul is None:
             return frozenset()
-        configured = await asyncio.to_thread(importlib.import_module, "node.configured")
+        configured = await asyncio.to_thread(importlib.import_module, "node.startup.configured")
         scripts: frozenset[tuple[str, ...]] = configured.scripts_of(self._consul.agent)
         return scripts
 
     async def _configured_agent(self, services: HostServices, backend: Backend) -> ConfiguredAgent:
-        from node.configured import ConfiguredAgent, read_registered
+        from node.startup.configured import ConfiguredAgent, read_registered
 
         tokens = services.access.agent_tokens if services.access is not None else None
         registered = await asyncio.to_thread(read_registered, self.node.data_dir)

@@ -17,8 +17,8 @@ from cli.connection import setting
 from cli.errors import EXIT_FAILED, EXIT_NO_AGENT, CliError, NoAgent, NoLeader, Rejected, UsageError
 from cli.flags import Args, Commands, Flag
 from cli.output import Styled, echo, one_line, print_json
-from node.config import ANY_ADDRESS, ClusterConfig, NodeConfig
-from node.state_ownership import load_config_of
+from node.config.settings import ANY_ADDRESS, ClusterConfig, NodeConfig
+from node.config.state_ownership import load_config_of
 from node.version import LICTOR_VERSION
 from raftstate.clock import utc_now
 from raftstate.model.address import LOOPBACK

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 
 from cli.check.finding import FAILED, OK, SKIPPED, WARNING, Finding, pluralize
 from cli.cluster.ports import node_ports, owner_of
-from node.config import ClusterConfig, NodeConfig
+from node.config.settings import ClusterConfig, NodeConfig
 from node.host.free_ports import bind_error, socket_types
 from raftstate.model.address import host_port
 

@@ -13,7 +13,7 @@ from cli.cluster.workloads import Workload
 from cli.errors import CliError, UsageError
 
 if TYPE_CHECKING:
-    from node.config import ClusterConfig
+    from node.config.settings import ClusterConfig
 
 DEFAULT_DIR = "lictor-data"
 HOST = "127.0.0.1"
@@ -93,7 +93,7 @@ class Layout:
 
 def load(file: Path) -> ClusterConfig:
     """Read a ``cluster.toml``. Raises :class:`CliError`."""
-    from node.config_file import load_config
+    from node.config.file import load_config
     from node.errors import NodeError
 
     try:

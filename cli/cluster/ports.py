@@ -14,7 +14,7 @@ from node.host.free_ports import is_free
 from raftstate.model.address import host_port
 
 if TYPE_CHECKING:
-    from node.config import NodeConfig
+    from node.config.settings import NodeConfig
 
 _OFFSETS = (0, 10000, 12000, 14000, 16000, 3000, 5000, 7000, 4000, 6000, 8000, 11000)
 """Port offsets to try in turn; 0 gives the standard ports."""

@@ -21,7 +21,7 @@ from cli.cluster.processes import DEAD, LICTOR, PAUSED, RUNNING, Process, descen
 from cli.errors import CliError, NoAgent, Rejected, UsageError
 
 if TYPE_CHECKING:
-    from node.config import ClusterConfig
+    from node.config.settings import ClusterConfig
 
 READY_TIMEOUT_S = 40.0
 STOP_TIMEOUT_S = 10.0

@@ -18,7 +18,7 @@ from node.host.files import write_private
 from node.host.free_ports import bind_error
 
 if TYPE_CHECKING:
-    from node.config import ClusterConfig
+    from node.config.settings import ClusterConfig
 
 
 def adopt(layout: Layout, file: Path, *, has_token: bool = False) -> None:

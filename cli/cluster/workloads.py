@@ -13,8 +13,8 @@ from cli.sidecar.upstreams import merge, parse_upstreams
 from cli.transparent.settings import parse_pass
 
 if TYPE_CHECKING:
-    from node.config import ClusterConfig
-    from node.config_workloads import GatewayConfig, ServiceConfig
+    from node.config.settings import ClusterConfig
+    from node.config.workloads import GatewayConfig, ServiceConfig
 
 SERVICE, GATEWAY = "service", "gateway"
 PORT_PLACEHOLDER = "{port}"

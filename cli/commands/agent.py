@@ -50,8 +50,8 @@ def run(args: Args) -> int:
         from cli.commands.agent_consul import run_consul  # imported late: it brings the CLI's API client
 
         return run_consul(args)
+    from node.config.state_ownership import load_config_of
     from node.main import run_agent
-    from node.state_ownership import load_config_of
 
     if cluster_files:
         _reject_other_flags(args, ("config", "node"), f"all settings come from {cluster_files[0]}")

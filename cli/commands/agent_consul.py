@@ -104,7 +104,7 @@ def validate_config(parts: Iterable[Mapping[str, Any]]) -> ConsulAgent:
     """Translate and validate configuration the way `run_consul` does. Raises NodeError."""
     from node.consul_config.merge import merge
     from node.consul_config.translate import translate
-    from node.consul_start import ConsulStart
+    from node.startup.consul_start import ConsulStart
     from node.tls.https import check_https_files
 
     agent = translate(merge(parts), this_host(), complete=False)  # flags may supply the rest
@@ -115,9 +115,9 @@ def validate_config(parts: Iterable[Mapping[str, Any]]) -> ConsulAgent:
 
 
 def _run(agent: ConsulAgent, directory: Path, read: Any) -> int:
-    from node.consul_start import ConsulStart
     from node.errors import NodeError
     from node.main import ConsulFiles, run_agent
+    from node.startup.consul_start import ConsulStart
 
     for message in config_messages(agent.notes, agent.warnings):
         note(message)

@@ -15,7 +15,7 @@ from cli.errors import AgentDown, CliError, UsageError
 from cli.flags import Args
 
 if TYPE_CHECKING:
-    from node.config import NodeConfig
+    from node.config.settings import NodeConfig
     from node.consul_config.agent import ConsulAgent
 
 log = logging.getLogger("lictor.watches")

@@ -13,7 +13,7 @@ from cli.flags import Args, Commands, Flag, go_bool, whole_number
 from cli.output import echo, note, one_line, print_json, print_table
 
 if TYPE_CHECKING:
-    from node.config import ClusterConfig, NodeConfig
+    from node.config.settings import ClusterConfig, NodeConfig
 
 _AUTOPILOT = "/v1/operator/autopilot/configuration"
 RECOVER_DETAILS = """
@@ -102,8 +102,8 @@ def add_peer(args: Args) -> None:
 )
 def recover(args: Args) -> None:
     """Let a stopped server whose Raft data is damaged or lost rejoin its peers."""
+    from node.config.state_ownership import load_config_of
     from node.server.recovery import recover as prepare
-    from node.state_ownership import load_config_of
 
     config = load_config_of(args.text("config"), args.text("node"))
     node = config.node(args.text("node"))
@@ -118,8 +118,8 @@ def recover(args: Args) -> None:
 
 
 def _force_members(config: ClusterConfig, node: NodeConfig, peers: str) -> None:
+    from node.config.state_ownership import certified_name
     from node.server.forced_recovery import force_members, parse_peers
-    from node.state_ownership import certified_name
     from raftstate.state.links import Links
 
     result = force_members(config, node, parse_peers(peers, config))

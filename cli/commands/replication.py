@@ -10,7 +10,7 @@ from cli.errors import CliError, Rejected
 from cli.flags import Args, Commands, Flag
 from cli.output import echo, note, one_line, print_table
 from node.diagnosis.datacenters import blocked_remedy
-from node.replication_rpcs import BLOCKED, FAILING, ReplicationStatus
+from node.protocol.replication_rpcs import BLOCKED, FAILING, ReplicationStatus
 from raftstate.model.reason_codes import PROMOTION_PENDING
 
 _PATH = "/v1/operator/federation"

@@ -142,7 +142,7 @@ def _looks_like_acl_rules(content: dict[str, Any]) -> bool:
 
 
 def _cluster_problems(path: str) -> Iterator[str]:
-    from node.config_file import load_config
+    from node.config.file import load_config
     from node.errors import NodeError
     from node.tls.https import check_https_files
 

@@ -8,7 +8,7 @@ from cli.compiled import is_compiled
 from cli.errors import UsageError
 from cli.flags import Args, Commands, Flag
 from cli.output import called_as_consul, echo, print_json
-from node.installation import commit
+from node.host.installation import commit
 from node.version import CONSUL_BUILD_DATE, CONSUL_VERSION, LICTOR_VERSION
 
 commands = Commands()

@@ -12,7 +12,7 @@ from typing import Any
 
 from cli.commands.apply_rows import Row, imported_intention, parse_rows
 from cli.errors import UsageError
-from node.external.assignment import EXTERNAL_NODE, NODE_HEALTH, is_runnable, is_set
+from node.queries.external_checks import EXTERNAL_NODE, NODE_HEALTH, is_runnable, is_set
 from raftstate.chain.kinds.exported_services import EXPORTED_SERVICES, ROUTING_FIELD
 from raftstate.model.acl import ANONYMOUS_ID
 from raftstate.model.auth_method import TYPES as AUTH_METHOD_TYPES

@@ -19,7 +19,7 @@ from cli.sidecar.public_address import public_address
 from cli.sidecar.registered import fetch_registration, preserved_fields
 from cli.sidecar.startup import RetryingApi, Startup, fetch_startup, is_temporary, note_cached, with_short_timeout
 from cli.sidecar.upstreams import UpstreamSpec, merge, parse_upstreams
-from node.installation import envoy_install_command
+from node.host.installation import envoy_install_command
 from raftstate.model.address import LOOPBACK, is_ip
 from raftstate.model.catalog import ALL_GATEWAYS
 from raftstate.model.sidecar import settings_of

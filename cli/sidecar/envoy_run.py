@@ -23,7 +23,7 @@ from cli.errors import CliError, Rejected
 from cli.output import echo
 from cli.ready_line import READY
 from cli.sidecar.run import DEREGISTER_WAIT_S
-from node.installation import envoy_install_command
+from node.host.installation import envoy_install_command
 from node.version import unsupported_envoy
 from proxy.logs.serving_output import serving_output
 from proxy.net.light_aiohttp import aiohttp

@@ -1,1 +1,1 @@
-"""The ACL permissions that writes, queries and calls require. `node.acl_tokens` resolves a request's token."""
+"""The ACL permissions that writes, queries and calls require. `node.access.tokens` resolves a request's token."""

@@ -14,17 +14,17 @@ from typing import Any
 
 import msgspec
 
-from node import operator_rpcs as rpcs
-from node import peering_rpcs as peering
 from node.access.commands import RunQuery, list_permissions, reads_tree, required_permissions
 from node.access.permissions import ANY, Permission, denial_message, first_missing
 from node.access.readable import visible_keys, visible_txn_outcome
-from node.acl_tokens import TokenResolver, lookup_key
+from node.access.tokens import TokenResolver, lookup_key
 from node.errors import Refused
-from node.external.rpcs import AGENT_RPCS, ListExternal
-from node.mesh import reports as mesh
-from node.protocol import TOKEN_QUERIES
-from node.replication_rpcs import GetReplicationStatus
+from node.protocol import operator_rpcs as rpcs
+from node.protocol import peering_rpcs as peering
+from node.protocol import reports as mesh
+from node.protocol.external_rpcs import AGENT_RPCS, ListExternal
+from node.protocol.replication_rpcs import GetReplicationStatus
+from node.protocol.wire import TOKEN_QUERIES
 from raftstate.acl import DENY, LIST, READ, WRITE, Authorizer, compile_rules, node_rules, parse_rules
 from raftstate.model.catalog import serves_gateway
 from raftstate.state import commands as c

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from node.acl_tokens import Principal, is_anonymous
+from node.access.tokens import Principal, is_anonymous
 from raftstate.acl import READ, WRITE, Authorizer
 from raftstate.acl.rules import INTENTION, SINGLETON_RESOURCES, access_keyword
 

@@ -12,13 +12,13 @@ from typing import Any
 
 import msgspec
 
-from node import operator_rpcs as rpcs
 from node.access.permissions import Permission, denial_message, first_missing
 from node.access.readable import rule_of
-from node.acl_tokens import Principal
+from node.access.tokens import Principal
 from node.backend import Contact, QueryResult, ReadMode, Reads
 from node.errors import Refused
-from node.mesh.reports import PROBE
+from node.protocol import operator_rpcs as rpcs
+from node.protocol.reports import PROBE
 from raftstate.acl import DENY_ALL, READ, WRITE
 from raftstate.chain import BadEntry, compile_plan
 from raftstate.model.catalog import Node

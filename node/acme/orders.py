@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from node.acme import schedule, self_check
 from node.acme.accounts import account_for, account_id
 from node.errors import NodeError, Refused
-from node.operator_rpcs import AcmeRenewal, RenewAcmeCertificate
+from node.protocol.operator_rpcs import AcmeRenewal, RenewAcmeCertificate
 from node.tasks import Tasks
 from node.tls.served_certificates import key_problem
 from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE, DNS_01, AcmeEntry, challenge_for

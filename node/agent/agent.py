@@ -26,13 +26,13 @@ from node.agent.sidecars import SidecarFeed
 from node.agent.store import AgentStore
 from node.agent.streams.manager import SidecarStreams
 from node.agent.sync import AntiEntropy
-from node.agent.views import Views
 from node.backend import Backend
-from node.config import NodeConfig
+from node.config.settings import NodeConfig
 from node.errors import NodeError
-from node.external.assignment import CAPABILITIES_META
 from node.host.data_dir import node_id
-from node.operator_rpcs import GetAutopilotHealth, RemovePeer, TransferLeader, call_operator
+from node.protocol.operator_rpcs import GetAutopilotHealth, RemovePeer, TransferLeader, call_operator
+from node.queries.external_checks import CAPABILITIES_META
+from node.reads.live_views import Views
 from node.tasks import Tasks
 from node.version import LICTOR_VERSION
 from raftstate.model.catalog import ALL_GATEWAYS, ENVOY_DRAIN_REASON, NODE_WARNING, VERSION_META, WARNING, Node

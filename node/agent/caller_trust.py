@@ -11,7 +11,7 @@ from operator import attrgetter
 
 from msgspec.structs import replace
 
-from node.agent.views import ViewSet
+from node.reads.live_views import ViewSet
 from raftstate.model.external import ExternalService
 from raftstate.model.gateway_trust import EVERY_SERVICE, TrustRow
 from raftstate.model.sidecar import CallerTrust, TrustedGateway

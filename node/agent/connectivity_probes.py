@@ -14,7 +14,7 @@ from node.agent.listed_instances import instances_query, remote_endpoints
 from node.agent.streams.probes import SidecarProbes
 from node.agent.traffic import endpoints_of
 from node.backend import Backend, backend_of
-from node.mesh.reports import AgentProbeRequest
+from node.protocol.reports import AgentProbeRequest
 from raftstate.model.address import host_port
 from raftstate.model.catalog import InstanceHealth
 from raftstate.model.clusters import LinkedTrust, split_service_key

@@ -21,10 +21,10 @@ from node.agent.definitions import CheckDefinition
 from node.agent.options import AgentOptions
 from node.backend import Backend
 from node.errors import NodeError
-from node.external.assignment import CHECKS, INTERNAL_ADDRESSES, NODE_HEALTH, PING
-from node.external.rpcs import AssignedCheck, AssignedChecks, GetAssignedChecks, RemoveInstance, ReportResult
 from node.input.consul_json import BadJson, convert
-from node.operator_rpcs import call_operator
+from node.protocol.external_rpcs import AssignedCheck, AssignedChecks, GetAssignedChecks, RemoveInstance, ReportResult
+from node.protocol.operator_rpcs import call_operator
+from node.queries.external_checks import CHECKS, INTERNAL_ADDRESSES, NODE_HEALTH, PING
 from node.tasks import Tasks
 from raftstate.model.catalog import CRITICAL, Check
 

@@ -12,7 +12,7 @@ import msgspec
 from node.agent.jwt_providers import required_by_intentions
 from node.agent.request_rules import RequestRules
 from node.agent.traffic import default_protocol, mode_of, sidecar_config
-from node.agent.views import View, ViewSet
+from node.reads.live_views import View, ViewSet
 from raftstate.chain.destination import stored_destination
 from raftstate.model.catalog import CRITICAL, KIND_TYPICAL, Check, InstanceHealth, Node
 from raftstate.model.external import ExternalEndpoint, ExternalService, ExternalTls, GatewayLink

@@ -11,9 +11,9 @@ from typing import Protocol
 
 from node.agent.cache.saved_view import certificate_of
 from node.agent.leaf import LeafEntry
-from node.agent.views import View, ViewSet
 from node.errors import NodeError
-from node.operator_rpcs import OpenKeys
+from node.protocol.operator_rpcs import OpenKeys
+from node.reads.live_views import View, ViewSet
 from node.tasks import Tasks
 from raftstate.chain.ingress import INGRESS
 from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE

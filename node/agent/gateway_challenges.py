@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from node.agent.views import View, ViewSet
+from node.reads.live_views import View, ViewSet
 from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE, HTTP_01, HTTP_PORT, AcmeEntry, challenge_for
 from raftstate.chain.kinds.api_gateway import GatewayEntry, Listener
 from raftstate.chain.listener_name import ACME_LISTENER

@@ -10,7 +10,7 @@ from node.agent.gateway_certificates import GatewayCertificates
 from node.agent.gateway_challenges import GatewayChallenges
 from node.agent.options import AgentOptions
 from node.agent.upstream_feed import UpstreamFeed
-from node.agent.views import View, ViewSet
+from node.reads.live_views import View, ViewSet
 from raftstate.chain.ingress import CONSUL_DOMAIN, INGRESS, certificate_hosts, ingress_names, listeners_of
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, GatewayEntry, Listener
 from raftstate.chain.listener_name import listener_service

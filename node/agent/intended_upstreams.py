@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from node.agent.transparent import Configure, Entry, TransparentFeed
-from node.agent.views import View
+from node.reads.live_views import View
 from proxy.authz import compile_policy
 from raftstate.chain.kinds.service_resolver import SERVICE_RESOLVER
 from raftstate.model.catalog import ServiceProxy

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 import msgspec
 
 from node.agent.key_sets import KeySet, KeySets
-from node.agent.views import View, ViewSet
+from node.reads.live_views import View, ViewSet
 from raftstate.chain.kinds.jwt_provider import JWT_PROVIDER, KeySource, ProviderEntry, token_locations
 from raftstate.model.intention import Intention
 from raftstate.model.jwt import (

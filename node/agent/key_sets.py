@@ -17,11 +17,11 @@ from pathlib import Path
 import msgspec
 from yarl import URL
 
-from node.agent.observable import Observable
 from node.agent.oidc_discovery import jwks_url
 from node.errors import Refused
 from node.host.files import file_name, write_public
 from node.login.fetch import TIMEOUT_S, RefetchLimiter, checked_url, fetch_json, tls_context_for
+from node.reads.observable import Observable
 from node.tasks import Tasks
 from proxy.authz.jwks import NoSigningKey, read_key_set
 from raftstate.chain.kinds.jwt_provider import KeySource, LocalKeys, RemoteKeys, key_set_text

@@ -26,12 +26,12 @@ from typing import NamedTuple
 
 import msgspec
 
-from node.acl_tokens import caller_token, using_token
-from node.agent.observable import Observable
-from node.agent.views import View, Views, ViewSet
+from node.access.tokens import caller_token, using_token
 from node.backend import Backend
 from node.errors import Busy, NodeError, Refused
 from node.host.files import file_name, write_private
+from node.reads.live_views import View, Views, ViewSet
+from node.reads.observable import Observable
 from node.tasks import Tasks, wait_for_event
 from raftstate.clock import utc_now
 from raftstate.model.certificates import CARoots, Leaf

@@ -9,8 +9,8 @@ from typing import Any, NamedTuple
 import msgspec
 
 from node.agent.traffic import endpoint_of, endpoint_sort_key, protocol_of, selector
-from node.agent.views import View
 from node.queries.wan_addresses import translate_instance
+from node.reads.live_views import View
 from raftstate.model.catalog import InstanceHealth
 from raftstate.model.clusters import federated_datacenter
 from raftstate.model.plan import Target

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from node.agent.views import View, ViewSet
+from node.reads.live_views import View, ViewSet
 from raftstate.chain.kinds.service_defaults import SERVICE_DEFAULTS
 from raftstate.model.clusters import describe_cluster, peer_of
 from raftstate.model.mesh_gateway import (

@@ -13,9 +13,9 @@ from msgspec.structs import replace
 
 from node.agent.cache.sidecars import SidecarViews
 from node.agent.listed_instances import endpoints_in
-from node.agent.views import View, ViewSet
 from node.errors import NodeError
-from node.operator_rpcs import GetFederation
+from node.protocol.operator_rpcs import GetFederation
+from node.reads.live_views import View, ViewSet
 from node.tasks import Tasks
 from raftstate.chain.kinds.service_resolver import SERVICE_RESOLVER
 from raftstate.model.certificates import Revocation

@@ -24,8 +24,8 @@ from node.agent.streams.probes import SidecarProbes
 from node.agent.streams.traffic import REPORT_INTERVAL_S, TrafficReports
 from node.backend import Backend
 from node.errors import BadRequest, NodeError, Refused
-from node.mesh.access_settings import AccessDefaults
-from node.mesh.reports import (
+from node.protocol.access_settings import AccessDefaults
+from node.protocol.reports import (
     CALLS,
     CALLS_MAX,
     MESSAGE_CHARS_MAX,

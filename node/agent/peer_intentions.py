@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from node.agent.views import View, ViewSet
+from node.reads.live_views import View, ViewSet
 from raftstate.model.intention import Intention, by_precedence
 
 

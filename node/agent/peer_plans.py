@@ -7,7 +7,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from node.agent.views import View, ViewSet
+from node.reads.live_views import View, ViewSet
 from raftstate.chain.listener_name import is_listener
 from raftstate.model.clusters import peer_of
 from raftstate.model.peering import ExportedService

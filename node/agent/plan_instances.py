@@ -14,8 +14,8 @@ import msgspec
 
 from node.agent.departures import Departures
 from node.agent.listed_instances import endpoints_in, instances_by_key, instances_query, registered_protocol
-from node.agent.views import View, ViewSet
 from node.backend import ViewEvent
+from node.reads.live_views import View, ViewSet
 from raftstate.chain.listener_name import is_listener
 from raftstate.model.clusters import describe_service, peer_of, service_key, split_service_key
 from raftstate.model.filter import BadFilter

@@ -11,7 +11,7 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from node.acl_tokens import caller_token, using_token
+from node.access.tokens import caller_token, using_token
 from node.agent.checks.manager import CheckManager
 from node.agent.checks.ttl_states import TtlStates
 from node.agent.definitions import (
@@ -28,7 +28,7 @@ from node.agent.streams.manager import SidecarStreams
 from node.agent.sync import AntiEntropy
 from node.errors import NodeError, Refused
 from node.host.free_ports import is_free
-from node.server_names import SERVER_SERVICE
+from node.queries.server_names import SERVER_SERVICE
 from raftstate.model.catalog import CRITICAL, SIDECAR_SUFFIX, STATUSES, Weights
 from raftstate.model.peering import PEERING_PORT_KEY
 

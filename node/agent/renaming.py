@@ -11,7 +11,7 @@ import random
 from collections.abc import Callable
 from typing import Protocol
 
-from node.acl_tokens import using_token
+from node.access.tokens import using_token
 from node.backend import Backend
 from node.errors import NodeError
 from node.tasks import Tasks

@@ -33,7 +33,7 @@ from node.agent.traffic import (
 )
 from node.agent.transparent import TransparentFeed
 from node.agent.upstream_feed import UpstreamFeed, UpstreamSet
-from node.agent.views import View, ViewSet
+from node.reads.live_views import View, ViewSet
 from raftstate.chain.kinds.mesh import normalization_of
 from raftstate.chain.permissive import is_permissive
 from raftstate.model.address import listen_address

@@ -19,14 +19,14 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from node.acl_tokens import using_token
+from node.access.tokens import using_token
 from node.agent.catalog_rows import node_and_services, same_node, with_node_name, without_indexes, without_output
 from node.agent.local import NODE_ITEM, Item, LocalState
 from node.agent.renaming import NodeRenamer
-from node.agent.views import View, Views, ViewSet
 from node.backend import Applied, Backend
 from node.errors import BadRequest, NodeError, Refused
-from node.levels import wait_for_level
+from node.protocol.levels import wait_for_level
+from node.reads.live_views import View, Views, ViewSet
 from node.tasks import Tasks
 from raftstate.model.catalog import (
     CRITICAL,

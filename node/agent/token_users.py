@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from node.acl_tokens import AccessControl, lookup_key
-from node.mesh.reports import TokenUser
+from node.access.tokens import AccessControl, lookup_key
+from node.protocol.reports import TokenUser
 from raftstate.model.catalog import ALL_GATEWAYS
 
 if TYPE_CHECKING:

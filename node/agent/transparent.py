@@ -11,8 +11,8 @@ from msgspec.structs import replace
 
 from node.agent.options import AgentOptions
 from node.agent.upstream_feed import UpstreamFeed
-from node.agent.views import View, ViewSet
 from node.mesh.problems import join_names
+from node.reads.live_views import View, ViewSet
 from raftstate.acl import ALLOW_ALL, READ, Authorizer
 from raftstate.chain.kinds.mesh import is_mesh_only
 from raftstate.chain.transparent import transparent_proxy_of

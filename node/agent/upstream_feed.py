@@ -20,7 +20,7 @@ from node.agent.traffic import (
     upstream_protocol,
 )
 from node.agent.upstreams import Resolution, resolve
-from node.agent.views import View, ViewSet
+from node.reads.live_views import View, ViewSet
 from proxy.authz import compile_policy
 from raftstate.chain.compiler import plain_plan
 from raftstate.chain.listener_name import is_listener

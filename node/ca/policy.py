@@ -14,7 +14,7 @@ from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from node.config import LEAF_TTL_S_MAX, LEAF_TTL_S_MIN
+from node.config.settings import LEAF_TTL_S_MAX, LEAF_TTL_S_MIN
 from node.errors import Refused
 from raftstate.model.certificates import Revocation
 from raftstate.model.identity import InvalidSpiffeId, SpiffeId

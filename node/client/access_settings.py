@@ -9,9 +9,9 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
-from node.config import ClusterConfig
-from node.mesh.access_settings import ACL_ENABLED, AccessDefaults, access_defaults, describe, differing
-from node.protocol import HeartbeatReply
+from node.config.settings import ClusterConfig
+from node.protocol.access_settings import ACL_ENABLED, AccessDefaults, access_defaults, describe, differing
+from node.protocol.wire import HeartbeatReply
 
 log = logging.getLogger("lictor.client")
 

@@ -13,8 +13,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
 
-from node import protocol
-from node.acl_tokens import caller_token
+from node.access.tokens import caller_token
 from node.backend import (
     APPLY_TIMEOUT_S,
     QUERY_TIMEOUT_S,
@@ -31,9 +30,9 @@ from node.client.query_cache import CachedQuery, QueryCache
 from node.client.server_link import ServerLink
 from node.client.subscriptions import Subscriptions
 from node.errors import BadRequest, Busy, NodeError, NoLeader, Refused, Stopped, TimedOut, UnknownOutcome, Unreachable
-from node.levels import check_leader, level_error, needed_by_encoded
-from node.mesh.reports import PROBE, REPORT
-from node.operator_rpcs import (
+from node.protocol import wire
+from node.protocol.levels import check_leader, level_error, needed_by_encoded
+from node.protocol.operator_rpcs import (
     Block,
     GetKnownServers,
     RaiseFeatureLevel,
@@ -43,7 +42,8 @@ from node.operator_rpcs import (
     decode_rpc,
     with_request_id,
 )
-from node.protocol import (
+from node.protocol.reports import PROBE, REPORT
+from node.protocol.wire import (
     TOKEN_QUERIES,
     ApplyReply,
     ApplyRequest,
@@ -61,7 +61,7 @@ from node.reads.replies import SIGN_TIMEOUT_S, as_applied, as_result
 from node.reads.views import Rows, as_delta, merge
 from node.rpc import transfer
 from node.rpc.client import ClientConnection
-from node.simulated_partitions import FaultFilter
+from node.rpc.simulated_partitions import FaultFilter
 from raftstate.model.levels import RequiredLevel
 from raftstate.model.wire import to_msgpack
 from raftstate.state.levels import required_level
@@ -91,7 +91,7 @@ UNPACED_QUERIES = frozenset(
 def _is_slow(rpc_name: str, params: Mapping[str, Any]) -> bool:
     """Whether an operator RPC may take longer than a query. Validating an auth method calls its provider."""
     if rpc_name == WriteAcl.rpc_name:
-        return protocol.command_name(params["command"]) == "UpsertAuthMethod"
+        return wire.command_name(params["command"]) == "UpsertAuthMethod"
     return rpc_name.startswith(SLOW_RPCS)
 
 
@@ -188,7 +188,7 @@ class RpcBackend:
             raise BadRequest(f"the command cannot be encoded: {error}") from None
         body = encode(ApplyRequest(request_id or uuid.uuid4().hex, raw, token=self._token()))
         response = await self._retry(
-            lambda connection, remaining_s: connection.call(protocol.APPLY, body, remaining_s), timeout_s, write=True
+            lambda connection, remaining_s: connection.call(wire.APPLY, body, remaining_s), timeout_s, write=True
         )
         applied = as_applied(decode(response, ApplyReply))
         self._seen_index = max(self._seen_index, applied.index)
@@ -296,7 +296,7 @@ class RpcBackend:
             request = QueryRequest(
                 name, dict(params), mode, min_index, wait_remaining_s, self._seen_index, token=token
             )
-            return await connection.call(protocol.QUERY, encode(request), remaining_s)
+            return await connection.call(wire.QUERY, encode(request), remaining_s)
 
         reply = decode(await self._retry(attempt, wait_s + QUERY_TIMEOUT_S, write=False), QueryReply)
         return as_result(reply, mode, name), reply.applied_index
@@ -314,7 +314,7 @@ class RpcBackend:
                 body = encode(
                     SubscribeRequest(name, dict(params or {}), index, "" if self.link.sends_tokens() else None)
                 )
-                async with aclosing(cast(Any, connection.stream(protocol.SUBSCRIBE, body, resumable=True))) as items:
+                async with aclosing(cast(Any, connection.stream(wire.SUBSCRIBE, body, resumable=True))) as items:
                     async for item in items:
                         failures = 0
                         event = ViewEvent.unpack(item)
@@ -350,7 +350,7 @@ class RpcBackend:
         """See Backend.sign_leaf."""
         body = encode(SignRequest(csr_pem, service, instance, token=self._token()))
         response = await self._retry(
-            lambda connection, remaining_s: connection.call(protocol.SIGN, body, remaining_s),
+            lambda connection, remaining_s: connection.call(wire.SIGN, body, remaining_s),
             SIGN_TIMEOUT_S,
             write=False,
         )
@@ -369,7 +369,7 @@ class RpcBackend:
             await self._require_level(needed_by_encoded(params["command"]))
         body = encode(OperatorRequest(rpc_name, params, token=self._token()))
         response = await self._retry(
-            lambda connection, remaining_s: connection.call(protocol.OPERATOR, body, remaining_s),
+            lambda connection, remaining_s: connection.call(wire.OPERATOR, body, remaining_s),
             OPERATOR_TIMEOUT_S if _is_slow(rpc_name, params) else QUERY_TIMEOUT_S,
             write=rpc_name.startswith(
                 ("raft.add", "raft.remove", "raft.transfer", "ca.", "node_ca.rotate", "acl.", "batch.")
@@ -386,7 +386,7 @@ class RpcBackend:
         request = encode(SaveRequest(self._token()))
         async with (
             self.link.bulk_connection() as connection,
-            aclosing(transfer.download(connection, protocol.SNAPSHOT_SAVE, request)) as chunks,
+            aclosing(transfer.download(connection, wire.SNAPSHOT_SAVE, request)) as chunks,
         ):
             async for chunk in chunks:
                 yield chunk
@@ -395,7 +395,7 @@ class RpcBackend:
         """See Backend.snapshot_restore."""
         request = encode(RestoreRequest(foreign, self._token()))
         async with self.link.bulk_connection() as connection:
-            await transfer.upload(connection, protocol.SNAPSHOT_RESTORE, request, chunks)
+            await transfer.upload(connection, wire.SNAPSHOT_RESTORE, request, chunks)
 
 
 def _cache_token(query: str) -> str:

@@ -8,10 +8,10 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from node.config import CLIENT, NodeConfig
+from node.config.settings import CLIENT, NodeConfig
+from node.config.state_ownership import certified_name, store_certified_name
 from node.errors import PkiError
-from node.protocol import CertificateReply
-from node.state_ownership import certified_name, store_certified_name
+from node.protocol.wire import CertificateReply
 from node.tls.contexts import TlsFiles
 
 log = logging.getLogger("lictor.certificates")

@@ -11,10 +11,10 @@ from node.client.backend import RpcBackend
 from node.client.certificate import ClientCertificate
 from node.client.known_servers import KnownServers
 from node.client.server_link import ServerLink
-from node.config import ClusterConfig, NodeConfig
+from node.config.settings import ClusterConfig, NodeConfig
 from node.host.data_dir import node_id
-from node.protocol import CERTIFICATE, CertificateReply, CertificateRequest, HeartbeatReply, decode, encode
-from node.simulated_partitions import FaultFilter
+from node.protocol.wire import CERTIFICATE, CertificateReply, CertificateRequest, HeartbeatReply, decode, encode
+from node.rpc.simulated_partitions import FaultFilter
 from node.tasks import Tasks
 from node.tls import contexts as node_tls
 from node.tls.clock import HostClock

@@ -12,9 +12,9 @@ from contextlib import asynccontextmanager
 
 from node.backend import QUERY_TIMEOUT_S
 from node.client.known_servers import KnownServers
-from node.config import Liveness
+from node.config.settings import Liveness
 from node.errors import NodeError, OtherCluster, Overloaded, TimedOut, Unreachable
-from node.protocol import HEARTBEAT, Heartbeat, HeartbeatReply, decode, encode
+from node.protocol.wire import HEARTBEAT, Heartbeat, HeartbeatReply, decode, encode
 from node.rpc.client import ClientConnection, dial
 from node.tasks import Tasks
 from node.tls.contexts import ALPN_RPC, ALPN_RPC_PACED, offer_protocols

@@ -2,7 +2,7 @@
 
 Source: Consul's ``agent/config/config.go`` and its reference, "Agent configuration". A
 key is written ``name:kind``; `KINDS` explains the kinds. A key with a direct equivalent in ``cluster.toml`` is
-declared next to it, in `node.config`. Every other key is in exactly one table:
+declared next to it, in `node.config.settings`. Every other key is in exactly one table:
 
 - `READ`: `node.consul_config.translate` reads it.
 - `NOT_NEEDED`: Lictor does not need it, for the reason that it is listed under. `node.consul_config.ignored` warns
@@ -18,8 +18,8 @@ from typing import Any, Literal, get_origin
 
 import msgspec
 
-from node.config import ClusterConfig, DnsSettings, Limits, Liveness, NodeConfig
-from node.config_reader import settings_of
+from node.config.reader import settings_of
+from node.config.settings import ClusterConfig, DnsSettings, Limits, Liveness, NodeConfig
 
 KINDS: dict[str, tuple[tuple[type, ...], str]] = {
     "str": ((str,), "a string in quotes"),

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import msgspec
 
-from node.acl_tokens import AgentTokens
+from node.access.tokens import AgentTokens
 
 log = logging.getLogger("lictor.configuration")
 

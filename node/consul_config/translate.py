@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from node.config import SERVER, is_loopback, name_problem
+from node.config.settings import SERVER, is_loopback, name_problem
 from node.consul_config.addresses import BadAddress, default_advertise_address, resolve
 from node.consul_config.agent import ConsulAgent
 from node.consul_config.definitions import read_checks, read_services, replacement_warnings

@@ -17,9 +17,9 @@ import msgspec
 from multidict import CIMultiDictProxy
 from yarl import URL
 
-from node.acl_tokens import ANONYMOUS_NAME
+from node.access.tokens import ANONYMOUS_NAME
 from node.backend import ReadMode
-from node.config import ConsulFallbackSettings
+from node.config.settings import ConsulFallbackSettings
 from node.consul_fallback import FORWARDED_HEADER
 from node.errors import NodeError, NoPath, PkiError, Refused, UnknownOutcome, reason_of
 from node.tasks import Tasks

@@ -9,8 +9,8 @@ from dataclasses import dataclass, field
 from node.errors import NO_LINK, OTHER_CLUSTER
 from node.federation.api import UP
 from node.mesh.problems import DEGRADED, INFO, STOPPED, Problem, join_names
-from node.operator_rpcs import FederationStatus, LinkStatus
-from node.replication_rpcs import BLOCKED, FAILING, PRIMARY, ReplicationStatus
+from node.protocol.operator_rpcs import FederationStatus, LinkStatus
+from node.protocol.replication_rpcs import BLOCKED, FAILING, PRIMARY, ReplicationStatus
 from raftstate.model.wire import Wire
 
 LOCAL = "local"

@@ -11,7 +11,7 @@ import msgspec
 
 from node.mesh.older import Entries
 from node.mesh.problems import Mesh
-from node.mesh.reports import RouteTraffic
+from node.protocol.reports import RouteTraffic
 from raftstate.model.catalog import SIDECAR_SUFFIX, InstanceHealth
 from raftstate.model.intention import ENFORCE, Intention
 from raftstate.model.observations import Dependencies, ProxyObservations

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from node.diagnosis.datacenters import duration_text
 from node.mesh.problems import DEGRADED, INFO, STOPPED, Problem, join_names
-from node.peering_rpcs import PeerLinkStatus, state_of
+from node.protocol.peering_rpcs import PeerLinkStatus, state_of
 from raftstate.model.clusters import peer_of, split_qualified_name
 from raftstate.model.peering import FAILING, PENDING, TERMINATED, Peering
 from raftstate.model.wire import Wire

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from dnslib import CLASS, QTYPE, RCODE, DNSLabel, DNSQuestion, DNSRecord
 
-from node.config import DnsSettings
+from node.config.settings import DnsSettings
 from node.dns.aliases import instance_aliases, service_alias
 from node.dns.directory import Directory, ViewDirectory
 from node.dns.dual_stack import by_family

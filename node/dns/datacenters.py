@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 from msgspec.structs import replace
 
 from node.access.readable import can_read_imports
-from node.acl_tokens import AccessControl, using_token
+from node.access.tokens import AccessControl, using_token
 from node.agent.options import AgentOptions
 from node.backend import Backend, QueryResult
 from node.dns.directory import Directory

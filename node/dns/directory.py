@@ -8,8 +8,7 @@ from typing import Any, Protocol
 
 import msgspec
 
-from node.acl_tokens import AccessControl
-from node.agent.views import View, Views
+from node.access.tokens import AccessControl
 from node.backend import Backend, Reads
 from node.dns.instances import Instances, Target, remote_instances, target_of
 from node.dns.response_cache import always_stale, depend_on
@@ -25,6 +24,7 @@ from node.queries.prepared_queries import (
     resolve_query,
     without_ignored_checks,
 )
+from node.reads.live_views import View, Views
 from raftstate.acl import ALLOW_ALL, READ, Authorizer
 from raftstate.model.catalog import InstanceHealth, Node, ServiceInstance
 from raftstate.model.prepared_query import ServiceQuery

@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Any
 
 from dnslib import QTYPE, RCODE, DNSError, DNSHeader, DNSRecord
 
-from node.acl_tokens import AccessControl
+from node.access.tokens import AccessControl
 from node.agent.agent import LocalAgent
 from node.backend import Backend
-from node.config import DnsSettings
+from node.config.settings import DnsSettings
 from node.dns.answers import Zone
 from node.dns.directory import CLIENT_AUTHORIZER, ViewDirectory
 from node.dns.message import Reply

@@ -8,20 +8,20 @@ from typing import Any
 
 import msgspec
 
-from node import operator_rpcs as rpcs
 from node.access.agent_calls import COORDINATES, EVENTS, event_name, list_permission
 from node.access.permissions import Permission
 from node.access.readable import rule_of
 from node.access.reading import FilteredBackend, Reader
-from node.acl_tokens import Principal, lookup_key
+from node.access.tokens import Principal, lookup_key
 from node.backend import QueryResult, ReadMode
 from node.errors import Refused
-from node.external.rpcs import AGENT_RPCS, ListExternal
 from node.federation.local_cluster import LocalCluster
 from node.federation.recent_tokens import RecentTokens
-from node.mesh import reports as mesh
-from node.protocol import OPERATOR_RPCS_SERVERS_ONLY, QUERIES_SERVERS_ONLY, QueryRequest
-from node.replication_rpcs import GetReplicationStatus
+from node.protocol import operator_rpcs as rpcs
+from node.protocol import reports as mesh
+from node.protocol.external_rpcs import AGENT_RPCS, ListExternal
+from node.protocol.replication_rpcs import GetReplicationStatus
+from node.protocol.wire import OPERATOR_RPCS_SERVERS_ONLY, QUERIES_SERVERS_ONLY, QueryRequest
 from raftstate.acl import ALLOW_ALL, READ
 from raftstate.acl.templates import MANAGEMENT_RULES
 from raftstate.model.acl import Grants

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from node.backend import Reads
 from node.errors import BadRequest
-from node.operator_rpcs import GetFederation, LinkStatus, call_operator
+from node.protocol.operator_rpcs import GetFederation, LinkStatus, call_operator
 
 UP, DOWN = "up", "down"
 """The states of a link, and of each of its servers."""

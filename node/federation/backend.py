@@ -18,8 +18,7 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from node import protocol
-from node.acl_tokens import caller_token
+from node.access.tokens import caller_token
 from node.backend import (
     APPLY_TIMEOUT_S,
     QUERY_TIMEOUT_S,
@@ -39,8 +38,9 @@ from node.federation.early_query import EarlyQuery
 from node.federation.messages import RemoteRequest, RemoteResult, hops
 from node.federation.repeated_query import RepeatedQuery
 from node.federation.watches import RemoteConnection, Watches
-from node.operator_rpcs import with_request_id
-from node.protocol import (
+from node.protocol import wire
+from node.protocol.operator_rpcs import with_request_id
+from node.protocol.wire import (
     ApplyReply,
     ApplyRequest,
     OperatorRequest,
@@ -183,9 +183,9 @@ class RemoteBackend:
                 connection, was_sent = await self._connect(deadline - loop.time()), True
                 remaining_s = max(deadline - loop.time(), RETRY_S)
                 body = self._wrap(method, request, remaining_s)
-                return await connection.call(protocol.REMOTE, body, remaining_s + self._route.relay_s)
+                return await connection.call(wire.REMOTE, body, remaining_s + self._route.relay_s)
             except BadRequest as error:
-                if str(error).startswith(f"unknown method {protocol.REMOTE!r}"):
+                if str(error).startswith(f"unknown method {wire.REMOTE!r}"):
                     raise NoPath.unknown(self.datacenter, "the servers run a release without federation") from None
                 raise
             except (Unreachable, Stopped, TimedOut, UnknownOutcome) as error:
@@ -219,7 +219,7 @@ class RemoteBackend:
         except (TypeError, OverflowError) as error:
             raise BadRequest(f"the command cannot be encoded: {error}") from None
         request = ApplyRequest(request_id or uuid.uuid4().hex, raw, token=caller_token.get())
-        return as_applied(decode(await self._call(protocol.APPLY, request, timeout_s, write=True), ApplyReply))
+        return as_applied(decode(await self._call(wire.APPLY, request, timeout_s, write=True), ApplyReply))
 
     def submit(self, command: Command, on_applied: OnApplied) -> bool:
         """See Backend.submit. Remote writes have no fast path."""
@@ -230,7 +230,7 @@ class RemoteBackend:
         params = with_request_id(rpc_name, params or {})
         has_id = "request_id" in params
         request = OperatorRequest(rpc_name, params, token=caller_token.get())
-        response = await self._call(protocol.OPERATOR, request, OPERATOR_TIMEOUT_S, write=has_id, once=not has_id)
+        response = await self._call(wire.OPERATOR, request, OPERATOR_TIMEOUT_S, write=has_id, once=not has_id)
         return msgspec.msgpack.decode(response)
 
     async def sign_leaf(self, csr_pem: str, *, service: str, instance: str = "") -> str:
@@ -239,19 +239,19 @@ class RemoteBackend:
 
     async def snapshot_save(self) -> AsyncIterator[bytes]:
         """See Backend.snapshot_save."""
-        body = self._wrap(protocol.SNAPSHOT_SAVE, SaveRequest(caller_token.get()))
+        body = self._wrap(wire.SNAPSHOT_SAVE, SaveRequest(caller_token.get()))
         async with (
             self._route.bulk_connection(self.datacenter) as connection,
-            aclosing(transfer.download(connection, protocol.REMOTE_STREAM, body)) as chunks,
+            aclosing(transfer.download(connection, wire.REMOTE_STREAM, body)) as chunks,
         ):
             async for chunk in chunks:
                 yield chunk
 
     async def snapshot_restore(self, chunks: AsyncIterator[bytes], *, foreign: bool = False) -> None:
         """See Backend.snapshot_restore."""
-        body = self._wrap(protocol.SNAPSHOT_RESTORE, RestoreRequest(foreign, caller_token.get()))
+        body = self._wrap(wire.SNAPSHOT_RESTORE, RestoreRequest(foreign, caller_token.get()))
         async with self._route.bulk_connection(self.datacenter) as connection:
-            await transfer.upload(connection, protocol.REMOTE, body, chunks)
+            await transfer.upload(connection, wire.REMOTE, body, chunks)
 
     # -- reads -----------------------------------------------------------------------------------------------------
 
@@ -276,7 +276,7 @@ class RemoteBackend:
             await self.wait_for_change(name, request.params, min_index, remaining_s)
 
     async def _read(self, request: QueryRequest, *, blocking: bool) -> QueryResult:
-        mode = protocol.read_mode(request.mode)
+        mode = wire.read_mode(request.mode)
         if (blocking and mode != "consistent") or (mode == "stale" and self._can_watch(request)):
             watch = self.watches.get(request)
             await watch.changed(0)
@@ -289,9 +289,9 @@ class RemoteBackend:
         if connection is None or self._early_in_flight >= EARLY_QUERIES_MAX:
             return None
         early = EarlyQuery(self.datacenter, QueryRequest(name, params, "default", token=token))
-        body = self._wrap(protocol.QUERY, early.request)
+        body = self._wrap(wire.QUERY, early.request)
         try:
-            connection.start_call(protocol.REMOTE, body, self._read_timeout_s, partial(self._on_early_outcome, early))
+            connection.start_call(wire.REMOTE, body, self._read_timeout_s, partial(self._on_early_outcome, early))
         except NodeError:
             return None
         self._early_in_flight += 1
@@ -333,7 +333,7 @@ class RemoteBackend:
     ) -> RemoteResult:
         """Run a query in the datacenter. During an outage, fall back to its watch unless it must be consistent."""
         try:
-            return decode(await self._call(protocol.QUERY, request, timeout_s, early=early), RemoteResult)
+            return decode(await self._call(wire.QUERY, request, timeout_s, early=early), RemoteResult)
         except NoPath as error:
             watch = self.watches.find(request)
             if watch is None or watch.reply is None or request.mode == "consistent" or error.reason == NoPath.UNKNOWN:
@@ -379,7 +379,7 @@ class RemoteBackend:
 
 
 def _result_of(request: QueryRequest, result: RemoteResult) -> QueryResult:
-    return as_result(result.reply, "stale" if result.outage else protocol.read_mode(request.mode), request.name)
+    return as_result(result.reply, "stale" if result.outage else wire.read_mode(request.mode), request.name)
 
 
 class PeerBackend(RemoteBackend):

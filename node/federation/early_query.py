@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from node.errors import NodeError
-from node.protocol import QueryRequest
+from node.protocol.wire import QueryRequest
 
 
 class EarlyQuery:

@@ -9,13 +9,13 @@ import ssl
 import time
 from collections.abc import Callable
 
-from node.config import SERVER
+from node.config.settings import SERVER
 from node.errors import OTHER_CLUSTER, NodeError, NoPath, OtherCluster, PkiError, Refused, TimedOut, Unreachable
 from node.federation.api import DOWN, UP
 from node.federation.messages import PING, REMOVED, RETURN_ERROR_CHARS_MAX, Pong, peer_name
 from node.federation.one_way import OneWayDetector
-from node.operator_rpcs import LinkServerStatus, LinkStatus
-from node.protocol import decode
+from node.protocol.operator_rpcs import LinkServerStatus, LinkStatus
+from node.protocol.wire import decode
 from node.rpc.client import ClientConnection, dial
 from node.tasks import Tasks, wait_for_event
 from node.tls.contexts import ALPN_LINK, Peer

@@ -14,8 +14,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 from typing import Any
 
-from node import protocol
-from node.config import SERVER
+from node.config.settings import SERVER
 from node.errors import BadRequest, NodeError, NoPath, PkiError, Refused
 from node.federation.api import UP
 from node.federation.link import OutgoingLink
@@ -24,8 +23,9 @@ from node.federation.membership import after_removal, after_update, is_behind, r
 from node.federation.messages import PING, UPDATE, Membership, Pong, peer_name
 from node.federation.reverse import ReverseConnections
 from node.federation.serving import RemoteCalls
-from node.operator_rpcs import LinkStatus, Removal
-from node.protocol import decode, encode
+from node.protocol import wire
+from node.protocol.operator_rpcs import LinkStatus, Removal
+from node.protocol.wire import decode, encode
 from node.rpc.client import ClientConnection
 from node.rpc.connection import FrameConnection
 from node.rpc.listener import LinkEndpoint
@@ -80,9 +80,9 @@ class Links:
             partial(self._context, incoming=False, reverse=True), self._serve, self._tasks
         )
         calls = RemoteCalls(local)
-        methods.add(protocol.REMOTE, calls.call)
-        methods.add_direct(protocol.REMOTE, calls.call_directly)
-        methods.add_stream(protocol.REMOTE_STREAM, calls.stream)
+        methods.add(wire.REMOTE, calls.call)
+        methods.add_direct(wire.REMOTE, calls.call_directly)
+        methods.add_stream(wire.REMOTE_STREAM, calls.stream)
         methods.add_immediate(PING, self._ping)
         methods.add(UPDATE, self._update)
         self._methods = methods

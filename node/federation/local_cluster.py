@@ -6,9 +6,9 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from node.acl_tokens import TokenResolver
+from node.access.tokens import TokenResolver
 from node.backend import Backend, QueryResult
-from node.config import ClusterConfig, NodeConfig
+from node.config.settings import ClusterConfig, NodeConfig
 from node.errors import NoLeader
 from node.rpc.server import Methods
 from node.tls.wrong_datacenter import WrongDatacenter

@@ -7,7 +7,7 @@ from typing import Annotated
 
 import msgspec
 
-from node.protocol import QueryReply
+from node.protocol.wire import QueryReply
 from raftstate.model.link import Link
 from raftstate.model.replication import Primary
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import weakref
 from collections.abc import Callable
 
-from node.acl_tokens import Principal
+from node.access.tokens import Principal
 from raftstate.state.acl import ACL
 from raftstate.state.store import Store
 

@@ -7,12 +7,12 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from functools import partial
 
-from node import protocol
 from node.errors import NodeError, NoPath, Unreachable
 from node.federation.backend import READ_TIMEOUT_S, RemoteBackends, Route
 from node.federation.early_query import EarlyQuery
 from node.federation.messages import WATCH, RemoteRequest
-from node.protocol import QueryRequest, decode, encode
+from node.protocol import wire
+from node.protocol.wire import QueryRequest, decode, encode
 from node.rpc import transfer
 from node.rpc.server import Call, Reply
 from raftstate.model.clusters import peer_of
@@ -21,7 +21,7 @@ CALL_TIMEOUT_S_MAX = 600.0
 
 
 class Relay:
-    """The handlers of `protocol.REMOTE` and `protocol.REMOTE_STREAM` on the RPC port."""
+    """The handlers of `wire.REMOTE` and `wire.REMOTE_STREAM` on the RPC port."""
 
     def __init__(self, route: Route, backends: RemoteBackends) -> None:
         self._route, self._backends = route, backends
@@ -29,13 +29,13 @@ class Relay:
     def call_directly(self, call: Call, reply: Reply) -> bool:
         """Relay a query and its response unchanged, without a task, if the datacenter's link is up."""
         request = decode(call.body, RemoteRequest)
-        if request.method != protocol.QUERY or peer_of(request.datacenter):
+        if request.method != wire.QUERY or peer_of(request.datacenter):
             return False
         if (connection := self._route.open_connection(request.datacenter)) is None:
             return False
         on_outcome = partial(self._on_outcome, call, reply, time.monotonic())
         try:
-            connection.start_call(protocol.REMOTE, call.body, READ_TIMEOUT_S, on_outcome)
+            connection.start_call(wire.REMOTE, call.body, READ_TIMEOUT_S, on_outcome)
         except NodeError:
             return False
         return True
@@ -57,20 +57,20 @@ class Relay:
     async def call(self, call: Call) -> bytes:
         """Relay a call once. The agent retries it, because only the agent knows whether that is safe."""
         request = decode(call.body, RemoteRequest)
-        if request.method == protocol.QUERY:
+        if request.method == wire.QUERY:
             return encode(await self._backends.of(request.datacenter).fetch(decode(request.body, QueryRequest)))
         if call.chunks is not None:
             return await self._upload(request.datacenter, call)
         timeout_s = min(request.timeout_s or call.remaining_s(), CALL_TIMEOUT_S_MAX)
         remote = await self._route.connection(request.datacenter, timeout_s)
-        return await remote.call(protocol.REMOTE, call.body, timeout_s)
+        return await remote.call(wire.REMOTE, call.body, timeout_s)
 
     async def _upload(self, datacenter: str, call: Call) -> bytes:
         """Relay a restore. Raises NoPath only if it was certainly not applied, which the agent cannot tell."""
         chunks = transfer.Outgoing(call.upload())
         async with self._route.bulk_connection(datacenter) as connection:
             try:
-                return await transfer.upload(connection, protocol.REMOTE, call.body, chunks)
+                return await transfer.upload(connection, wire.REMOTE, call.body, chunks)
             except Unreachable as error:
                 if chunks.has_ended:
                     raise
@@ -89,7 +89,7 @@ class Relay:
                     yield encode(watch.latest())
         async with (
             self._route.bulk_connection(request.datacenter) as connection,
-            aclosing(transfer.download(connection, protocol.REMOTE_STREAM, call.body)) as chunks,
+            aclosing(transfer.download(connection, wire.REMOTE_STREAM, call.body)) as chunks,
         ):
             async for chunk in chunks:
                 yield chunk

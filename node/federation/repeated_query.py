@@ -9,11 +9,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from node import protocol
 from node.backend import OnResult, QueryResult
 from node.errors import NodeError
 from node.federation.messages import RemoteRequest, RemoteResult
-from node.protocol import QueryRequest, decode, encode
+from node.protocol import wire
+from node.protocol.wire import QueryRequest, decode, encode
 from node.reads.replies import as_result, with_rows
 from node.rpc.client import ClientConnection
 
@@ -29,8 +29,8 @@ class RepeatedQuery:
         timeout_s: float,
     ) -> None:
         self._datacenter, self._open_connection, self._timeout_s = datacenter, open_connection, timeout_s
-        self._name, self._mode = request.name, protocol.read_mode(request.mode)
-        self._body = encode(RemoteRequest(datacenter, protocol.QUERY, encode(request)))
+        self._name, self._mode = request.name, wire.read_mode(request.mode)
+        self._body = encode(RemoteRequest(datacenter, wire.QUERY, encode(request)))
         self._encoded_rows = b""
         self._rows: Any = None
 
@@ -39,7 +39,7 @@ class RepeatedQuery:
         if (connection := self._open_connection(self._datacenter)) is None:
             return False
         try:
-            connection.start_call(protocol.REMOTE, self._body, self._timeout_s, partial(self._finish, on_result))
+            connection.start_call(wire.REMOTE, self._body, self._timeout_s, partial(self._finish, on_result))
         except NodeError:
             return False
         return True

@@ -8,11 +8,11 @@ from contextlib import AbstractAsyncContextManager, aclosing
 from functools import cached_property
 from typing import TYPE_CHECKING
 
-from node import protocol
 from node.backend import Backend
 from node.errors import NoPath, PkiError
 from node.federation.local_cluster import LocalCluster, PrimaryRole
-from node.operator_rpcs import FederationStatus, GetFederation, JoinWan, Removal, RemoveDatacenter
+from node.protocol import wire
+from node.protocol.operator_rpcs import FederationStatus, GetFederation, JoinWan, Removal, RemoveDatacenter
 from node.rpc.client import ClientConnection
 from node.rpc.listener import LinkEndpoint
 from node.rpc.server import Call, Methods, Reply, Streaming, Unary
@@ -66,11 +66,11 @@ class Federation:
         self._on_linked: list[Callable[[], None]] = []
         self._is_linked = self._is_stopped = False
         self._unsubscribe: Callable[[], None] = lambda: None
-        local.methods.add(protocol.REMOTE, self._relay_call)
-        local.methods.add_direct(protocol.REMOTE, self._relay_directly)
-        local.methods.add_stream(protocol.REMOTE_STREAM, self._relay_stream)
-        joining.add(protocol.LINK_HELLO, self._hello)
-        joining.add(protocol.LINK_JOIN, self._accept_join)
+        local.methods.add(wire.REMOTE, self._relay_call)
+        local.methods.add_direct(wire.REMOTE, self._relay_directly)
+        local.methods.add_stream(wire.REMOTE_STREAM, self._relay_stream)
+        joining.add(wire.LINK_HELLO, self._hello)
+        joining.add(wire.LINK_JOIN, self._accept_join)
 
     def start(self) -> None:
         """Follow the links table, and join the configured datacenters. Raises PkiError for an unusable key file."""

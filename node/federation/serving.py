@@ -9,13 +9,13 @@ from contextlib import aclosing
 import msgspec
 from msgspec.structs import replace
 
-from node import protocol
 from node.backend import QueryResult
 from node.errors import BadRequest, NoLeader, Refused
 from node.federation.access import RemoteAccess
 from node.federation.local_cluster import LocalCluster
 from node.federation.messages import HOPS_MAX, WATCH, RemoteRequest, RemoteResult, hops
-from node.protocol import (
+from node.protocol import wire
+from node.protocol.wire import (
     ApplyRequest,
     OperatorRequest,
     QueryReply,
@@ -39,7 +39,7 @@ WATCH_WAIT_S = 300.0
 
 
 class RemoteCalls:
-    """The handlers of `protocol.REMOTE` and `protocol.REMOTE_STREAM` for federated datacenters."""
+    """The handlers of `wire.REMOTE` and `wire.REMOTE_STREAM` for federated datacenters."""
 
     def __init__(self, local: LocalCluster) -> None:
         self._local = local
@@ -66,7 +66,7 @@ class RemoteCalls:
     def call_directly(self, call: Call, reply: Reply) -> bool:
         """Serve a read without a task, if this server is the leader and the token may read the whole result."""
         request = self._decode(call)
-        if request.method != protocol.QUERY:
+        if request.method != wire.QUERY:
             return False
         query = decode(request.body, QueryRequest)
         if query.mode != "default" or not self._access.needs_no_filter(query):
@@ -80,9 +80,9 @@ class RemoteCalls:
         """Run a read, a write, an operator RPC or a restore."""
         request = self._unwrap(call)
         try:
-            if request.method == protocol.QUERY:
+            if request.method == wire.QUERY:
                 query = decode(request.body, QueryRequest)
-                return _encode(await self._access.query(query, protocol.read_mode(query.mode)))
+                return _encode(await self._access.query(query, wire.read_mode(query.mode)))
             body = await self._authorized_body(request)
             return await self._local.methods.unary[request.method](_without_identity(call, body))
         except NoLeader as error:
@@ -94,14 +94,14 @@ class RemoteCalls:
         A missing token becomes an empty one, because None marks a call from an older agent, which may skip ACLs.
         """
         match request.method:
-            case protocol.APPLY:
+            case wire.APPLY:
                 write = decode(request.body, ApplyRequest)
                 return ApplyRequest(write.request_id, write.command, token=write.token or "")
-            case protocol.OPERATOR:
+            case wire.OPERATOR:
                 rpc = decode(request.body, OperatorRequest)
                 await self._access.operate(rpc.token or "", rpc.rpc_name)
                 return OperatorRequest(rpc.rpc_name, rpc.params, token=rpc.token or "")
-            case protocol.SNAPSHOT_RESTORE:
+            case wire.SNAPSHOT_RESTORE:
                 restore = decode(request.body, RestoreRequest)
                 return replace(restore, token=restore.token or "")
         raise _unknown_method(request)
@@ -111,7 +111,7 @@ class RemoteCalls:
         request = self._unwrap(call)
         if request.method == WATCH:
             items = self._watch(decode(request.body, QueryRequest))
-        elif request.method == protocol.SNAPSHOT_SAVE:
+        elif request.method == wire.SNAPSHOT_SAVE:
             body = SaveRequest(decode(request.body, SaveRequest).token or "")
             items = self._local.methods.streaming[request.method](_without_identity(call, body))
         else:

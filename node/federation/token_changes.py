@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from node.acl_tokens import RETRY_S, WATCH_WAIT_S, lookup_key, using_token
+from node.access.tokens import RETRY_S, WATCH_WAIT_S, lookup_key, using_token
 from node.backend import Backend
 from node.errors import NodeError
 from node.tasks import Tasks

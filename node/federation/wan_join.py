@@ -16,7 +16,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from node.auto_join.resolver import JoinAddresses
-from node.config import is_loopback
+from node.config.settings import is_loopback
 from node.errors import NodeError, PkiError, Refused, TimedOut, Unreachable
 from node.federation import rejoin
 from node.federation.links import Links
@@ -25,9 +25,9 @@ from node.federation.membership import after_join, removed_error
 from node.federation.messages import SAME_CLUSTER, JoinChoices, JoinOffer, JoinSide, LinkJoin, Membership
 from node.join_port.port import split_address
 from node.join_port.secret import PUBLIC_JOIN_KEY, SharedSecret
-from node.levels import check_leader
-from node.operator_rpcs import JoinWan, RaiseFeatureLevel, call_operator
-from node.protocol import LINK_HELLO, LINK_JOIN, JoinHello, decode, encode
+from node.protocol.levels import check_leader
+from node.protocol.operator_rpcs import JoinWan, RaiseFeatureLevel, call_operator
+from node.protocol.wire import LINK_HELLO, LINK_JOIN, JoinHello, decode, encode
 from node.rpc.join import TIMEOUT_S, authenticated_connection
 from node.rpc.server import Call
 from node.tasks import wait_for_event

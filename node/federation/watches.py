@@ -18,12 +18,12 @@ from typing import Any, Protocol, cast
 
 from msgspec.structs import replace
 
-from node import protocol
 from node.backend import Backend, QueryResult
 from node.errors import BadRequest, Busy, NodeError, NoPath, Refused
 from node.federation.messages import WATCH, RemoteRequest, RemoteResult
 from node.federation.token_changes import TokenChanges
-from node.protocol import QueryReply, QueryRequest, decode, encode
+from node.protocol import wire
+from node.protocol.wire import QueryReply, QueryRequest, decode, encode
 from node.reads.replies import as_result
 from node.reads.views import canonical
 from node.tasks import Tasks
@@ -243,7 +243,7 @@ class Watches:
             connection, received = None, False
             try:
                 connection = await self._connect()
-                stream = connection.stream(protocol.REMOTE_STREAM, body, resumable=True)
+                stream = connection.stream(wire.REMOTE_STREAM, body, resumable=True)
                 async with aclosing(cast(Any, stream)) as items:
                     async for item in items:
                         await self._store(watch, decode(item, RemoteResult), connection)
@@ -273,8 +273,8 @@ class Watches:
         if not (item.reply.known_leader and watch.is_ahead_of(item.reply)):
             watch.store(item)
             return
-        request = RemoteRequest(self._datacenter, protocol.QUERY, encode(replace(watch.request, mode="default")))
-        item = decode(await connection.call(protocol.REMOTE, encode(request), LEADER_TIMEOUT_S), RemoteResult)
+        request = RemoteRequest(self._datacenter, wire.QUERY, encode(replace(watch.request, mode="default")))
+        item = decode(await connection.call(wire.REMOTE, encode(request), LEADER_TIMEOUT_S), RemoteResult)
         if item.outage:
             raise NoPath(item.outage)
         watch.store(item, is_confirmed=True)

@@ -7,7 +7,7 @@ from functools import cache
 
 from aiohttp import web
 
-from node.acl_tokens import AccessControl
+from node.access.tokens import AccessControl
 from node.agent.agent import LocalAgent
 from node.backend import Backend
 from node.http.acl.middleware import create_acl_middleware

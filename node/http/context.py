@@ -10,14 +10,14 @@ from aiohttp import web
 
 from node.access.permissions import Permission
 from node.access.reading import Reader
-from node.acl_tokens import AccessControl
+from node.access.tokens import AccessControl
 from node.agent.agent import LocalAgent
 from node.agent.local import LocalCheck, LocalService
 from node.backend import Backend, Reads
+from node.config.reload import Changes
 from node.consul_fallback import FORWARDED_HEADER
 from node.http.request_log import RequestLog
 from node.mesh.view import MeshView
-from node.reload import Changes
 from node.version import LICTOR_VERSION
 from raftstate.acl import READ, WRITE
 from raftstate.model.catalog import Check

@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
-from node.acl_tokens import AccessControl, AgentTokens, TokenResolver
+from node.access.tokens import AccessControl, AgentTokens, TokenResolver
 from node.errors import BadRequest, NodeError, NoPath, Refused
 from node.http.acl.middleware import create_acl_middleware
 from node.http.consul_fallback import forward

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from node.certificate_keys import with_sealed_keys
+from node.http.certificate_keys import with_sealed_keys
 from node.http.context import Context
 from node.http.errors import BadRequest
-from node.operator_rpcs import RaiseFeatureLevel, call_operator
+from node.protocol.operator_rpcs import RaiseFeatureLevel, call_operator
+from node.protocol.replication_rpcs import PRIMARY, replication_status
 from node.replication.global_writes import is_global_write
-from node.replication_rpcs import PRIMARY, replication_status
 from node.server.admission import require_within_limits
 from node.server.key_admission import require_loadable_cas
 from node.worker_thread import VALIDATION

@@ -20,7 +20,7 @@ from node.errors import BadRequest, NodeError, Refused
 from node.http.context import Context
 from node.http.shared_datacenters import shared_services
 from node.mesh.problems import Mesh, join_names
-from node.mesh.reports import PROBE, ROUTES, AgentProbeReply, AgentProbeRequest, RouteTraffic
+from node.protocol.reports import PROBE, ROUTES, AgentProbeReply, AgentProbeRequest, RouteTraffic
 from raftstate.chain.listener_name import is_listener
 from raftstate.model.catalog import InstanceHealth
 from raftstate.model.clusters import LinkedTrust, split_qualified_name

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from aiohttp import web
 
-from node.config import NodeConfig
+from node.config.settings import NodeConfig
 from node.errors import PkiError
 from node.host.inherited_listeners import BACKLOG, LISTENERS, is_plain_ip
 from node.http.front.listener import Network

@@ -7,7 +7,7 @@ import time
 from node.diagnosis.peerings import Peerings
 from node.errors import BadRequest
 from node.http.context import Context
-from node.peering_rpcs import peer_links
+from node.protocol.peering_rpcs import peer_links
 from raftstate.model.certificates import CARoots
 from raftstate.model.peering import Peering
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from aiohttp import web
 
 from node.access.permissions import ANY, Permission, denial_message, first_missing
-from node.acl_tokens import Principal
+from node.access.tokens import Principal
 from node.errors import Refused
 from raftstate.acl import READ
 

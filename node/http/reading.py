@@ -21,7 +21,7 @@ from node.http.peer_reads import PeerReads, empty_result
 from node.http.permit import PERMISSIONS
 from node.http.respond import filtered_by_acls, json_list, json_response, query_headers
 from node.http.selectors import row_filter
-from node.protocol import TOKEN_QUERIES
+from node.protocol.wire import TOKEN_QUERIES
 from node.queries.locality import Location, distance
 from node.queries.prepared_queries import location_near
 from node.queries.wan_addresses import TRANSLATED_HEADER, translate_result

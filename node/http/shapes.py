@@ -10,7 +10,6 @@ from typing import Any
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from node.external.assignment import CAPABILITIES_META
 from node.http.responses.catalog import (  # fmt: skip
     AgentHealthCheckRow,
     AgentServiceRow,
@@ -24,6 +23,7 @@ from node.http.responses.catalog import (  # fmt: skip
     ServiceRow,
     UpstreamRow,
 )
+from node.queries.external_checks import CAPABILITIES_META
 from node.version import CONSUL_VERSION
 from raftstate.model.catalog import (
     VERSION_META,

@@ -11,12 +11,12 @@ from typing import Generic, TypeVar
 import msgspec
 
 from node.access.reading import Reader
-from node.acl_tokens import caller_token
+from node.access.tokens import caller_token
 from node.errors import NodeError, NoPath
 from node.federation.api import datacenters
 from node.http.acl.filtered_context import filtered_context
 from node.http.context import Context
-from node.replication_rpcs import replication_status
+from node.protocol.replication_rpcs import replication_status
 from raftstate.model.link import Link
 
 T = TypeVar("T")

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from node.federation.api import UP
 from node.http.responses.agent import ALIVE, FAILED, Coordinate, DatacenterCoords, MemberRow
-from node.operator_rpcs import LinkStatus
+from node.protocol.operator_rpcs import LinkStatus
 from node.version import CONSUL_VERSION
 
 

@@ -9,7 +9,7 @@ from aiohttp import web
 from node.access.commands import RunQuery, list_permissions, required_permissions, txn_permissions
 from node.access.permissions import Permission, denial_message, first_missing, is_hidden
 from node.access.readable import visible_txn_outcome
-from node.acl_tokens import Principal
+from node.access.tokens import Principal
 from node.errors import Refused
 from node.http.context import Context
 from node.http.permit import COMMAND_AUTHORIZED, PRINCIPAL, require_permissions

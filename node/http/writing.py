@@ -9,8 +9,8 @@ from typing import Any, TypeVar
 
 from aiohttp import web
 
-from node.certificate_keys import with_sealed_keys
 from node.http.body import Body
+from node.http.certificate_keys import with_sealed_keys
 from node.http.context import CONTEXT, REQUEST_BODY, Context
 from node.http.entry_limits import require_within_limits
 from node.http.errors import BadRequest, HttpError

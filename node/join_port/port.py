@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable, Sequence
 
 import msgspec
 
-from node.config import is_loopback, other_wildcard
+from node.config.settings import is_loopback, other_wildcard
 from node.errors import NodeError
 from node.join_port.discovery import AgentInfo, DiscoveredCluster, Greeting, bootstrap_servers, decide, waiting_reason
 from node.join_port.secret import SharedSecret

@@ -8,7 +8,7 @@ from typing import Any
 
 from aiohttp import web
 
-from node.config import NodeConfig, is_loopback
+from node.config.settings import NodeConfig, is_loopback
 from node.host.inherited_listeners import LISTENERS
 from node.join_port.discovery import DiscoveredCluster
 from node.join_port.port import JoinPort

@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 from yarl import URL
 
-from node.config import is_loopback
+from node.config.settings import is_loopback
 from node.errors import Refused
 from node.login.claims import Identity, service_account
 from node.login.fetch import BadStatus, checked_url, fetch_json, tls_context_for

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from node.mesh.reports import AgentTraffic, PairTraffic, SidecarState
+from node.protocol.reports import AgentTraffic, PairTraffic, SidecarState
 from raftstate.model.observations import INBOUND
 
 

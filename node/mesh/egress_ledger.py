@@ -7,7 +7,7 @@ from collections.abc import Container, Iterable
 from msgspec.structs import replace
 
 from node.mesh.ledger import KEEP_S
-from node.mesh.reports import EGRESS_ROWS_MAX, EgressTraffic
+from node.protocol.reports import EGRESS_ROWS_MAX, EgressTraffic
 from raftstate.model.transparent import EGRESS_MAX, EgressCounts, merged_egress
 
 HOST_CHARS_MAX = 300

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from node.mesh.merge import quantile_ms, time_text
-from node.mesh.reports import AgentTraffic
+from node.protocol.reports import AgentTraffic
 from raftstate.model.traffic import LATENCY_BOUNDS_S
 from raftstate.model.wire import Wire
 

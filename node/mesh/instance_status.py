@@ -5,8 +5,8 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterable, Iterator, Sequence
 
-from node.external.assignment import EXTERNAL_NODE, is_set
 from node.mesh.restart import namespace_flags, restart_command, uses_envoy
+from node.queries.external_checks import EXTERNAL_NODE, is_set
 from raftstate.model.catalog import (
     CRITICAL,
     SERF_HEALTH,

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from node.mesh.reports import PAIRS_MAX, REQUESTS_MAX, PairTraffic
+from node.protocol.reports import PAIRS_MAX, REQUESTS_MAX, PairTraffic
 from raftstate.model.traffic import (
     CALLERS_MAX,
     LATENCY_BOUNDS_S,

@@ -9,10 +9,10 @@ from typing import Any
 import msgspec
 
 from node.mesh import older
-from node.mesh.access_settings import differences
 from node.mesh.caller_side import pairs_by_key, reports_calls
 from node.mesh.pairs import errors_per_s, refusals_per_s
-from node.mesh.reports import AgentTraffic, PairTraffic
+from node.protocol.access_settings import differences
+from node.protocol.reports import AgentTraffic, PairTraffic
 from raftstate.model.clusters import split_qualified_name
 from raftstate.model.external import ExternalState
 from raftstate.model.traffic import LATENCY_BOUNDS_S, merge_requests

@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Iterable, Sequence
 
 from node.mesh.ledger import WINDOW_S
-from node.mesh.reports import AgentTraffic, RouteTraffic
+from node.protocol.reports import AgentTraffic, RouteTraffic
 from raftstate.model.route_traffic import RouteCounts, histogram_sum, merged_route_counts
 from raftstate.model.traffic import LATENCY_BOUNDS_S
 

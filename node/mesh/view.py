@@ -7,7 +7,7 @@ import time
 from typing import Any
 
 from node.backend import Backend
-from node.mesh.reports import TRAFFIC
+from node.protocol.reports import TRAFFIC
 
 POLL_INTERVAL_S = 1.0
 WATCHED_S = 12.0

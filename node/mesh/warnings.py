@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from node.mesh import access_settings, credentials, older
+from node.mesh import credentials, older
 from node.mesh.instance_status import remote_app_remedy
 from node.mesh.older import unapplied_settings
 from node.mesh.problems import (
@@ -33,6 +33,7 @@ from node.mesh.remedies import (
     tests_remedy,
     why_remedy,
 )
+from node.protocol import access_settings
 from raftstate.model.catalog import (
     NODE_WARNING,
     SERF_HEALTH,

@@ -17,15 +17,15 @@ import uuid
 from msgspec.structs import replace
 
 from node.errors import BadRequest, NodeError, PkiError, Refused, Unreachable
-from node.levels import check_leader
-from node.operator_rpcs import RaiseFeatureLevel, call_operator
 from node.peering.connections import ImportConnection
 from node.peering.dialing import dial_peer
 from node.peering.messages import Accepted, Exchange, printable
 from node.peering.own_cluster import OwnCluster
 from node.peering.token import PeeringToken, create_token, hash_secret, parse_token
-from node.peering_rpcs import TOKEN_TTL_S_MAX, Establish, GeneratedToken, GenerateToken, RemovePeering
-from node.protocol import PEERING_EXCHANGE, decode, encode
+from node.protocol.levels import check_leader
+from node.protocol.operator_rpcs import RaiseFeatureLevel, call_operator
+from node.protocol.peering_rpcs import TOKEN_TTL_S_MAX, Establish, GeneratedToken, GenerateToken, RemovePeering
+from node.protocol.wire import PEERING_EXCHANGE, decode, encode
 from node.rpc.client import Handshake
 from node.rpc.server import Call
 from node.tls.contexts import ALPN_JOIN

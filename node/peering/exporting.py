@@ -8,11 +8,11 @@ from typing import Any
 
 import msgspec
 
-from node import protocol
 from node.backend import Backend, QueryResult, ReadMode
 from node.errors import BadRequest, NodeError, NoLeader, Refused
 from node.peering.messages import PeerRequest
-from node.protocol import QueryReply, decode, encode
+from node.protocol import wire
+from node.protocol.wire import QueryReply, decode, encode
 from node.rpc.server import Call
 from raftstate.model.peering import Peering
 from raftstate.model.wire import to_msgpack
@@ -50,7 +50,7 @@ class Exports:
     async def query(self, call: Call) -> bytes:
         """Run a query once."""
         request = decode(call.body, PeerRequest)
-        return _reply(*await self._read(self._params(request), protocol.read_mode(request.mode)))
+        return _reply(*await self._read(self._params(request), wire.read_mode(request.mode)))
 
     async def watch(self, call: Call) -> AsyncGenerator[bytes, None]:
         """Yield a query's result, and again whenever its value or KnownLeader changes.

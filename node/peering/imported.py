@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from node.errors import BadRequest
 from node.peering.messages import PeerRequest
-from node.protocol import QueryReply, QueryRequest
+from node.protocol.wire import QueryReply, QueryRequest
 from raftstate.model.catalog import PASSING, CatalogNode, Check, InstanceHealth, to_catalog_service
 from raftstate.model.exported_instance import (
     WEIGHT_MAX,

@@ -11,13 +11,13 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
-from node import protocol
 from node.errors import NodeError, NoPath, Refused, TimedOut, Unreachable
 from node.federation import messages as federation
 from node.federation.messages import RemoteRequest, RemoteResult
 from node.peering.imported import import_reply, request_for
 from node.peering.messages import QUERY, WATCH, PeerRequest, printable
-from node.protocol import QueryRequest, decode, encode
+from node.protocol import wire
+from node.protocol.wire import QueryRequest, decode, encode
 from node.rpc.client import ClientConnection
 
 FIRST_RESULT_TIMEOUT_S = 10.0
@@ -56,7 +56,7 @@ class Imports:
 
     async def call(self, method: str, body: bytes, timeout_s: float) -> bytes:
         """See RemoteConnection.call."""
-        query, request = self._translate(body, protocol.QUERY)
+        query, request = self._translate(body, wire.QUERY)
         try:
             return self._result(query, request, await self._connection.call(QUERY, encode(request), timeout_s))
         except NodeError as error:

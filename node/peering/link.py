@@ -18,7 +18,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from node.config import SERVER
+from node.config.settings import SERVER
 from node.errors import NodeError, NoLeader, PkiError, TimedOut, Unreachable
 from node.peering.connections import ExportConnection, ImportConnection
 from node.peering.dialing import DIAL_TIMEOUT_S, dial_peer
@@ -35,7 +35,7 @@ from node.peering.messages import (
     printable,
 )
 from node.peering.own_cluster import OwnCluster
-from node.protocol import decode, encode
+from node.protocol.wire import decode, encode
 from node.rpc.client import ClientConnection, Handshake
 from node.rpc.connection import FrameConnection
 from node.rpc.listener import LinkEndpoint

@@ -16,7 +16,7 @@ from typing import Any, cast
 from msgspec.structs import replace
 
 from node.backend import QUERY_TIMEOUT_S
-from node.config import SERVER
+from node.config.settings import SERVER
 from node.errors import NodeError, NoPath, PkiError, Refused, Unreachable
 from node.peering.dialing import DIAL_TIMEOUT_S
 from node.peering.importing import Imports
@@ -24,8 +24,8 @@ from node.peering.link import PeerLink
 from node.peering.messages import ALL_LINKS, QUERY, REPORTS, WATCH, LinkReport, PeerRequest, fingerprint
 from node.peering.own_cluster import OwnCluster
 from node.peering.upkeep import Upkeep
-from node.peering_rpcs import PeerLinkStatus
-from node.protocol import decode, encode
+from node.protocol.peering_rpcs import PeerLinkStatus
+from node.protocol.wire import decode, encode
 from node.rpc.client import ClientConnection
 from node.rpc.listener import LinkEndpoint
 from node.rpc.server import Call

@@ -7,11 +7,11 @@ from typing import Annotated
 
 import msgspec
 
-from node.protocol import encode
+from node.protocol.wire import encode
 from raftstate.model.peering import PeerDescription
 
 HEARTBEAT, QUERY, WATCH = "peering.heartbeat", "peering.query", "peering.watch"
-"""All that a peer's connection serves. `QUERY` and `WATCH` respond with a `node.protocol.QueryReply`."""
+"""All that a peer's connection serves. `QUERY` and `WATCH` respond with a `node.protocol.wire.QueryReply`."""
 REPORTS = "peering.reports"
 """Between the servers of one cluster: returns the `LinkReport` of each link that the server has a connection for.
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from node.errors import NoLeader
 from node.federation.local_cluster import LocalCluster
-from node.server_names import SERVER_SERVICE
+from node.queries.server_names import SERVER_SERVICE
 from node.tls.contexts import ALPN_LINK, ALPN_LINK_FROM, TlsFiles, link_context
 from raftstate.model.address import host_port
 from raftstate.model.link import SERVERS_MAX, LinkServer, is_server_address

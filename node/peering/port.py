@@ -14,9 +14,9 @@ import logging
 import socket
 from collections.abc import Callable
 
-from node.config import ANY_ADDRESS, NodeConfig
+from node.config.settings import ANY_ADDRESS, NodeConfig
 from node.federation.local_cluster import LocalCluster
-from node.protocol import PEERING_EXCHANGE
+from node.protocol.wire import PEERING_EXCHANGE
 from node.rpc.listener import JoinEndpoint, LinkEndpoint, Listener
 from node.rpc.server import Methods
 from node.tls.contexts import ALPN_JOIN, PEERING_ORIGIN, link_origin

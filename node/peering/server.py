@@ -11,8 +11,15 @@ from node.errors import NoPath, PkiError
 from node.federation.local_cluster import LocalCluster
 from node.peering.own_cluster import OwnCluster
 from node.peering.port import PeeringPort
-from node.peering_rpcs import Establish, GeneratedToken, GenerateToken, GetPeerLinks, PeerLinkStatus, RemovePeering
-from node.protocol import PEERING_EXCHANGE
+from node.protocol.peering_rpcs import (
+    Establish,
+    GeneratedToken,
+    GenerateToken,
+    GetPeerLinks,
+    PeerLinkStatus,
+    RemovePeering,
+)
+from node.protocol.wire import PEERING_EXCHANGE
 from node.rpc.listener import LinkEndpoint
 from node.rpc.server import Call, Methods
 from raftstate.state.peerings import PEERINGS

@@ -19,7 +19,7 @@ from node.peering.incarnations import after_sightings
 from node.peering.link import HEARTBEAT_TIMEOUT_S, PeerLink
 from node.peering.messages import HEARTBEAT, Heartbeat, printable
 from node.peering.own_cluster import OwnCluster
-from node.protocol import encode
+from node.protocol.wire import encode
 from raftstate.model.peering import ACTIVE, ESTABLISHING, TERMINATED, PeerDescription, Peering
 from raftstate.state.commands import ForgetPeering
 

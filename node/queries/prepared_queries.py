@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from msgspec.structs import replace
 
 from node.access.reading import FilteredBackend, Reader
-from node.acl_tokens import AccessControl, Principal
+from node.access.tokens import AccessControl, Principal
 from node.backend import QueryResult, ReadMode, Reads
 from node.errors import Refused
 from node.queries.locality import Location, distance, location_of_instance, location_of_node

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from node.backend import Applied, QueryResult, ReadMode, Rejection
-from node.protocol import ApplyReply, QueryReply
+from node.protocol.wire import ApplyReply, QueryReply
 from node.reads.views import VALUE_TYPES
 
 SIGN_TIMEOUT_S = 10.0

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from node.errors import BadRequest, Busy, NodeError, NoLeader, Refused, UnknownOutcome
-from node.protocol import ApplyReply, decode, encode
+from node.protocol.wire import ApplyReply, decode, encode
 from node.replication import global_writes
 from node.replication.links import Links
 from node.replication.local import LocalDatacenter

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Awaitable, Callable
 
 from node.errors import NodeError, NoLeader, NoPath, Refused, Stopped, TimedOut, Unreachable
+from node.protocol.replication_rpcs import ReplicationStatus
 from node.replication.local import LocalDatacenter
-from node.replication_rpcs import ReplicationStatus
 from raftstate.model.replication import Primary
 
 RESPONSE_TIMEOUT_S = 60.0

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from node.backend import Backend
-from node.config import ClusterConfig
+from node.config.settings import ClusterConfig
 from node.errors import BadRequest, Refused
 from node.reads.store_reads import StoreReads
 from node.replication import roles

@@ -8,13 +8,13 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 
 from node.errors import NodeError, Refused
-from node.protocol import decode, encode
+from node.protocol.replication_rpcs import Promotion, ReplicationStatus
+from node.protocol.wire import decode, encode
 from node.replication import handover, roles
 from node.replication.links import Links
 from node.replication.local import LocalDatacenter
 from node.replication.messages import ANNOUNCE, Announcement
 from node.replication.progress import timestamp
-from node.replication_rpcs import Promotion, ReplicationStatus
 from node.tasks import Tasks
 from raftstate.model.reason_codes import PROMOTION_PENDING
 from raftstate.model.replication import Primary, ReplicationState

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any
 
 from node.errors import BadRequest, Busy, NodeError, NoPath, Refused
-from node.protocol import ApplyReply, decode, encode
+from node.protocol.wire import ApplyReply, decode, encode
 from node.replication import buckets, diff, roles
 from node.replication.fetch import Update, fetch
 from node.replication.links import Links

@@ -12,12 +12,12 @@ from collections.abc import Awaitable, Callable
 from functools import cached_property
 from typing import TYPE_CHECKING
 
-from node import replication_rpcs as rpcs
-from node.acl_tokens import TokenResolver
-from node.config import ClusterConfig
+from node.access.tokens import TokenResolver
+from node.config.settings import ClusterConfig
 from node.errors import NodeError, Refused
-from node.operator_rpcs import call_operator
-from node.protocol import ApplyReply
+from node.protocol import replication_rpcs as rpcs
+from node.protocol.operator_rpcs import call_operator
+from node.protocol.wire import ApplyReply
 from node.replication import messages
 from node.replication.links import Links
 from node.replication.local import LocalDatacenter, ServerBackend

@@ -11,9 +11,9 @@ from msgspec.structs import replace
 
 from node.access.commands import required_permissions
 from node.access.permissions import Permission, denial_message, first_missing
-from node.acl_tokens import TokenResolver, hash_secret
+from node.access.tokens import TokenResolver, hash_secret
 from node.errors import NoLeader, Refused
-from node.protocol import decode, encode
+from node.protocol.wire import decode, encode
 from node.replication import buckets, diff, global_writes
 from node.replication.local import LocalDatacenter
 from node.replication.messages import ChangesRequest, Page, WriteReply, WriteRequest

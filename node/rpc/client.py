@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
-from node.config import SERVER
+from node.config.settings import SERVER
 from node.errors import (
     NO_LINK,
     OTHER_CLUSTER,

@@ -20,16 +20,16 @@ from typing import NamedTuple
 
 import msgspec
 
-from node.config import SERVER
-from node.config_file import parse_config
+from node.config.file import parse_config
+from node.config.settings import SERVER
+from node.config.toml_text import toml_of
 from node.errors import NodeError, PkiError, Refused, Unreachable
 from node.host.files import write_private, write_public
-from node.protocol import JOIN, JOIN_HELLO, JoinHello, JoinReply, JoinRequest, decode, encode
+from node.protocol.wire import JOIN, JOIN_HELLO, JoinHello, JoinReply, JoinRequest, decode, encode
 from node.rpc.client import ClientConnection, EarlyData
 from node.tls.certificates import create_csr, install, require_node
 from node.tls.contexts import ALPN_JOIN, Peer, TlsFiles
 from node.tls.join_tokens import DATACENTER, JoinToken
-from node.toml_text import toml_of
 from raftstate.model.address import host_port
 from raftstate.model.levels import LEVEL
 

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from node.config import SERVER, Limits
+from node.config.settings import SERVER, Limits
 from node.errors import OlderRelease, PkiError
 from node.rpc.admission import HandshakeQueue, Lane, Ticket
 from node.rpc.client import EarlyData

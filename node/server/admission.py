@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from node.protocol import command_name
+from node.protocol.wire import command_name
 from node.server.key_admission import KeyAdmission
 from node.worker_thread import VALIDATION
 from raftstate.chain import INTENTIONS, KINDS, BadEntry, check_entry

@@ -9,7 +9,7 @@ import math
 from collections.abc import Callable, Collection, Iterable
 
 from node.errors import BadRequest
-from node.protocol import AgentsReport, Heartbeat, decode
+from node.protocol.wire import AgentsReport, Heartbeat, decode
 
 REPORT_INTERVAL_S = 1.0
 

@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
-from node.config import Liveness
-from node.operator_rpcs import AutopilotHealth, AutopilotServer, AutopilotSettings
+from node.config.settings import Liveness
+from node.protocol.operator_rpcs import AutopilotHealth, AutopilotServer, AutopilotSettings
 from raftstate.model.autopilot import AutopilotConfig
 from raftstate.model.durations import format_duration
 

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from node import protocol
 from node.backend import (
     APPLY_TIMEOUT_S,
     QUERY_TIMEOUT_S,
@@ -22,7 +21,8 @@ from node.backend import (
     ViewEvent,
 )
 from node.errors import TimedOut
-from node.protocol import OperatorRequest, QueryReply, QueryRequest, SignRequest, decode, encode
+from node.protocol import wire
+from node.protocol.wire import OperatorRequest, QueryReply, QueryRequest, SignRequest, decode, encode
 from node.reads.replies import SIGN_TIMEOUT_S, as_result
 from node.reads.store_reads import StoreReads
 from node.server.leader_route import LeaderRoute
@@ -174,7 +174,7 @@ class ServerBackend:
 
     async def query_leader(self, request: QueryRequest, *, forwarded: bool) -> bytes:
         """Run a query on the leader; return an encoded QueryReply."""
-        mode = protocol.read_mode(request.mode)
+        mode = wire.read_mode(request.mode)
         body = encode(request)
 
         async def run_locally(remaining_s: float) -> bytes:
@@ -182,7 +182,7 @@ class ServerBackend:
 
         return await self.route.run(
             run_locally,
-            lambda leader, remaining_s: leader.call(protocol.QUERY, body, remaining_s),
+            lambda leader, remaining_s: leader.call(wire.QUERY, body, remaining_s),
             timeout_s=QUERY_TIMEOUT_S,
             write=False,
             forwarded=forwarded,
@@ -227,7 +227,7 @@ class ServerBackend:
         body = encode(request)
         return await self.route.run(
             run_locally,
-            lambda leader, remaining_s: leader.call(protocol.SIGN, body, remaining_s),
+            lambda leader, remaining_s: leader.call(wire.SIGN, body, remaining_s),
             timeout_s=SIGN_TIMEOUT_S,
             write=False,
             forwarded=forwarded,

@@ -12,10 +12,10 @@ import msgspec
 
 from node.access.commands import RunQuery, required_permissions
 from node.access.permissions import denial_message, first_missing
-from node.acl_tokens import TokenResolver, using_token
+from node.access.tokens import TokenResolver, using_token
 from node.backend import Applied, Backend
 from node.errors import BadRequest, Refused
-from node.operator_rpcs import Outcome, WriteBatch, call_operator
+from node.protocol.operator_rpcs import Outcome, WriteBatch, call_operator
 from node.server.acl_writes import to_outcome, unwrap_outcome
 from raftstate.state import commands as c
 

@@ -19,7 +19,7 @@ from typing import Literal
 
 import msgspec
 
-from node.operator_rpcs import OperatorRpc
+from node.protocol.operator_rpcs import OperatorRpc
 from raftstate.raft.membership import Member
 
 EMPTY, BOOTSTRAPPED, JOINING, MEMBER = "empty", "founded", "joining", "member"

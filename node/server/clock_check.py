@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from node import protocol
 from node.errors import NodeError, Refused
 from node.host.x509 import SKEW
+from node.protocol import wire
 
 if TYPE_CHECKING:
     from node.server.peers import PeerConnections
@@ -40,7 +40,7 @@ async def _offset_s(peers: PeerConnections, server: str, address: str) -> float 
     try:
         async with asyncio.timeout(TIMEOUT_S):
             connection = await peers.get(server, address)
-            now = msgspec.msgpack.decode(await connection.call(protocol.HEARTBEATS, protocol.encode([]), TIMEOUT_S))
+            now = msgspec.msgpack.decode(await connection.call(wire.HEARTBEATS, wire.encode([]), TIMEOUT_S))
     except (NodeError, TimeoutError):
         return None
     return now - time.time() if isinstance(now, float) else None  # an older release responds with `true`

@@ -7,9 +7,9 @@ import logging
 import random
 import uuid
 
-from node.config import NodeConfig
+from node.config.settings import NodeConfig
 from node.errors import NodeError
-from node.protocol import OPERATOR, OperatorRequest, encode
+from node.protocol.wire import OPERATOR, OperatorRequest, encode
 from node.server.bootstrap import GetBootstrapStatus
 from node.server.operator_handlers import OperatorHandlers
 from node.server.peers import PeerConnections

@@ -10,15 +10,15 @@ from typing import Any
 import msgspec
 
 from node.access.agent_calls import RpcAuthorizer
-from node.acl_tokens import TokenResolver
+from node.access.tokens import TokenResolver
 from node.acme.orders import CertificateOrders
 from node.backend import Applied
-from node.config import ClusterConfig, NodeConfig
-from node.external.rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
+from node.config.settings import ClusterConfig, NodeConfig
 from node.federation.local_cluster import LocalCluster
 from node.federation.server import Federation
-from node.mesh.reports import CALLS, HISTORY, PROBE, PROBE_RESULTS, REPORT, ROUTES, SEEN, TAP, TOKENS, TRAFFIC
-from node.operator_rpcs import (
+from node.peering.server import PeeringService
+from node.protocol.external_rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
+from node.protocol.operator_rpcs import (
     CreateJoinToken,
     GetFeatureLevel,
     GetFederation,
@@ -34,13 +34,13 @@ from node.operator_rpcs import (
     RotateNodeCa,
     WriteAcl,
 )
-from node.peering.server import PeeringService
-from node.peering_rpcs import Establish, GenerateToken, GetPeerLinks, RemovePeering
-from node.protocol import OPERATOR
+from node.protocol.peering_rpcs import Establish, GenerateToken, GetPeerLinks, RemovePeering
+from node.protocol.replication_rpcs import GetLeaderReplicationStatus, GetReplicationStatus, Promote, StartReplication
+from node.protocol.reports import CALLS, HISTORY, PROBE, PROBE_RESULTS, REPORT, ROUTES, SEEN, TAP, TOKENS, TRAFFIC
+from node.protocol.wire import OPERATOR
 from node.replication.links import Links
 from node.replication.sealing import Sealing
 from node.replication.service import Replication
-from node.replication_rpcs import GetLeaderReplicationStatus, GetReplicationStatus, Promote, StartReplication
 from node.server.acl_writes import AclWrites
 from node.server.backend import ServerBackend
 from node.server.external_checks import ExternalChecks

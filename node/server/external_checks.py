@@ -14,7 +14,18 @@ from msgspec.structs import replace
 
 from node.backend import Applied
 from node.errors import BadRequest, Refused
-from node.external.assignment import (
+from node.protocol.external_rpcs import (
+    NO_AGENT,
+    AssignedCheck,
+    AssignedChecks,
+    ExternalCheck,
+    ExternalNode,
+    GetAssignedChecks,
+    ListExternal,
+    RemoveInstance,
+    ReportResult,
+)
+from node.queries.external_checks import (
     EXTERNAL_NODE,
     EXTERNAL_PROBE,
     NODE_HEALTH,
@@ -27,18 +38,7 @@ from node.external.assignment import (
     is_set,
     required_capabilities,
 )
-from node.external.rpcs import (
-    NO_AGENT,
-    AssignedCheck,
-    AssignedChecks,
-    ExternalCheck,
-    ExternalNode,
-    GetAssignedChecks,
-    ListExternal,
-    RemoveInstance,
-    ReportResult,
-)
-from node.server_names import SERVER_SERVICE
+from node.queries.server_names import SERVER_SERVICE
 from raftstate.model.catalog import CRITICAL, PASSING, SERF_HEALTH, STATUSES, Check, Node
 from raftstate.model.wire import from_fields_of
 from raftstate.state.catalog_tables import INSTANCE_LIST

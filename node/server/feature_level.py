@@ -14,9 +14,9 @@ from typing import Any
 import msgspec
 
 from node.errors import BadRequest, NodeError, Refused
-from node.levels import LEVEL_UNSUPPORTED, ServerLevels, check_leader, level_error, needed_by_encoded
-from node.operator_rpcs import GetFeatureLevel, RaiseFeatureLevel
-from node.protocol import OPERATOR, OperatorRequest, encode
+from node.protocol.levels import LEVEL_UNSUPPORTED, ServerLevels, check_leader, level_error, needed_by_encoded
+from node.protocol.operator_rpcs import GetFeatureLevel, RaiseFeatureLevel
+from node.protocol.wire import OPERATOR, OperatorRequest, encode
 from node.server.peers import PeerConnections
 from raftstate.errors import RaftError
 from raftstate.model.levels import LEVEL, RequiredLevel

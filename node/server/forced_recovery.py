@@ -10,10 +10,10 @@ from pathlib import Path
 
 import msgspec
 
-from node.config import ClusterConfig, NodeConfig
+from node.config.settings import ClusterConfig, NodeConfig
+from node.config.state_ownership import open_data_dir
 from node.errors import NodeError, Refused
 from node.host.data_dir import DataDir
-from node.state_ownership import open_data_dir
 from raftstate.errors import RaftError
 from raftstate.raft.membership import Member, Members, Recovery
 from raftstate.replica.stored_state import StoredState, read_stored_state

@@ -10,7 +10,7 @@ from contextlib import suppress
 import msgspec
 
 from node.errors import BadRequest, Refused
-from node.operator_rpcs import OpenKeys, SealKey
+from node.protocol.operator_rpcs import OpenKeys, SealKey
 from node.server.token_secrets import TokenSecrets
 from node.tls.served_certificates import key_problem
 from raftstate.chain.key_material import SECRET_FIELDS

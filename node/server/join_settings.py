@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from node.config import ClusterConfig
-from node.toml_text import toml_of
+from node.config.settings import ClusterConfig
+from node.config.toml_text import toml_of
 from raftstate.model.durations import format_duration
 
 

@@ -14,9 +14,9 @@ from typing import Any
 
 import msgspec
 
-from node.config import NodeConfig
+from node.config.settings import NodeConfig
 from node.errors import NodeError
-from node.protocol import OPERATOR, OperatorRequest, encode
+from node.protocol.wire import OPERATOR, OperatorRequest, encode
 from node.rpc.client import ClientConnection
 from node.server.peers import PeerConnections
 from raftstate.errors import RaftError

@@ -13,7 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from node.errors import BadRequest
-from node.operator_rpcs import SealKey
+from node.protocol.operator_rpcs import SealKey
 from node.server.gateway_keys import GatewayKeys
 from node.tls.served_certificates import ca_problem
 from raftstate.chain import INTENTIONS, KINDS, BadEntry, key_material

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from node.config import Liveness
-from node.operator_rpcs import AutopilotHealth, AutopilotSettings
+from node.config.settings import Liveness
+from node.protocol.operator_rpcs import AutopilotHealth, AutopilotSettings
+from node.queries.server_names import SERVER_SERVICE, node_names
 from node.server.autopilot import DEFAULTS, health, settings_response
-from node.server_names import SERVER_SERVICE, node_names
 from node.version import LICTOR_VERSION
 from raftstate.errors import RaftError
 from raftstate.model.address import host_port

@@ -14,9 +14,9 @@ import msgspec
 
 from node.ca.authority import MeshCa
 from node.ca.signing import rfc3339
-from node.config import Liveness
+from node.config.settings import Liveness
 from node.errors import NodeError
-from node.protocol import ApplyReply, ApplyRequest, decode
+from node.protocol.wire import ApplyReply, ApplyRequest, decode
 from node.server.autopilot import DEFAULTS, removable
 from node.server.backend import ServerBackend
 from node.server.known_nodes import server_names_in

@@ -7,7 +7,7 @@ import asyncio
 import msgspec
 
 from node.mesh.limit_shares import LimitShares
-from node.operator_rpcs import LimitAllocation, ShareLimits
+from node.protocol.operator_rpcs import LimitAllocation, ShareLimits
 from raftstate.model.request_limits import LimitShare
 
 REPORT_INTERVAL_S = 0.5

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
-from node.acl_tokens import caller_token, lookup_key, principal_of
+from node.access.tokens import caller_token, lookup_key, principal_of
 from node.errors import BadRequest
 from raftstate.acl import DENY, WRITE
 from raftstate.acl.templates import MANAGEMENT_RULES

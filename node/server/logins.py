@@ -20,7 +20,7 @@ from secrets import token_urlsafe
 
 import msgspec
 
-from node.acl_tokens import NOT_FOUND, hash_secret, using_token
+from node.access.tokens import NOT_FOUND, hash_secret, using_token
 from node.backend import Backend
 from node.errors import BadRequest, Refused
 from node.login.binding import Bindings, bind, check_rule
@@ -28,7 +28,7 @@ from node.login.checks import check_method
 from node.login.claims import Identity, identity_of
 from node.login.kubernetes import ApiServer
 from node.login.provider import Provider
-from node.operator_rpcs import Login, LoginCallback, LoginUrl, Logout, NewToken
+from node.protocol.operator_rpcs import Login, LoginCallback, LoginUrl, Logout, NewToken
 from node.server.token_secrets import TokenSecrets, auth_method_secret_name
 from raftstate.clock import utc_now
 from raftstate.model.acl import Policy, Role, Token

@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from node.mesh.reports import AgentProbeReply, AgentProbeRequest, read
+from node.protocol.reports import AgentProbeReply, AgentProbeRequest, read
 
 PROBE_TIMEOUT_S = 10.0
 """How long to wait for an agent; its probes time out sooner."""

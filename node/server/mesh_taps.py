@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from node.errors import Busy
-from node.mesh.reports import CALLS_MAX
+from node.protocol.reports import CALLS_MAX
 from raftstate.model.traffic import Tap, TappedCall, matches
 
 TAP_TTL_S = 10.0

@@ -19,7 +19,8 @@ import msgspec
 from node.errors import BadRequest, NodeError
 from node.mesh.history import History, HistoryPart, ServiceHistory, service_history
 from node.mesh.merge import seen_of, traffic_of
-from node.mesh.reports import (
+from node.mesh.route_traffic import routes_by_gateway
+from node.protocol.reports import (
     HISTORY,
     PROBE,
     TAP,
@@ -34,8 +35,7 @@ from node.mesh.reports import (
     read,
     read_report,
 )
-from node.mesh.route_traffic import routes_by_gateway
-from node.protocol import OperatorRequest, encode
+from node.protocol.wire import OperatorRequest, encode
 from node.server.mesh_probes import PROBE_TIMEOUT_S, Probes
 from node.server.mesh_taps import Taps
 from node.tasks import Tasks

@@ -9,15 +9,15 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from node.acl_tokens import TokenResolver, create_token_resolver, initial_management_token
+from node.access.tokens import TokenResolver, create_token_resolver, initial_management_token
 from node.ca.authority import MeshCa
 from node.ca.linked_trust import TrustFollower
-from node.config import SERVER, ClusterConfig, NodeConfig
+from node.config.settings import SERVER, ClusterConfig, NodeConfig
 from node.errors import OlderRelease, PkiError
 from node.federation.local_cluster import LocalCluster
 from node.host.data_dir import node_id
-from node.mesh.access_settings import access_defaults
-from node.operator_rpcs import (
+from node.protocol.access_settings import access_defaults
+from node.protocol.operator_rpcs import (
     ExecuteQuery,
     OpenKeys,
     RenewAcmeCertificate,
@@ -25,9 +25,10 @@ from node.operator_rpcs import (
     ShareLimits,
     WriteBatch,
 )
-from node.protocol import CERTIFICATE, CertificateReply, Heartbeat
+from node.protocol.wire import CERTIFICATE, CertificateReply, Heartbeat
 from node.replication.sealing import Sealing
 from node.rpc.listener import JoinEndpoint, LinkEndpoint, Listener
+from node.rpc.simulated_partitions import FaultFilter
 from node.server import components, periodic
 from node.server.agent_reports import REPORT_INTERVAL_S, AgentReports
 from node.server.backend import ServerBackend
@@ -54,7 +55,6 @@ from node.server.startup import RaftStartup
 from node.server.token_requirement import TokenRequirement
 from node.server.token_secrets import TokenSecrets
 from node.server.wan_port import WanPort
-from node.simulated_partitions import FaultFilter
 from node.tasks import Tasks
 from node.tls.contexts import (
     ALPN_RPC,

@@ -16,10 +16,10 @@ from functools import cached_property
 from typing import Any
 
 from node.ca.sealing import SealError
-from node.config import CLIENT, ROLES, SERVER, ClusterConfig
+from node.config.settings import CLIENT, ROLES, SERVER, ClusterConfig
 from node.errors import BadRequest, PkiError, Refused
 from node.host.files import write_private
-from node.operator_rpcs import (
+from node.protocol.operator_rpcs import (
     CreateJoinToken,
     GetRotationStatus,
     JoinTokenResponse,
@@ -27,7 +27,7 @@ from node.operator_rpcs import (
     RotationResponse,
     RotationStatus,
 )
-from node.protocol import CertificateReply, CertificateRequest, JoinHello, JoinReply, JoinRequest, decode, encode
+from node.protocol.wire import CertificateReply, CertificateRequest, JoinHello, JoinReply, JoinRequest, decode, encode
 from node.rpc.server import Call, Methods
 from node.server.agent_reports import LaggingNodes
 from node.server.join_settings import join_settings

@@ -1,4 +1,4 @@
-"""The operator RPCs that a server implements, and which of them run on the leader. See `node.operator_rpcs`."""
+"""The operator RPCs that a server implements, and which of them run on the leader."""
 
 from __future__ import annotations
 
@@ -7,17 +7,17 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from node import operator_rpcs as rpcs
-from node import protocol
 from node.ca.sealing import SealError
 from node.errors import BadRequest, NoLeader, Refused, TimedOut, UnknownOutcome, Unreachable
-from node.protocol import OperatorRequest, RestoreRequest, encode
+from node.protocol import operator_rpcs as rpcs
+from node.protocol import wire
+from node.protocol.wire import OperatorRequest, RestoreRequest, encode
 from node.rpc import transfer
 from node.rpc.client import ClientConnection
+from node.rpc.simulated_partitions import FaultFilter
 from node.server.leader_route import LeaderRoute
 from node.server.raft_errors import translate
 from node.server.raft_servers import raft_servers
-from node.simulated_partitions import FaultFilter
 from raftstate.errors import RaftError
 from raftstate.model.wire import to_msgpack
 from raftstate.replica.replica import Replica
@@ -106,7 +106,7 @@ class OperatorHandlers:
         async def forward_to_leader(leader: ClientConnection, remaining_s: float) -> bytes:
             forward = encode(msgspec.structs.replace(request, params=params, forwarded=True))
             try:
-                return await leader.call(protocol.OPERATOR, forward, remaining_s)
+                return await leader.call(wire.OPERATOR, forward, remaining_s)
             except (Unreachable, TimedOut, UnknownOutcome):
                 params.setdefault("asked", leader.peer.node)  # the wire name of `previous_leader`
                 raise
@@ -252,7 +252,7 @@ class OperatorHandlers:
                 raise translate(error) from error
             return
         connection = await self._leader_connection(forwarded)
-        async for chunk in transfer.download(connection, protocol.SNAPSHOT_SAVE, encode(True)):
+        async for chunk in transfer.download(connection, wire.SNAPSHOT_SAVE, encode(True)):
             yield chunk
 
     async def snapshot_restore(self, chunks: AsyncIterator[bytes], *, forwarded: bool, foreign: bool = False) -> None:
@@ -284,7 +284,7 @@ class OperatorHandlers:
                 raise translate(error) from error
             return
         connection = await self._leader_connection(forwarded)
-        await transfer.upload(connection, protocol.SNAPSHOT_RESTORE, encode(RestoreRequest(foreign)), chunks)
+        await transfer.upload(connection, wire.SNAPSHOT_RESTORE, encode(RestoreRequest(foreign)), chunks)
 
     def _reject_foreign_snapshot(self, store: Store) -> None:
         """Raise Refused for another cluster's state: its roots would invalidate every sidecar's certificate."""

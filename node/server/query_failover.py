@@ -9,15 +9,15 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from node import protocol
 from node.access.readable import can_read_imports
 from node.access.reading import FilteredBackend, Reader
-from node.acl_tokens import TokenResolver, using_token
+from node.access.tokens import TokenResolver, using_token
 from node.backend import Backend, ReadMode, Reads
-from node.config import ClusterConfig
+from node.config.settings import ClusterConfig
 from node.errors import NodeError, Refused
 from node.federation.api import UP, links
-from node.operator_rpcs import ExecuteQuery
+from node.protocol import wire
+from node.protocol.operator_rpcs import ExecuteQuery
 from node.queries.failover import Execution, failover_order
 from node.queries.prepared_queries import NOT_FOUND, instances, matches_query, resolve_query
 from node.server.token_secrets import TokenSecrets, query_secret_name
@@ -49,7 +49,7 @@ class QueryExecutor:
 
     async def execute(self, request: ExecuteQuery) -> Execution:
         """Run the query with its own token, or else the caller's. Raises Refused."""
-        mode = protocol.read_mode(request.mode)
+        mode = wire.read_mode(request.mode)
         query = await resolve_query(self._backend, request.name, mode)
         service = replace(query.service, connect=query.service.connect or request.connect)
         token = self._own_token(query) or request.token

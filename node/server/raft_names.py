@@ -10,8 +10,8 @@ from collections.abc import Iterable
 
 import msgspec
 
-from node.config import ClusterConfig, NodeConfig
-from node.state_ownership import certified_name, store_certified_name
+from node.config.settings import ClusterConfig, NodeConfig
+from node.config.state_ownership import certified_name, store_certified_name
 from raftstate.raft.install_snapshot import base_of
 from raftstate.raft.membership import Member, decode_members
 from raftstate.raft.pysyncobj_adapter import MEMBERS

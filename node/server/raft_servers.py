@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from node.operator_rpcs import RaftServer
+from node.protocol.operator_rpcs import RaftServer
 
 RAFT_PROTOCOL = "3"
 """The value that Consul reports; clients only print it."""

@@ -8,12 +8,12 @@ from pathlib import Path
 
 import msgspec
 
-from node.config import ClusterConfig, NodeConfig
+from node.config.settings import ClusterConfig, NodeConfig
+from node.config.state_ownership import certified_name, open_data_dir
 from node.errors import NodeError, Refused
 from node.server.joining import query_members
 from node.server.peers import PeerConnections
 from node.server.rejoin import RejoinMarker
-from node.state_ownership import certified_name, open_data_dir
 from node.tls.contexts import ALPN_RPC, TlsFiles, client_context
 from raftstate.storage.disk import RealDisk
 

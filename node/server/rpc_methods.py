@@ -1,4 +1,4 @@
-"""RPC methods of a server: each method of `node.protocol`, run by its backend."""
+"""RPC methods of a server: each method of `node.protocol.wire`, run by its backend."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ from typing import Any, TypeVar, cast
 
 import msgspec
 
-from node import protocol
 from node.access.agent_calls import RpcAuthorizer
 from node.backend import READ_MODES, QueryResult, ReadMode
-from node.config import SERVER
+from node.config.settings import SERVER
 from node.errors import BadRequest, NodeError, Refused
-from node.external.rpcs import AGENT_RPCS
-from node.mesh.access_settings import AccessDefaults
-from node.mesh.reports import REPORT, TAP
-from node.operator_rpcs import Block, CreateJoinToken, OpenKeys, ShareLimits
-from node.protocol import (
+from node.protocol import wire
+from node.protocol.access_settings import AccessDefaults
+from node.protocol.external_rpcs import AGENT_RPCS
+from node.protocol.operator_rpcs import Block, CreateJoinToken, OpenKeys, ShareLimits
+from node.protocol.reports import REPORT, TAP
+from node.protocol.wire import (
     OPERATOR_RPCS_SERVERS_ONLY,
     QUERIES_SERVERS_ONLY,
     SERVERS_ONLY,
@@ -102,21 +102,21 @@ class ServerRpc:
         self._tasks = Tasks("server rpc")
         self.methods = Methods()
         for name, unary in (
-            (protocol.APPLY, self.apply),
-            (protocol.QUERY, self.query),
-            (protocol.SIGN, self.sign),
-            (protocol.OPERATOR, self.operator),
-            (protocol.SNAPSHOT_RESTORE, self.snapshot_restore),
+            (wire.APPLY, self.apply),
+            (wire.QUERY, self.query),
+            (wire.SIGN, self.sign),
+            (wire.OPERATOR, self.operator),
+            (wire.SNAPSHOT_RESTORE, self.snapshot_restore),
         ):
             self.methods.add(name, unary)
-        self.methods.add_immediate(protocol.HEARTBEAT, self.heartbeat)
-        self.methods.add_immediate(protocol.HEARTBEATS, self.heartbeats)
-        self.methods.add_immediate(protocol.SERVER_OVERLOADED, self.server_overloaded)
-        self.methods.add_immediate(protocol.AGENTS, self.agents_report)
-        self.methods.add_direct(protocol.APPLY, self.apply_directly)
-        self.methods.add_stream(protocol.SUBSCRIBE, self.subscribe)
-        self.methods.add_feed(protocol.SUBSCRIBE, self.feed, is_essential)
-        self.methods.add_stream(protocol.SNAPSHOT_SAVE, self.snapshot_save)
+        self.methods.add_immediate(wire.HEARTBEAT, self.heartbeat)
+        self.methods.add_immediate(wire.HEARTBEATS, self.heartbeats)
+        self.methods.add_immediate(wire.SERVER_OVERLOADED, self.server_overloaded)
+        self.methods.add_immediate(wire.AGENTS, self.agents_report)
+        self.methods.add_direct(wire.APPLY, self.apply_directly)
+        self.methods.add_stream(wire.SUBSCRIBE, self.subscribe)
+        self.methods.add_feed(wire.SUBSCRIBE, self.feed, is_essential)
+        self.methods.add_stream(wire.SNAPSHOT_SAVE, self.snapshot_save)
 
     def start(self) -> None:
         """Start forwarding heartbeats to the leader."""
@@ -157,7 +157,7 @@ class ServerRpc:
         _check_servers_only(call, request.name, QUERIES_SERVERS_ONLY)
         if request.forwarded and call.peer.role == SERVER:  # that server has checked the token
             return await self._backend.query_leader(request, forwarded=True)
-        mode = protocol.read_mode(request.mode)
+        mode = wire.read_mode(request.mode)
         if (access := self._authorizer_for(call)) is not None:
             row_filter = await access.read(call.peer.node, request.token, request.name, request.params)
             if row_filter is not None:
@@ -362,13 +362,13 @@ class ServerRpc:
             try:
                 connection = await self._backend.route.connection(1.0)
                 sent_s = time.time()
-                leader_s = msgspec.msgpack.decode(await connection.call(protocol.HEARTBEATS, encode(nodes), 1.0))
+                leader_s = msgspec.msgpack.decode(await connection.call(wire.HEARTBEATS, encode(nodes), 1.0))
                 if isinstance(leader_s, float):  # a leader of an older release responds with `true`
                     self.clock.compare(leader_s, sent_s, time.time())
                 if overloaded:
-                    await connection.call(protocol.SERVER_OVERLOADED, encode(True), 1.0)
+                    await connection.call(wire.SERVER_OVERLOADED, encode(True), 1.0)
                 if report is not None:
-                    await connection.call(protocol.AGENTS, encode(report), 1.0)
+                    await connection.call(wire.AGENTS, encode(report), 1.0)
             except (NodeError, RaftError):
                 pass  # more heartbeats follow soon, and a new leader resets all deadlines
 

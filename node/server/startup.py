@@ -9,10 +9,10 @@ from collections.abc import Callable
 
 import msgspec
 
-from node.config import ClusterConfig, NodeConfig
+from node.config.settings import ClusterConfig, NodeConfig
 from node.errors import BadRequest, NodeError
-from node.operator_rpcs import GetRaftStatus
-from node.protocol import OPERATOR, OperatorRequest, decode, encode
+from node.protocol.operator_rpcs import GetRaftStatus
+from node.protocol.wire import OPERATOR, OperatorRequest, decode, encode
 from node.server.bootstrap import (
     BOOTSTRAPPED,
     EMPTY,

@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 import ssl
 
-from node.config import ClusterConfig, NodeConfig
-from node.protocol import LINK_HELLO, LINK_JOIN
+from node.config.settings import ClusterConfig, NodeConfig
+from node.protocol.wire import LINK_HELLO, LINK_JOIN
 from node.rpc.listener import JoinEndpoint, Listener
 from node.rpc.server import Methods
 

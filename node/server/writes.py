@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 
-from node import protocol
-from node.acl_tokens import caller_token
+from node.access.tokens import caller_token
 from node.backend import APPLY_TIMEOUT_S, Applied, OnApplied
 from node.errors import BadRequest, NodeError
-from node.protocol import ApplyReply, ApplyRequest, decode, encode
+from node.protocol import wire
+from node.protocol.wire import ApplyReply, ApplyRequest, decode, encode
 from node.reads.replies import as_applied
 from node.server.admission import Admission, needs_admission
 from node.server.leader_route import LeaderRoute
@@ -75,7 +75,7 @@ _WRITES = timing(
 
 
 def _name(command: Command | msgspec.Raw) -> str:
-    return protocol.command_name(command) if isinstance(command, msgspec.Raw) else command.tag()
+    return wire.command_name(command) if isinstance(command, msgspec.Raw) else command.tag()
 
 
 def _copy_outcome(reply: ApplyReply) -> Applied:
@@ -85,7 +85,7 @@ def _copy_outcome(reply: ApplyReply) -> Applied:
 
 async def _forward(request: ApplyRequest, leader: ClientConnection, remaining_s: float) -> bytes:
     body = encode(ApplyRequest(request.request_id, request.command, True))
-    return await leader.call(protocol.APPLY, body, remaining_s)
+    return await leader.call(wire.APPLY, body, remaining_s)
 
 
 class ServerWrites:
@@ -212,7 +212,7 @@ class ServerWrites:
 
         try:
             body = encode(ApplyRequest(request_id, msgspec.Raw(to_msgpack(command)), True))
-            leader.start_call(protocol.APPLY, body, APPLY_TIMEOUT_S, on_response)
+            leader.start_call(wire.APPLY, body, APPLY_TIMEOUT_S, on_response)
         except (TypeError, OverflowError, NodeError):
             return False  # nothing was sent
         return True

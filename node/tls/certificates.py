@@ -23,7 +23,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from node.config import ROLES, ClusterConfig, name_problem
+from node.config.settings import ROLES, ClusterConfig, name_problem
 from node.errors import PkiError
 from node.host.files import write_private, write_public
 from node.host.x509 import LONG_SKEW, certificate_builder, key_pem

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from node.config import ROLES, name_problem
+from node.config.settings import ROLES, name_problem
 from node.errors import PkiError
 from node.tls.pem_files import read_key_pair, trust_file
 from node.tls.wrong_datacenter import wrong_datacenter

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import ssl
 
-from node.config import ClusterConfig, NodeConfig
+from node.config.settings import ClusterConfig, NodeConfig
 from node.errors import PkiError
 from node.tls.pem_files import KeyPair, read_key_pair, trust_file
 

@@ -17,7 +17,7 @@ import hmac
 import struct
 from dataclasses import dataclass
 
-from node.config import CLIENT, SERVER
+from node.config.settings import CLIENT, SERVER
 from node.errors import PkiError
 from node.join_port.secret import PUBLIC_JOIN_KEY
 

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from node.errors import NodeError, PkiError
-from node.protocol import CertificateReply
+from node.protocol.wire import CertificateReply
 from node.tasks import wait_for_event
 from node.tls.contexts import TlsFiles
 from node.tls.expiry import adopted_trust_version, datacenter_error, expiry_warning, summary_of

@@ -9,7 +9,7 @@ import re
 import shlex
 from collections.abc import Iterable
 
-from node.config import ROLES
+from node.config.settings import ROLES
 from node.errors import PkiError
 
 _NODE_NAME = re.compile(rf"([\w.-]+?)\.({'|'.join(ROLES)})\.([\w.-]+)\.lictor", re.ASCII)

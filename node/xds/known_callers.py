@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from node.agent.views import View, Views, ViewSet
+from node.reads.live_views import View, Views, ViewSet
 from raftstate.model.catalog import InstanceHealth
 
 SIDECAR_SUFFIX = "-sidecar-proxy"

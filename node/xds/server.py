@@ -20,7 +20,7 @@ import grpc
 import msgspec
 
 from node.access.permissions import denial_message, first_missing
-from node.acl_tokens import AccessControl, caller_token
+from node.access.tokens import AccessControl, caller_token
 from node.agent.agent import LocalAgent
 from node.agent.definitions import BadDefinition, ServiceDefinition
 from node.agent.sidecars import SidecarFeed

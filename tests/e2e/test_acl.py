@@ -23,7 +23,7 @@ from consul.exceptions import ACLPermissionDenied
 
 from cli.client import Api
 from cli.demo.stage import wait_until
-from node.config_file import parse_config
+from node.config.file import parse_config
 from node.tls import certificates as pki
 from tests.e2e.support_e2e import ROOT, need, running
 from tests.e2e.support_foreign import npm_home

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from cli.main import main
-from node.acl_tokens import AccessControl, AgentTokens, TokenResolver
+from node.access.tokens import AccessControl, AgentTokens, TokenResolver
 from node.errors import Refused
 from node.server.batch_writes import write_batch
 from raftstate.model.acl import Policy

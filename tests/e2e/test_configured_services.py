@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
-from node.configured import ConfiguredAgent, read_registered
+from node.startup.configured import ConfiguredAgent, read_registered
 from tests.e2e.test_replication import until
 from tests.support.federation import Datacenter, federation
 from tests.unit.node.consul_config.test_translate import agent_of

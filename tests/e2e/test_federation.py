@@ -12,11 +12,11 @@ import msgspec
 import pytest
 import pytest_asyncio
 
-from node import protocol
 from node.errors import BadRequest, NodeError, NoPath, Refused, Unreachable
 from node.federation.access import RemoteAccess
 from node.federation.messages import HOPS_MAX, PING, RemoteRequest, hops
-from node.protocol import ApplyRequest, encode
+from node.protocol import wire
+from node.protocol.wire import ApplyRequest, encode
 from node.rpc.server import Call
 from raftstate.model.link import Link
 from raftstate.state import commands
@@ -185,16 +185,16 @@ async def test_a_link_carries_only_what_a_datacenter_may_do(fed: Federation) -> 
     with pytest.raises(Refused, match="from another datacenter"):
         await remote.query("internal.ca_signing_material")
     to_server = await cast(Any, fed["dc1"].backend("client-1")).link.connection(1.0)
-    for method in (PING, protocol.SIGN, protocol.REMOTE):
+    for method in (PING, wire.SIGN, wire.REMOTE):
         with pytest.raises(BadRequest, match="from another datacenter"):
-            await to_server.call(protocol.REMOTE, encode(RemoteRequest("dc2", method, b"")), 5.0)
+            await to_server.call(wire.REMOTE, encode(RemoteRequest("dc2", method, b"")), 5.0)
 
 
 async def test_a_call_is_never_relayed_again_and_chains_end(fed: Federation) -> None:
     link = await fed["dc1"].servers["server-1"].federation.connection("dc2")
     write = encode(ApplyRequest("misdirected", msgspec.Raw(encode(commands.KVSet("misdirected", b"")))))
     with pytest.raises(BadRequest, match="was sent to dc2"):
-        await link.call(protocol.REMOTE, encode(RemoteRequest("dc1", protocol.APPLY, write)), 5.0)
+        await link.call(wire.REMOTE, encode(RemoteRequest("dc1", wire.APPLY, write)), 5.0)
     reset = hops.set(HOPS_MAX)
     with pytest.raises(Refused, match="forwarded between datacenters"):
         await fed["dc1"].backend().at("dc2").apply(commands.KVSet("looped", b""))
@@ -204,7 +204,7 @@ async def test_a_call_is_never_relayed_again_and_chains_end(fed: Federation) -> 
 async def test_a_server_without_federation_rejects_a_remote_write(
     fed: Federation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.delitem(fed["dc1"].servers["server-1"].rpc.methods.unary, protocol.REMOTE)
+    monkeypatch.delitem(fed["dc1"].servers["server-1"].rpc.methods.unary, wire.REMOTE)
     response = await fed["dc1"].request("PUT", "/v1/kv/older?dc=dc2", b"x", node="client-1")
     assert (response.status, "release without federation" in response.text) == (500, True)
     assert [(await fed[name].request("GET", "/v1/kv/older")).status for name in ("dc1", "dc2")] == [404, 404]
@@ -216,14 +216,14 @@ async def test_a_write_whose_response_is_lost_is_applied_once(
 ) -> None:
     link = await fed["dc1"].servers["server-1"].federation.connection("dc2")
     methods, attempts = fed["dc2"].servers["server-1"].rpc.methods.unary, []
-    apply = methods[protocol.APPLY]
+    apply = methods[wire.APPLY]
 
     async def apply_and_disconnect(call: Call) -> bytes:
         attempts.append(await apply(call))
         link.abort()
         return attempts[-1]
 
-    monkeypatch.setitem(methods, protocol.APPLY, apply_and_disconnect)
+    monkeypatch.setitem(methods, wire.APPLY, apply_and_disconnect)
     assert await fed["dc1"].put(f"/v1/kv/lost/{node}?dc=dc2&cas=0", b"x", node=node) is True
     assert len(attempts) == 2
 

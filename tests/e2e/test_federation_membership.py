@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from node.config_file import parse_config
+from node.config.file import parse_config
 from node.federation.local_cluster import LocalCluster
-from node.operator_rpcs import GetFederation
+from node.protocol.operator_rpcs import GetFederation
 from node.version import LICTOR_VERSION
 from raftstate.model.link import Link
 from tests.support.federation import Datacenter, federation

@@ -11,8 +11,8 @@ from unittest.mock import AsyncMock
 import aiohttp
 import pytest
 
-from node.config import ClusterConfig
-from node.config_file import parse_config
+from node.config.file import parse_config
+from node.config.settings import ClusterConfig
 from node.main import NodeProcess
 from node.tls import certificates as pki
 from node.tls.contexts import TlsFiles

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from node.errors import Refused
-from node.protocol import decode, encode
+from node.protocol.wire import decode, encode
 from node.replication import handover, promotion
 from node.replication.messages import ANNOUNCE, CHANGES, Announcement
 from node.replication.progress import timestamp

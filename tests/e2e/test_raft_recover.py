@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from cli.client import Api
-from node.config import ClusterConfig
+from node.config.settings import ClusterConfig
 from node.errors import Refused
 from node.host.data_dir import DataDirBusy
 from node.server.recovery import recover

@@ -14,12 +14,12 @@ from node.agent.agent import LocalAgent
 from node.agent.definitions import ServiceDefinition
 from node.agent.renaming import Certificate
 from node.client.node import ClientNode
-from node.config import ClusterConfig
-from node.config_file import parse_config
+from node.config.file import parse_config
+from node.config.settings import ClusterConfig
+from node.config.state_ownership import open_data_dir
 from node.errors import Refused
 from node.server.feature_level import FeatureLevel
 from node.server.node import ServerNode
-from node.state_ownership import open_data_dir
 from raftstate.model.kv import BEHAVIOR_DELETE, Session
 from raftstate.state import commands as c
 from tests.support.cluster import Cluster, make_config

@@ -16,9 +16,9 @@ import pytest_asyncio
 from msgspec.structs import replace
 
 from cli.main import main
-from node.acl_tokens import hash_secret
+from node.access.tokens import hash_secret
 from node.errors import TimedOut
-from node.operator_rpcs import JoinWan, RemoveDatacenter
+from node.protocol.operator_rpcs import JoinWan, RemoveDatacenter
 from node.replication import source
 from raftstate.model.acl import Token
 from raftstate.state import commands as c

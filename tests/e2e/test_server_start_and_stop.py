@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from node import protocol
 from node.errors import NoPath, Stopped
+from node.protocol import wire
 from raftstate.replica.replica import Replica
 from raftstate.state.commands import KVSet
 from tests.support.cluster import cluster
@@ -39,9 +39,9 @@ async def test_a_subscription_starts_with_what_was_stored_before_the_restart(
         try:
             await loading.wait()
             connection = await client.link.connection(30)
-            request = protocol.encode(protocol.SubscribeRequest("kv.list", {"prefix": ""}))
+            request = wire.encode(wire.SubscribeRequest("kv.list", {"prefix": ""}))
             with pytest.raises(Stopped):
-                await first(connection.stream(protocol.SUBSCRIBE, request))
+                await first(connection.stream(wire.SUBSCRIBE, request))
             event = asyncio.create_task(first(client.backend.subscribe("kv.list", {"prefix": ""})))
         finally:
             may_load.set()

@@ -17,9 +17,9 @@ from cli.sidecar.run import Runner, SidecarPlan
 from cli.sidecar.upstreams import parse_upstreams
 from node.mesh import view
 from node.mesh.merge import traffic_of
-from node.mesh.reports import AgentTraffic, SidecarState
 from node.mesh.view import MeshView
 from node.mesh.why import CAUSES
+from node.protocol.reports import AgentTraffic, SidecarState
 from raftstate.model.certificates import CARoot
 from raftstate.state.commands import AddCARoot
 from tests.support.cluster import cluster

@@ -20,10 +20,10 @@ import pytest
 from markdown_it import MarkdownIt
 
 from cli.commands.hcl_entry import hcl_to_dict
-from node import config, config_workloads
 from node.agent.definitions import ServiceDefinition
-from node.config_file import read_tables
-from node.config_reader import settings_of
+from node.config import settings, workloads
+from node.config.file import read_tables
+from node.config.reader import settings_of
 from node.consul_config.definitions import read_checks, read_services
 from node.consul_config.keys import KEYS, OLD_NAMES, TABLES
 from node.consul_config.merge import merge
@@ -37,17 +37,17 @@ from raftstate.chain.spelling import normalize_keys
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = sorted([ROOT / "README.md", *(ROOT / "docs").rglob("*.md")])
 SECTIONS: dict[str, type[msgspec.Struct]] = {
-    "cluster": config.ClusterConfig,
-    "raft": config.RaftTimings,
-    "limits": config.Limits,
-    "liveness": config.Liveness,
-    "dns": config.DnsSettings,
-    "federation": config.FederationSettings,
-    "consul_fallback": config.ConsulFallbackSettings,
-    "mesh": config_workloads.MeshFiles,
-    "nodes.NAME": config.NodeConfig,
-    "services.NAME": config_workloads.ServiceConfig,
-    "gateways.NAME": config_workloads.GatewayConfig,
+    "cluster": settings.ClusterConfig,
+    "raft": settings.RaftTimings,
+    "limits": settings.Limits,
+    "liveness": settings.Liveness,
+    "dns": settings.DnsSettings,
+    "federation": settings.FederationSettings,
+    "consul_fallback": settings.ConsulFallbackSettings,
+    "mesh": workloads.MeshFiles,
+    "nodes.NAME": settings.NodeConfig,
+    "services.NAME": workloads.ServiceConfig,
+    "gateways.NAME": workloads.GatewayConfig,
 }
 TOML_KEYS = {f"{section}.{key}" for section, struct in SECTIONS.items() for _, key, _, _ in settings_of(struct)}
 AGENT_KEYS = {*TOML_KEYS, *SECTIONS, *KEYS, *OLD_NAMES, *TABLES}

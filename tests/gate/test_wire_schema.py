@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import json
 
-from node import protocol
 from node.consul_config.agent import HEADER
+from node.protocol import wire
 from node.server import writes
 from raftstate.state import families
 from tests.support.wire.formats import RECORD, formats, structs
@@ -33,10 +33,10 @@ def test_every_tagged_or_positional_struct_belongs_to_a_format() -> None:
 def test_lists_of_names_refer_to_tags_that_exist() -> None:
     """A stale name in one of these lists would silently lift a restriction, or drop a metric."""
     tags = {command.tag() for command in families.handlers()}
-    assert tags >= protocol.SERVERS_ONLY
+    assert tags >= wire.SERVERS_ONLY
     assert tags >= {tag for listed in writes._CONSUL_METRIC_NAMES.values() for tag in listed}
-    assert families.queries().keys() >= protocol.QUERIES_SERVERS_ONLY
-    assert formats().keys() >= {f"verb {name}" for name in protocol.OPERATOR_RPCS_SERVERS_ONLY}
+    assert families.queries().keys() >= wire.QUERIES_SERVERS_ONLY
+    assert formats().keys() >= {f"verb {name}" for name in wire.OPERATOR_RPCS_SERVERS_ONLY}
 
 
 def test_a_generated_cluster_file_keeps_its_released_header() -> None:

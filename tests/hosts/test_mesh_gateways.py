@@ -18,7 +18,7 @@ from typing import Any
 
 import pytest
 
-from node.config_file import parse_config
+from node.config.file import parse_config
 from node.host.files import write_private
 from node.tls import certificates as pki
 from tests.hosts.cluster import LICTOR, ROOT, environment, wait_until

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import pytest
 
-from node.installation import commit
+from node.host.installation import commit
 from node.version import LICTOR_VERSION
 from tests.support.hosts import Network, require_hosts
 from tests.support.machines import Machine

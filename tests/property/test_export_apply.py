@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from cli.main import main
-from node.certificate_keys import with_sealed_keys
+from node.http.certificate_keys import with_sealed_keys
 from raftstate.chain import KINDS
 from raftstate.chain.schema import type_info_of
 from raftstate.model.wire import to_json

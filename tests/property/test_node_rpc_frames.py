@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from node.errors import BadRequest
-from node.protocol import command_name
+from node.protocol.wire import command_name
 from node.rpc import frames
 from node.rpc.frames import BadFrame, Frame, FrameReader, encode_frame
 from raftstate.model.certificates import CARoot

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from multidict import CIMultiDict, MultiDict
 
 from node.agent.definitions import BadDefinition
-from node.config import DnsSettings
+from node.config.settings import DnsSettings
 from node.dns.answers import Zone
 from node.dns.edns import UDP_PLAIN_MAX
 from node.dns.instances import Instances, target_of

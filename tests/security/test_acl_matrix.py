@@ -13,7 +13,7 @@ import pytest
 from node.access.commands import STATE_DEPENDENT_PERMISSIONS, STATIC_PERMISSIONS
 from node.http.context import OPEN, HttpOptions
 from node.http.endpoints.table import routes_by_name
-from node.protocol import ACL_COMMANDS, SERVERS_ONLY
+from node.protocol.wire import ACL_COMMANDS, SERVERS_ONLY
 from raftstate.state.families import handlers, write_permission
 from tests.support.acl import ROOT, ask, guarded, token_with
 from tests.support.http_api import Node

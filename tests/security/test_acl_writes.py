@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from node.acl_tokens import TokenResolver, hash_secret
+from node.access.tokens import TokenResolver, hash_secret
 from node.backend import Contact
 from node.errors import BadRequest, Refused
-from node.operator_rpcs import WriteAcl, call_operator, decode_rpc
+from node.protocol.operator_rpcs import WriteAcl, call_operator, decode_rpc
 from node.server.acl_writes import RESET_FILE, AclCommand, AclWrites, encode_write, write_acl
 from raftstate.acl import WRITE
 from raftstate.model.acl import MANAGEMENT_ID, Bootstrap, Policy, Role, Token

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from node.acl_tokens import AccessControl, AgentTokens, TokenResolver, hash_secret, using_token
+from node.access.tokens import AccessControl, AgentTokens, TokenResolver, hash_secret, using_token
 from node.agent.definitions import ServiceDefinition
 from node.input.consul_json import loads
 from raftstate.model.acl import ServiceIdentity

@@ -10,10 +10,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from node.acl_tokens import using_token
+from node.access.tokens import using_token
 from node.backend import Backend
 from node.errors import NodeError, Refused
-from node.protocol import APPLY, HEARTBEAT, QUERY, SUBSCRIBE, SubscribeRequest, encode
+from node.protocol.wire import APPLY, HEARTBEAT, QUERY, SUBSCRIBE, SubscribeRequest, encode
 from node.server.agent_reports import LaggingNodes
 from node.server.token_requirement import KEY
 from raftstate.model.catalog import Check, Node, ServiceInstance

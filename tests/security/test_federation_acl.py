@@ -11,11 +11,11 @@ import msgspec
 import pytest
 import pytest_asyncio
 
-from node import protocol
-from node.acl_tokens import hash_secret, using_token
+from node.access.tokens import hash_secret, using_token
 from node.errors import Refused
 from node.federation.messages import RemoteRequest
-from node.protocol import ApplyRequest, QueryRequest, encode
+from node.protocol import wire
+from node.protocol.wire import ApplyRequest, QueryRequest, encode
 from raftstate.model.catalog import Node
 from raftstate.state import commands
 from tests.support.federation import Datacenter, Federation, federation
@@ -114,16 +114,14 @@ async def test_the_target_enforces_acls_on_an_agent_that_skips_its_own_checks(fe
     connection = await cast(Any, backend).link.connection(1.0)
     as_older_agent = ApplyRequest("no-token", msgspec.Raw(encode(commands.KVSet("secret/x", b""))), True, None)
     with pytest.raises(Refused, match="Permission denied"):
-        await connection.call(
-            protocol.REMOTE, encode(RemoteRequest("dc2", protocol.APPLY, encode(as_older_agent))), 5
-        )
+        await connection.call(wire.REMOTE, encode(RemoteRequest("dc2", wire.APPLY, encode(as_older_agent))), 5)
 
 
 async def test_a_client_agent_cannot_skip_the_check_by_marking_a_read_as_forwarded(fed: Federation) -> None:
     connection = await cast(Any, fed["dc2"].backend("client-1")).link.connection(1.0)
     request = QueryRequest("kv.get", {"key": "secret/password"}, forwarded=True, token="")
     with pytest.raises(Refused, match="Permission denied"):
-        await connection.call(protocol.QUERY, encode(request), 5.0)
+        await connection.call(wire.QUERY, encode(request), 5.0)
 
 
 @through
@@ -156,7 +154,7 @@ async def test_a_read_crosses_the_link_once(fed: Federation, node: str) -> None:
     for path in paths:
         await dc1.get(f"/v1/{path}dc=dc2", node=node, token=secret)
     del link.send
-    assert [method for method in sent if method.startswith(protocol.REMOTE)] == [protocol.REMOTE] * len(paths)
+    assert [method for method in sent if method.startswith(wire.REMOTE)] == [wire.REMOTE] * len(paths)
 
 
 async def test_a_client_agent_cannot_join_or_issue_tokens_for_datacenters_without_acls(fed: Federation) -> None:

@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from node import protocol
 from node.errors import Refused
 from node.federation import backend
 from node.federation.backend import RemoteBackend
 from node.http.front import connection, early_reads
 from node.http.front.early_reads import QUERIES, Prediction, predict
-from node.protocol import QueryRequest
+from node.protocol import wire
+from node.protocol.wire import QueryRequest
 from tests.support.federation import Federation, federation
 
 in_module_loop = pytest.mark.asyncio(loop_scope="module")
@@ -118,7 +118,7 @@ async def test_an_early_query_is_repeated_if_its_connection_breaks(
     link = await fed["dc1"].servers["server-1"].federation.connection("dc2")
     send = link.send
     monkeypatch.setattr(
-        link, "send", lambda frame: link.abort() if getattr(frame, "method", "") == protocol.REMOTE else send(frame)
+        link, "send", lambda frame: link.abort() if getattr(frame, "method", "") == wire.REMOTE else send(frame)
     )
     response = await fed["dc1"].request("GET", "/v1/kv/app/setting?dc=dc2&raw", node=node, token=fed["dc2"].token)
     assert (response.body, link.closed, used) == (b"app/setting", True, [True])
@@ -146,7 +146,7 @@ async def test_rejected_requests_cannot_fill_the_link(fed: Federation, monkeypat
     held, send = [], link.send
     monkeypatch.setattr(backend, "EARLY_QUERIES_MAX", 3)
     monkeypatch.setattr(
-        link, "send", lambda frame: (held.append if getattr(frame, "method", "") == protocol.REMOTE else send)(frame)
+        link, "send", lambda frame: (held.append if getattr(frame, "method", "") == wire.REMOTE else send)(frame)
     )
     for _ in range(10):
         response = await fed["dc1"].request("GET", "/v1/health/service/web?dc=dc2&passing=x", token=fed["dc2"].token)

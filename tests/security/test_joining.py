@@ -14,7 +14,7 @@ import pytest
 from cryptography import x509
 
 from node.client.node import ClientNode
-from node.config_file import load_config
+from node.config.file import load_config
 from node.errors import PkiError, Refused, Unreachable
 from node.rpc.join import Joined, join, join_cluster
 from node.server.node import ServerNode
@@ -122,7 +122,7 @@ async def test_a_joining_host_may_do_nothing_else(tmp_path: Path) -> None:
         context.set_alpn_protocols([ALPN_RPC, "lictor-join/1"])
         reader, writer = await asyncio.open_connection("127.0.0.1", server.node.rpc_port, ssl=context)
         assert writer.get_extra_info("ssl_object").selected_alpn_protocol() == "lictor-join/1"
-        from node.protocol import APPLY, encode
+        from node.protocol.wire import APPLY, encode
         from node.rpc.frames import FrameReader, Request, encode_frame
 
         writer.write(encode_frame(Request(1, APPLY, 1000, encode(True))))

@@ -10,8 +10,8 @@ import pytest
 
 from node.access.agent_calls import RpcAuthorizer
 from node.errors import NodeError, Refused
-from node.external.rpcs import AGENT_RPCS
-from node.protocol import ApplyRequest, OperatorRequest, QueryRequest, SubscribeRequest, encode
+from node.protocol.external_rpcs import AGENT_RPCS
+from node.protocol.wire import ApplyRequest, OperatorRequest, QueryRequest, SubscribeRequest, encode
 from node.rpc.server import Call
 from node.server.rpc_methods import ServerRpc
 from node.tls.contexts import Peer

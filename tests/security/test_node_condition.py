@@ -13,7 +13,7 @@ import aiohttp
 import msgspec
 import pytest
 
-from node.host_services import HostServices
+from node.startup.host_services import HostServices
 from node.tls import certificates as pki
 from node.tls.clock import OFFSET_S_MAX, HostClock
 from tests.support.cluster import cluster

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from node.config import Limits
+from node.config.settings import Limits
 from node.errors import Overloaded
 from node.rpc.listener import Listener
 from node.rpc.server import Call, Methods

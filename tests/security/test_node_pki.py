@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from node.config_file import parse_config
+from node.config.file import parse_config
 from node.errors import PkiError
 from node.tls import certificates as pki
 from node.tls.contexts import (

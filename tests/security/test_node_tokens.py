@@ -10,8 +10,8 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from node.acl_tokens import load_secret
-from node.config_file import parse_config
+from node.access.tokens import load_secret
+from node.config.file import parse_config
 from node.errors import PkiError
 from node.main import NodeProcess
 from node.tls import certificates as pki

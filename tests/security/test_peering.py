@@ -14,7 +14,6 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from node import protocol
 from node.errors import BadRequest, Refused, Unreachable
 from node.federation.messages import UPDATE, RemoteRequest
 from node.peering import establishing, messages
@@ -24,7 +23,8 @@ from node.peering.imported import import_reply
 from node.peering.messages import PeerRequest
 from node.peering.own_cluster import OwnCluster
 from node.peering.upkeep import UPDATES_BURST
-from node.protocol import ApplyRequest, QueryReply, QueryRequest, decode, encode
+from node.protocol import wire
+from node.protocol.wire import ApplyRequest, QueryReply, QueryRequest, decode, encode
 from node.rpc.client import ClientConnection
 from node.tls.contexts import ALPN_LINK, PEERING_ORIGIN
 from raftstate.model.catalog import Check, InstanceHealth, Node, ServiceInstance, Weights
@@ -89,7 +89,7 @@ async def test_a_peer_reads_only_exports_and_writes_nothing(tmp_path: Path, monk
             UPDATE,
         }:
             if method not in (messages.QUERY, messages.WATCH):
-                body = encode(RemoteRequest("dc1", protocol.APPLY, write)) if method == protocol.REMOTE else write
+                body = encode(RemoteRequest("dc1", wire.APPLY, write)) if method == wire.REMOTE else write
                 with pytest.raises(BadRequest, match="unknown method"):
                     await link.call(method, body, 5)
         with pytest.raises(Refused, match="can only be read"):

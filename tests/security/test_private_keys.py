@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import dsa, ec, rsa
 
 from node.errors import Refused
 from node.mesh import credentials
-from node.operator_rpcs import SealKey
+from node.protocol.operator_rpcs import SealKey
 from node.queries.gateways import entries_of
 from node.server.batch_writes import write_batch
 from node.server.gateway_keys import GatewayKeys

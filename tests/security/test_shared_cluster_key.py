@@ -11,7 +11,7 @@ import pytest
 from cli.client import Api
 from cli.demo.stage import wait_until
 from node.errors import PkiError, Refused
-from node.operator_rpcs import JoinWan
+from node.protocol.operator_rpcs import JoinWan
 from node.rpc.join import join
 from node.tls.certificates import create_cluster_key, create_node_ca
 from node.tls.join_tokens import create_token, parse_token

@@ -12,7 +12,7 @@ import aiohttp
 import grpc
 import pytest
 
-from node.config_file import parse_config
+from node.config.file import parse_config
 from node.main import NodeProcess
 from node.tls import certificates as pki
 from node.xds import messages, types

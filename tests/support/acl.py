@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from node.acl_tokens import AccessControl, AgentTokens, TokenResolver, hash_secret
+from node.access.tokens import AccessControl, AgentTokens, TokenResolver, hash_secret
 from raftstate.model.acl import Policy, Token
 from raftstate.state import commands as c
 from tests.support.http_api import Node, SigningBackend, TestCa, serving

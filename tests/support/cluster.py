@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 from node.client.node import ClientNode
-from node.config import ClusterConfig
-from node.config_file import parse_config
+from node.config.file import parse_config
+from node.config.settings import ClusterConfig
 from node.server.node import ServerNode
 from node.tls import certificates as pki
 from tests.support.ports import free_ports

@@ -21,11 +21,11 @@ from typing import Any
 import aiohttp
 
 from node.backend import Backend
-from node.config import ClusterConfig
-from node.config_file import parse_config
+from node.config.file import parse_config
+from node.config.settings import ClusterConfig
 from node.host.files import write_private
 from node.main import NodeProcess
-from node.operator_rpcs import GetFederation
+from node.protocol.operator_rpcs import GetFederation
 from node.server.node import ServerNode
 from node.tls import certificates as pki
 from tests.support.ports import free_ports

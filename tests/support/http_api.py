@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from node.acl_tokens import AccessControl
+from node.access.tokens import AccessControl
 from node.agent.agent import LocalAgent
 from node.agent.options import AgentOptions
 from node.errors import BadRequest

@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING, Any, cast
 
 from msgspec import to_builtins
 
-from node import operator_rpcs as rpcs
 from node.backend import APPLY_TIMEOUT_S, Applied, Contact, OnApplied, QueryResult, ReadMode, ViewEvent
 from node.errors import NoPath, Refused, Unreachable
-from node.external.rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
 from node.federation.backend import RemoteBackends
-from node.mesh.reports import CALLS, HISTORY, REPORT, ROUTES, SEEN, TAP, TOKENS, TRAFFIC
+from node.protocol import operator_rpcs as rpcs
+from node.protocol.external_rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
+from node.protocol.replication_rpcs import GetReplicationStatus
+from node.protocol.reports import CALLS, HISTORY, REPORT, ROUTES, SEEN, TAP, TOKENS, TRAFFIC
 from node.reads.store_reads import StoreReads, outcome
-from node.replication_rpcs import GetReplicationStatus
 from node.server.acl_writes import decode_write
 from node.server.acl_writes import to_outcome as acl_outcome
 from node.server.batch_writes import decode_batch

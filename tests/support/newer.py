@@ -9,7 +9,7 @@ from typing import ClassVar
 
 import pytest
 
-import node.levels
+import node.protocol.levels
 from raftstate.chain.kinds import KINDS
 from raftstate.chain.kinds.definition import EditorHelp, Kind
 from raftstate.chain.schema import NamespacedSchema, Problems
@@ -136,7 +136,7 @@ PEERS = families.Family(
 @contextmanager
 def new_table() -> Iterator[None]:
     """Add a table of peers with its commands and queries, with a single declaration."""
-    made = (families.handlers, families.queries, find_query, envelope._decoder, node.levels._commands)
+    made = (families.handlers, families.queries, find_query, envelope._decoder, node.protocol.levels._commands)
 
     def forget() -> None:
         for each in made:

@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from node.config_file import load_config
+from node.config.file import load_config
 from node.main import NodeProcess
 from node.tls.certificates import ensure_local_pki
 

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from node.config import Limits
+from node.config.settings import Limits
 from node.rpc.client import ClientConnection, dial
 from node.rpc.listener import Listener, RaftAccept
 from node.rpc.server import Methods

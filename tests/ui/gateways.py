@@ -6,7 +6,7 @@ import json
 import random
 from typing import Any
 
-from node.mesh.reports import RouteTraffic
+from node.protocol.reports import RouteTraffic
 from raftstate.model.acme import AcmeCertificate
 from raftstate.model.traffic import LATENCY_BOUNDS_S
 from raftstate.state.commands import SetAcmeCertificate

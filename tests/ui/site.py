@@ -14,8 +14,8 @@ from playwright.async_api import Browser, async_playwright
 
 from node.backend import Contact
 from node.errors import NoLeader
-from node.mesh.reports import HISTORY, SEEN, TRAFFIC, RouteTraffic
-from node.mesh.reports import ROUTES as ROUTE_TRAFFIC
+from node.protocol.reports import HISTORY, SEEN, TRAFFIC, RouteTraffic
+from node.protocol.reports import ROUTES as ROUTE_TRAFFIC
 from tests.support.http_api import Node, SigningBackend, TestCa, serving
 from tests.ui import meshes
 

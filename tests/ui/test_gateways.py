@@ -12,7 +12,7 @@ from msgspec import to_builtins
 from msgspec.structs import replace
 from playwright.async_api import Browser, Locator, Page, Route, expect
 
-from node.mesh.reports import CALLS
+from node.protocol.reports import CALLS
 from raftstate.model.observations import FailureStreak, ProxyObservations
 from raftstate.model.traffic import TappedCall
 from raftstate.model.wire import to_msgpack

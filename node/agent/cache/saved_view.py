@@ -8,8 +8,8 @@ from typing import Any
 import msgspec
 
 from node.agent.cache.files import CacheFiles
-from node.agent.views import View, Views
 from node.backend import ViewEvent
+from node.reads.live_views import View, Views
 from node.reads.views import canonical, difference
 
 FOLDER = "views"

@@ -20,9 +20,9 @@ from node.agent.cache.files import CacheFiles
 from node.agent.cache.saved_view import CertificateKey, SavedView, ViewFile
 from node.agent.local import LocalState
 from node.agent.options import AgentOptions
-from node.agent.views import View, Views
 from node.backend import Backend
-from node.operator_rpcs import A, OperatorRpc
+from node.protocol.operator_rpcs import A, OperatorRpc
+from node.reads.live_views import View, Views
 from node.reads.views import canonical
 from node.tasks import Tasks
 
@@ -186,7 +186,7 @@ class SidecarCache:
 
 
 class SidecarViews:
-    """The views of one configuration stream; see :class:`node.agent.views.ViewSource`."""
+    """The views of one configuration stream; see :class:`node.reads.live_views.ViewSource`."""
 
     def __init__(self, cache: SidecarCache, file: SidecarFile) -> None:
         self._cache, self._file = cache, file

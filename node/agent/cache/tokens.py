@@ -11,7 +11,7 @@ from collections.abc import Callable, Container
 import msgspec
 
 from node.access.permissions import Permission, first_missing
-from node.acl_tokens import AccessControl, Principal
+from node.access.tokens import AccessControl, Principal
 from node.agent.cache.files import CacheFiles
 from node.tasks import Tasks
 from raftstate.model.acl import ANONYMOUS_ID, Grants

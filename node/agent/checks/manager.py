@@ -15,7 +15,7 @@ from node.agent.checks.ttl_states import TtlStates
 from node.agent.definitions import SCRIPTS_DISABLED, CheckDefinition
 from node.agent.local import Item, LocalCheck, LocalState, worst
 from node.agent.options import AgentOptions
-from node.agent.views import Views, ViewSet
+from node.reads.live_views import Views, ViewSet
 from node.tasks import Tasks
 from raftstate.model.catalog import CRITICAL, PASSING, TYPE_MAINTENANCE, Check, is_maintenance
 

@@ -10,7 +10,7 @@ import msgspec
 from node.agent.streams.connected import ConnectedSidecar, ConnectedSidecars
 from node.backend import Backend
 from node.errors import BadRequest, NodeError, Refused
-from node.operator_rpcs import ProxyDemands, ShareLimits, call_operator
+from node.protocol.operator_rpcs import ProxyDemands, ShareLimits, call_operator
 from raftstate.model.request_limits import LimitShare, limit_ids, merge_demands
 from raftstate.model.sidecar import SidecarAck
 

@@ -10,7 +10,7 @@ import msgspec
 from node.agent.streams.connected import ConnectedSidecar, ConnectedSidecars
 from node.mesh.egress_ledger import EgressLedger
 from node.mesh.ledger import Ledger
-from node.mesh.reports import EJECTED_MAX, MESSAGE_CHARS_MAX, EgressTraffic, PairTraffic, SidecarState
+from node.protocol.reports import EJECTED_MAX, MESSAGE_CHARS_MAX, EgressTraffic, PairTraffic, SidecarState
 from raftstate.model.external import STATES_MAX
 from raftstate.model.intention import AUDIT, ENFORCE
 from raftstate.model.observations import merged_observations

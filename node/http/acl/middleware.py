@@ -13,7 +13,7 @@ from aiohttp.typedefs import Middleware
 
 from node.access.permissions import denial_message, first_missing
 from node.access.reading import UNPRIVILEGED, Reader
-from node.acl_tokens import AccessControl, Principal, bearer_token, caller_token, is_anonymous
+from node.access.tokens import AccessControl, Principal, bearer_token, caller_token, is_anonymous
 from node.errors import Refused
 from node.http.acl.anonymous import mask_filtering
 from node.http.acl.filtered_context import filtered_context

@@ -6,7 +6,7 @@ from aiohttp import web
 
 from node.http.context import OPERATOR_READ, OPERATOR_WRITE, Context, Routes
 from node.http.respond import json_response
-from node.operator_rpcs import AcmeRenewal, RenewAcmeCertificate, call_operator
+from node.protocol.operator_rpcs import AcmeRenewal, RenewAcmeCertificate, call_operator
 
 routes = Routes("gateways", read=OPERATOR_READ, write=OPERATOR_WRITE)
 

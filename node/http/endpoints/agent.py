@@ -13,7 +13,8 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from node.access.permissions import Permission
-from node.acl_tokens import AgentTokens
+from node.access.tokens import AgentTokens
+from node.config.reload import Changes
 from node.errors import NodeError
 from node.http.context import AGENT_READ, AGENT_WRITE, FILTER, OPERATOR_READ, OPERATOR_WRITE, Context, Routes
 from node.http.endpoints.agent_stats import stats_of
@@ -25,7 +26,7 @@ from node.http.respond import empty, filtered_by_acls, json_response
 from node.http.responses.agent import ALIVE, FAILED, AgentHost, AgentSelf, AgentVersion, Coordinate, MemberRow
 from node.http.wan_members import wan_members
 from node.http.writing import body_as, request_id, write
-from node.operator_rpcs import (
+from node.protocol.operator_rpcs import (
     A,
     GetFederation,
     GetKnownServers,
@@ -37,9 +38,8 @@ from node.operator_rpcs import (
     RemoveDatacenter,
     call_operator,
 )
-from node.reload import Changes
-from node.replication_rpcs import PRIMARY, GetReplicationStatus
-from node.server_names import SERVER_SERVICE, node_names
+from node.protocol.replication_rpcs import PRIMARY, GetReplicationStatus
+from node.queries.server_names import SERVER_SERVICE, node_names
 from node.version import CONSUL_BUILD_DATE, CONSUL_VERSION, ENVOY_VERSIONS
 from raftstate.acl import WRITE
 from raftstate.model.address import host_port

@@ -10,7 +10,7 @@ import msgspec
 from aiohttp import web
 
 from node.access.permissions import service_write
-from node.acl_tokens import is_anonymous
+from node.access.tokens import is_anonymous
 from node.agent.definitions import ServiceDefinition
 from node.agent.remote_upstreams import with_registered_clusters
 from node.agent.sidecars import SidecarFeed

@@ -24,7 +24,7 @@ from node.http.respond import empty, filtered_by_acls, json_response
 from node.http.responses.catalog import AgentHealthRow, AgentServiceRow, AggregatedStatus, ExposeRow
 from node.http.shapes import agent_health_check_row, agent_service_shape
 from node.http.writing import body_as
-from node.server_names import SERVER_SERVICE
+from node.queries.server_names import SERVER_SERVICE
 from raftstate.acl import READ
 from raftstate.model.catalog import CRITICAL, PASSING, WARNING, is_maintenance
 from raftstate.model.wire import to_json

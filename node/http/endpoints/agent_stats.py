@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from node.http.context import Context
-from node.operator_rpcs import RaftStatus
+from node.protocol.operator_rpcs import RaftStatus
 from node.version import CONSUL_VERSION
 from raftstate.model.wire import to_json
 

@@ -11,8 +11,8 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
-from node.acl_tokens import caller_token
-from node.certificate_keys import changed_secrets, with_sealed_keys
+from node.access.tokens import caller_token
+from node.http.certificate_keys import changed_secrets, with_sealed_keys
 from node.http.context import COMMAND, FILTER, Context, Routes
 from node.http.endpoints.acl.crud import DISABLED, policy_names
 from node.http.endpoints.acl.shapes import PolicyBody, RoleBody, policy_from_body, role_from_body

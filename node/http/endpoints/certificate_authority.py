@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
-from node.config import LEAF_TTL_S_MAX, LEAF_TTL_S_MIN
+from node.config.settings import LEAF_TTL_S_MAX, LEAF_TTL_S_MIN
 from node.errors import NodeError
 from node.http.body import IndexedBody
 from node.http.context import OPEN, OPERATOR_READ, OPERATOR_WRITE, Context, Routes
@@ -17,7 +17,7 @@ from node.http.respond import json_response
 from node.http.responses.connect import CAConfigRow, RootRow, Roots
 from node.http.writing import body_as, request_id, write
 from node.input.consul_json import is_neutral
-from node.operator_rpcs import RotateRoot, call_operator
+from node.protocol.operator_rpcs import RotateRoot, call_operator
 from raftstate.model.certificates import CAConfig, CARoot, CARoots, Revocation
 from raftstate.model.durations import parse_duration_s
 from raftstate.model.wire import Wire, from_fields_of

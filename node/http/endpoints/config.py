@@ -11,7 +11,7 @@ from aiohttp import web
 
 from node.access.commands import config_permission
 from node.access.permissions import Permission
-from node.certificate_keys import without_key
+from node.http.certificate_keys import without_key
 from node.http.context import COMMAND, FILTER, Context, Routes, by_path, requires_read
 from node.http.endpoints.chain import chain_response
 from node.http.endpoints.gateways import with_status

@@ -5,10 +5,10 @@ from __future__ import annotations
 import msgspec
 from aiohttp import web
 
-from node.external.rpcs import ExternalNode, ListExternal
 from node.http.context import FILTER, Context, Routes
 from node.http.respond import filtered_by_acls, json_response
-from node.operator_rpcs import call_operator
+from node.protocol.external_rpcs import ExternalNode, ListExternal
+from node.protocol.operator_rpcs import call_operator
 
 routes = Routes("external nodes", read=FILTER)
 

@@ -21,9 +21,9 @@ from node.http.shared_datacenters import SharedResults, read_shared
 from node.http.writing import body_as
 from node.input.config_entries import stored_entry
 from node.mesh.egress import egress_effects, narrow_callers
-from node.mesh.reports import SEEN, TAP, TOKENS, TapReply, TapRequest
 from node.mesh.shared_traffic import combined_seen
 from node.mesh.simulate import Effect, changed, simulated, unchecked_effect
+from node.protocol.reports import SEEN, TAP, TOKENS, TapReply, TapRequest
 from node.queries.gateways import entries_of
 from proxy.authz import compile_policy
 from raftstate.model.intention import ALLOW, DENY, Intention

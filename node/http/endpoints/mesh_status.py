@@ -11,14 +11,13 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
-from node.config import is_loopback
+from node.config.settings import is_loopback
 from node.diagnosis.datacenters import Datacenters
 from node.diagnosis.peerings import Peerings
 from node.diagnosis.remote_services import without_local_datacenter
 from node.diagnosis.report import Report, diagnose
 from node.diagnosis.shared_entries import with_shared_scope
 from node.errors import BadRequest, NodeError, NoLeader, NoPath
-from node.external.rpcs import NO_AGENT, ExternalNode, ListExternal
 from node.http.context import Context
 from node.http.datacenter_status import collect_datacenters
 from node.http.endpoints.intentions import peer_intentions
@@ -28,9 +27,10 @@ from node.http.peering_status import collect_peerings
 from node.http.respond import filtered_by_acls, json_response
 from node.mesh.problems import STOPPED, Mesh, worst_first
 from node.mesh.root_causes import find_problems
-from node.operator_rpcs import AutopilotServer, GetAutopilotHealth, call_operator
+from node.protocol.external_rpcs import NO_AGENT, ExternalNode, ListExternal
+from node.protocol.operator_rpcs import AutopilotServer, GetAutopilotHealth, call_operator
 from node.queries.gateways import certificate_statuses_of, entries_with_indexes
-from node.server_names import SERVER_SERVICE
+from node.queries.server_names import SERVER_SERVICE
 from proxy.authz import compile_policy
 from raftstate.model.catalog import (
     CRITICAL,

@@ -19,7 +19,7 @@ from node.http.endpoints.agent import try_operator
 from node.http.endpoints.exposition import Sample, as_json, prometheus
 from node.http.respond import json_response
 from node.http.responses.agent import AgentMetrics
-from node.operator_rpcs import (
+from node.protocol.operator_rpcs import (
     AutopilotHealth,
     FederationStatus,
     GetAutopilotHealth,
@@ -27,8 +27,8 @@ from node.operator_rpcs import (
     GetRaftStatus,
     GetRowCounts,
 )
-from node.peering_rpcs import GetPeerLinks
-from node.replication_rpcs import PRIMARY, REPLICATING, GetReplicationStatus, ReplicationStatus
+from node.protocol.peering_rpcs import GetPeerLinks
+from node.protocol.replication_rpcs import PRIMARY, REPLICATING, GetReplicationStatus, ReplicationStatus
 from raftstate.model.acme import AcmeCertificate
 from raftstate.model.peering import PENDING, Peering
 

@@ -9,7 +9,7 @@ from node.http.context import OPERATOR_READ, OPERATOR_WRITE, Context, Routes
 from node.http.errors import BadRequest
 from node.http.respond import json_response
 from node.http.writing import body_as
-from node.operator_rpcs import (
+from node.protocol.operator_rpcs import (
     CreateJoinToken,
     GetRotationStatus,
     JoinTokenResponse,

@@ -17,7 +17,7 @@ from node.http.respond import freshness, json_response
 from node.http.responses.common import FreshnessRow
 from node.http.writing import body_as, write
 from node.input.consul_json import Duration
-from node.operator_rpcs import (
+from node.protocol.operator_rpcs import (
     AddPeer,
     AutopilotHealth,
     AutopilotSettings,
@@ -32,9 +32,9 @@ from node.operator_rpcs import (
     TransferLeader,
     call_operator,
 )
+from node.queries.server_names import SERVER_SERVICE
 from node.server.autopilot import DEFAULTS, state
 from node.server.raft_servers import raft_servers
-from node.server_names import SERVER_SERVICE
 from raftstate.model.autopilot import AutopilotConfig
 from raftstate.model.catalog import Node
 from raftstate.model.durations import format_duration

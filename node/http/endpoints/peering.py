@@ -6,7 +6,6 @@ from typing import Any, TypedDict
 
 from aiohttp import web
 
-from node import peering_rpcs as rpcs
 from node.access.permissions import Permission
 from node.http.context import Access, Context, Routes, by_path
 from node.http.errors import BadRequest, HttpError
@@ -20,7 +19,8 @@ from node.http.responses.peering import (
 )
 from node.http.writing import body_as
 from node.input.consul_json import Duration
-from node.operator_rpcs import call_operator
+from node.protocol import peering_rpcs as rpcs
+from node.protocol.operator_rpcs import call_operator
 from raftstate.acl import READ, WRITE
 from raftstate.model.peering import Peering
 from raftstate.model.wire import Wire

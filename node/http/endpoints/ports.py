@@ -11,7 +11,7 @@ from node.errors import NodeError
 from node.http.context import AGENT_READ, Context, Routes
 from node.http.respond import json_response
 from node.http.responses.mesh import PortProbe
-from node.mesh.reports import PROBE, AgentProbeReply, AgentProbeRequest
+from node.protocol.reports import PROBE, AgentProbeReply, AgentProbeRequest
 from raftstate.model.catalog import KIND_CONNECT_PROXY, PASSING, Check, Node
 from raftstate.model.sidecar import PROBE_TARGETS_MAX
 from raftstate.model.wire import to_msgpack

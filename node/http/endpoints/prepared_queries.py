@@ -7,7 +7,7 @@ from typing import TypedDict, cast
 from aiohttp import web
 from msgspec import field
 
-from node.acl_tokens import Principal
+from node.access.tokens import Principal
 from node.backend import Contact, ReadMode, Reads
 from node.http.acl.middleware import request_token
 from node.http.body import IndexedBody

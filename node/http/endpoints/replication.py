@@ -7,7 +7,6 @@ from typing import Any, TypedDict
 import msgspec
 from aiohttp import web
 
-from node import replication_rpcs as rpcs
 from node.http.context import ACL_READ, ACL_WRITE, OPEN, OPERATOR_WRITE, Context, Routes
 from node.http.endpoints.acl.crud import DISABLED
 from node.http.errors import HttpError
@@ -16,7 +15,8 @@ from node.http.reading import query_response, read
 from node.http.respond import json_response
 from node.http.responses.acl import NEVER, Replication
 from node.http.writing import request_id
-from node.operator_rpcs import call_operator
+from node.protocol import replication_rpcs as rpcs
+from node.protocol.operator_rpcs import call_operator
 from raftstate.model.replication import DiscardedChange
 from raftstate.state.commands import ClearDiscardedChanges
 

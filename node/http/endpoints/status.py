@@ -6,7 +6,7 @@ from aiohttp import web
 
 from node.http.context import OPEN, Context, Routes
 from node.http.respond import json_response
-from node.operator_rpcs import LeaderAddress, PeerAddresses, call_operator
+from node.protocol.operator_rpcs import LeaderAddress, PeerAddresses, call_operator
 
 routes = Routes("status", read=OPEN)
 

@@ -38,7 +38,7 @@ from node.mesh.older import older_sidecars
 from node.mesh.pairs import errors_per_s, failure_reason, is_noise, overflow_of, refusal_of, refusals_per_s
 from node.mesh.problems import RECENT_S, envoy_services
 from node.mesh.remedies import ejection_remedy
-from node.mesh.reports import PROBE, AgentProbeReply, AgentProbeRequest
+from node.protocol.reports import PROBE, AgentProbeReply, AgentProbeRequest
 from node.queries.gateways import entries_of
 from proxy.authz import JwtVerifier, Policy, Request, compile_policy
 from proxy.message.head import RequestView

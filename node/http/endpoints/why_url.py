@@ -28,8 +28,8 @@ from node.http.evidence import run_probes
 from node.mesh.call_facts import Facts
 from node.mesh.instance_status import Reason
 from node.mesh.problems import Problem
-from node.mesh.reports import AgentProbeRequest
 from node.mesh.why import CAUSES, NOTHING, conclusion
+from node.protocol.reports import AgentProbeRequest
 from node.queries.gateways import entries_of
 from raftstate.chain.kinds.http_route import HTTP_ROUTE
 from raftstate.chain.listener_name import listener_service

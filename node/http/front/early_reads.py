@@ -11,7 +11,7 @@ import re
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
-from node.acl_tokens import SECRET_CHARS_MAX, bearer_token
+from node.access.tokens import SECRET_CHARS_MAX, bearer_token
 from node.http.context import Context
 from node.http.front.heads import Head
 

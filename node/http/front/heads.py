@@ -17,7 +17,7 @@ from aiohttp.http import RawRequestMessage
 from multidict import CIMultiDict, CIMultiDictProxy
 from yarl import URL
 
-from node.acl_tokens import Principal
+from node.access.tokens import Principal
 
 HEAD_BYTES_MAX = 8000
 """Largest plain head; below aiohttp's limit for a single line."""

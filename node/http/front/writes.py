@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 from aiohttp import web
 
 from node.access.commands import always_permits
-from node.acl_tokens import AccessControl, bearer_token
+from node.access.tokens import AccessControl, bearer_token
 from node.backend import Applied
 from node.errors import NodeError
 from node.http.context import Context

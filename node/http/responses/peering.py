@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TypedDict
 
 from node.peering.token import certificates_of, server_name
-from node.peering_rpcs import PeerCopy, PeerLinkStatus, state_of
+from node.protocol.peering_rpcs import PeerCopy, PeerLinkStatus, state_of
 from raftstate.model.peering import Peering
 
 

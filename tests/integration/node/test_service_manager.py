@@ -15,10 +15,10 @@ import pytest
 from node.consul_config.host import Interface
 from node.consul_config.merge import merge
 from node.consul_config.translate import Host, translate
-from node.consul_start import ConsulStart
 from node.errors import NodeError
 from node.host.service_manager import inherited_sockets, notify_ready, remove_stored_socket, store_socket
 from node.join_port.port import JoinPort
+from node.startup.consul_start import ConsulStart
 from tests.support.managed import Managed
 from tests.support.ports import free_ports
 
@@ -63,7 +63,7 @@ def test_an_agent_that_waits_for_the_initial_servers_is_ready(
     async def discover(*ignored: object) -> None:
         raise NodeError(f"waiting, {told}")
 
-    monkeypatch.setattr("node.consul_start.notify_ready", lambda: told.append("ready"))
+    monkeypatch.setattr("node.startup.consul_start.notify_ready", lambda: told.append("ready"))
     monkeypatch.setattr(JoinPort, "discover", discover)
     (port,) = free_ports(1)
     config = {"server": True, "bootstrap_expect": 3, "encrypt": "A" * 43 + "=", "bind_addr": "127.0.0.1",

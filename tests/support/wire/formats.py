@@ -18,19 +18,19 @@ from typing import Any, Literal
 import msgspec
 
 from cli.compiled import PACKAGES, ROOT
-from node import configured, operator_rpcs, protocol
 from node.agent import store as agent_store
 from node.agent.checks import ttl_states
 from node.federation import messages as link_messages
 from node.http.endpoints.event import Event
 from node.http.responses.agent import Coordinate
 from node.join_port import discovery
-from node.mesh import reports
 from node.peering import messages as peering_messages
 from node.peering.token import PeeringToken
+from node.protocol import operator_rpcs, reports, wire
 from node.reads.views import VALUE_TYPES
 from node.rpc import frames
 from node.server import logins, mesh_traffic, rejoin, writes
+from node.startup import configured
 from node.tls.node_ca import NodeCa
 from proxy.workers import ipc
 from raftstate.chain.kinds import KINDS
@@ -45,23 +45,23 @@ RECORD = Path(__file__).parents[2] / "data" / "wire-schema.json"
 _MESSAGES: dict[str, Any] = {
     "raft message": messages.Message,
     "rpc frame": frames.Frame,
-    "rpc apply request": protocol.ApplyRequest,
-    "rpc apply reply": protocol.ApplyReply,
-    "rpc query request": protocol.QueryRequest,
-    "rpc query reply": protocol.QueryReply,
-    "rpc subscribe request": protocol.SubscribeRequest,
-    "rpc sign request": protocol.SignRequest,
-    "rpc operator request": protocol.OperatorRequest,
-    "rpc snapshot save request": protocol.SaveRequest,
-    "rpc snapshot restore request": protocol.RestoreRequest,
-    "rpc heartbeat": protocol.Heartbeat,
-    "rpc heartbeat reply": protocol.HeartbeatReply,
-    "rpc agents report": protocol.AgentsReport,
-    "rpc certificate request": protocol.CertificateRequest,
-    "rpc certificate reply": protocol.CertificateReply,
-    "rpc join hello": protocol.JoinHello,
-    "rpc join request": protocol.JoinRequest,
-    "rpc join reply": protocol.JoinReply,
+    "rpc apply request": wire.ApplyRequest,
+    "rpc apply reply": wire.ApplyReply,
+    "rpc query request": wire.QueryRequest,
+    "rpc query reply": wire.QueryReply,
+    "rpc subscribe request": wire.SubscribeRequest,
+    "rpc sign request": wire.SignRequest,
+    "rpc operator request": wire.OperatorRequest,
+    "rpc snapshot save request": wire.SaveRequest,
+    "rpc snapshot restore request": wire.RestoreRequest,
+    "rpc heartbeat": wire.Heartbeat,
+    "rpc heartbeat reply": wire.HeartbeatReply,
+    "rpc agents report": wire.AgentsReport,
+    "rpc certificate request": wire.CertificateRequest,
+    "rpc certificate reply": wire.CertificateReply,
+    "rpc join hello": wire.JoinHello,
+    "rpc join request": wire.JoinRequest,
+    "rpc join reply": wire.JoinReply,
     "link remote request": link_messages.RemoteRequest,
     "link remote result": link_messages.RemoteResult,
     "link pong": link_messages.Pong,
@@ -119,7 +119,7 @@ def formats() -> dict[str, Any]:
     found |= {f"query {name} result": kind for name, kind in VALUE_TYPES.items()}
     found |= {f"table {table.name}": table.row_type for table in Store(families.family_tables()).tables()}
     found |= {f"entry {name}": kind.schema for name, kind in KINDS.items()}
-    found |= {f"rpc method {name}": None for name in _string_constants(protocol)}
+    found |= {f"rpc method {name}": None for name in _string_constants(wire)}
     found |= {f"link constant {name}": None for name in _string_constants(link_messages)}
     found |= {f"peering constant {name}": None for name in _string_constants(peering_messages)}
     found |= {f"verb {name}": None for name in _string_constants(reports)}

@@ -12,7 +12,7 @@ from cli.commands.files import read_object
 from cli.commands.services import read_definitions
 from cli.errors import UsageError
 from cli.sidecar.proxyfile import read_proxy_file
-from node.config_file import load_config
+from node.config.file import load_config
 from node.errors import ConfigErrors
 
 ENCODINGS = ("utf-8-sig", "utf-16")

@@ -7,7 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from node.config import (
+from node.config.file import load_config, parse_config
+from node.config.reader import settings_of
+from node.config.settings import (
     ClusterConfig,
     ConsulFallbackSettings,
     DnsSettings,
@@ -17,8 +19,6 @@ from node.config import (
     NodeConfig,
     RaftTimings,
 )
-from node.config_file import load_config, parse_config
-from node.config_reader import settings_of
 from node.errors import ConfigErrors
 
 ROOT = Path(__file__).resolve().parents[3]

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from node.configured import ConfiguredAgent
-from node.levels import level_error
-from node.operator_rpcs import RaiseFeatureLevel
+from node.protocol.levels import level_error
+from node.protocol.operator_rpcs import RaiseFeatureLevel
+from node.startup.configured import ConfiguredAgent
 from raftstate.model.replication import Primary, ReplicationState
 from raftstate.state.commands import SetReplicationState
 from tests.support.http_api import Node, eventually, serving

@@ -9,7 +9,7 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 from msgspec.structs import replace
 
-from node.config import ConsulFallbackSettings
+from node.config.settings import ConsulFallbackSettings
 from node.consul_fallback.client import ConsulFallback
 from node.tls.certificates import create_node_ca, issue_node_cert, node_names
 

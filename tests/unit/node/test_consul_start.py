@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from node.consul_start import ConsulStart
+from node.startup.consul_start import ConsulStart
 from tests.unit.node.consul_config.test_translate import agent_of
 
 

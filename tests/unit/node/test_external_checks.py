@@ -17,8 +17,8 @@ from node.agent.external import ExternalChecker
 from node.agent.options import AgentOptions
 from node.backend import Applied
 from node.errors import Refused
-from node.external.assignment import CAPABILITIES_META, NODE_HEALTH
-from node.external.rpcs import ExternalCheck, ListExternal, RemoveInstance, ReportResult
+from node.protocol.external_rpcs import ExternalCheck, ListExternal, RemoveInstance, ReportResult
+from node.queries.external_checks import CAPABILITIES_META, NODE_HEALTH
 from node.server import external_checks
 from raftstate.model.catalog import CRITICAL, PASSING, SERF_HEALTH, Check, Node, ServiceInstance
 from raftstate.state.commands import CatalogRegister, RegisterCheck, Txn

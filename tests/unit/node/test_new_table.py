@@ -15,9 +15,9 @@ from cli.main import main
 from node.access.commands import required_permissions
 from node.access.permissions import Permission
 from node.access.reading import FilteredBackend, Reader
-from node.acl_tokens import Principal
+from node.access.tokens import Principal
 from node.errors import Refused
-from node.levels import needed_by_encoded
+from node.protocol.levels import needed_by_encoded
 from raftstate.acl import DENY, WRITE, compile_rules, parse_rules
 from raftstate.model.levels import RequiredLevel
 from raftstate.state import commands as c

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from node.config import ClusterConfig
-from node.config_file import parse_config
+from node.config.file import parse_config
+from node.config.reload import Changes, reloaded
+from node.config.settings import ClusterConfig
 from node.errors import ConfigErrors
-from node.reload import Changes, reloaded
 
 NOTHING = Changes((), ())
 

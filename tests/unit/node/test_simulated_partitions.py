@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from node.errors import Refused
-from node.simulated_partitions import FaultFilter
+from node.rpc.simulated_partitions import FaultFilter
 
 
 def test_a_partition_drops_both_directions_and_heals() -> None:

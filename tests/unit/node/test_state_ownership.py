@@ -6,10 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from node.config import ClusterConfig
-from node.config_file import load_config
-from node.host.data_dir import DataDir, DataDirBusy
-from node.state_ownership import (
+from node.config.file import load_config
+from node.config.settings import ClusterConfig
+from node.config.state_ownership import (
     WrongState,
     adopt_state,
     certified_name,
@@ -18,6 +17,7 @@ from node.state_ownership import (
     reject_foreign_data,
     store_certified_name,
 )
+from node.host.data_dir import DataDir, DataDirBusy
 
 FILE = """
 [cluster]

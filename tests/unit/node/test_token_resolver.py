@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from node.acl_tokens import TokenResolver
+from node.access.tokens import TokenResolver
 from node.backend import Contact, QueryResult
 from node.errors import NoLeader, Refused
 from raftstate.model.acl import Grants

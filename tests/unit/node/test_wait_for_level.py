@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from node.errors import BadRequest, NoLeader, Refused, from_wire, to_wire
-from node.levels import level_error, wait_for_level
+from node.protocol.levels import level_error, wait_for_level
 from raftstate.model.levels import RequiredLevel
 
 STARTING = from_wire(*to_wire(level_error("it", {"server-3": None})))
@@ -35,7 +35,7 @@ class Servers:
     ],
 )
 async def test_it_waits_only_while_the_level_may_still_be_raised(errors, calls, monkeypatch) -> None:
-    monkeypatch.setattr("node.levels.RETRY_S", 0)
+    monkeypatch.setattr("node.protocol.levels.RETRY_S", 0)
     servers = Servers(errors)
     await wait_for_level(servers, RequiredLevel(2, "it"), 30)
     assert servers.calls == calls

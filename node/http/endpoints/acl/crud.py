@@ -8,7 +8,7 @@ from typing import Any, Generic, TypeVar
 
 from aiohttp import web
 
-from node.acl_tokens import ANONYMOUS_NAME
+from node.access.tokens import ANONYMOUS_NAME
 from node.http.acl.middleware import request_token
 from node.http.context import Context, Handler, Routes
 from node.http.errors import BadRequest, HttpError, NotFound

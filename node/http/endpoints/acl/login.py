@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from aiohttp import web
 
-from node.acl_tokens import using_token
+from node.access.tokens import using_token
 from node.http.acl.middleware import request_token
 from node.http.context import OPEN_UNFILTERED, Context, Routes
 from node.http.endpoints.acl.crud import when_enabled
@@ -12,7 +12,7 @@ from node.http.endpoints.acl.tokens import respond_with_token
 from node.http.respond import json_response
 from node.http.responses.acl import AuthUrlRow, TokenRow
 from node.http.writing import body_as
-from node.operator_rpcs import Login, LoginCallback, LoginUrl, Logout, NewToken, OperatorRpc, call_operator
+from node.protocol.operator_rpcs import Login, LoginCallback, LoginUrl, Logout, NewToken, OperatorRpc, call_operator
 from raftstate.model.wire import Wire
 
 routes = Routes("login", when_enabled, write=OPEN_UNFILTERED)

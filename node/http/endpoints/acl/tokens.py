@@ -12,7 +12,7 @@ from typing import Never
 import msgspec
 from aiohttp import web
 
-from node.acl_tokens import NOT_FOUND, hash_secret, using_token
+from node.access.tokens import NOT_FOUND, hash_secret, using_token
 from node.http.acl.middleware import request_token
 from node.http.context import ACL_READ, ACL_WRITE, OPEN, OPEN_UNFILTERED, Context, Routes
 from node.http.endpoints.acl.crud import (

@@ -23,7 +23,7 @@ from cli.cluster.processes import DEAD, PAUSED, RUNNING, Process, _children, _st
 from cli.cluster.supervisor import Supervisor, log_tail, remove
 from cli.errors import CliError, UsageError
 from cli.main import main
-from node.config_file import load_config
+from node.config.file import load_config
 from tests.e2e.support_e2e import ROOT
 from tests.support.fake_agent import agent
 from tests.support.promises import PATIENCE_S

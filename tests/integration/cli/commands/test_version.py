@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from cli.main import main
-from node.installation import commit
+from node.host.installation import commit
 from node.version import CONSUL_VERSION, LICTOR_VERSION
 
 

@@ -19,7 +19,7 @@ from node.acme import directory, orders, schedule, self_check
 from node.acme.orders import CertificateOrders
 from node.acme.schedule import parse_timestamp, validation_error
 from node.errors import Refused
-from node.operator_rpcs import RenewAcmeCertificate
+from node.protocol.operator_rpcs import RenewAcmeCertificate
 from node.server.gateway_keys import key_problem
 from node.server.token_secrets import TokenSecrets
 from raftstate.errors import RaftError

@@ -7,7 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from node.config_file import parse_config
+from node.config.file import parse_config
 from node.tls import certificates as pki
 from tests.support.ports import free_ports
 

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-import node.host_services
 import node.http.endpoints.table
 import node.server.node
+import node.startup.host_services
 from node.http.endpoints.exposition import Sample, prometheus, prometheus_name
 from node.http.endpoints.metrics import HELP_TEXTS
 from proxy.telemetry.metric_names import HELP

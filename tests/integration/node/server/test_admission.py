@@ -15,7 +15,7 @@ import msgspec
 import pytest
 
 from cli.main import main
-from node.protocol import ApplyReply, ApplyRequest, decode
+from node.protocol.wire import ApplyReply, ApplyRequest, decode
 from node.server.writes import ServerWrites
 from raftstate.chain import KINDS, BadEntry, entry_limits
 from raftstate.chain.kinds.ingress_gateway import IngressListener, IngressService

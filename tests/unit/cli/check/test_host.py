@@ -14,10 +14,10 @@ import pytest
 from cli.check import host
 from cli.check.cluster import warnings
 from cli.check.finding import FAILED, OK, SKIPPED, WARNING, Finding
-from node import host_services
-from node.config import ClusterConfig
-from node.config_file import parse_config
+from node.config.file import parse_config
+from node.config.settings import ClusterConfig
 from node.host.x509 import LONG_SKEW
+from node.startup import host_services
 from node.tls import certificates as pki
 from node.tls.clock import HostClock
 from raftstate.model.catalog import NODE_WARNING

@@ -8,7 +8,7 @@ import pytest
 
 from cli.cluster.layout import Layout, Plan, write_plan
 from cli.cluster.supervisor import Supervisor
-from node.config_file import parse_config
+from node.config.file import parse_config
 
 
 def test_an_ipv6_cluster_listens_only_on_ipv6_and_is_reachable(tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ from cli.cluster.supervisor import remove
 from cli.cluster.user_config import adopt
 from cli.cluster.workloads import workloads_of
 from cli.errors import CliError
-from node.config_file import load_config, parse_config
+from node.config.file import load_config, parse_config
 from node.errors import ConfigErrors
 from node.tls.certificates import create_first_pki
 

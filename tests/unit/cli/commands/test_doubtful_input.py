@@ -12,8 +12,8 @@ from cli.commands import agent_consul
 from cli.connection import TlsSettings
 from cli.errors import UsageError
 from cli.main import main
-from node.configured import ConfiguredAgent
 from node.consul_config.agent import ConsulAgent
+from node.startup.configured import ConfiguredAgent
 from node.tls.certificates import create_node_ca
 from tests.support.fake_agent import agent
 from tests.support.http_api import serving

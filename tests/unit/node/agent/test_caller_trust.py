@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from node.agent import views
 from node.backend import ViewEvent
 from node.errors import BadRequest
+from node.reads import live_views
 from proxy.config.configuration import Configuration
 from proxy.config.external import ExternalServiceConfiguration
 from raftstate.chain.gateway_trust import TrustCompiler
@@ -172,7 +172,7 @@ async def test_a_terminating_gateway_gets_the_trust_of_its_services(tmp_path: Pa
 async def test_sidecars_work_without_trust_until_the_servers_are_upgraded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(views, "UNSUPPORTED_RETRY_S", 0.05)
+    monkeypatch.setattr(live_views, "UNSUPPORTED_RETRY_S", 0.05)
     async with serving(tmp_path) as node:
         subscribe = node.backend.subscribe
 

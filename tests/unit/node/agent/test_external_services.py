@@ -7,7 +7,7 @@ import pytest
 from node.agent.external_services import service_of, without_gateways
 from node.agent.listed_instances import _instances
 from node.agent.traffic import endpoints_of
-from node.agent.views import View
+from node.reads.live_views import View
 from raftstate.model.catalog import InstanceHealth, Node, ServiceInstance
 from raftstate.model.external import ExternalEndpoint, ExternalTls, GatewayLink
 from raftstate.model.filter import BadFilter

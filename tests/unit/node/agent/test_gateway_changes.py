@@ -11,11 +11,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from node.agent import views
 from node.agent.cache.files import CacheFiles
 from node.backend import ViewEvent
-from node.certificate_keys import with_sealed_keys
 from node.errors import BadRequest
+from node.http.certificate_keys import with_sealed_keys
+from node.reads import live_views
 from raftstate.model.catalog import Node as Host
 from raftstate.model.catalog import ServiceInstance, ServiceProxy
 from raftstate.model.plan import Plan, RouterNode
@@ -205,7 +205,7 @@ async def test_a_gateway_of_the_last_release_gets_one_router_and_whole_sections(
 async def test_an_agent_follows_servers_of_the_last_release_until_they_are_upgraded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(views, "UNSUPPORTED_RETRY_S", 0.05)
+    monkeypatch.setattr(live_views, "UNSUPPORTED_RETRY_S", 0.05)
     async with serving(tmp_path) as node:
         subscribe = node.backend.subscribe
 

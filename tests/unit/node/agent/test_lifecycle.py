@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from node.acl_tokens import AgentTokens
+from node.access.tokens import AgentTokens
 from node.errors import NoLeader, PkiError, Refused
 from node.host.files import Unreadable
 from node.http.context import HttpOptions

@@ -11,7 +11,7 @@ import pytest
 from node.agent.external_services import external_endpoints_of
 from node.agent.mesh_gateway_routes import _routes_of
 from node.agent.traffic import endpoints_of
-from node.agent.views import View
+from node.reads.live_views import View
 from node.xds.snapshot import without_maintenance
 from proxy.clusters.balancer import POLICIES, Balancer, BalancerOptions
 from proxy.router.route import Destination

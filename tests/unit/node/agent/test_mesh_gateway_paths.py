@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from node.agent.mesh_gateway_paths import GatewayPaths, callers_mode, gateway_path
-from node.agent.views import View, ViewEvent
+from node.reads.live_views import View, ViewEvent
 from raftstate.model.mesh_gateway import GatewayCluster, MeshGateway, RegisteredModes
 
 PRECEDENCE = ("upstream", "override", "proxy", "upstream defaults", "service defaults", "proxy defaults")

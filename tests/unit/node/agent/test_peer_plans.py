@@ -9,7 +9,7 @@ import pytest
 
 from node.agent.peer_plans import with_exports
 from node.peering.imported import SPLITS_MAX, import_reply
-from node.protocol import QueryReply, QueryRequest, encode
+from node.protocol.wire import QueryReply, QueryRequest, encode
 from raftstate.chain.compiler import compile_plan
 from raftstate.model.peering import ExportedService, ExportedSplit, ExportedTarget
 from raftstate.model.plan import NO_INSTANCES, Plan, ResolverNode, Split, SplitterNode

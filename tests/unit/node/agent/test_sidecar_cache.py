@@ -20,7 +20,7 @@ from node.agent.cache.saved_view import ViewFile
 from node.agent.upstream_feed import NOT_CACHED
 from node.backend import Contact, ViewEvent
 from node.errors import NoLeader
-from node.operator_rpcs import OpenKeys, decode_rpc
+from node.protocol.operator_rpcs import OpenKeys, decode_rpc
 from node.server.gateway_keys import GatewayKeys
 from raftstate.chain.listener_name import listener_service
 from raftstate.model.acme import AcmeCertificate, certificate_key_name

@@ -15,7 +15,7 @@ from node.agent.registrations import NotRegistered
 from node.agent.store import AgentStore
 from node.agent.streams.connected import ConnectedSidecar
 from node.agent.streams.traffic import TrafficReports
-from node.mesh.reports import SidecarState
+from node.protocol.reports import SidecarState
 from raftstate.model.route_traffic import RouteCounts
 from raftstate.model.sidecar import SidecarAck
 from raftstate.model.traffic import CallerCounts, SidecarTraffic

@@ -11,7 +11,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from node.acl_tokens import AccessControl, AgentTokens, TokenResolver, hash_secret
+from node.access.tokens import AccessControl, AgentTokens, TokenResolver, hash_secret
 from node.errors import NoLeader, Refused
 from node.http.context import CONTEXT
 from raftstate.model.acl import Token

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from node.agent.views import View, Views
 from node.backend import ViewEvent
 from node.errors import NodeError, Unreachable
+from node.reads.live_views import View, Views
 from raftstate.model.catalog import Node
 from tests.support.http_api import eventually
 

@@ -11,9 +11,9 @@ import pytest
 from node.client.backend import RpcBackend
 from node.errors import Busy, NodeError, Refused, UnknownOutcome, Unreachable
 from node.login import fetch
-from node.operator_rpcs import Login, LoginCallback, LoginUrl, OperatorRpc, WriteAcl, call_operator
-from node.protocol import OperatorRequest
-from node.simulated_partitions import FaultFilter
+from node.protocol.operator_rpcs import Login, LoginCallback, LoginUrl, OperatorRpc, WriteAcl, call_operator
+from node.protocol.wire import OperatorRequest
+from node.rpc.simulated_partitions import FaultFilter
 from raftstate.model.auth_method import AuthMethod
 from raftstate.model.wire import to_msgpack
 from raftstate.state.commands import KVSet, UpsertAuthMethod

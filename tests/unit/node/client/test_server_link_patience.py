@@ -14,7 +14,7 @@ import pytest
 from node.client import server_link
 from node.client.known_servers import KnownServers
 from node.client.server_link import ServerLink
-from node.config import Liveness
+from node.config.settings import Liveness
 from node.errors import Overloaded, Unreachable
 from node.rpc.client import ClientConnection
 from tests.support.promises import PATIENCE_S

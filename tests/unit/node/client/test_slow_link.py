@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from node import protocol
 from node.client.backend import RpcBackend
 from node.client.known_servers import KnownServers
 from node.client.server_link import ServerLink
-from node.config import Liveness
+from node.config.settings import Liveness
 from node.errors import TimedOut
+from node.protocol import wire
 from node.rpc.server import Call, Feed, Methods
 from node.tls.contexts import ALPN_RPC, client_context
 from tests.support.promises import PATIENCE_S
@@ -114,8 +114,8 @@ async def test_snapshots_survive_the_loss_of_the_shared_connection(tmp_path: Pat
             restored.extend(chunk)
         return b""
 
-    methods.add_stream(protocol.SNAPSHOT_SAVE, halves)
-    methods.add(protocol.SNAPSHOT_RESTORE, restore)
+    methods.add_stream(wire.SNAPSHOT_SAVE, halves)
+    methods.add(wire.SNAPSHOT_RESTORE, restore)
     async with connected(tmp_path, methods, old_server=old_server) as (ends, link, _):
         backend = RpcBackend(link, node="client-1", faults=None)
         assert sum([len(chunk) async for chunk in backend.snapshot_save()]) == 2 * len(LARGE)

@@ -9,15 +9,15 @@ from typing import Any
 
 import pytest
 
-from node.config import ClusterConfig
-from node.config_file import parse_config, read_tables
+from node.config.file import parse_config, read_tables
+from node.config.settings import ClusterConfig
+from node.config.toml_text import toml_of
 from node.consul_config.agent import ConsulAgent
 from node.consul_config.host import Interface
 from node.consul_config.merge import merge
 from node.consul_config.translate import DEV, Host, translate
 from node.errors import ConfigErrors
 from node.server.join_settings import join_settings
-from node.toml_text import toml_of
 
 HOST = Host(
     "web-1", [Interface("lo", ("127.0.0.1/8", "::1/128")), Interface("eth0", ("10.0.0.5/16",))], directory="/srv"

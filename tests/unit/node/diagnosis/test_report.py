@@ -12,7 +12,7 @@ from node.diagnosis.reachability import stalled_paths
 from node.diagnosis.report import Report, diagnose
 from node.mesh.merge import time_text
 from node.mesh.problems import Mesh
-from node.mesh.reports import RouteTraffic
+from node.protocol.reports import RouteTraffic
 from raftstate.chain.flat_plan import flat_plan
 from raftstate.chain.kinds import stored_kinds
 from raftstate.model.catalog import InstanceHealth, Node, ServiceInstance

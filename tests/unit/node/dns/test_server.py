@@ -16,7 +16,7 @@ from hypothesis import given
 from hypothesis import settings as examples
 from hypothesis import strategies as st
 
-from node.config import DnsSettings
+from node.config.settings import DnsSettings
 from node.dns.answers import Zone
 from node.dns.instances import Instances, Target
 from node.dns.message import Address

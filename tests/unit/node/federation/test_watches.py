@@ -7,7 +7,7 @@ import pytest
 
 from node.federation.messages import RemoteResult
 from node.federation.watches import Watch
-from node.protocol import QueryReply, QueryRequest
+from node.protocol.wire import QueryReply, QueryRequest
 from raftstate.model.wire import to_msgpack
 
 

@@ -18,10 +18,10 @@ from cryptography.hazmat.primitives.serialization import (
     load_pem_private_key,
 )
 
-from node.config_file import load_config
+from node.config.file import load_config
 from node.errors import ConfigErrors, PkiError
-from node.host_services import HostServices
-from node.installation import envoy_install_command
+from node.host.installation import envoy_install_command
+from node.startup.host_services import HostServices
 from node.tls import certificates as pki
 from node.tls.https import https_context
 from tests.support.http_api import SigningBackend, TestCa, serving
@@ -70,7 +70,7 @@ async def test_plain_http_a_unix_socket_and_https_are_served_at_once(tmp_path: P
 async def test_the_xds_port_is_reported_as_closed_without_the_envoy_extra(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr("node.host_services.xds_available", lambda: False)
+    monkeypatch.setattr("node.startup.host_services.xds_available", lambda: False)
     caplog.set_level("INFO", "lictor.node")
     http, grpc = free_ports(2)
     file = config_file(tmp_path, f"http_port = {http}\n")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from node.mesh.access_settings import AccessDefaults, differences
+from node.protocol.access_settings import AccessDefaults, differences
 
 DENY, ALLOW = AccessDefaults(True, "deny", "deny"), AccessDefaults(True, "allow", "allow")
 DENYING_CLIENT, ALLOWING_CLIENT = AccessDefaults(False, "deny", "deny"), AccessDefaults(False, "allow", "allow")

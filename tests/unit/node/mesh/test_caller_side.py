@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from node.mesh.merge import traffic_of
-from node.mesh.reports import AgentTraffic, PairTraffic, RouteTraffic, SidecarState
+from node.protocol.reports import AgentTraffic, PairTraffic, RouteTraffic, SidecarState
 
 
 def pairs(*instances_count: bool) -> list[dict[str, Any]]:

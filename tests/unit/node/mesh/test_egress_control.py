@@ -11,7 +11,7 @@ from node.mesh.egress import egress_effects, learned_egress
 from node.mesh.egress_ledger import EgressLedger
 from node.mesh.ledger import KEEP_S
 from node.mesh.merge import traffic_of
-from node.mesh.reports import AgentTraffic, EgressTraffic
+from node.protocol.reports import AgentTraffic, EgressTraffic
 from proxy.authz import compile_policy
 from raftstate.model.transparent import MESH_ONLY, EgressCounts
 

@@ -9,7 +9,7 @@ import pytest
 from node.mesh import history
 from node.mesh.history import STEPS, History, HistoryPoint, service_history
 from node.mesh.merge import time_text
-from node.mesh.reports import AgentTraffic, PairTraffic, RouteTraffic, SidecarState
+from node.protocol.reports import AgentTraffic, PairTraffic, RouteTraffic, SidecarState
 
 START = 1_800_000_000.0
 FAST = (0, 0, 0, 7, *[0] * 11)

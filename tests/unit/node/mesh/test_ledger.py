@@ -7,7 +7,7 @@ import pytest
 from node.mesh.ledger import KEEP_S, Ledger
 from node.mesh.merge import traffic_of
 from node.mesh.pairs import refusals_per_s
-from node.mesh.reports import PAIRS_MAX, AgentTraffic, PairTraffic
+from node.protocol.reports import PAIRS_MAX, AgentTraffic, PairTraffic
 from raftstate.model.traffic import CallerCounts, Refusal, SidecarTraffic
 
 AT = 1_800_000_000.0

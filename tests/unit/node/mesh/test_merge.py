@@ -6,7 +6,7 @@ import pytest
 
 from node.errors import BadRequest
 from node.mesh.merge import quantile_ms, seen_of, time_text, traffic_of
-from node.mesh.reports import AgentTraffic, PairTraffic, SidecarState, read_report
+from node.protocol.reports import AgentTraffic, PairTraffic, SidecarState, read_report
 from raftstate.model.traffic import Refusal
 from raftstate.model.wire import to_msgpack
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from node.mesh import route_traffic
-from node.mesh.reports import AgentTraffic, RouteTraffic, SidecarState
 from node.mesh.route_traffic import RouteWindow, routes_by_gateway
+from node.protocol.reports import AgentTraffic, RouteTraffic, SidecarState
 from raftstate.model.observations import ProxyObservations
 from raftstate.model.route_traffic import RouteCounts
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from node.acl_tokens import hash_secret
+from node.access.tokens import hash_secret
 from node.replication import diff
 from raftstate.model.acl import Policy, Token
 from raftstate.model.replication import ObjectKey, Primary, ReplicationState

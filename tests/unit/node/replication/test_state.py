@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from node.acl_tokens import hash_secret
+from node.access.tokens import hash_secret
 from node.replication import diff
 from raftstate.model.acl import NodeIdentity, Role, ServiceIdentity, TemplatedPolicy, Token
 from raftstate.model.auth_method import AuthMethod

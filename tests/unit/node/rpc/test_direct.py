@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from node.config import Limits
+from node.config.settings import Limits
 from node.errors import BadRequest, Busy, NodeError, Refused, TimedOut, Unreachable
 from node.rpc.server import Call, Methods, Reply
 from tests.support.both_loops import both_loops

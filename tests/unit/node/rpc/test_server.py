@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from node.config import Limits
+from node.config.settings import Limits
 from node.errors import BadRequest, Busy, NodeError, NoLeader, Refused, TimedOut, UnknownOutcome, Unreachable
 from node.rpc.listener import JoinEndpoint
 from node.rpc.server import Call, Methods, Upload
-from node.simulated_partitions import FaultFilter
+from node.rpc.simulated_partitions import FaultFilter
 from node.tls.contexts import ALPN_JOIN, joining_context
 from tests.support.both_loops import both_loops
 from tests.support.promises import PATIENCE_S

@@ -10,18 +10,18 @@ from typing import Any, cast
 
 import pytest
 
-from node import protocol
 from node.agent.plan_instances import PlanInstances
-from node.agent.views import Views, ViewSet
 from node.backend import ViewEvent
 from node.client import subscriptions
 from node.client.backend import RpcBackend
-from node.config import Limits
+from node.config.settings import Limits
+from node.protocol import wire
+from node.reads.live_views import Views, ViewSet
 from node.rpc import subscription_queue
 from node.rpc.client import ClientConnection
 from node.rpc.server import SUBSCRIPTIONS_FACTOR, Call, Feed, Methods
+from node.rpc.simulated_partitions import FaultFilter
 from node.server.rpc_methods import is_essential
-from node.simulated_partitions import FaultFilter
 from tests.support.promises import PATIENCE_S
 from tests.support.rpc import eventually, rpc_ends
 
@@ -38,14 +38,14 @@ class Agent:
         self.started: list[str] = []
         self.problems: list[str] = []
         self.methods = Methods()
-        self.methods.add_feed(protocol.SUBSCRIBE, self._feed, is_essential)
+        self.methods.add_feed(wire.SUBSCRIBE, self._feed, is_essential)
         self.methods.add("echo", self._echo)
         self.backend = RpcBackend(cast(Any, self), node="client-1", faults=FaultFilter(enabled=False))
         self.backend.subscriptions.on_exhausted = self.problems.append
         self.views = Views(self.backend)
 
     def _feed(self, call: Call, feed: Feed) -> bool:
-        self.started.append(protocol.decode(call.body, protocol.SubscribeRequest).name)
+        self.started.append(wire.decode(call.body, wire.SubscribeRequest).name)
         feed.send(ViewEvent(1, True, {}).packed)
         return True
 

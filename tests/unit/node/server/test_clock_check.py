@@ -11,7 +11,7 @@ from typing import Any, cast
 import pytest
 
 from node.errors import Refused, Unreachable
-from node.protocol import encode
+from node.protocol.wire import encode
 from node.server.clock_check import require_agreed_clock
 from node.tls.certificates import generate_ca
 from raftstate.clock import utc_now

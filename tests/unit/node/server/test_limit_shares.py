@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from node.operator_rpcs import ProxyDemands, ShareLimits, decode_rpc
+from node.protocol.operator_rpcs import ProxyDemands, ShareLimits, decode_rpc
 from node.server.limit_shares import SharedLimits
 from raftstate.model.request_limits import Demand
 

@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from node.acl_tokens import hash_secret, using_token
+from node.access.tokens import hash_secret, using_token
 from node.errors import BadRequest
 from node.server.lockout import apply_unless_lockout, locks_out
 from raftstate.model.acl import MANAGEMENT_ID, Policy, Role, Token

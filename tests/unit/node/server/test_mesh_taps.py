@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from node.errors import Busy, Unreachable
-from node.mesh.reports import AgentTraffic, TapReply, TapRequest
+from node.protocol.reports import AgentTraffic, TapReply, TapRequest
 from node.server import mesh_taps
 from node.server.mesh_traffic import MeshTraffic
 from raftstate.model.traffic import Tap, TappedCall

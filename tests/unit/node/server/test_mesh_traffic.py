@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from node.errors import BadRequest, Unreachable
-from node.mesh.reports import AgentTraffic, PairTraffic, SidecarState
+from node.protocol.reports import AgentTraffic, PairTraffic, SidecarState
 from node.server import mesh_traffic
 from node.server.mesh_traffic import MeshTraffic
 from raftstate.model.wire import to_msgpack

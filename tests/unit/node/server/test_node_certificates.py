@@ -13,10 +13,10 @@ import msgspec
 import pytest
 
 from node.backend import Applied
-from node.config_file import load_config
+from node.config.file import load_config
 from node.errors import Refused
-from node.operator_rpcs import CreateJoinToken, GetRotationStatus, RotateNodeCa
-from node.protocol import JoinReply, JoinRequest, decode, encode
+from node.protocol.operator_rpcs import CreateJoinToken, GetRotationStatus, RotateNodeCa
+from node.protocol.wire import JoinReply, JoinRequest, decode, encode
 from node.rpc.server import Call
 from node.server.agent_reports import LaggingNodes
 from node.server.node_certificates import NodeCertificates

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from node.errors import NodeError, Refused, TimedOut, UnknownOutcome, Unreachable
-from node.protocol import OperatorRequest
+from node.protocol.wire import OperatorRequest
 from node.server.leader_route import LeaderRoute
 from node.server.operator_handlers import OperatorHandlers
 from tests.unit.node.server.test_leader_route import FakePeers, FakeReplica

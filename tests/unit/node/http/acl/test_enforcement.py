@@ -13,7 +13,7 @@ import aiohttp
 import pytest
 from dnslib import RCODE, DNSRecord
 
-from node.acl_tokens import AccessControl, AgentTokens, TokenResolver, hash_secret
+from node.access.tokens import AccessControl, AgentTokens, TokenResolver, hash_secret
 from node.dns.server import DnsServer
 from node.errors import NoLeader
 from node.http.endpoints.table import routes_by_name

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from node.access.agent_calls import RpcAuthorizer
-from node.acl_tokens import TokenResolver
+from node.access.tokens import TokenResolver
 from node.errors import Refused
 from node.http.context import HttpOptions
 from raftstate.state import commands as c

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from node.acl_tokens import hash_secret
+from node.access.tokens import hash_secret
 from node.http.front.heads import BODY_BYTES_MAX
 from raftstate.model.acl import Policy, Token
 from raftstate.state.commands import DeleteToken, UpsertPolicy

@@ -14,11 +14,11 @@ from typing import Any, Protocol, TypeVar, cast
 
 import msgspec
 
-from node.acl_tokens import using_token
-from node.agent.observable import Observable
+from node.access.tokens import using_token
 from node.backend import Backend, ViewEvent, backend_of
 from node.errors import BadRequest, NodeError, NoPath
-from node.operator_rpcs import A, OperatorRpc, call_operator
+from node.protocol.operator_rpcs import A, OperatorRpc, call_operator
+from node.reads.observable import Observable
 from node.reads.views import Rows, canonical, merge
 from node.tasks import Tasks
 from raftstate.model.clusters import describe_cluster

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from node.operator_rpcs import OperatorRpc, Text
+from node.protocol.operator_rpcs import OperatorRpc, Text
 from raftstate.model.catalog import Check
 
 NO_AGENT = "all agents have external_checks off or run an older release"

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 if TYPE_CHECKING:
-    from node.config import ClusterConfig
+    from node.config.settings import ClusterConfig
 
 ACL_ENABLED, ACL_POLICY, INTENTION_POLICY = "acl_enabled", "acl_default_policy", "default_intention_policy"
 

@@ -13,8 +13,8 @@ import os
 from collections.abc import Collection
 from pathlib import Path
 
-from node.config import ClusterConfig, NodeConfig
-from node.config_file import load_config
+from node.config.file import load_config
+from node.config.settings import ClusterConfig, NodeConfig
 from node.errors import NodeError
 from node.host.data_dir import DataDir
 from node.host.files import sync_directory, write_private

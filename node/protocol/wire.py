@@ -99,7 +99,7 @@ class SignRequest(_Body, frozen=True):
 
 
 class OperatorRequest(_Body, frozen=True):
-    """A request to run an operator RPC (`node.operator_rpcs`)."""
+    """A request to run an operator RPC (`node.protocol.operator_rpcs`)."""
 
     rpc_name: str = msgspec.field(name="verb")
     params: dict[str, Any] = {}

@@ -26,7 +26,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from node.backend import Backend, QueryResult
-from node.config import ClusterConfig
+from node.config.settings import ClusterConfig
 from node.errors import NodeError, PkiError, Refused
 from node.host.files import Unreadable, update_private
 from node.host.text_files import NotText, read_text

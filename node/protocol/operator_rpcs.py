@@ -1,8 +1,8 @@
 """Operator RPCs: every server operation other than reading and writing the state store.
 
 Each RPC is a type whose fields are its parameters. It is sent as a name and a map of those fields
-(`node.protocol.OperatorRequest`), because servers of other releases may know fewer or more fields. The RPCs for mesh
-traffic are in `node.mesh.reports`.
+(`node.protocol.wire.OperatorRequest`), because servers of other releases may know fewer or more fields. The RPCs for
+mesh traffic are in `node.protocol.reports`.
 """
 
 from __future__ import annotations
@@ -206,7 +206,7 @@ class RaiseFeatureLevel(OperatorRpc[int | None], frozen=True):
     """Raise the cluster's feature level now, because a write needs it. A rejection names the older servers.
 
     The result is the level that the leader itself supports, which the caller must check: see
-    `node.levels.check_leader`.
+    `node.protocol.levels.check_leader`.
     """
 
     rpc_name = "level.reach"

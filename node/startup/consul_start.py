@@ -16,8 +16,10 @@ from typing import Any
 
 from node.auto_join.resolver import JoinAddresses
 from node.auto_join.sources import describe
-from node.config import CLIENT, SERVER, ClusterConfig
-from node.config_file import read_tables
+from node.config.file import read_tables
+from node.config.settings import CLIENT, SERVER, ClusterConfig
+from node.config.state_ownership import adopt_state, certified_name, reject_foreign_data
+from node.config.toml_text import toml_of
 from node.consul_config.agent import HEADER, ConsulAgent
 from node.errors import ConfigErrors, NodeError
 from node.host.files import update_private, write_private
@@ -26,9 +28,7 @@ from node.host.service_manager import notify_ready
 from node.join_port.discovery import AgentInfo, DiscoveredCluster
 from node.join_port.port import JoinPort
 from node.join_port.secret import SharedSecret
-from node.state_ownership import adopt_state, certified_name, reject_foreign_data
 from node.tls.contexts import TlsFiles
-from node.toml_text import toml_of
 
 log = logging.getLogger("lictor.join")
 

@@ -11,7 +11,7 @@ import msgspec
 
 from node.backend import Reads
 from node.errors import BadRequest, NodeError, Refused
-from node.operator_rpcs import RaiseFeatureLevel, call_operator
+from node.protocol.operator_rpcs import RaiseFeatureLevel, call_operator
 from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.state.commands import Command
 from raftstate.state.levels import required_level

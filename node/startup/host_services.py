@@ -18,7 +18,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from node.acl_tokens import AccessControl, AgentTokens, TokenResolver, create_token_resolver
+from node.access.tokens import AccessControl, AgentTokens, TokenResolver, create_token_resolver
 from node.agent.agent import LocalAgent
 from node.agent.options import AgentOptions
 from node.agent.renaming import Certificate
@@ -26,18 +26,18 @@ from node.agent.sync import denied_services_warning
 from node.agent.token_users import token_users
 from node.backend import Backend
 from node.client.access_settings import AccessSettings
-from node.config import ClusterConfig, DnsSettings, NodeConfig, is_loopback
+from node.config.reload import Changes
+from node.config.settings import ClusterConfig, DnsSettings, NodeConfig, is_loopback
 from node.dns.answers import served_domains
 from node.dns.server import DnsServer
 from node.errors import NodeError
+from node.host.installation import envoy_install_command
 from node.http.app import create_app, create_runner
 from node.http.context import LOCAL_NAMES, HttpOptions
 from node.http.front.guards import FrontOptions
 from node.http.listen_addresses import serve_containers, start_sites
-from node.installation import envoy_install_command
-from node.mesh.access_settings import access_defaults
-from node.reload import Changes
-from node.server_names import SERVER_SERVICE
+from node.protocol.access_settings import access_defaults
+from node.queries.server_names import SERVER_SERVICE
 from node.tasks import Tasks
 from node.tls.https import grpc_context, grpc_key_pair, https_context, https_key_pair
 from node.tls.node_warnings import NodeWarnings

@@ -6,7 +6,7 @@ from typing import NotRequired, TypedDict
 
 from node.backend import Reads
 from node.errors import BadRequest
-from node.operator_rpcs import OperatorRpc, call_operator
+from node.protocol.operator_rpcs import OperatorRpc, call_operator
 from raftstate.model.peering import FAILING, Peering
 
 TOKEN_TTL_S, TOKEN_TTL_S_MAX = 24 * 3600.0, 30 * 24 * 3600.0

@@ -1,6 +1,6 @@
 """Typed parsing of ``cluster.toml``. All errors, including unknown keys, are collected with their key and a fix.
 
-Each table of the file is a struct in `node.config`. A field's type determines how its key is parsed, and its
+Each table of the file is a struct in `node.config.settings`. A field's type determines how its key is parsed, and its
 `Setting` adds the details.
 """
 

@@ -13,7 +13,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from node.config import (
+from node.config.reader import TableReader
+from node.config.settings import (
     ANY_ADDRESS,
     CLIENT,
     SERVER,
@@ -28,8 +29,7 @@ from node.config import (
     is_loopback,
     name_problem,
 )
-from node.config_reader import TableReader
-from node.config_workloads import Workloads, read_workloads
+from node.config.workloads import Workloads, read_workloads
 from node.errors import ConfigErrors
 from node.host.text_files import NotText, read_text
 from raftstate.model.address import host_port

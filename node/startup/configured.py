@@ -11,23 +11,23 @@ from typing import Any
 
 import msgspec
 
-from node.acl_tokens import AgentTokens, hash_secret, using_token
+from node.access.tokens import AgentTokens, hash_secret, using_token
 from node.agent.agent import LocalAgent
 from node.agent.definitions import BadDefinition, sidecar_of
 from node.agent.local import Item
 from node.agent.registrations import NotRegistered
 from node.agent.sync import denied_services_warning
 from node.backend import Backend
-from node.certificate_keys import with_sealed_keys
 from node.consul_config.agent import ConsulAgent
 from node.consul_config.definitions import ConfiguredCheck, ConfiguredService
 from node.consul_config.persisted_tokens import read_persisted_tokens
 from node.consul_config.translate import AUTOPILOT_KEYS
 from node.errors import BadRequest, NodeError, Refused
 from node.host.files import read_json_file, update_private
+from node.http.certificate_keys import with_sealed_keys
 from node.http.endpoints.config import checked_entry
 from node.http.errors import HttpError
-from node.levels import wait_for_level
+from node.protocol.levels import wait_for_level
 from node.replication.roles import effective_state
 from node.tasks import Tasks
 from raftstate.model.autopilot import AutopilotConfig

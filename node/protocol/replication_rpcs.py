@@ -6,7 +6,7 @@ from typing import Final, TypedDict
 
 from node.backend import Reads
 from node.errors import BadRequest
-from node.operator_rpcs import OperatorRpc, call_operator
+from node.protocol.operator_rpcs import OperatorRpc, call_operator
 
 PRIMARY: Final = "primary"
 SYNCING: Final = "syncing"

@@ -12,7 +12,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from node.config_reader import Address, Setting, TableReader, texts
+from node.config.reader import Address, Setting, TableReader, texts
 
 REPLICAS_MAX = 50
 _NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9_-]{0,61}[A-Za-z0-9])?")

@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from node.config import ClusterConfig
+from node.config.settings import ClusterConfig
 
 LIVE_KEYS = (
     "zone", "meta", "enable_script_checks", "external_checks", "https_cert_file", "https_key_file",

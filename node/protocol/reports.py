@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from node.errors import BadRequest
-from node.mesh.access_settings import AccessDefaults
+from node.protocol.access_settings import AccessDefaults
 from raftstate.model.external import ExternalState
 from raftstate.model.intention import ENFORCE
 from raftstate.model.observations import Dependencies, ProxyObservations

@@ -11,8 +11,8 @@ from typing import Annotated, Final, Literal
 
 import msgspec
 
-from node.config_reader import Address, Addresses, Domain, Domains, File, Setting, api_url, domain, proxy_url
-from node.config_workloads import Workloads
+from node.config.reader import Address, Addresses, Domain, Domains, File, Setting, api_url, domain, proxy_url
+from node.config.workloads import Workloads
 from node.errors import ConfigErrors
 from raftstate.model.address import host_port, is_ip
 from raftstate.model.address import is_loopback as is_loopback_ip

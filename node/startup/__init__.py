@@ -1,0 +1,1 @@
+"""The steps of `node.main` that run once, while a node starts."""
