@@ -137,7 +137,7 @@ async def test_a_failed_server_start_drops_the_connection_and_the_next_one_retri
 
 
 async def test_a_node_does_not_import_grpc_until_an_envoy_connects() -> None:
-    code = "import sys, node.main, node.host_services; sys.exit('grpc' in sys.modules)"
+    code = "import sys, node.main, node.startup.host_services; sys.exit('grpc' in sys.modules)"
     process = await asyncio.create_subprocess_exec(sys.executable, "-c", code)
     assert await process.wait() == 0
 
