@@ -11,8 +11,8 @@ from cli.client import Api
 from cli.commands.apply_rows import Row, entry_from_api
 from cli.errors import UsageError
 from cli.output import name_list
-from node.mesh.egress import CHAIN_KINDS, EGRESS_KINDS, catalog_services, learned_egress, narrow_callers
-from node.mesh.merge import time_text
+from node.traffic.egress import CHAIN_KINDS, EGRESS_KINDS, catalog_services, learned_egress, narrow_callers
+from node.traffic.merge import time_text
 from raftstate.model.catalog import KIND_TERMINATING_GATEWAY
 
 DEFAULT_GATEWAY = "egress"

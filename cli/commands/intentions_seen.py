@@ -59,7 +59,7 @@ def learn(args: Args) -> None:
     from cli.commands.apply_rows import INTENTION, DesiredState, intention_from_api, to_document
     from cli.commands.files import JSON
     from cli.commands.intentions_egress import plan_egress
-    from node.mesh.learn import learned_intentions
+    from node.traffic.learn import learned_intentions
     from raftstate.model.intention import Intention
 
     kind = JSON if args.boolean("json") else args.text("format")
@@ -142,8 +142,8 @@ def _action(row: Row) -> str:
 def _notes(
     observed: Mapping[str, Any], since: float, rows: list[Row], stored_rows: list[Row], *, pruned: bool
 ) -> Iterator[str]:
-    from node.mesh.ledger import KEEP_S
-    from node.mesh.merge import time_text
+    from node.traffic.ledger import KEEP_S
+    from node.traffic.merge import time_text
 
     since_text = time_text(since)
     if since < time.time() - KEEP_S - 1:
@@ -200,7 +200,7 @@ def simulate(args: Args) -> int:
     from cli.commands.apply_plan import plan
     from cli.commands.apply_rows import INTENTION, batch_operation
     from cli.commands.apply_state import intentions
-    from node.mesh.egress import EGRESS_KINDS
+    from node.traffic.egress import EGRESS_KINDS
 
     default = args.text("default")
     if default not in ("", "allow", "deny"):

@@ -13,7 +13,7 @@ from cli.commands.overview import HIDDEN_SIDECARS, NO_SIDECARS
 from cli.errors import NoAgent, NoLeader
 from cli.flags import Args, Commands, Flag
 from cli.output import Styled, echo, has_colours, note, one_line, print_json, print_table
-from node.mesh.plaintext import permissive_services
+from node.traffic.plaintext import permissive_services
 from raftstate.model.address import host_port
 from raftstate.model.catalog import GATEWAYS
 

@@ -13,7 +13,7 @@ from cli.commands.rows import print_if_json
 from cli.errors import UsageError
 from cli.flags import Args, Commands, Flag
 from cli.output import Styled, echo, one_line, print_table
-from node.mesh.why import CAUSES, NOTHING, hidden
+from node.diagnosis.why import CAUSES, NOTHING, hidden
 from raftstate.chain.certificate_status import remedy_for
 from raftstate.model.catalog import GATEWAYS
 

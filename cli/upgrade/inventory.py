@@ -13,7 +13,7 @@ from cli.errors import Rejected
 from cli.output import note
 from node.diagnosis.access import Access
 from node.diagnosis.evidence import Evidence
-from node.mesh.problems import Mesh
+from node.diagnosis.problems import Mesh
 from raftstate.chain import stored_kinds
 from raftstate.model.catalog import InstanceHealth, ServiceProxy
 from raftstate.model.intention import Intention

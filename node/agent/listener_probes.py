@@ -14,13 +14,13 @@ import time
 from collections.abc import Mapping
 from datetime import UTC, datetime
 
-from node.diagnosis.certificates import covers
-from node.mesh.problems import join_names
 from proxy.matching.hostnames import Hostnames
 from proxy.net.trusted_proxies import TrustedProxies
+from raftstate.chain.certificate_status import certificate_covers
 from raftstate.model.address import LOOPBACK, host_port, is_ip
 from raftstate.model.plan import HTTP_PROTOCOLS
 from raftstate.model.sidecar import GatewayListener, ListenerTls, ProbeResult, SidecarUpstream
+from raftstate.model.wording import join_names
 
 TIMEOUT_S = 2.0
 _RESET_ON_CLOSE = struct.pack("ii", 1, 0)
@@ -136,7 +136,7 @@ def _check_certificate(der: bytes, host: str, now: float) -> tuple[str, str]:
         f"it serves a certificate for {join_names(sorted(names) or ['no host'])} (serial {leaf.serial_number:x})"
     )
     not_before, not_after = leaf.not_valid_before_utc, leaf.not_valid_after_utc
-    if not covers(names, host):
+    if not certificate_covers(names, host):
         return "certificate", f"{description}, which is not valid for {host}"
     if not not_before <= datetime.fromtimestamp(now, UTC) < not_after:
         return (

@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 from node.agent.options import AgentOptions
 from node.agent.upstream_feed import UpstreamFeed
-from node.mesh.problems import join_names
 from node.reads.live_views import View, ViewSet
 from raftstate.acl import ALLOW_ALL, READ, Authorizer
 from raftstate.chain.kinds.mesh import is_mesh_only
@@ -33,6 +32,7 @@ from raftstate.model.transparent import (
     parse_upstream_name,
     restriction,
 )
+from raftstate.model.wording import join_names
 
 Entry = Mapping[str, Any] | None
 NewFeed = Callable[[Upstream, ViewSet], UpstreamFeed]

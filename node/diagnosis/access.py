@@ -7,9 +7,9 @@ from functools import cached_property
 
 from node.diagnosis.evidence import Evidence
 from node.diagnosis.objects import Finding, failing
+from node.diagnosis.problems import INFO, REFUSED
 from node.diagnosis.references import services_of
 from node.diagnosis.routing import CHAIN_KINDS
-from node.mesh.problems import INFO, REFUSED
 from proxy.authz import compile_policy
 from raftstate.chain.kinds.service_resolver import SERVICE_RESOLVER
 from raftstate.model.catalog import GATEWAYS

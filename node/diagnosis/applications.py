@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from node.diagnosis.evidence import Evidence
+from node.diagnosis.instance_status import hung_app
 from node.diagnosis.objects import SERVICE, object_id
-from node.mesh.instance_status import hung_app
-from node.mesh.problems import DEGRADED, STOPPED, Problem
+from node.diagnosis.problems import DEGRADED, STOPPED, Problem
 
 
 def hung_applications(evidence: Evidence) -> Iterator[Problem]:

@@ -9,8 +9,8 @@ from typing import Any
 
 from node.diagnosis.evidence import Evidence
 from node.diagnosis.objects import DeclaredObject, Finding, failing, unknown
-from node.mesh.merge import time_text
-from node.mesh.problems import INFO, STOPPED
+from node.diagnosis.problems import INFO, STOPPED
+from node.traffic.merge import time_text
 from raftstate.chain.kinds.api_gateway import CERTIFICATE_KINDS
 from raftstate.chain.kinds.certificates import FILE_SYSTEM_CERTIFICATE, INLINE_CERTIFICATE
 from raftstate.chain.references import references_of_entry
@@ -102,11 +102,3 @@ def covered_hosts(ids: Sequence[str], known: Mapping[str, DeclaredObject]) -> fr
     if not ids or any(id not in known or "Hosts" not in known[id].details for id in ids):
         return None
     return frozenset(host for id in ids for host in known[id].details["Hosts"])
-
-
-def covers(names: frozenset[str], host: str) -> bool:
-    """Whether certificates with these names are valid for a host (RFC 9525), or for any host under a wildcard."""
-    host = host.lower().rstrip(".")
-    if "*" in host:
-        return host.endswith("*") or any(name.endswith(host.lstrip("*")) for name in names)
-    return host in names or f"*.{host.partition('.')[2]}" in names

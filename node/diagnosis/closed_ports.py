@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from node.diagnosis.evidence import Evidence
 from node.diagnosis.failures import IF_INTENDED
 from node.diagnosis.objects import LISTENER, DeclaredObject, object_id
-from node.mesh.problems import STOPPED, Problem
+from node.diagnosis.problems import STOPPED, Problem
 from raftstate.model.observations import ClosedPort, merged_closed_ports
 
 

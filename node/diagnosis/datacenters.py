@@ -6,12 +6,13 @@ import shlex
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 
+from node.diagnosis.problems import DEGRADED, INFO, STOPPED, Problem
 from node.errors import NO_LINK, OTHER_CLUSTER
 from node.federation.api import UP
-from node.mesh.problems import DEGRADED, INFO, STOPPED, Problem, join_names
 from node.protocol.operator_rpcs import FederationStatus, LinkStatus
 from node.protocol.replication_rpcs import BLOCKED, FAILING, PRIMARY, ReplicationStatus
 from raftstate.model.wire import Wire
+from raftstate.model.wording import join_names
 
 LOCAL = "local"
 LAG_MS_MAX = 30_000

@@ -6,11 +6,12 @@ import shlex
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from node.mesh.egress import ExternalServices, Row, destination_of
-from node.mesh.merge import time_text
-from node.mesh.older import Entries
-from node.mesh.problems import INFO, RECENT_S, REFUSED, Problem, join_names
+from node.diagnosis.problems import INFO, RECENT_S, REFUSED, Problem
+from node.traffic.egress import ExternalServices, Row, destination_of
+from node.traffic.merge import time_text
+from node.traffic.older import Entries
 from raftstate.model.transparent import BLOCK_REASONS, LOCAL_HOST, MESH_ONLY, NO_UPSTREAM, UNKNOWN_ADDRESS, UNREADABLE
+from raftstate.model.wording import join_names
 
 UNVERIFIED_S = 60.0
 """How long a blocked connection is reported if the entries do not show whether it would still be blocked."""

@@ -6,10 +6,11 @@ from collections.abc import Container, Iterator
 
 from node.diagnosis.evidence import Evidence
 from node.diagnosis.objects import SERVICE, DeclaredObject, Finding, failing, object_id
+from node.diagnosis.problems import DEGRADED
 from node.diagnosis.references import needs_of, read_command, suggestion
-from node.mesh.problems import DEGRADED, join_names
 from raftstate.chain.kinds.jwt_provider import JWT_PROVIDER
 from raftstate.chain.references import references_of_entry, references_of_intention
+from raftstate.model.wording import join_names
 from raftstate.state.intentions import describe
 
 

@@ -9,9 +9,9 @@ from typing import Any
 
 import msgspec
 
-from node.mesh.older import Entries
-from node.mesh.problems import Mesh
+from node.diagnosis.problems import Mesh
 from node.protocol.reports import RouteTraffic
+from node.traffic.older import Entries
 from raftstate.model.catalog import SIDECAR_SUFFIX, InstanceHealth
 from raftstate.model.intention import ENFORCE, Intention
 from raftstate.model.observations import Dependencies, ProxyObservations

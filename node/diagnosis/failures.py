@@ -16,16 +16,16 @@ from typing import Any
 from msgspec.structs import replace
 
 from node.diagnosis.evidence import ProxyState
+from node.diagnosis.instance_status import remote_app_remedy
 from node.diagnosis.objects import LISTENER, SERVICE, UPSTREAM, object_id
+from node.diagnosis.problems import DEGRADED, ERRORS_MIN, FAILING_ERROR_RATE, STOPPED, Problem, protocol_entry
 from node.diagnosis.references import read_command
+from node.diagnosis.remedies import WhyRemedy, join_remedies, why_remedy
 from node.diagnosis.routing import rewrites_requests
 from node.diagnosis.settings import forward_auth_of, timeout_of
-from node.mesh.instance_status import remote_app_remedy
-from node.mesh.older import Entries
-from node.mesh.pairs import is_noise, refusals_per_s
-from node.mesh.problems import DEGRADED, ERRORS_MIN, FAILING_ERROR_RATE, STOPPED, Problem, protocol_entry
-from node.mesh.remedies import WhyRemedy, join_remedies, why_remedy
-from node.mesh.why import overflow_reason
+from node.diagnosis.why import overflow_reason
+from node.traffic.older import Entries
+from node.traffic.pairs import is_noise, refusals_per_s
 from proxy.message import local_reply
 from raftstate.model.catalog import KIND_API_GATEWAY, KIND_INGRESS_GATEWAY
 from raftstate.model.endpoints import endpoint_of, first_segment

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import msgspec
 
-from node.mesh.older import Entries
+from node.traffic.older import Entries
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, GatewayEntry
 from raftstate.chain.kinds.http_route import HTTP_ROUTE, HttpRouteEntry
 from raftstate.chain.kinds.request_limits import REQUEST_LIMITS

@@ -11,9 +11,9 @@ import msgspec
 
 from node.diagnosis.gateways import listener_label
 from node.diagnosis.objects import FAILING, LISTENER, SERVICE, UNKNOWN, WORKING, ObjectState, object_id
-from node.mesh.merge import quantile_ms
-from node.mesh.route_traffic import summed_traffic
 from node.protocol.reports import RouteTraffic
+from node.traffic.merge import quantile_ms
+from node.traffic.route_traffic import summed_traffic
 from raftstate.chain.certificate_status import CertificateStatus, status_field
 from raftstate.chain.gateway_routes import ROUTES, AttachedRoutes, common_hosts, listing_of
 from raftstate.chain.gateway_rules import compiled_rule

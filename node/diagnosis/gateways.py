@@ -10,14 +10,15 @@ from typing import Any
 import msgspec
 
 from node.diagnosis.access import Access
-from node.diagnosis.certificates import covered_hosts, covers
+from node.diagnosis.certificates import covered_hosts
 from node.diagnosis.evidence import Evidence, ProxyState
+from node.diagnosis.instance_status import InstanceStatus, blockers, health_problem, instance_status, proxied_id
 from node.diagnosis.mesh_gateways import relay_findings
 from node.diagnosis.objects import LISTENER, SERVICE, WORKING, DeclaredObject, Finding, failing, object_id, unknown
+from node.diagnosis.problems import DEGRADED, INFO, STOPPED
 from node.diagnosis.references import needs_of, read_command, services_of, suggestion
-from node.mesh.instance_status import InstanceStatus, blockers, health_problem, instance_status, proxied_id
-from node.mesh.older import Entries
-from node.mesh.problems import DEGRADED, INFO, STOPPED, join_names
+from node.traffic.older import Entries
+from raftstate.chain.certificate_status import certificate_covers
 from raftstate.chain.flat_plan import UPGRADE
 from raftstate.chain.gateway_routes import ROUTES, AttachedRoutes, common_hosts, listing_of
 from raftstate.chain.gateway_status import KINDS_WITH_STATUS, status
@@ -27,6 +28,7 @@ from raftstate.chain.kinds.api_gateway import API_GATEWAY, GatewayEntry, Listene
 from raftstate.chain.references import providers_of
 from raftstate.model.catalog import ALL_GATEWAYS, GATEWAYS, KIND_MESH_GATEWAY
 from raftstate.model.observations import HANDSHAKE
+from raftstate.model.wording import join_names
 
 NOT_CONNECTED = "no process is connected to the agent"
 
@@ -220,7 +222,7 @@ class Gateways:
             route = self._attached.setdefault(key, _Attachments())
             route.listeners.append(listener.id)
             route.gateways[gateway] = None
-            if names is not None and (missing := [host for host in hosts if not covers(names, host)]):
+            if names is not None and (missing := [host for host in hosts if not certificate_covers(names, host)]):
                 text = (
                     f"{key[0]} {key[1]} serves {join_names(missing)}, but no certificate of listener {listener.name} "
                     f"of the gateway {gateway} covers that name: the certificate "

@@ -6,9 +6,10 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from node.diagnosis.evidence import ProxyState
 from node.diagnosis.objects import WORKING, Finding, failing
-from node.mesh.problems import DEGRADED, STOPPED, join_names
+from node.diagnosis.problems import DEGRADED, STOPPED
 from raftstate.model.clusters import describe_cluster
 from raftstate.model.observations import ClusterRelay
+from raftstate.model.wording import join_names
 
 Reports = list[tuple[ProxyState, ClusterRelay]]
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from node.mesh.problems import DEGRADED, STOPPED
+from node.diagnosis.problems import DEGRADED, STOPPED
 from raftstate.model.wire import Wire
 
 WORKING, FAILING, UNKNOWN = "working", "failing", "unknown"

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable
 
+from node.diagnosis.instance_status import Reason
 from node.diagnosis.objects import LISTENER, object_id
-from node.mesh.instance_status import Reason
-from node.mesh.problems import INFO, Problem
-from node.mesh.why import CAUSES
+from node.diagnosis.problems import INFO, Problem
+from node.diagnosis.why import CAUSES
 from raftstate.chain.ingress_paths import IngressPath
 
 

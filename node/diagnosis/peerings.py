@@ -9,11 +9,12 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from node.diagnosis.datacenters import duration_text
-from node.mesh.problems import DEGRADED, INFO, STOPPED, Problem, join_names
+from node.diagnosis.problems import DEGRADED, INFO, STOPPED, Problem
 from node.protocol.peering_rpcs import PeerLinkStatus, state_of
 from raftstate.model.clusters import peer_of, split_qualified_name
 from raftstate.model.peering import FAILING, PENDING, TERMINATED, Peering
 from raftstate.model.wire import Wire
+from raftstate.model.wording import join_names
 
 
 class PeeringSummary(Wire, frozen=True):

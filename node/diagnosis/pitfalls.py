@@ -13,8 +13,8 @@ import msgspec
 
 from node.diagnosis.access import Access
 from node.diagnosis.evidence import Evidence, ProxyState
+from node.diagnosis.problems import INFO
 from node.diagnosis.references import read_command, services_of
-from node.mesh.problems import INFO, join_names
 from raftstate.chain.compiler import DEFAULTS, compile_plan
 from raftstate.chain.gateway_trust import forwarders
 from raftstate.chain.ingress import INGRESS, exposed_services, services_behind_ingress
@@ -27,6 +27,7 @@ from raftstate.chain.schema import BadEntry
 from raftstate.model.catalog import GATEWAYS
 from raftstate.model.plan import HTTP_PROTOCOLS
 from raftstate.model.request_limits import CLIENT
+from raftstate.model.wording import join_names
 
 
 class Pitfall(NamedTuple):

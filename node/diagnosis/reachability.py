@@ -10,10 +10,11 @@ from collections.abc import Iterator, Sequence
 from datetime import datetime
 
 from node.diagnosis.evidence import Evidence, ProxyState
+from node.diagnosis.failover import DEPENDS_ON_FAILOVER, has_failover
 from node.diagnosis.objects import SERVICE, object_id
-from node.mesh.failover import DEPENDS_ON_FAILOVER, has_failover
-from node.mesh.problems import DEGRADED, INFO, STOPPED, Problem, join_names
+from node.diagnosis.problems import DEGRADED, INFO, STOPPED, Problem
 from raftstate.model.sidecar import PROBE_TARGETS_MAX
+from raftstate.model.wording import join_names
 
 IDLE_S_MIN, IDLE_S_MAX = 4.0, 60.0
 """A source and destination are probed if the time since their last call is in this range."""

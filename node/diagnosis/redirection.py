@@ -6,9 +6,10 @@ import shlex
 from collections.abc import Iterable, Iterator, Sequence
 
 from node.diagnosis.evidence import ProxyState
-from node.mesh.instance_status import Reason
-from node.mesh.problems import STOPPED, Problem, join_names
+from node.diagnosis.instance_status import Reason
+from node.diagnosis.problems import STOPPED, Problem
 from raftstate.model.redirection import LOOP, MISSING, UNVERIFIED
+from raftstate.model.wording import join_names
 
 CAUSE = "sidecar"
 

@@ -7,11 +7,11 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from node.diagnosis.call_facts import Facts
 from node.diagnosis.evidence import ProxyState
+from node.diagnosis.instance_status import InstanceStatus, Reason
 from node.diagnosis.objects import SERVICE, DeclaredObject, failing
-from node.mesh.call_facts import Facts
-from node.mesh.instance_status import InstanceStatus, Reason
-from node.mesh.older import Entries
+from node.traffic.older import Entries
 from raftstate.chain.kinds.service_resolver import SERVICE_RESOLVER
 from raftstate.model.clusters import describe_cluster, peer_of, split_qualified_name
 

@@ -17,6 +17,7 @@ from node.diagnosis.entries import jwt_providers, missing_entries, other_entries
 from node.diagnosis.evidence import Evidence
 from node.diagnosis.failures import Failure
 from node.diagnosis.gateways import NOT_CONNECTED, Gateways
+from node.diagnosis.instance_status import Reason
 from node.diagnosis.objects import (
     FAILING,
     SERVICE,
@@ -28,19 +29,19 @@ from node.diagnosis.objects import (
     states_of,
 )
 from node.diagnosis.pitfalls import Pitfall, partly_denied_routes, unexposed_services, untrusted_forwarders
+from node.diagnosis.problems import INFO, STOPPED, Problem, envoy_services, worst_first
 from node.diagnosis.reachability import unreachable
 from node.diagnosis.redirection import redirection_problems, unverified_redirection
 from node.diagnosis.remote_services import unreported_calls
 from node.diagnosis.resources import exhausted_proxies, with_exhausted
+from node.diagnosis.root_causes import find_problems
 from node.diagnosis.route_errors import route_errors
 from node.diagnosis.routing import Routing
 from node.diagnosis.services import services, upstreams
-from node.mesh.instance_status import Reason
-from node.mesh.plaintext import permissive_notes
-from node.mesh.problems import INFO, STOPPED, Problem, envoy_services, join_names, worst_first
-from node.mesh.root_causes import find_problems
+from node.traffic.plaintext import permissive_notes
 from proxy.message.local_reply import AUTH_UNAVAILABLE
 from raftstate.model.observations import ABANDONED, FailureStreak
+from raftstate.model.wording import join_names
 
 NOTES_MAX = 20
 _SYMPTOMS = ("unclear", "failures")

@@ -8,8 +8,8 @@ from urllib.parse import urlsplit
 
 from msgspec.structs import replace
 
-from node.diagnosis.certificates import covers as certificate_covers
 from node.diagnosis.objects import FAILING, LISTENER, ObjectState, object_id
+from raftstate.chain.certificate_status import certificate_covers
 from raftstate.chain.gateway_routes import covers
 from raftstate.chain.kinds.jwt_provider import JWT_PROVIDER
 from raftstate.model.plan import Backend, GatewayRule, Match, Plan, ResolverNode, Route

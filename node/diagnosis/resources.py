@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 
 from node.diagnosis.evidence import Evidence, ProxyState
+from node.diagnosis.instance_status import Reason
 from node.diagnosis.objects import SERVICE, object_id
-from node.mesh.instance_status import Reason
-from node.mesh.problems import DEGRADED, STOPPED, Problem
+from node.diagnosis.problems import DEGRADED, STOPPED, Problem
 
 _SYMPTOMS = ("port", "unclear", "failures", "errors", "unknown")
 """The causes that are reported for calls from or to a proxy that cannot open connections."""

@@ -7,8 +7,8 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from node.diagnosis.evidence import Evidence
 from node.diagnosis.objects import object_id
+from node.diagnosis.problems import DEGRADED, ERRORS_MIN, FAILING_ERROR_RATE, STOPPED, Problem
 from node.diagnosis.settings import forward_auth_of
-from node.mesh.problems import DEGRADED, ERRORS_MIN, FAILING_ERROR_RATE, STOPPED, Problem
 from proxy.message import local_reply
 from raftstate.chain.kinds.http_route import HTTP_ROUTE
 from raftstate.model.observations import INGRESS, FailureStreak

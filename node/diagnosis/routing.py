@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
+from node.diagnosis.instance_status import Reason
+from node.diagnosis.problems import protocol_entry
 from node.diagnosis.references import read_command, services_of
-from node.mesh.instance_status import Reason
-from node.mesh.older import Entries
-from node.mesh.problems import LISTED_NAMES_MAX, join_names, protocol_entry
-from node.mesh.remedies import join_remedies
+from node.diagnosis.remedies import join_remedies
+from node.traffic.older import Entries
 from proxy.message.local_reply import APP, MALFORMED, UPSTREAM_FAILED
 from raftstate.chain.kinds.service_resolver import SERVICE_RESOLVER
 from raftstate.chain.kinds.service_router import SERVICE_ROUTER
@@ -18,6 +18,7 @@ from raftstate.chain.protocols import declared_protocol
 from raftstate.model.catalog import KIND_INGRESS_GATEWAY
 from raftstate.model.clusters import peer_of, split_qualified_name
 from raftstate.model.observations import INBOUND, INGRESS, REQUESTS_MAX, FailureStreak
+from raftstate.model.wording import LISTED_NAMES_MAX, join_names
 
 CHAIN_KINDS = (SERVICE_ROUTER.name, SERVICE_SPLITTER.name, SERVICE_RESOLVER.name)
 Key = tuple[str, str]

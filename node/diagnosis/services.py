@@ -7,16 +7,16 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from node.diagnosis.access import Access
+from node.diagnosis.call_facts import Facts
 from node.diagnosis.evidence import Evidence, ListenerKey, ProxyState
+from node.diagnosis.instance_status import Reason, gateways_among
 from node.diagnosis.objects import FAILING, SERVICE, UPSTREAM, WORKING, DeclaredObject, Finding, failing, object_id
+from node.diagnosis.problems import DEGRADED, STOPPED, Problem, one_line
 from node.diagnosis.references import services_of, suggestion
+from node.diagnosis.remedies import why_remedy
 from node.diagnosis.remote_services import remote_service
-from node.mesh.call_facts import Facts
-from node.mesh.instance_status import Reason, gateways_among
-from node.mesh.older import Entries
-from node.mesh.problems import DEGRADED, STOPPED, Problem, join_names, one_line
-from node.mesh.remedies import why_remedy
-from node.mesh.root_causes import service_problems
+from node.diagnosis.root_causes import service_problems
+from node.traffic.older import Entries
 from raftstate.chain.destination import stored_destination
 from raftstate.chain.kinds.terminating_gateway import TERMINATING_GATEWAY
 from raftstate.chain.listener_name import is_listener
@@ -24,6 +24,7 @@ from raftstate.model.clusters import split_qualified_name
 from raftstate.model.observations import ANY_SERVICE, ConfigError, UpstreamState
 from raftstate.model.sidecar import ProbeResult
 from raftstate.model.transparent import AMBIGUOUS, parse_upstream_name
+from raftstate.model.wording import join_names
 
 
 def needed_services(entries: Entries, proxies: Sequence[ProxyState]) -> dict[str, list[str]]:

@@ -7,7 +7,7 @@ from typing import Any
 
 from node.diagnosis.references import services_of
 from node.diagnosis.routing import may_route
-from node.mesh.older import Entries
+from node.traffic.older import Entries
 from proxy.message.local_reply import AUTH_UNAVAILABLE
 from raftstate.model.observations import INBOUND, FailureStreak
 

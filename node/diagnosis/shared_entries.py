@@ -9,12 +9,13 @@ from typing import Any
 import msgspec
 
 from node.diagnosis.evidence import ProxyState
+from node.diagnosis.problems import Problem
 from node.diagnosis.references import services_of
 from node.diagnosis.services import needed_services
-from node.mesh.older import Entries
-from node.mesh.problems import Problem, join_names
+from node.traffic.older import Entries
 from raftstate.model.catalog import ALL_GATEWAYS
 from raftstate.model.clusters import split_qualified_name
+from raftstate.model.wording import join_names
 
 _REMOVAL = re.compile(r"remove the reference|lictor (config|intentions) delete")
 

@@ -17,7 +17,7 @@ from node.backend import Backend, Reads
 from node.config.reload import Changes
 from node.consul_fallback import FORWARDED_HEADER
 from node.http.request_log import RequestLog
-from node.mesh.view import MeshView
+from node.traffic.view import MeshView
 from node.version import LICTOR_VERSION
 from raftstate.acl import READ, WRITE
 from raftstate.model.catalog import Check

@@ -12,6 +12,7 @@ import msgspec
 from node.diagnosis.evidence import Evidence, ListenerKey, PathProbe, ProxyState, proxies_of
 from node.diagnosis.failures import sustained_streaks
 from node.diagnosis.gateways import gateway_names
+from node.diagnosis.problems import Mesh
 from node.diagnosis.reachability import stalled_paths
 from node.diagnosis.route_errors import server_errors
 from node.diagnosis.services import needed_services
@@ -19,7 +20,6 @@ from node.diagnosis.shared_entries import local_entries
 from node.errors import BadRequest, NodeError, Refused
 from node.http.context import Context
 from node.http.shared_datacenters import shared_services
-from node.mesh.problems import Mesh, join_names
 from node.protocol.reports import PROBE, ROUTES, AgentProbeReply, AgentProbeRequest, RouteTraffic
 from raftstate.chain.listener_name import is_listener
 from raftstate.model.catalog import InstanceHealth
@@ -27,6 +27,7 @@ from raftstate.model.clusters import LinkedTrust, split_qualified_name
 from raftstate.model.intention import Intention
 from raftstate.model.sidecar import ProbeResult
 from raftstate.model.wire import to_msgpack
+from raftstate.model.wording import join_names
 
 CONCURRENT_READS = 20
 LISTENER_PROBE_S, PLAIN_CONNECT_S, PATH_PROBE_S = 4.0, 0.75, 6.0

@@ -6,8 +6,8 @@ import asyncio
 
 import msgspec
 
-from node.mesh.limit_shares import LimitShares
 from node.protocol.operator_rpcs import LimitAllocation, ShareLimits
+from node.traffic.limit_shares import LimitShares
 from raftstate.model.request_limits import LimitShare
 
 REPORT_INTERVAL_S = 0.5

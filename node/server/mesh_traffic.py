@@ -17,9 +17,6 @@ from typing import Any, TypeVar
 import msgspec
 
 from node.errors import BadRequest, NodeError
-from node.mesh.history import History, HistoryPart, ServiceHistory, service_history
-from node.mesh.merge import seen_of, traffic_of
-from node.mesh.route_traffic import routes_by_gateway
 from node.protocol.reports import (
     HISTORY,
     PROBE,
@@ -39,6 +36,9 @@ from node.protocol.wire import OperatorRequest, encode
 from node.server.mesh_probes import PROBE_TIMEOUT_S, Probes
 from node.server.mesh_taps import Taps
 from node.tasks import Tasks
+from node.traffic.history import History, HistoryPart, ServiceHistory, service_history
+from node.traffic.merge import seen_of, traffic_of
+from node.traffic.route_traffic import routes_by_gateway
 from raftstate.model.traffic import TappedCall
 from raftstate.model.wire import to_msgpack
 

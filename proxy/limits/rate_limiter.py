@@ -1,7 +1,7 @@
 """Rate limiting for sidecars and gateways.
 
 Each limit has a leaky bucket per client, caller or header value. A request is admitted while its bucket has room. If
-several proxies share a limit, each bucket drains at this proxy's share of the rate (:mod:`node.mesh.limit_shares`).
+several proxies share a limit, each bucket drains at this proxy's share of the rate (`node.traffic.limit_shares`).
 
 To have its share computed, each proxy reports its *demand*: the request rate that it sees, as a multiple of the
 limit.

@@ -123,3 +123,11 @@ def referenced_certificates(entries: Entries, gateway: str = "", listener: str =
         for item in msgspec.convert(entry, GatewayEntry).listeners:
             if item.tls is not None and (not gateway or item.name == listener):
                 yield from (ref.name for ref in item.tls.certificates if ref.kind == ACME_CERTIFICATE.name)
+
+
+def certificate_covers(names: frozenset[str], host: str) -> bool:
+    """Whether certificates with these names are valid for a host (RFC 9525), or for any host under a wildcard."""
+    host = host.lower().rstrip(".")
+    if "*" in host:
+        return host.endswith("*") or any(name.endswith(host.lstrip("*")) for name in names)
+    return host in names or f"*.{host.partition('.')[2]}" in names

@@ -13,9 +13,9 @@ import pytest
 from msgspec.structs import replace
 
 from cli.main import main
+from node.diagnosis.why import CAUSES
 from node.federation.backend import RemoteBackend
-from node.mesh import view
-from node.mesh.why import CAUSES
+from node.traffic import view
 from tests.support.advice import Advice, command_name, commands_in
 from tests.support.federation import Datacenter, federation
 from tests.support.promises import PATIENCE_S

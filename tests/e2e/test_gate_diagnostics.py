@@ -16,7 +16,7 @@ import grpc
 import pytest
 
 from node.diagnosis import failures
-from node.mesh.why import CAUSES
+from node.diagnosis.why import CAUSES
 from tests.support.promises import PATIENCE_S
 from tests.support.small_mesh import SmallMesh, poll, route, small_mesh
 

@@ -16,7 +16,7 @@ from cli.commands.top import build_view
 from node.agent.listener_probes import probe_listener
 from node.diagnosis import failures
 from node.diagnosis.evidence import proxies_of
-from node.mesh.why import CAUSES
+from node.diagnosis.why import CAUSES
 from proxy.listeners.port_history import STEADY_TICKS
 from proxy.telemetry.upstream import ABANDONED_MIN_S
 from raftstate.model.sidecar import GatewayListener, SidecarUpstream

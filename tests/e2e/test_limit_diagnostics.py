@@ -14,7 +14,7 @@ import pytest
 from h2.connection import H2Connection
 
 from node.diagnosis import failures
-from node.mesh.why import CAUSES
+from node.diagnosis.why import CAUSES
 from tests.support.ports import free_ports
 from tests.support.small_mesh import SmallMesh, poll, route, small_mesh
 

@@ -12,7 +12,7 @@ import pytest
 
 from cli.demo.stage import app
 from node.diagnosis import failures
-from node.mesh.why import CAUSES
+from node.diagnosis.why import CAUSES
 from tests.e2e.support_e2e import running
 from tests.support.ports import free_ports
 from tests.support.small_mesh import SmallMesh, poll, route, small_mesh
@@ -70,7 +70,7 @@ async def test_requests_that_never_succeeded_raise_no_alarm(mesh: SmallMesh) -> 
 
 
 async def test_a_wrong_redirect_is_named_and_its_problem_ends_with_it(mesh: SmallMesh) -> None:
-    mesh.patch.setattr("node.mesh.pairs.RECOVERY_S", 0.5)
+    mesh.patch.setattr("node.traffic.pairs.RECOVERY_S", 0.5)
     await mesh.start("billing", mesh.app.port)
     await succeed(mesh, "web")
     await mesh.write({"Kind": "service-resolver", "Name": "shop", "Redirect": {"Service": "billing"}})

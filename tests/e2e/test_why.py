@@ -15,11 +15,11 @@ from cli.client import Api
 from cli.main import main
 from cli.sidecar.run import Runner, SidecarPlan
 from cli.sidecar.upstreams import parse_upstreams
-from node.mesh import view
-from node.mesh.merge import traffic_of
-from node.mesh.view import MeshView
-from node.mesh.why import CAUSES
+from node.diagnosis.why import CAUSES
 from node.protocol.reports import AgentTraffic, SidecarState
+from node.traffic import view
+from node.traffic.merge import traffic_of
+from node.traffic.view import MeshView
 from raftstate.model.certificates import CARoot
 from raftstate.state.commands import AddCARoot
 from tests.support.cluster import cluster

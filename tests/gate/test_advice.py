@@ -49,7 +49,7 @@ def test_every_repair_belongs_to_a_remedy_that_exists() -> None:
 def test_advice_to_run_why_is_typed() -> None:
     """``lictor why`` can only omit the advice to run it from a `WhyRemedy`."""
     functions = {item.function for item in advice_in_source() if item.command == "why"}
-    assert functions == {"remedies.why_remedy", "failures._rejection"}, "use node.mesh.remedies.why_remedy"
+    assert functions == {"remedies.why_remedy", "failures._rejection"}, "use node.diagnosis.remedies.why_remedy"
 
 
 def test_a_new_remedy_is_noticed() -> None:

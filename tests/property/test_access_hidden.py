@@ -14,7 +14,7 @@ import pytest
 from node.access.readable import rule_of
 from node.http.context import OPEN
 from node.http.endpoints.table import routes_by_name
-from node.mesh import view
+from node.traffic import view
 from raftstate.model.kv import Session
 from raftstate.model.prepared_query import PreparedQuery, ServiceQuery
 from raftstate.state import commands as c

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 from cryptography.hazmat.primitives.asymmetric import dsa, ec, rsa
 
+from node.diagnosis import credentials
 from node.errors import Refused
-from node.mesh import credentials
 from node.protocol.operator_rpcs import SealKey
 from node.queries.gateways import entries_of
 from node.server.batch_writes import write_batch

@@ -14,7 +14,6 @@ from cli.main import TOP_LEVEL_COMMANDS, load
 ROOT = Path(__file__).resolve().parents[2]
 SOURCES = (
     "node/diagnosis/*.py",
-    "node/mesh/*.py",
     "node/http/endpoints/why*.py",
     "raftstate/chain/certificate_status.py",
 )

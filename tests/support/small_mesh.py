@@ -19,8 +19,8 @@ from cli.main import main
 from cli.sidecar.plan import SidecarPlan
 from cli.sidecar.run import Runner
 from cli.sidecar.upstreams import parse_upstreams
-from node.mesh import view
 from node.server import mesh_traffic
+from node.traffic import view
 from tests.support.http_api import Node, serving
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S

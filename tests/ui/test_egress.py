@@ -7,8 +7,8 @@ import time
 import pytest
 from playwright.async_api import Page, expect
 
-from node.mesh.merge import traffic_of
 from node.protocol.reports import AgentTraffic, EgressTraffic
+from node.traffic.merge import traffic_of
 from raftstate.model.transparent import MESH_ONLY, EgressCounts
 from tests.support.http_api import Node
 

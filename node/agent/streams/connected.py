@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from node.agent.definitions import ServiceDefinition
 from node.agent.sidecars import SidecarFeed
 from node.agent.streams.owner import StreamOwner
-from node.mesh.route_traffic import RouteWindow
+from node.traffic.route_traffic import RouteWindow
 from raftstate.model.external import ExternalState
 from raftstate.model.intention import ENFORCE
 from raftstate.model.observations import ProxyObservations

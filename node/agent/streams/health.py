@@ -13,10 +13,10 @@ from node.agent.definitions import CheckDefinition
 from node.agent.local import LocalState
 from node.agent.options import AgentOptions
 from node.agent.streams.connected import ConnectedSidecar, ConnectedSidecars
-from node.mesh.instance_status import HUNG
 from raftstate.model.catalog import CRITICAL, PASSING, TOKEN_CHECK_SUFFIX, WARNING
 from raftstate.model.intention import AUDIT
 from raftstate.model.sidecar import SidecarAck
+from raftstate.model.wording import HUNG
 
 log = logging.getLogger("lictor.agent")
 

@@ -8,9 +8,9 @@ from collections.abc import Callable, Sequence
 import msgspec
 
 from node.agent.streams.connected import ConnectedSidecar, ConnectedSidecars
-from node.mesh.egress_ledger import EgressLedger
-from node.mesh.ledger import Ledger
 from node.protocol.reports import EJECTED_MAX, MESSAGE_CHARS_MAX, EgressTraffic, PairTraffic, SidecarState
+from node.traffic.egress_ledger import EgressLedger
+from node.traffic.ledger import Ledger
 from raftstate.model.external import STATES_MAX
 from raftstate.model.intention import AUDIT, ENFORCE
 from raftstate.model.observations import merged_observations

@@ -10,7 +10,7 @@ from node.access.readable import can_read_instance
 from node.access.reading import FilteredBackend, Reader
 from node.agent.local import LocalCheck, LocalService, LocalState
 from node.http.context import Context
-from node.mesh.view import MeshView
+from node.traffic.view import MeshView
 from raftstate.model.catalog import Check
 from raftstate.model.clusters import split_qualified_name
 

@@ -25,7 +25,6 @@ from node.http.permit import PERMISSIONS, PRINCIPAL, TOKEN_WATCHED, require_perm
 from node.http.respond import empty, json_response, query_headers
 from node.http.responses.connect import Authorization, Roots
 from node.http.writing import body_as
-from node.mesh.instance_status import KEEPS_SERVING
 from proxy.authz import compile_policy
 from raftstate.acl import ALLOW_ALL
 from raftstate.model.certificates import Leaf, Revocation
@@ -35,6 +34,7 @@ from raftstate.model.sidecar import SidecarAck
 from raftstate.model.sidecar_changes import Accepts
 from raftstate.model.transparent import DnsMessage
 from raftstate.model.wire import Wire, to_json
+from raftstate.model.wording import KEEPS_SERVING
 
 routes = Routes("agent connect", write=BODY)
 LEAF_WAIT_S = 10.0

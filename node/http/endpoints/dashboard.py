@@ -14,9 +14,9 @@ from node.http.errors import HttpError
 from node.http.evidence import may_diagnose, route_traffic
 from node.http.options import path_part
 from node.http.respond import filtered_by_acls, json_response
-from node.mesh.history import ServiceHistory
 from node.protocol.reports import HISTORY
 from node.queries.gateways import certificate_statuses_of, entries_of
+from node.traffic.history import ServiceHistory
 from raftstate.chain.destination import stored_destination
 from raftstate.chain.gateway_status import Entries
 from raftstate.chain.kinds.service_defaults import SERVICE_DEFAULTS

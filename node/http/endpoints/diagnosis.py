@@ -14,7 +14,7 @@ from aiohttp import web
 from node.diagnosis.gateway_view import GatewayView
 from node.http.context import BODY, FILTER, Access, Context, Handler, Route, Routes, requires_read
 from node.http.responses.mesh import IngressRouteStatus, MeshStatus, Why
-from node.mesh.history import ServiceHistory
+from node.traffic.history import ServiceHistory
 
 routes = Routes("diagnosis")
 

@@ -10,9 +10,11 @@ from msgspec.structs import replace
 
 from node.access.permissions import Permission, intention_permission
 from node.diagnosis.gates import route_gates
+from node.diagnosis.instance_status import Reason
 from node.diagnosis.objects import FAILING, ObjectState
 from node.diagnosis.paths import objects_on, problem_at
 from node.diagnosis.report import Report
+from node.diagnosis.why import CAUSES, NOTHING
 from node.http.context import Context
 from node.http.endpoints.gateways import ingress_routes_to
 from node.http.endpoints.mesh_status import report_of
@@ -20,8 +22,6 @@ from node.http.endpoints.why_calls import diagnose_calls
 from node.http.permit import require_permissions
 from node.http.respond import filtered_by_acls, json_response
 from node.http.responses.mesh import IngressRouteStatus
-from node.mesh.instance_status import Reason
-from node.mesh.why import CAUSES, NOTHING
 from node.queries.gateways import certificate_statuses_of, entries_of
 from raftstate.acl import READ
 from raftstate.acl.rules import INTENTION

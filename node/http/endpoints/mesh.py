@@ -20,11 +20,11 @@ from node.http.responses.mesh import MeshSeen, MeshTokens, MeshTraffic
 from node.http.shared_datacenters import SharedResults, read_shared
 from node.http.writing import body_as
 from node.input.config_entries import stored_entry
-from node.mesh.egress import egress_effects, narrow_callers
-from node.mesh.shared_traffic import combined_seen
-from node.mesh.simulate import Effect, changed, simulated, unchecked_effect
 from node.protocol.reports import SEEN, TAP, TOKENS, TapReply, TapRequest
 from node.queries.gateways import entries_of
+from node.traffic.egress import egress_effects, narrow_callers
+from node.traffic.shared_traffic import combined_seen
+from node.traffic.simulate import Effect, changed, simulated, unchecked_effect
 from proxy.authz import compile_policy
 from raftstate.model.intention import ALLOW, DENY, Intention
 from raftstate.model.traffic import Tap

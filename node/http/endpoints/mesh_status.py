@@ -14,8 +14,10 @@ from aiohttp import web
 from node.config.settings import is_loopback
 from node.diagnosis.datacenters import Datacenters
 from node.diagnosis.peerings import Peerings
+from node.diagnosis.problems import STOPPED, Mesh, worst_first
 from node.diagnosis.remote_services import without_local_datacenter
 from node.diagnosis.report import Report, diagnose
+from node.diagnosis.root_causes import find_problems
 from node.diagnosis.shared_entries import with_shared_scope
 from node.errors import BadRequest, NodeError, NoLeader, NoPath
 from node.http.context import Context
@@ -25,8 +27,6 @@ from node.http.evidence import collect_evidence, may_diagnose
 from node.http.instances import CatalogInstances
 from node.http.peering_status import collect_peerings
 from node.http.respond import filtered_by_acls, json_response
-from node.mesh.problems import STOPPED, Mesh, worst_first
-from node.mesh.root_causes import find_problems
 from node.protocol.external_rpcs import NO_AGENT, ExternalNode, ListExternal
 from node.protocol.operator_rpcs import AutopilotServer, GetAutopilotHealth, call_operator
 from node.queries.gateways import certificate_statuses_of, entries_with_indexes

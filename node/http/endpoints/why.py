@@ -7,7 +7,11 @@ import asyncio
 from aiohttp import web
 
 from node.access.permissions import Permission, intention_permission
+from node.diagnosis.call_facts import Facts
+from node.diagnosis.instance_status import Reason
+from node.diagnosis.remedies import without_why
 from node.diagnosis.request import parse_url
+from node.diagnosis.why import CAUSES, instance_problems
 from node.errors import Refused
 from node.http.context import Context
 from node.http.endpoints.intentions import resolve_reference
@@ -21,10 +25,6 @@ from node.http.evidence import may_diagnose
 from node.http.permit import require_permissions
 from node.http.respond import json_response
 from node.http.responses.mesh import InstanceProbe, Why
-from node.mesh.call_facts import Facts
-from node.mesh.instance_status import Reason
-from node.mesh.remedies import without_why
-from node.mesh.why import CAUSES, instance_problems
 from raftstate.acl import READ
 from raftstate.model.wire import from_fields_of
 

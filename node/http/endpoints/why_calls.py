@@ -8,24 +8,24 @@ from typing import Any
 
 import msgspec
 
+from node.diagnosis.call_facts import Facts
 from node.diagnosis.evidence import ProxyState, proxies_of
 from node.diagnosis.failures import concerns, failures, notes, sustained_streaks
 from node.diagnosis.gates import limit_gates, route_gates
+from node.diagnosis.instance_status import Reason
 from node.diagnosis.mesh_gateways import cut_off_from
 from node.diagnosis.paths import objects_on, problem_at, problem_between
+from node.diagnosis.problems import Problem, envoy_services
 from node.diagnosis.redirection import blocked_by_rules, unverified_redirection
 from node.diagnosis.resources import exhaustion
 from node.diagnosis.routing import Routing
 from node.diagnosis.services import blocked_by_config, blocked_upstream
+from node.diagnosis.why import explain, first_problem
 from node.http.context import Context
 from node.http.endpoints.gateways import ingress_routes_to
 from node.http.endpoints.mesh_status import report_of
 from node.http.endpoints.why_facts import FactCollector
 from node.http.evidence import probe_upstreams
-from node.mesh.call_facts import Facts
-from node.mesh.instance_status import Reason
-from node.mesh.problems import Problem, envoy_services
-from node.mesh.why import explain, first_problem
 from node.queries.gateways import entries_of, entries_with_indexes
 from raftstate.model.observations import INBOUND, FailureStreak
 

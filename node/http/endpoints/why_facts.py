@@ -13,7 +13,11 @@ import msgspec
 
 from node.agent.traffic import endpoints_of, mode_of
 from node.agent.transparent import outbound_port
+from node.diagnosis.call_facts import Facts, RecentCalls, Share, Verdict
 from node.diagnosis.evidence import proxies_of
+from node.diagnosis.instance_status import InstanceStatus, gateways_among, instance_status, proxied_id
+from node.diagnosis.problems import RECENT_S, envoy_services
+from node.diagnosis.remedies import ejection_remedy
 from node.diagnosis.remote_services import with_older_proxies
 from node.errors import BadRequest as BadRequestFromServer
 from node.http.context import Context
@@ -31,15 +35,11 @@ from node.http.endpoints.why_remote import (
 )
 from node.http.errors import BadRequest
 from node.http.evidence import probe_apps
-from node.mesh.call_facts import Facts, RecentCalls, Share, Verdict
-from node.mesh.instance_status import InstanceStatus, gateways_among, instance_status, proxied_id
-from node.mesh.merge import time_text
-from node.mesh.older import older_sidecars
-from node.mesh.pairs import errors_per_s, failure_reason, is_noise, overflow_of, refusal_of, refusals_per_s
-from node.mesh.problems import RECENT_S, envoy_services
-from node.mesh.remedies import ejection_remedy
 from node.protocol.reports import PROBE, AgentProbeReply, AgentProbeRequest
 from node.queries.gateways import entries_of
+from node.traffic.merge import time_text
+from node.traffic.older import older_sidecars
+from node.traffic.pairs import errors_per_s, failure_reason, is_noise, overflow_of, refusal_of, refusals_per_s
 from proxy.authz import JwtVerifier, Policy, Request, compile_policy
 from proxy.message.head import RequestView
 from proxy.message.headers import NO_HEADERS

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Container, Sequence
 
+from node.diagnosis.instance_status import NOT_REGISTERED, InstanceStatus, Reason
+from node.diagnosis.why import hidden
 from node.http.context import Context
 from node.http.endpoints.mesh_status import SIDECAR_SUFFIX
-from node.mesh.instance_status import NOT_REGISTERED, InstanceStatus, Reason
-from node.mesh.why import hidden
 
 
 def hidden_instances(

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from node.http.context import Context
-from node.mesh.egress import ExternalServices
 from node.queries.gateways import entries_of
+from node.traffic.egress import ExternalServices
 from raftstate.model.dns_name import CONNECT, SERVICE, VIRTUAL, parse_name, split_domain
 
 

@@ -6,10 +6,13 @@ import asyncio
 import shlex
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
+from node.diagnosis.call_facts import Facts
 from node.diagnosis.evidence import proxies_of
 from node.diagnosis.gates import connection_gates, rule_gates
+from node.diagnosis.instance_status import Reason
 from node.diagnosis.objects import WORKING, ObjectState, object_id
 from node.diagnosis.paths import problem_at
+from node.diagnosis.problems import Problem
 from node.diagnosis.report import Report
 from node.diagnosis.request import (
     Step,
@@ -23,12 +26,9 @@ from node.diagnosis.request import (
     without_header_matches,
 )
 from node.diagnosis.resources import exhaustion
+from node.diagnosis.why import CAUSES, NOTHING, conclusion
 from node.http.context import Context
 from node.http.evidence import run_probes
-from node.mesh.call_facts import Facts
-from node.mesh.instance_status import Reason
-from node.mesh.problems import Problem
-from node.mesh.why import CAUSES, NOTHING, conclusion
 from node.protocol.reports import AgentProbeRequest
 from node.queries.gateways import entries_of
 from raftstate.chain.kinds.http_route import HTTP_ROUTE

@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import NotRequired, TypedDict
 
 from node.diagnosis.datacenters import DatacenterRow
+from node.diagnosis.instance_status import Reason
 from node.diagnosis.objects import ObjectState
 from node.diagnosis.peerings import PeeringSummary
+from node.diagnosis.problems import Problem
 from node.diagnosis.request import Step
-from node.mesh.instance_status import Reason
-from node.mesh.problems import Problem
 from raftstate.chain.ingress_paths import IngressPath
 from raftstate.model.observations import Dependencies, ProxyObservations
 from raftstate.model.permissive import PlaintextReport

@@ -6,8 +6,8 @@ import msgspec
 import pytest
 
 from node.diagnosis.evidence import Evidence
+from node.diagnosis.problems import Mesh, Problem
 from node.diagnosis.report import diagnose
-from node.mesh.problems import Mesh, Problem
 from raftstate.model.observations import ClosedPort, ProxyObservations
 from tests.ui import meshes
 

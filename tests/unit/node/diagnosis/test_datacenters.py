@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from node.diagnosis.datacenters import Datacenters
+from node.diagnosis.problems import DEGRADED, INFO, STOPPED
 from node.errors import NO_LINK
-from node.mesh.problems import DEGRADED, INFO, STOPPED
 
 LINK = {"Datacenter": "dc2", "State": "up", "Servers": [], "Dialable": True, "InboundOnly": False, "ReturnError": ""}
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from node.diagnosis.peerings import Peerings
-from node.mesh.problems import STOPPED, Problem
+from node.diagnosis.problems import STOPPED, Problem
 from raftstate.model.peering import TERMINATED, Peering
 
 

@@ -10,7 +10,7 @@ import pytest
 from node.diagnosis.access import Access
 from node.diagnosis.evidence import Evidence
 from node.diagnosis.pitfalls import untrusted_forwarders
-from node.mesh.problems import INFO, Mesh
+from node.diagnosis.problems import INFO, Mesh
 from raftstate.model.intention import Intention
 from raftstate.model.observations import Dependencies, UpstreamState
 from tests.ui import meshes

@@ -8,11 +8,11 @@ import msgspec
 import pytest
 
 from node.diagnosis.evidence import Evidence, PathProbe, ProxyState
+from node.diagnosis.problems import Mesh
 from node.diagnosis.reachability import stalled_paths
 from node.diagnosis.report import Report, diagnose
-from node.mesh.merge import time_text
-from node.mesh.problems import Mesh
 from node.protocol.reports import RouteTraffic
+from node.traffic.merge import time_text
 from raftstate.chain.flat_plan import flat_plan
 from raftstate.chain.kinds import stored_kinds
 from raftstate.model.catalog import InstanceHealth, Node, ServiceInstance

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
+from node.diagnosis.instance_status import Reason
 from node.diagnosis.routing import Routing
-from node.mesh.instance_status import Reason
 from raftstate.model.observations import INGRESS, FailureStreak
 
 RULE = {"Match": {"HTTP": {"PathPrefix": "/old/"}}, "Destination": {"PrefixRewrite": "/items/"}}

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from cli.main import main
+from node.diagnosis.instance_status import Reason
+from node.diagnosis.why import CAUSES, NOTHING
 from node.http.endpoints import ingress
-from node.mesh.instance_status import Reason
-from node.mesh.why import CAUSES, NOTHING
 from tests.support.acl import ROOT, ask, guarded, token_with
 from tests.support.http_api import serving
 

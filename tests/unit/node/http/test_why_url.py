@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
+from node.diagnosis.instance_status import Reason
 from node.diagnosis.objects import WORKING
 from node.diagnosis.request import Step, parse_url
+from node.diagnosis.why import NOTHING
 from node.http.endpoints import why_url
-from node.mesh.instance_status import Reason
-from node.mesh.why import NOTHING
 from raftstate.model.plan import Backend, GatewayRoute, GatewayRule, Match, Plan, Redirect, Route
 from raftstate.model.route_filters import PathModifier, RouteFilters
 

@@ -1,0 +1,177 @@
+"""The last hour of each service's traffic, built from consecutive agent reports. Pure: the time is passed in.
+
+Each server records the agents that report to it, in memory. A service's history is the sum over all servers. The
+history of an ingress gateway counts the requests at its listeners.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from node.protocol.reports import AgentTraffic
+from node.traffic.merge import quantile_ms, time_text
+from raftstate.model.traffic import LATENCY_BOUNDS_S
+from raftstate.model.wire import Wire
+
+STEP_S = 30
+STEPS = 120
+SERVICES_MAX = 5000
+"""The maximum number of services with traffic in the last hour that one server records. Each uses 9 KB."""
+SPREAD_S_MAX = 20.0
+"""The longest time between two reports of a proxy. New calls are spread over at most this period."""
+DELAY_S_MAX = 35.0
+"""The longest delay until a call is reported to the server."""
+PARTIAL_STEP_S_MIN = 3.0
+"""The minimum duration of an unfinished step before it is shown."""
+_COUNTERS = 3
+_WIDTH = _COUNTERS + len(LATENCY_BOUNDS_S) + 1
+"""A step holds calls, errors and rejections, followed by the latency histogram."""
+
+
+class HistoryPart(Wire, frozen=True):
+    """One server's record of a service, as servers exchange it."""
+
+    since: float
+    """When the server started recording, as Unix time."""
+    through: float = 0.0
+    """The time of the latest recorded call."""
+    steps: dict[int, list[float]] = {}
+    """The counts, by Unix time divided by `STEP_S`. Steps without calls are omitted."""
+
+
+class HistoryPoint(Wire, frozen=True):
+    """The averages of one step, which begins at ``time``. Latencies are 0 if none were measured."""
+
+    time: str
+    calls_per_second: float
+    errors_per_second: float
+    refusals_per_second: float
+    p50_ms: float
+    p99_ms: float
+
+
+class ServiceHistory(Wire, frozen=True):
+    """``/v1/mesh/history``: the calls to a service in the last hour, oldest first."""
+
+    step_seconds: int = STEP_S
+    points: tuple[HistoryPoint, ...] = ()
+    complete_since: str = ""
+    """When the most recently started server began recording. Earlier points may be too low."""
+    unreachable_servers: int = 0
+    """The servers whose records are missing. If there are any, all points may be too low."""
+
+
+class _Totals(NamedTuple):
+    """The cumulative counts of one caller or route, with its recent latencies."""
+
+    service: str
+    counts: tuple[int, int, int]
+    latency: tuple[int, ...]
+    changed_at: float
+
+
+@dataclass(slots=True)
+class _Series:
+    """A ring buffer of `STEPS` steps."""
+
+    newest: int
+    through: float = 0.0
+    values: array[float] = field(default_factory=lambda: array("f", [0.0]) * (STEPS * _WIDTH))
+
+    def add(self, step: int, counts: Sequence[float], share: float) -> None:
+        for skipped in range(max(self.newest, step - STEPS) + 1, step + 1):
+            start = skipped % STEPS * _WIDTH
+            self.values[start : start + _WIDTH] = array("f", [0.0]) * _WIDTH
+        self.newest = max(self.newest, step)
+        if step > self.newest - STEPS:
+            for position, count in enumerate(counts, step % STEPS * _WIDTH):
+                if count:
+                    self.values[position] += count * share
+
+    def steps(self) -> Iterator[tuple[int, list[float]]]:
+        for step in range(self.newest - STEPS + 1, self.newest + 1):
+            start = step % STEPS * _WIDTH
+            if any(counts := self.values[start : start + _WIDTH].tolist()):
+                yield step, counts
+
+
+class History:
+    """One server's record. All times are Unix times."""
+
+    def __init__(self, since: float) -> None:
+        self._since = since
+        self._series: dict[str, _Series] = {}
+        self._swept_step = 0
+
+    def record(self, previous: AgentTraffic, report: AgentTraffic, now: float) -> None:
+        """Record the calls between two consecutive reports of an agent."""
+        self._sweep(int(now // STEP_S))
+        known = dict(_totals(previous)) if previous.since == report.since else {}  # else the agent has restarted
+        for key, totals in _totals(report):
+            before = known.get(key) or _Totals("", (0, 0, 0), (), 0.0)
+            if totals.counts != before.counts:
+                increase = [max(0, new - old) for new, old in zip(totals.counts, before.counts, strict=True)]
+                # Use the proxy's own times: its reports and the agent's have different periods.
+                end = min(max(totals.changed_at, now - DELAY_S_MAX), now)
+                span_s = min(max(totals.changed_at - before.changed_at, 1.0), SPREAD_S_MAX)
+                self._add(totals.service, [*increase, *_scaled(totals.latency, increase[0])], end - span_s, end)
+
+    def _add(self, service: str, counts: Sequence[float], start: float, end: float) -> None:
+        first, last = int(start // STEP_S), int(end // STEP_S)
+        if (series := self._series.get(service)) is None:
+            if len(self._series) >= SERVICES_MAX:
+                return
+            series = self._series[service] = _Series(last)
+        series.through = max(series.through, end)
+        for step in range(first, last + 1):
+            overlap_s = min(end, (step + 1) * STEP_S) - max(start, step * STEP_S)
+            series.add(step, counts, overlap_s / (end - start))
+
+    def _sweep(self, step: int) -> None:
+        """Drop the services that have been idle for an hour."""
+        if step != self._swept_step:
+            self._swept_step = step
+            self._series = {name: series for name, series in self._series.items() if series.newest > step - STEPS}
+
+    def part(self, service: str) -> HistoryPart:
+        """Return this server's record of a service."""
+        series = self._series.get(service)
+        return HistoryPart(self._since, series.through, dict(series.steps())) if series else HistoryPart(self._since)
+
+
+def _totals(report: AgentTraffic) -> Iterator[tuple[tuple[str, ...], _Totals]]:
+    for pair in report.pairs:
+        counts, changed_at = (pair.calls, pair.errors, pair.refusals), max(pair.last_call, pair.last_refusal)
+        yield (pair.source, pair.destination), _Totals(pair.destination, counts, pair.latency, changed_at)
+    for proxy in report.sidecars:
+        for row in proxy.routes:
+            totals = _Totals(proxy.service, (row.calls, row.errors, 0), row.latency, row.last_call)
+            yield (proxy.instance, row.listener, row.route), totals
+
+
+def _scaled(histogram: Sequence[int], calls: int) -> list[float]:
+    """Return a histogram of recent calls, scaled to a number of calls."""
+    total = sum(histogram)
+    return [count * calls / total for count in histogram] if total and len(histogram) == _WIDTH - _COUNTERS else []
+
+
+def service_history(parts: Sequence[HistoryPart], now: float, unreachable_servers: int = 0) -> ServiceHistory:
+    """Sum the servers' records.
+
+    The most recent seconds are omitted, because their reports may still be in transit.
+    """
+    end = max(now - DELAY_S_MAX, *(part.through for part in parts))
+    oldest = min(min([int(part.since // STEP_S), *part.steps]) for part in parts)
+    points = []
+    for step in range(max(oldest, int(now // STEP_S) - STEPS + 1), int(end // STEP_S) + 1):
+        duration_s = min(STEP_S, end - step * STEP_S)
+        if duration_s >= PARTIAL_STEP_S_MIN:
+            rows = [row for part in parts if len(row := part.steps.get(step, ())) == _WIDTH]
+            counts = [sum(column) for column in zip([0.0] * _WIDTH, *rows, strict=True)]
+            calls, errors, refusals = (round(count / duration_s, 3) for count in counts[:_COUNTERS])
+            p50, p99 = (quantile_ms(counts[_COUNTERS:], share) for share in (0.5, 0.99))
+            points.append(HistoryPoint(time_text(step * STEP_S), calls, errors, refusals, p50, p99))
+    return ServiceHistory(STEP_S, tuple(points), time_text(max(part.since for part in parts)), unreachable_servers)

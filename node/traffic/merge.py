@@ -1,0 +1,201 @@
+"""Merges the reports of all agents into the mesh traffic that the API returns. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from datetime import UTC, datetime
+from typing import Any
+
+import msgspec
+
+from node.protocol.access_settings import differences
+from node.protocol.reports import AgentTraffic, PairTraffic
+from node.traffic import older
+from node.traffic.caller_side import pairs_by_key, reports_calls
+from node.traffic.pairs import errors_per_s, refusals_per_s
+from raftstate.model.clusters import split_qualified_name
+from raftstate.model.external import ExternalState
+from raftstate.model.traffic import LATENCY_BOUNDS_S, merge_requests
+from raftstate.model.transparent import BLOCK_REASONS, EgressCounts, merged_egress
+
+
+def traffic_of(reports: Sequence[tuple[str, AgentTraffic]], silent: Iterable[str]) -> dict[str, Any]:
+    """Return the body of ``/v1/mesh/traffic``.
+
+    ``reports`` is by node; ``silent`` lists nodes with no recent report.
+
+    Some fields keep their released names for compatibility: ``Tested`` (fault injection and mirroring), ``Copied``
+    (mirrored requests), ``Outside`` (external services), ``LeftOut`` (ejected instances) and ``Trouble`` (error).
+    """
+    pairs = pairs_by_key([report for _, report in reports])
+    sidecars = []
+    for node, report in reports:
+        sidecars += [
+            {
+                "Service": sidecar.service,
+                "Instance": sidecar.instance,
+                "Node": node,
+                "Kind": sidecar.kind,
+                "Ready": sidecar.ready,
+                "ReportsCalls": reports_calls(sidecar),
+                "ReportPending": sidecar.report_pending,
+                "CertificateExpires": sidecar.certificate_expires,
+                "Trouble": sidecar.error,
+                "Intentions": sidecar.mode,
+                "Transparent": sidecar.transparent,
+                "Redirection": sidecar.redirection,
+                "Connected": sidecar.connected,
+                "Configuration": sidecar.configuration,
+                "Tested": sidecar.active_tests,
+                "TestedBy": sidecar.tests_entry,
+                "Copied": msgspec.to_builtins(sidecar.mirrored),
+                "Outside": [_external_service_row(entry) for entry in sidecar.external],
+                "Observations": msgspec.to_builtins(sidecar.observations),
+                "Plaintext": msgspec.to_builtins(sidecar.plaintext),
+                "Dependencies": msgspec.to_builtins(sidecar.dependencies),
+                "LeftOut": [
+                    {"Reason": "", "Cause": "", **msgspec.to_builtins(entry), "Until": time_text(entry.until)}
+                    for entry in sidecar.ejected
+                ],
+            }
+            for sidecar in report.sidecars
+        ]
+    return {
+        "Pairs": [_pair(rows) for _, rows in sorted(pairs.items())],
+        "Sidecars": sorted(sidecars, key=lambda item: (item["Service"], item["Instance"], item["Node"])),
+        "Silent": sorted(silent),
+        "Egress": _egress_rows(reports),
+        "DifferingSettings": differences(
+            {node: report.access_defaults for node, report in reports if report.access_defaults is not None}
+        ),
+    }
+
+
+def _egress_rows(reports: Iterable[tuple[str, AgentTraffic]]) -> list[dict[str, Any]]:
+    grouped: dict[tuple[str, str, int], list[EgressCounts]] = {}
+    for _, report in reports:
+        for row in report.egress:
+            grouped.setdefault((row.source, row.counts.host, row.counts.port), []).append(row.counts)
+    return [
+        {
+            "Source": source,
+            "Host": host,
+            "Port": port,
+            "Connections": counts.connections,
+            "Failed": counts.failed,
+            "Active": counts.active,
+            "LastConnection": time_text(counts.last_connection),
+            "Blocked": counts.blocked,
+            "LastBlocked": time_text(counts.last_blocked),
+            "BlockedBy": counts.blocked_by,
+            "BlockedText": BLOCK_REASONS.get(counts.blocked_by, ""),
+        }
+        for (source, host, port), parts in sorted(grouped.items())
+        for counts in merged_egress(tuple(parts))
+    ]
+
+
+def _external_service_row(state: ExternalState) -> dict[str, Any]:
+    return {
+        "Service": state.service,
+        "Places": list(state.endpoints),
+        "TLS": state.tls,
+        "CertificateNames": list(state.names),
+        "CertificateExpires": time_text(state.expires),
+        "Trouble": state.error,
+    }
+
+
+def seen_of(reports: Sequence[tuple[str, AgentTraffic]], silent: Iterable[str]) -> dict[str, Any]:
+    """Return the body of ``/v1/mesh/seen``: the calls between services, as far back as each agent's records go.
+
+    Calls to other clusters are omitted, because the intentions of those clusters apply to them.
+    """
+    local = {sidecar.service for _, report in reports for sidecar in report.sidecars}
+    pairs: dict[tuple[str, str], list[PairTraffic]] = {}
+    since = {}
+    uncounted: set[str] = set()
+    for node, report in reports:
+        since[node] = time_text(report.since)
+        uncounted.update(sidecar.service for sidecar in report.sidecars if not sidecar.counts_admitted)
+        for pair in report.pairs:
+            if pair.destination in local or not split_qualified_name(pair.destination)[1]:
+                pairs.setdefault((pair.source, pair.destination), []).append(pair)
+    return {
+        "Pairs": [_seen(rows) for _, rows in sorted(pairs.items())],
+        "Since": since,
+        "Silent": sorted(silent),
+        "Uncounted": sorted(uncounted),
+        "Egress": _egress_rows(reports),
+    }
+
+
+def _seen(rows: Sequence[PairTraffic]) -> dict[str, Any]:
+    merged_pair = _pair(rows)
+    names = ("Source", "Destination", "Protocol", "Calls", "Refusals", "Audited", "Active")
+    requests = sorted(merge_requests(row.requests for row in rows), key=lambda item: (item.path, item.method))
+    return {name: merged_pair[name] for name in (*names, "LastCall", "LastRefusal", "LastAudited")} | {
+        "Requests": [
+            {"Method": request.method, "Path": request.path, "LastSeen": time_text(request.last)}
+            for request in requests
+        ]
+    }
+
+
+def _pair(rows: Sequence[PairTraffic]) -> dict[str, Any]:
+    last_rejected_row = max(rows, key=lambda row: row.last_refusal)
+    last_audited_row = max(rows, key=lambda row: row.last_audited)
+    last_failed_row = max(rows, key=lambda row: row.last_error)
+    latencies = [row.latency for row in rows if row.latency]
+    width = max(map(len, latencies), default=0)
+    latency = [sum(item) for item in zip(*(row for row in latencies if len(row) == width), strict=True)]
+    last_called_row = max(rows, key=lambda row: row.last_call)
+    merged_pair = {
+        "Source": last_called_row.source,
+        "Destination": last_called_row.destination,
+        "Protocol": last_called_row.protocol,
+        "CallsPerSecond": round(sum(row.calls_per_s for row in rows), 3),
+        "ErrorsPerSecond": round(sum(row.errors_per_s for row in rows), 3),
+        "RefusalsPerSecond": round(sum(row.refusals_per_s for row in rows), 3),
+        "Active": sum(row.active for row in rows),
+        "P50Ms": quantile_ms(latency, 0.5),
+        "P99Ms": quantile_ms(latency, 0.99),
+        "Calls": sum(row.calls for row in rows),
+        "Errors": sum(row.errors for row in rows),
+        "Refusals": sum(row.refusals for row in rows),
+        "LastCall": time_text(last_called_row.last_call),
+        "LastRefusal": time_text(last_rejected_row.last_refusal),
+        "RefusedBy": msgspec.to_builtins(last_rejected_row.refused_by),
+        "RefusalCause": msgspec.to_builtins(last_rejected_row.refusal_cause),
+        "Audited": sum(row.audited for row in rows),
+        "LastAudited": time_text(last_audited_row.last_audited),
+        "AuditedBy": msgspec.to_builtins(last_audited_row.audited_by),
+        "RecentCalls": sum(row.recent_calls for row in rows),
+        "RecentErrors": sum(row.recent_errors for row in rows),
+        "LastError": time_text(last_failed_row.last_error),
+        "FailedBy": older.failure_text(last_failed_row.failed_by),
+        "FailureReason": last_failed_row.failure_reason or older.failure_reason(last_failed_row.failed_by),
+    }
+    return merged_pair | {
+        "ErrorsPerSecond": errors_per_s(merged_pair),
+        "RefusalsPerSecond": refusals_per_s(merged_pair),
+    }
+
+
+def quantile_ms(buckets: Sequence[float], share: float) -> float:
+    """Return a quantile of a histogram, interpolated within its bucket, or 0 if the histogram is empty."""
+    total = sum(buckets)
+    if not total:
+        return 0.0
+    rank, below, low = share * total, 0.0, 0.0
+    for count, high in zip(buckets, LATENCY_BOUNDS_S, strict=False):
+        if count and below + count >= rank:
+            return round((low + (high - low) * (rank - below) / count) * 1000, 2)
+        below += count
+        low = high
+    return low * 1000  # above the last bound
+
+
+def time_text(at: float) -> str:
+    """Format a Unix time as RFC 3339. Return an empty string for 0."""
+    return datetime.fromtimestamp(at, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z") if at else ""

@@ -1,0 +1,19 @@
+"""Wording that agents and diagnostics share."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+LISTED_NAMES_MAX = 3
+HUNG = "its process is stopped or hung"
+"""The suffix of the health check's output when a sidecar is connected but does not respond."""
+KEEPS_SERVING = "It keeps enforcing its last intentions"
+"""Ends the token error of a sidecar that does not fail closed."""
+
+
+def join_names(names: Iterable[str]) -> str:
+    """Join names for use in a sentence: the first few, followed by the number of others."""
+    rows = list(names)
+    if len(rows) > LISTED_NAMES_MAX:
+        return f"{', '.join(rows[:LISTED_NAMES_MAX])} and {len(rows) - LISTED_NAMES_MAX} more"
+    return " and ".join(filter(None, (", ".join(rows[:-1]), rows[-1])))

@@ -1,0 +1,55 @@
+"""The restart command suggested for a stopped sidecar or gateway does not change its registration."""
+
+from __future__ import annotations
+
+import pytest
+
+from node.diagnosis.instance_status import InstanceStatus, blockers
+from node.diagnosis.restart import restart_command
+from raftstate.model.catalog import ENVOY_NOTE, Check, InstanceHealth, Node, ServiceInstance, ServiceProxy
+from raftstate.model.wording import HUNG
+from tests.ui import meshes
+from tests.unit.node.diagnosis.test_problems import found
+
+WEB = ServiceInstance("n1", "web-1", "web")
+EDGE = ServiceInstance("n1", "edge-2", "edge", kind="api-gateway")
+
+
+def proxy(app: ServiceInstance, id: str = "", notes: str = "", **config: object) -> list[InstanceHealth]:
+    of = ServiceProxy(app.service, app.id, config=config)
+    row = ServiceInstance("n1", id or f"{app.id}-sidecar-proxy", "proxy", proxy=of)
+    return [InstanceHealth(Node("n1", address="10.0.0.1"), row, (Check("n1", "stream", notes=notes),))]
+
+
+@pytest.mark.parametrize(
+    ("app", "proxies", "command"),
+    [
+        (WEB, proxy(WEB), "lictor connect -sidecar-for web-1"),
+        (WEB, proxy(WEB, notes=ENVOY_NOTE), "lictor connect envoy -proxy-id web-1-sidecar-proxy"),
+        (WEB, proxy(WEB, "a; b"), "lictor connect envoy -proxy-id 'a; b'"),
+        (WEB, [], ""),
+        (EDGE, proxy(EDGE, bind_address="10.0.0.1"), "lictor gateway edge -id edge-2 -bind-address 10.0.0.1"),
+    ],
+)
+def test_the_restart_command_matches_the_original_start(
+    app: ServiceInstance, proxies: list[InstanceHealth], command: str
+) -> None:
+    assert restart_command(app, proxies) == command
+
+
+def test_a_hung_sidecar_is_to_be_killed_before_another_one_starts() -> None:
+    (reason,) = blockers(InstanceStatus("web-1", "n1", sidecar=f"no response; {HUNG}", restart="start"), "web")
+    assert reason.remedy == "resume its process, or kill it and then run on n1: start"
+
+
+def test_no_plain_intention_is_advised_where_it_would_override_permissions() -> None:
+    pairs = [meshes.refused("web", "api", 5.0)]
+    assert "intentions create" in found(pairs)[0].remedy
+    assert "intentions create" not in found(pairs, per_request=frozenset({("web", "api")}))[0].remedy
+
+
+def test_an_existing_deny_intention_has_to_be_replaced() -> None:
+    pairs = [meshes.refused("web", "api", 5.0)]
+    assert found(pairs)[0].remedy.endswith("lictor intentions create web api")
+    remedy = found(pairs, explicitly_denied=frozenset({("web", "api")}))[0].remedy
+    assert remedy.endswith("lictor intentions create -replace web api")
