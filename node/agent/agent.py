@@ -78,7 +78,12 @@ class LocalAgent:
         self._cache_files = CacheFiles(directory / "cache")
         self.sidecar_tokens = SidecarTokens(self._cache_files, self.streams.suspend)
         self.cache = SidecarCache(
-            options, backend, self.views, self.local, self._cache_files, self.sidecar_tokens.forget
+            options,
+            backend,
+            self.views,
+            self._cache_files,
+            lambda id: id in self.local.services,
+            self.sidecar_tokens.forget,
         )
         self.registrations = Registrations(
             options, self.store, self.local, self.sync, self.checks, self.streams, self.ttl_states

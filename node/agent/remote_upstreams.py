@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from node.agent.definitions import ServiceDefinition
-from raftstate.model.catalog import ServiceProxy, Upstream
 from raftstate.model.plan import Plan, ResolverNode, Target
 from raftstate.model.sidecar import SidecarUpstream
 
@@ -28,28 +26,3 @@ def without_remote_endpoints(upstream: SidecarUpstream) -> SidecarUpstream:
         )
         return replace(upstream, error=text, plan=None, targets={})
     return replace(upstream, targets=upstream.targets | {target.id: () for target in remote})
-
-
-def with_registered_clusters(definition: ServiceDefinition, registered: ServiceProxy | None) -> ServiceDefinition:
-    """Restore the clusters of the upstreams that an older sidecar has read from its registration.
-
-    It registers them again without the fields that it does not know, and would then call the local services.
-    """
-    if definition.proxy is None or registered is None:
-        return definition
-
-    def original(upstream: Upstream) -> Upstream:
-        matches = (
-            item
-            for item in registered.upstreams
-            if (item.label, item.destination_name) == (upstream.label, upstream.destination_name)
-            and item.local_bind_port in (0, upstream.local_bind_port)
-        )
-        return upstream if upstream.datacenter or upstream.destination_peer else next(matches, upstream)
-
-    upstreams = tuple(
-        replace(item, datacenter=before.datacenter, destination_peer=before.destination_peer)
-        for item in definition.proxy.upstreams
-        for before in [original(item)]
-    )
-    return replace(definition, proxy=replace(definition.proxy, upstreams=upstreams))

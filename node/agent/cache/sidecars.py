@@ -18,7 +18,6 @@ import msgspec
 from node.agent.cache import saved_view
 from node.agent.cache.files import CacheFiles
 from node.agent.cache.saved_view import CertificateKey, SavedView, ViewFile
-from node.agent.local import LocalState
 from node.agent.options import AgentOptions
 from node.backend import Backend
 from node.protocol.operator_rpcs import A, OperatorRpc
@@ -61,12 +60,12 @@ class SidecarCache:
         options: AgentOptions,
         backend: Backend,
         views: Views,
-        local: LocalState,
         files: CacheFiles,
+        is_registered: Callable[[str], bool],
         on_forget: Callable[[str], None],
     ) -> None:
-        self._options, self._backend, self._local, self._files = options, backend, local, files
-        self._on_forget = on_forget
+        self._options, self._backend, self._files = options, backend, files
+        self._is_registered, self._on_forget = is_registered, on_forget
         self.views = views
         self._saved: dict[str, SavedView] = {}
         self._sidecars: dict[str, _Sidecar] = {}
@@ -171,7 +170,7 @@ class SidecarCache:
         while True:
             await asyncio.sleep(retention_s / SWEEPS)
             for sidecar_id, cached in tuple(self._sidecars.items()):
-                if sidecar_id in self._local.services:
+                if self._is_registered(sidecar_id):
                     cached.unused_s = 0.0
                 elif self.has_leader:
                     cached.unused_s += retention_s / SWEEPS

@@ -6,13 +6,14 @@ import hashlib
 import shlex
 
 import msgspec
+from msgspec.structs import replace
 
 from node.agent.definitions import BadDefinition, CheckDefinition, ServiceDefinition
 from node.agent.local import LocalState, SidecarOrigin
 from node.agent.streams.connected import ConnectedSidecars, for_instance
 from node.agent.streams.health import stream_check_id
 from node.errors import NodeError
-from raftstate.model.catalog import KIND_CONNECT_PROXY, PASSING, SIDECAR_SUFFIX, STREAM_CHECK
+from raftstate.model.catalog import KIND_CONNECT_PROXY, PASSING, SIDECAR_SUFFIX, STREAM_CHECK, ServiceProxy, Upstream
 from raftstate.model.expose import Expose
 
 
@@ -133,3 +134,28 @@ def _checks(sidecar_id: str, instance: str, notes: str) -> tuple[CheckDefinition
             check_id=f"{check_id}:alias", name=f"Connect Sidecar Aliasing {instance}", alias_service=instance
         ),
     )
+
+
+def with_registered_clusters(definition: ServiceDefinition, registered: ServiceProxy | None) -> ServiceDefinition:
+    """Restore the clusters of the upstreams that an older sidecar has read from its registration.
+
+    It registers them again without the fields that it does not know, and would then call the local services.
+    """
+    if definition.proxy is None or registered is None:
+        return definition
+
+    def original(upstream: Upstream) -> Upstream:
+        matches = (
+            item
+            for item in registered.upstreams
+            if (item.label, item.destination_name) == (upstream.label, upstream.destination_name)
+            and item.local_bind_port in (0, upstream.local_bind_port)
+        )
+        return upstream if upstream.datacenter or upstream.destination_peer else next(matches, upstream)
+
+    upstreams = tuple(
+        replace(item, datacenter=before.datacenter, destination_peer=before.destination_peer)
+        for item in definition.proxy.upstreams
+        for before in [original(item)]
+    )
+    return replace(definition, proxy=replace(definition.proxy, upstreams=upstreams))

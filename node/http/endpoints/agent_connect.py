@@ -12,8 +12,8 @@ from aiohttp import web
 from node.access.permissions import service_write
 from node.access.tokens import is_anonymous
 from node.agent.definitions import ServiceDefinition
-from node.agent.remote_upstreams import with_registered_clusters
 from node.agent.sidecars import SidecarFeed
+from node.agent.streams.registration import with_registered_clusters
 from node.errors import Refused
 from node.http.acl.middleware import request_token
 from node.http.acl.registration_permissions import SERVICE_WRITE, registration_permissions
