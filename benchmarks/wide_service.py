@@ -20,8 +20,8 @@ from unittest.mock import Mock
 from cli.client import Api
 from cli.sidecar.config_stream import UpdateStream
 from node.agent.agent import LocalAgent
-from node.agent.sidecars import SidecarFeed
 from node.backend import ViewEvent
+from node.proxycfg.feed import SidecarFeed
 from proxy.roles.options import SidecarOptions
 from proxy.runtime.proxy import Proxy
 from raftstate.model.catalog import Check, Node, ServiceInstance, ServiceProxy, Upstream

@@ -33,8 +33,8 @@ from raftstate.model.address import host_port
 from raftstate.model.input_warnings import WarningsTo
 
 if TYPE_CHECKING:
-    from node.agent.options import AgentOptions
     from node.client.node import ClientNode
+    from node.config.agent_options import AgentOptions
     from node.consul_config.agent import ConsulAgent
     from node.join_port.port import JoinPort
     from node.server.node import ServerNode

@@ -2,7 +2,7 @@
 
 A secret is looked up by its hash in this node's copy of the replicated state. Its permissions are compiled once and
 cached until an ACL row changes. While no server is reachable, cached principals keep their last permissions, and
-unknown secrets are rejected, except those of this host's sidecars (:mod:`node.agent.cache.tokens`).
+unknown secrets are rejected, except those of this host's sidecars (:mod:`node.proxycfg.cache.tokens`).
 """
 
 from __future__ import annotations

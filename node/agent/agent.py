@@ -8,29 +8,29 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
-from node.agent.cache.files import CacheFiles
-from node.agent.cache.sidecars import SidecarCache
-from node.agent.cache.tokens import SidecarTokens
 from node.agent.checks.manager import CheckManager
 from node.agent.checks.ttl_states import TtlStates
 from node.agent.definitions import CheckDefinition, ServiceDefinition
 from node.agent.external import ExternalChecker, external_check_capabilities
-from node.agent.key_sets import KeySets
-from node.agent.leaf import LeafManager
 from node.agent.local import NODE_ITEM, LocalState, SidecarOrigin
 from node.agent.mesh_reports import MeshReports
-from node.agent.options import AgentOptions
 from node.agent.registrations import NotRegistered, Registrations
 from node.agent.renaming import NodeRenamer
-from node.agent.sidecars import SidecarFeed
 from node.agent.store import AgentStore
 from node.agent.streams.manager import SidecarStreams
 from node.agent.sync import AntiEntropy
 from node.backend import Backend
+from node.config.agent_options import AgentOptions
 from node.config.settings import NodeConfig
 from node.errors import NodeError
 from node.host.data_dir import node_id
 from node.protocol.operator_rpcs import GetAutopilotHealth, RemovePeer, TransferLeader, call_operator
+from node.proxycfg.cache.files import CacheFiles
+from node.proxycfg.cache.sidecars import SidecarCache
+from node.proxycfg.cache.tokens import SidecarTokens
+from node.proxycfg.feed import SidecarFeed
+from node.proxycfg.key_sets import KeySets
+from node.proxycfg.leaf import LeafManager
 from node.queries.external_checks import CAPABILITIES_META
 from node.reads.live_views import Views
 from node.tasks import Tasks

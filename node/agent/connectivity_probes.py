@@ -9,12 +9,12 @@ import asyncio
 import os
 from collections.abc import Sequence
 
-from node.agent.leaf import LeafManager
-from node.agent.listed_instances import instances_query, remote_endpoints
 from node.agent.streams.probes import SidecarProbes
-from node.agent.traffic import endpoints_of
 from node.backend import Backend, backend_of
 from node.protocol.reports import AgentProbeRequest
+from node.proxycfg.leaf import LeafManager
+from node.proxycfg.listed_instances import instances_query, remote_endpoints
+from node.proxycfg.traffic import endpoints_of
 from raftstate.model.address import host_port
 from raftstate.model.catalog import InstanceHealth
 from raftstate.model.clusters import LinkedTrust, split_service_key

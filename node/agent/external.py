@@ -18,8 +18,8 @@ from node.agent.checks.probes import probe_for
 from node.agent.checks.resolving import InternalAddressError, all_addresses, external_addresses
 from node.agent.checks.runner import CheckResult, Probe, run_check
 from node.agent.definitions import CheckDefinition
-from node.agent.options import AgentOptions
 from node.backend import Backend
+from node.config.agent_options import AgentOptions
 from node.errors import NodeError
 from node.input.consul_json import BadJson, convert
 from node.protocol.external_rpcs import AssignedCheck, AssignedChecks, GetAssignedChecks, RemoveInstance, ReportResult

@@ -18,7 +18,6 @@ import msgspec
 
 from node.agent.app_probes import probe_apps
 from node.agent.connectivity_probes import run_probes
-from node.agent.leaf import LeafManager
 from node.agent.local import LocalState, worst
 from node.agent.streams.probes import SidecarProbes
 from node.agent.streams.traffic import REPORT_INTERVAL_S, TrafficReports
@@ -38,6 +37,7 @@ from node.protocol.reports import (
     SidecarState,
     TokenUser,
 )
+from node.proxycfg.leaf import LeafManager
 from node.tasks import Tasks
 from raftstate.model.catalog import CRITICAL, KIND_CONNECT_PROXY, PASSING
 from raftstate.model.sidecar import ProbeResult, Watch

@@ -22,10 +22,10 @@ from node.agent.definitions import (
     sidecar_of,
 )
 from node.agent.local import NO_ORIGIN, LocalCheck, LocalState, SidecarOrigin
-from node.agent.options import AgentOptions
 from node.agent.store import AgentStore, SavedCheck, SavedService
 from node.agent.streams.manager import SidecarStreams
 from node.agent.sync import AntiEntropy
+from node.config.agent_options import AgentOptions
 from node.errors import NodeError, Refused
 from node.host.free_ports import is_free
 from node.queries.server_names import SERVER_SERVICE

@@ -13,8 +13,8 @@ from msgspec.structs import replace
 
 from node.access.readable import can_read_imports
 from node.access.tokens import AccessControl, using_token
-from node.agent.options import AgentOptions
 from node.backend import Backend, QueryResult
+from node.config.agent_options import AgentOptions
 from node.dns.directory import Directory
 from node.dns.dual_stack import wan_tags
 from node.dns.instances import Instances, remote_instances

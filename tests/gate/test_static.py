@@ -39,7 +39,7 @@ PURE = (
     "proxy/http/h1/head.py",
     "proxy/http/h1/parser.py",
     "node/ca/policy.py",
-    "node/agent/upstreams.py",
+    "node/proxycfg/upstreams.py",
 )
 """Given the same input they give the same output on every node and in every simulation: no I/O, clock or chance."""
 IMPURE = {"asyncio", "time", "random", "os", "socket", "ssl", "threading", "subprocess", "secrets"}

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from hypothesis import given
 from hypothesis import strategies as st
 
-from node.agent.upstreams import resolve
+from node.proxycfg.upstreams import resolve
 from proxy.authz import compile_policy
 from raftstate.model.catalog import ServiceInstance, Upstream
 from raftstate.model.identity import Identity

@@ -34,7 +34,7 @@ def web(node: Node) -> ServiceInstance:
 
 
 async def csr_for(backend: Backend, service: str) -> str:
-    from node.agent.leaf_keys import create_csr
+    from node.proxycfg.leaf_keys import create_csr
     from raftstate.model.identity import SpiffeId
 
     domain = (await backend.query("connect.roots")).value["TrustDomain"]

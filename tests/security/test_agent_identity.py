@@ -50,7 +50,7 @@ async def test_a_leaf_that_cannot_be_saved_is_still_used(tmp_path: Path, monkeyp
     def full(path: Path, data: bytes) -> None:
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr("node.agent.leaf.write_private", full)
+    monkeypatch.setattr("node.proxycfg.leaf.write_private", full)
     backend = SigningBackend(TestCa(lifetime_s=1.5))
     await backend.use_root()
     async with serving(tmp_path, backend=backend) as node:

@@ -19,7 +19,7 @@ from cryptography.x509.oid import NameOID
 
 from node.access.tokens import AccessControl
 from node.agent.agent import LocalAgent
-from node.agent.options import AgentOptions
+from node.config.agent_options import AgentOptions
 from node.errors import BadRequest
 from node.http.app import create_app, create_runner
 from node.http.context import HttpOptions

@@ -14,7 +14,7 @@ from node.agent.checks.runner import Probe, run_check, truncate, truncate_with_t
 from node.agent.checks.ttl_states import TtlStates
 from node.agent.definitions import SCRIPTS_DISABLED, CheckDefinition
 from node.agent.local import Item, LocalCheck, LocalState, worst
-from node.agent.options import AgentOptions
+from node.config.agent_options import AgentOptions
 from node.reads.live_views import Views, ViewSet
 from node.tasks import Tasks
 from raftstate.model.catalog import CRITICAL, PASSING, TYPE_MAINTENANCE, Check, is_maintenance

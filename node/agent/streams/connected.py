@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from node.agent.definitions import ServiceDefinition
-from node.agent.sidecars import SidecarFeed
 from node.agent.streams.owner import StreamOwner
+from node.proxycfg.feed import SidecarFeed
 from node.traffic.route_traffic import RouteWindow
 from raftstate.model.external import ExternalState
 from raftstate.model.intention import ENFORCE

@@ -11,8 +11,8 @@ import logging
 
 from node.agent.definitions import CheckDefinition
 from node.agent.local import LocalState
-from node.agent.options import AgentOptions
 from node.agent.streams.connected import ConnectedSidecar, ConnectedSidecars
+from node.config.agent_options import AgentOptions
 from raftstate.model.catalog import CRITICAL, PASSING, TOKEN_CHECK_SUFFIX, WARNING
 from raftstate.model.intention import AUDIT
 from raftstate.model.sidecar import SidecarAck

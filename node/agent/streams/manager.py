@@ -11,8 +11,6 @@ from msgspec.structs import replace
 
 from node.agent.definitions import ServiceDefinition
 from node.agent.local import LocalState, SidecarOrigin
-from node.agent.options import AgentOptions
-from node.agent.sidecars import SidecarFeed
 from node.agent.streams.connected import ConnectedSidecar, for_instance
 from node.agent.streams.exposed_checks import ExposedChecks
 from node.agent.streams.health import StreamHealth
@@ -22,7 +20,9 @@ from node.agent.streams.probes import SidecarProbes
 from node.agent.streams.proxy_logs import ProxyLogs
 from node.agent.streams.registration import SidecarDefinitions, UnknownTarget
 from node.agent.streams.traffic import TrafficReports
+from node.config.agent_options import AgentOptions
 from node.errors import NodeError
+from node.proxycfg.feed import SidecarFeed
 from node.tasks import Tasks
 from raftstate.acl import Authorizer
 from raftstate.model.catalog import ENVOY_NOTE

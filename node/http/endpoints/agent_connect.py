@@ -12,7 +12,6 @@ from aiohttp import web
 from node.access.permissions import service_write
 from node.access.tokens import is_anonymous
 from node.agent.definitions import ServiceDefinition
-from node.agent.sidecars import SidecarFeed
 from node.agent.streams.registration import with_registered_clusters
 from node.errors import Refused
 from node.http.acl.middleware import request_token
@@ -25,6 +24,7 @@ from node.http.permit import PERMISSIONS, PRINCIPAL, TOKEN_WATCHED, require_perm
 from node.http.respond import empty, json_response, query_headers
 from node.http.responses.connect import Authorization, Roots
 from node.http.writing import body_as
+from node.proxycfg.feed import SidecarFeed
 from proxy.authz import compile_policy
 from raftstate.acl import ALLOW_ALL
 from raftstate.model.certificates import Leaf, Revocation

@@ -11,9 +11,9 @@ from typing import Any, TypeVar
 import msgspec
 from aiohttp import web
 
-from node.agent.traffic import default_protocol, protocol_of, sidecar_config, upstream_config
-from node.agent.transparent import with_mode
 from node.http.context import Context
+from node.proxycfg.traffic import default_protocol, protocol_of, sidecar_config, upstream_config
+from node.proxycfg.transparent import with_mode
 from raftstate.model.catalog import CatalogService, InstanceHealth, ServiceInstance, ServiceProxy, Upstream
 
 Entry = Mapping[str, Any]

@@ -11,8 +11,6 @@ from typing import Any
 
 import msgspec
 
-from node.agent.traffic import endpoints_of, mode_of
-from node.agent.transparent import outbound_port
 from node.diagnosis.call_facts import Facts, RecentCalls, Share, Verdict
 from node.diagnosis.evidence import proxies_of
 from node.diagnosis.instance_status import InstanceStatus, gateways_among, instance_status, proxied_id
@@ -36,6 +34,8 @@ from node.http.endpoints.why_remote import (
 from node.http.errors import BadRequest
 from node.http.evidence import probe_apps
 from node.protocol.reports import PROBE, AgentProbeReply, AgentProbeRequest
+from node.proxycfg.traffic import endpoints_of, mode_of
+from node.proxycfg.transparent import outbound_port
 from node.queries.gateways import entries_of
 from node.traffic.merge import time_text
 from node.traffic.older import older_sidecars

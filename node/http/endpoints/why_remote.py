@@ -8,14 +8,14 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from node.agent.listed_instances import instances_query, remote_endpoints
-from node.agent.peer_plans import with_exports
 from node.backend import backend_of
 from node.diagnosis.instance_status import InstanceStatus, Reason
 from node.diagnosis.remote_services import not_trusted
 from node.errors import NodeError
 from node.http.context import Context
 from node.http.endpoints.why_hidden import hidden_nodes
+from node.proxycfg.listed_instances import instances_query, remote_endpoints
+from node.proxycfg.peer_plans import with_exports
 from node.queries.gateways import entries_of
 from raftstate.chain.kinds.exported_services import EXPORTED_SERVICES, NAME
 from raftstate.model.catalog import CRITICAL, STREAM_CHECK, InstanceHealth

@@ -14,8 +14,8 @@ import pytest
 from node.agent import external
 from node.agent.checks.ping import may_ping
 from node.agent.external import ExternalChecker
-from node.agent.options import AgentOptions
 from node.backend import Applied
+from node.config.agent_options import AgentOptions
 from node.errors import Refused
 from node.protocol.external_rpcs import ExternalCheck, ListExternal, RemoveInstance, ReportResult
 from node.queries.external_checks import CAPABILITIES_META, NODE_HEALTH

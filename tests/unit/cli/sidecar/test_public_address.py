@@ -49,7 +49,7 @@ def test_the_registered_address_is_kept_when_the_sidecar_binds_elsewhere() -> No
 async def test_a_sidecar_also_listens_in_the_ip_family_of_the_wan_address(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, lan: str, wan: str, expected: str
 ) -> None:
-    monkeypatch.setattr("node.agent.options.HAS_IPV6", True)
+    monkeypatch.setattr("node.config.agent_options.HAS_IPV6", True)
     async with serving(tmp_path, address=lan, wan_address=wan) as node:
         await node.put("/v1/agent/service/register", {"Name": "web", "Port": 80})
         async with node.http.get(f"{node.url}/v1/agent/service/web") as response:

@@ -20,7 +20,7 @@ from cli.sidecar.startup import RetryingApi
 from tests.support import fake_agent
 from tests.support.http_api import eventually
 from tests.unit.cli.sidecar.test_startup import UNVERIFIED
-from tests.unit.node.agent.test_sidecar_cache import STARTING, Servers, agent, opened, section, sections
+from tests.unit.node.proxycfg.test_sidecar_cache import STARTING, Servers, agent, opened, section, sections
 
 SERVICES = json.dumps({"web-sidecar-proxy": {"Port": 20000, "Proxy": {"DestinationServiceName": "web"}}}).encode()
 

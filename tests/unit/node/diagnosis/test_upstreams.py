@@ -8,11 +8,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from node.agent.transparent import shared_addresses
 from node.diagnosis.evidence import Evidence, proxies_of
 from node.diagnosis.mesh_gateways import relay_findings
 from node.diagnosis.problems import Mesh
 from node.diagnosis.report import Report, diagnose
+from node.proxycfg.transparent import shared_addresses
 from node.traffic.merge import time_text
 from raftstate.model.observations import (
     ClusterRelay,

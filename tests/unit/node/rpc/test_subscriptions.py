@@ -10,12 +10,12 @@ from typing import Any, cast
 
 import pytest
 
-from node.agent.plan_instances import PlanInstances
 from node.backend import ViewEvent
 from node.client import subscriptions
 from node.client.backend import RpcBackend
 from node.config.settings import Limits
 from node.protocol import wire
+from node.proxycfg.plan_instances import PlanInstances
 from node.reads.live_views import Views, ViewSet
 from node.rpc import subscription_queue
 from node.rpc.client import ClientConnection

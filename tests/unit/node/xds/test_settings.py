@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from node.agent.traffic import sidecar_config, upstream_config
+from node.proxycfg.traffic import sidecar_config, upstream_config
 from node.xds import messages, types
 from node.xds.resources import Resources, resources
 from node.xds.settings import ClusterSettings

@@ -1,0 +1,243 @@
+"""The external services of a terminating gateway, built from views of the catalog."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
+from typing import Any, NamedTuple
+
+import msgspec
+
+from node.proxycfg.jwt_providers import required_by_intentions
+from node.proxycfg.request_rules import RequestRules
+from node.proxycfg.traffic import default_protocol, mode_of, sidecar_config
+from node.reads.live_views import View, ViewSet
+from raftstate.chain.destination import stored_destination
+from raftstate.model.catalog import CRITICAL, KIND_TYPICAL, Check, InstanceHealth, Node
+from raftstate.model.external import ExternalEndpoint, ExternalService, ExternalTls, GatewayLink
+from raftstate.model.intention import Intention, by_precedence
+from raftstate.model.jwt import JwtRequirement
+from raftstate.model.keyed_changes import changed_items
+from raftstate.model.plan import HTTP_PROTOCOLS
+from raftstate.model.sidecar import SidecarUpstream
+
+HTTPS_PORT = 443
+Entry = Mapping[str, Any]
+
+
+class _Views(NamedTuple):
+    """The views of one service."""
+
+    instances: View
+    defaults: View
+    intentions: View
+
+
+class ExternalServices:
+    """Watches the services in one gateway's entry, and rebuilds a service only if its views change."""
+
+    def __init__(self, gateway: str, view_set: ViewSet) -> None:
+        self._view_set = view_set
+        self._links = view_set.acquire("gateway.services", {"gateway": gateway})
+        self._agents, self._nodes = view_set.acquire("health.agents"), view_set.acquire("catalog.nodes")
+        self._linked: dict[str, GatewayLink] = {}
+        self._views: dict[str, tuple[_Views, list[Callable[[], None]]]] = {}
+        """The views of each service, with the function that unsubscribes from each view."""
+        self._peer_intentions: dict[str, tuple[View, Callable[[], None]]] | None = None
+        """Like ``_views``, for the intentions of peers (`node.proxycfg.peer_intentions`); None without peers."""
+        self._stale: set[str] = set()
+        self._proxy_defaults: Entry | None = None
+        self._by_name: dict[str, ExternalService] = {}
+        self._jwts: dict[str, tuple[JwtRequirement, ...]] = {}
+        """The JWT requirements of each service whose intentions have any."""
+        self._services: tuple[ExternalService, ...] | None = None
+        self._hosts: tuple[str, ...] = ()
+        self._hosts_are_current: Callable[[], bool] = lambda: False
+
+    def hosts(self) -> tuple[str, ...] | None:
+        """Return the addresses of the mesh's hosts (nodes with an agent); None until they are known."""
+        if not (self._agents.is_loaded and self._nodes.is_loaded):
+            return None
+        if not self._hosts_are_current():
+            same_agents, same_nodes = self._agents.unchanged_check(), self._nodes.unchanged_check()
+            self._hosts_are_current = lambda: same_agents() and same_nodes()
+            agent_nodes = {check.node for check in self._agents.typed(Check)}
+            rows = [node for node in self._nodes.typed(Node) if node.node in agent_nodes]
+            addresses = {address for node in rows for address in (node.address, *node.tagged_addresses.values())}
+            self._hosts = tuple(sorted(addresses - {""}))
+        return self._hosts
+
+    def watch_peers(self, has_peers: bool) -> None:
+        """Start or stop watching the intentions of peers."""
+        if has_peers != (self._peer_intentions is not None):
+            for service in tuple(self._peer_intentions or ()):
+                self._release_peer_intentions(service)
+            self._peer_intentions = {} if has_peers else None
+            for service in self._views:
+                self._acquire_peer_intentions(service)
+            self._stale.update(self._views)
+
+    def includes(self, service: str) -> bool:
+        """Whether the gateway forwards to this external service."""
+        return self._links.is_loaded and service in self._links.by_key(GatewayLink)
+
+    def services(
+        self, proxy_defaults: Entry | None, rules: RequestRules, *, omit_unknown: bool = False
+    ) -> tuple[ExternalService, ...] | None:
+        """Return the services sorted by name; None until all are known, unless ``omit_unknown`` is set."""
+        if not self._links.is_loaded:
+            return None
+        self._set_links(self._links.by_key(GatewayLink))
+        self._stale.update(name for name in rules.changed_services() if name in self._linked)
+        if proxy_defaults is not self._proxy_defaults:
+            self._proxy_defaults = proxy_defaults
+            self._stale.update(self._linked)
+        known = [
+            name
+            for name in self._stale
+            if all(view.is_loaded for view in (*self._views[name][0], *self._peer_views(name)))
+        ]
+        if len(known) < len(self._stale) and not omit_unknown:
+            return None
+        for name in known:
+            self._stale.remove(name)
+            if (service := self._build(name, rules)) != self._by_name.get(name):
+                self._by_name[name], self._services = service, None
+                if requirements := required_by_intentions(service.intentions):
+                    self._jwts[name] = requirements
+                else:
+                    self._jwts.pop(name, None)
+        if self._services is None:
+            self._services = tuple(map(self._by_name.__getitem__, sorted(self._by_name)))
+        return self._services
+
+    def jwt_requirements(self) -> Iterable[JwtRequirement]:
+        """Return the JWT requirements in the intentions of the services."""
+        return itertools.chain.from_iterable(self._jwts.values())
+
+    def close(self) -> None:
+        """Stop watching the services."""
+        self._set_links({})
+
+    def _build(self, name: str, rules: RequestRules) -> ExternalService:
+        views, _ = self._views[name]
+        defaults, instances = views.defaults.row, views.instances.typed(InstanceHealth)
+        intentions = tuple(
+            row for view in (views.intentions, *self._peer_views(name)) for row in view.typed(Intention)
+        )
+        service = service_of(self._linked[name], instances, defaults, intentions, self._proxy_defaults)
+        return msgspec.structs.replace(service, limits=rules.limits(name, defaults), tests=rules.tests(name))
+
+    def _set_links(self, links: dict[str, GatewayLink]) -> None:
+        before, self._linked = self._linked, links
+        for name, link in changed_items(before, links).items():
+            if link is None:
+                self._release(name)
+                continue
+            if name not in self._views:
+                self._acquire(name)
+            self._stale.add(name)
+
+    def _acquire(self, service: str) -> None:
+        acquire = self._view_set.acquire
+        views = _Views(
+            acquire("health.service", {"service": service}),
+            acquire("config.get", {"kind": "service-defaults", "name": service}),
+            acquire("intentions.match", {"by": "destination", "name": service}),
+        )
+        self._views[service] = views, [view.listen(partial(self._stale.add, service)) for view in views]
+        self._acquire_peer_intentions(service)
+
+    def _peer_views(self, service: str) -> tuple[View, ...]:
+        return () if self._peer_intentions is None else (self._peer_intentions[service][0],)
+
+    def _acquire_peer_intentions(self, service: str) -> None:
+        if self._peer_intentions is not None:
+            view = self._view_set.acquire("intentions.peers", {"name": service})
+            self._peer_intentions[service] = view, view.listen(partial(self._stale.add, service))
+
+    def _release_peer_intentions(self, service: str) -> None:
+        if self._peer_intentions is not None:
+            view, stop_listening = self._peer_intentions.pop(service)
+            stop_listening()
+            self._view_set.release(view)
+
+    def _release(self, service: str) -> None:
+        self._release_peer_intentions(service)
+        for view, stop_listening in zip(*self._views.pop(service), strict=True):
+            stop_listening()
+            self._view_set.release(view)
+        self._stale.discard(service)
+        self._by_name.pop(service, None)
+        self._jwts.pop(service, None)
+        self._services = None
+
+
+def without_gateways(upstream: SidecarUpstream) -> SidecarUpstream:
+    """Adapt an upstream for a proxy that cannot use terminating gateways: Envoy, or an older sidecar.
+
+    If the upstream includes an external service, it is replaced by an error.
+    """
+    instances = itertools.chain(upstream.endpoints, *upstream.targets.values())
+    if (external := next((instance for instance in instances if instance.gateway), None)) is None:
+        return upstream
+    text = (
+        f"{external.service} is an external service, and only a current Lictor sidecar can reach it through the "
+        f"terminating gateway {external.gateway}; restart an older sidecar, or replace Envoy with a Lictor sidecar"
+    )
+    return msgspec.structs.replace(upstream, error=text, endpoints=(), plan=None, targets={})
+
+
+def service_of(
+    link: GatewayLink,
+    instances: tuple[InstanceHealth, ...],
+    defaults: Entry | None,
+    intentions: tuple[Intention, ...],
+    proxy_defaults: Entry | None,
+) -> ExternalService:
+    """Return the gateway's configuration for one external service."""
+    protocol = default_protocol(defaults, proxy_defaults) or "tcp"
+    endpoints, destination = external_endpoints_of(instances, defaults), stored_destination(defaults)
+    tls = tls_of(link, protocol, endpoints)
+    return ExternalService(
+        name=link.service,
+        protocol=protocol,
+        endpoints=endpoints,
+        by_name=destination is not None and tls is None and protocol == "tcp" and destination.has_multiple_hosts,
+        has_destination=destination is not None,
+        tls=tls,
+        keeps_host=link.disable_auto_host_rewrite,
+        intentions=by_precedence(intentions),
+        mode=mode_of(defaults, proxy_defaults),
+        config=sidecar_config({}, defaults, proxy_defaults),
+    )
+
+
+def external_endpoints_of(
+    instances: tuple[InstanceHealth, ...], defaults: Entry | None
+) -> tuple[ExternalEndpoint, ...]:
+    """Return a service's endpoints: its healthy instances and the addresses in its ``Destination``.
+
+    If no instance is healthy, all that are not in maintenance mode are used.
+    """
+    candidates = [
+        row for row in instances if row.service.kind == KIND_TYPICAL and row.service.port and not row.in_maintenance()
+    ]
+    healthy = [row for row in candidates if row.status() != CRITICAL]
+    endpoints = {ExternalEndpoint(row.dial_address(), row.service.port): None for row in healthy or candidates}
+    if (destination := stored_destination(defaults)) is not None:
+        endpoints |= {ExternalEndpoint(address, destination.port): None for address in destination.addresses}
+    return tuple(endpoints)
+
+
+def tls_of(link: GatewayLink, protocol: str, endpoints: tuple[ExternalEndpoint, ...]) -> ExternalTls | None:
+    """Return the TLS origination settings for a service; None to forward the caller's bytes unchanged.
+
+    TLS is used if the entry has ``CAFile``, ``CertFile`` or ``SNI``, or for HTTP on port 443. Consul uses it only
+    with ``CAFile``.
+    """
+    is_https = protocol in HTTP_PROTOCOLS and any(endpoint.port == HTTPS_PORT for endpoint in endpoints)
+    if not (link.ca_file or link.cert_file or link.sni or is_https):
+        return None
+    return ExternalTls(link.ca_file, link.cert_file, link.key_file, link.sni)

@@ -1,0 +1,273 @@
+"""The configuration stream of one sidecar: when its sections (`node.proxycfg.sections`) are sent.
+
+A change in a view is sent in the next event loop iteration. A section is sent when it differs from the version sent
+last. A section is omitted if it is not known yet because no server was reached. The sidecar then keeps its own copy.
+A sidecar that starts without servers has no copy, so it gets the known upstreams, and the others fail closed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import AsyncGenerator, Callable, Iterable
+from typing import Any
+
+import msgspec
+
+from node.config.agent_options import AgentOptions
+from node.proxycfg.cache.sidecars import SidecarViews
+from node.proxycfg.key_sets import KeySets
+from node.proxycfg.leaf import LeafEntry, LeafManager
+from node.proxycfg.sections import SidecarSections
+from node.proxycfg.sent import SentConfig
+from node.tasks import wait_for_event
+from raftstate.model.catalog import ServiceInstance
+from raftstate.model.expose import Expose
+from raftstate.model.observations import ConfigError, Dependencies, UpstreamState
+from raftstate.model.request_limits import LimitShare
+from raftstate.model.sidecar import ProbeRequest, SidecarUpdate, Watch
+from raftstate.model.sidecar_changes import DeltaEncoder
+
+log = logging.getLogger("lictor.agent")
+
+FIRST_UPDATE_WAIT_S = 3.0
+"""How long the first update waits for all sections; after that it is sent with the known sections."""
+PROVIDERS_WAIT_S = 0.25
+"""How long an update waits for the JWT providers that it requires. Without them, valid JWTs are rejected."""
+
+DEMAND_REPORT_INTERVAL_S = 0.5
+"""How often a sidecar reports its demand on shared rate limits."""
+
+
+class SidecarFeed:
+    """The updates for one sidecar. ``close`` ends them, and all views are released when `updates` exits."""
+
+    def __init__(
+        self,
+        options: AgentOptions,
+        views: SidecarViews,
+        leaves: LeafManager,
+        row: ServiceInstance,
+        exposed: Expose = Expose(),  # noqa: B008 - frozen
+        *,
+        key_sets: KeySets,
+        gateway: str = "",
+    ) -> None:
+        """``gateway`` is the kind of gateway, or empty for a sidecar."""
+        self._options, self._views = options, views
+        self._wake = asyncio.Event()
+        self.sections = SidecarSections(options, views, leaves, row, exposed, key_sets, gateway, self._wake.set)
+        self.sent = SentConfig()
+        self.watch: Watch | None = None
+        """What the sidecar is asked to report; None if the sidecar sends no reports."""
+        self.reports_observations = False
+        """Whether the sidecar reports its own failures. Envoy and releases before 0.4.0 do not."""
+        self.is_older_release = False
+        """Whether the sidecar runs an older release."""
+        self.config_errors: Callable[[], tuple[ConfigError, ...]] = tuple
+        """Returns the parts of the configuration that are not in effect in an Envoy."""
+        self._delta_encoder = DeltaEncoder()
+        self._shares: tuple[LimitShare, ...] = ()
+        """The sidecar's part of each shared rate limit."""
+        self._probe_requests: list[ProbeRequest] = []
+        """Probe requests that have yet to be sent to the sidecar."""
+        self._closed = False
+        self._is_registered = True
+        self.token_error = ""
+        """Why the sidecar's ACL token was rejected; empty while the token is valid."""
+        self._suspended = asyncio.Event()
+        self._takes_over = False
+        self._was_complete = False
+        """Whether all sections have been fully known at some point."""
+        self._missing = ""
+        """The views that were last logged as missing."""
+        self._version = 0
+        self._updated_at = time.monotonic()
+        self._config_version = 0
+        """Version of the last update that changed the configuration."""
+        self.is_replaced = False
+        """Whether the process is draining after a reload. Its configuration is then not cached."""
+
+    @property
+    def unsupported_clusters(self) -> str:
+        """The calls between clusters that fail because the sidecar does not support them; empty if there are none."""
+        if self.sections.supports_clusters or not self.sent.by_name:
+            return ""
+        return self.sections.describe_cluster_calls()
+
+    @property
+    def exposes_checks(self) -> bool:
+        """Whether the registration or the defaults set ``Expose.Checks``."""
+        has_entries = "self" in self.sent.by_name  # their views do not exist until the feed runs
+        return self.sections.exposes_checks(with_defaults=has_entries)
+
+    def dependencies(self) -> Dependencies:
+        """Return the state of the upstreams, listeners and JWT providers in the sidecar's configuration."""
+        upstreams = [item for item in self.sent.upstreams() if not (item.mirror_only or item.loopback_port)]
+        return Dependencies(
+            tuple(
+                UpstreamState(upstream.name, upstream.destination, upstream.error, on_demand=upstream.on_demand)
+                for upstream in upstreams
+            ),
+            {item.name: item.problem for item in self.sent.by_name.get("jwt_providers", ())},
+            self.sections.providers.refresh_errors(),
+            unreadable=self.sections.transparent.unreadable(),
+            local_only=not self.sections.supports_clusters and bool(self.sent.by_name),
+            narrow_token=self.sections.transparent.has_narrow_token,
+            config_errors=self.config_errors(),
+        )
+
+    @property
+    def version(self) -> int:
+        """Version of the last update."""
+        return self._version
+
+    def is_current(self, applied: int) -> bool:
+        """Whether a sidecar that has applied this version has the current configuration."""
+        return applied >= self._config_version
+
+    def update(self, row: ServiceInstance, exposed: Expose) -> None:
+        """Apply a changed registration. The sidecar still belongs to the same instance."""
+        if row.proxy is not None:
+            self.sections.update(row, row.proxy, exposed)
+            self._wake.set()
+
+    def refresh(self) -> None:
+        """Send changed sections now."""
+        self._wake.set()
+
+    def set_shares(self, shares: tuple[LimitShare, ...]) -> None:
+        """Send the sidecar its part of each shared rate limit."""
+        if shares != self._shares:
+            self._shares = shares
+            self._wake.set()
+
+    def request_probes(self, request: ProbeRequest) -> None:
+        """Ask the sidecar to run probes."""
+        self._probe_requests.append(request)
+        self._wake.set()
+
+    def close(self, *, deregistered: bool = False) -> None:
+        """End the stream. If ``deregistered``, the last update tells the sidecar that it was deregistered."""
+        self._closed = True
+        self._is_registered = self._is_registered and not deregistered
+        self._wake.set()
+
+    def suspend(self, token_error: str) -> None:
+        """End the stream because the sidecar's ACL token is no longer valid.
+
+        The last update makes the sidecar reject incoming calls, because it can no longer learn of revoked intentions.
+        """
+        self.token_error = token_error
+        self._suspended.set()
+        self.close(deregistered=True)
+
+    async def until_suspended(self) -> str:
+        """Wait until the stream is suspended, and return ``token_error``."""
+        await self._suspended.wait()
+        return self.token_error
+
+    def mark_starting(self, *, takes_over: bool) -> None:
+        """Record that the sidecar has no configuration yet, so that the cache is used if no server is reachable.
+
+        ``takes_over`` means that the sidecar replaces a process that is still serving. It then gets no configuration
+        until all sections are known.
+        """
+        self._views.is_starting, self._takes_over = True, takes_over
+
+    def refetch_keys(self, providers: Iterable[str]) -> None:
+        """Refetch the JWKS of providers for which the sidecar received JWTs signed by unknown keys."""
+        self.sections.providers.request_refetch(providers)
+
+    async def updates(self) -> AsyncGenerator[SidecarUpdate, None]:
+        """Yield the updates: first all sections, then changed ones, and an empty update as a heartbeat."""
+        leaf = self.sections.leaf_entry()
+        leaf.refcount += 1
+        stop_leaf = leaf.listen(self._wake.set)
+        try:
+            self.sections.open(leaf)
+            deadline = asyncio.get_running_loop().time() + FIRST_UPDATE_WAIT_S
+            providers_deadline: float | None = None
+            while not self._closed:
+                self._wake.clear()
+                now = asyncio.get_running_loop().time()
+                partial = now >= deadline and self._accepts_partial
+                sections = self._sections(leaf, partial=partial)
+                missing = self._views.describe_missing() if partial else ""
+                self._log_missing(missing)
+                complete = not missing and all(value is not None for value in sections.values())
+                if complete:
+                    if not self.is_replaced:
+                        self._views.complete(self.sections.transparent.wanted)
+                    self._was_complete = True
+                if not self.sent.by_name and (not complete or self.sections.has_pending_certificates):
+                    if now < deadline:
+                        await wait_for_event(self._wake, deadline - now)
+                        continue
+                    if self._takes_over:
+                        sections = {}
+                if self.sent.by_name and sections.get("intentions") is not None and sections["jwt_providers"] is None:
+                    providers_deadline = providers_deadline or now + PROVIDERS_WAIT_S
+                    if now < providers_deadline:
+                        await wait_for_event(self._wake, providers_deadline - now)
+                        continue
+                else:
+                    providers_deadline = None
+                changed_sections = {
+                    name: value
+                    for name, value in sections.items()
+                    if value is not None and self.sent.by_name.get(name, msgspec.UNSET) != value
+                }
+                if changed_sections:
+                    self.sent.by_name.update(changed_sections)
+                    yield self._delta_encoder.encode_delta(self._update(changed_sections), self.sections.accepts)
+                    continue
+                if self._probe_requests:
+                    probes, self._probe_requests = tuple(self._probe_requests), []
+                    yield self._update({"probes": probes})
+                    continue
+                delay_s = self._options.heartbeat_s
+                if self.watch is not None:
+                    delay_s = min(delay_s, self.watch.every_s)  # reports arrive with the acknowledgements
+                    if any(limit.shared for limit in self.sent.limits):
+                        delay_s = min(delay_s, DEMAND_REPORT_INTERVAL_S)
+                # Count from the last update: changes that send nothing must not postpone the heartbeat.
+                delay_s -= time.monotonic() - self._updated_at
+                if (delay_s <= 0 or not await wait_for_event(self._wake, delay_s)) and not self._closed:
+                    yield self._update({})
+            if not self._is_registered:
+                yield self._update({"registered": False, "token_error": self.token_error or None})
+        finally:
+            stop_leaf()
+            leaf.refcount -= 1
+            await self.sections.close()
+
+    @property
+    def _accepts_partial(self) -> bool:
+        """Whether no process has a better configuration than an incomplete one, and no server can complete it."""
+        return not self._was_complete and not self._takes_over and self._views.is_starting_offline
+
+    def _log_missing(self, missing: str) -> None:
+        if missing and missing != self._missing:
+            log.warning(
+                "%s is starting without a server, and the agent's cache is incomplete. Traffic that depends on the "
+                "missing data is rejected until a server is reachable. Waiting for: %s",
+                self.sections.proxy_id,
+                missing,
+            )
+        self._missing = missing
+
+    def _sections(self, leaf: LeafEntry, *, partial: bool) -> dict[str, Any]:
+        return {
+            **self.sections.build(leaf, partial=partial),
+            **({"shares": self._shares} if self._shares or self.sent.by_name.get("shares") else {}),
+            **({"watch": self.watch} if self.watch is not None else {}),
+        }
+
+    def _update(self, sections: dict[str, Any]) -> SidecarUpdate:
+        self._version += 1
+        self._updated_at = time.monotonic()
+        if sections.keys() - {"watch", "probes", "shares"}:
+            self._config_version = self._version
+        return SidecarUpdate(version=self._version, **sections)

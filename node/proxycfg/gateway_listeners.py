@@ -1,0 +1,128 @@
+"""A gateway's ingress listeners, from its ``api-gateway`` entry. Each is represented as an upstream."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+import msgspec
+
+from node.config.agent_options import AgentOptions
+from node.proxycfg.gateway_certificates import GatewayCertificates
+from node.proxycfg.gateway_challenges import GatewayChallenges
+from node.proxycfg.upstream_feed import UpstreamFeed
+from node.reads.live_views import View, ViewSet
+from raftstate.chain.ingress import CONSUL_DOMAIN, INGRESS, certificate_hosts, ingress_names, listeners_of
+from raftstate.chain.kinds.api_gateway import API_GATEWAY, GatewayEntry, Listener
+from raftstate.chain.listener_name import listener_service
+from raftstate.model.acme import AcmeChallenge
+from raftstate.model.catalog import Upstream
+from raftstate.model.identity import Identity
+from raftstate.model.sidecar import GatewayListener, ListenerCertificate, ListenerTls
+from raftstate.model.sidecar_changes import certificates_of
+
+ALL_IPV4 = "0.0.0.0"
+
+
+def ingress_listener(
+    listener: Listener, certificates: tuple[ListenerCertificate, ...], challenges: tuple[AcmeChallenge, ...] = ()
+) -> GatewayListener:
+    """Return the configuration that a gateway needs to serve a listener with these certificates."""
+    tls = listener.tls if listener.uses_tls and not listener.is_passthrough else None
+    return GatewayListener(
+        tls=ListenerTls(
+            certificates, tls.min_version, tls.max_version, tls.cipher_suites, tls.client_validation, tls.alpn
+        )
+        if tls is not None
+        else None,
+        head_bytes_max=listener.max_request_headers_kb * 1024,
+        trusted_proxies=listener.trusted_proxies,
+        challenges=challenges,
+        hostname=listener.host_pattern,
+        tls_passthrough=listener.is_passthrough,
+        accept_proxy_protocol=listener.accepts_proxy_protocol,
+        send_proxy_protocol=listener.proxy_protocol.send if listener.proxy_protocol is not None else "",
+    )
+
+
+class GatewayListeners:
+    """Watches one gateway's configuration entry."""
+
+    def __init__(
+        self,
+        source: Identity,
+        address: str,
+        options: AgentOptions,
+        view_set: ViewSet,
+        certificates: GatewayCertificates,
+        require_hosts: Callable[[frozenset[str]], None],
+    ) -> None:
+        """``source`` is the gateway's identity. Its listeners bind to ``address``, or to all addresses if empty.
+
+        ``require_hosts`` requests a leaf certificate that also covers the given hosts.
+        """
+        self._require_hosts = require_hosts
+        self._certificates, self._challenges = certificates, GatewayChallenges(view_set)
+        self._source, self._address, self._options, self._view_set = source, address, options, view_set
+        self._entry: View = view_set.acquire("config.get", {"kind": API_GATEWAY.name, "name": source.service})
+        self._ingress_entry: View = view_set.acquire("config.get", {"kind": INGRESS, "name": source.service})
+        self._feeds: dict[str, tuple[Listener, UpstreamFeed]] = {}
+        self._retained: GatewayEntry | None = None
+
+    @property
+    def is_loaded(self) -> bool:
+        """Whether the entry has been received, or is known not to exist."""
+        return self._entry.is_loaded and self._ingress_entry.is_loaded
+
+    def feeds(self) -> Iterable[UpstreamFeed]:
+        """Return the upstream of each listener."""
+        spec = self._spec()
+        before, self._feeds = self._feeds, {}
+        for listener in self._challenges.listeners_of(spec):
+            existing = before.get(listener.name)
+            if existing is None or existing[0].port != listener.port:
+                existing = listener, self._new_feed(listener)
+            else:
+                del before[listener.name]
+            certificates = self._certificates.for_listener(listener)
+            if certificates is None:  # keep serving the current certificates until the new keys arrive
+                certificates = certificates_of(existing[1].listener)
+            settings = ingress_listener(listener, certificates, self._challenges.pending())
+            existing[1].listener = msgspec.structs.replace(settings, also_ipv6=not self._address)
+            self._feeds[listener.name] = listener, existing[1]
+        for _, feed in before.values():
+            feed.close()
+        return [feed for _, feed in self._feeds.values()]
+
+    def _spec(self) -> GatewayEntry:
+        if self._entry.row is None and self._ingress_entry.row is not None:
+            spec, hosts = self._ingress_entry.memo("listeners", self._ingress_gateway_listeners)
+        else:
+            spec, hosts = self._entry.memo("listeners", self._api_gateway_listeners)
+        self._require_hosts(hosts)
+        if spec is not self._retained:
+            self._retained = spec
+            self._certificates.retain(spec.listeners)
+        return spec
+
+    def _api_gateway_listeners(self) -> tuple[GatewayEntry, frozenset[str]]:
+        return msgspec.convert(self._entry.row or {}, GatewayEntry), frozenset()
+
+    def _ingress_gateway_listeners(self) -> tuple[GatewayEntry, frozenset[str]]:
+        """Return the listeners of the ``ingress-gateway``, and the hosts that its leaf certificate must cover."""
+        spec = msgspec.convert(listeners_of(self._source.service, self._ingress_entry.row), GatewayEntry)
+        hosts = certificate_hosts(self._ingress_entry.row)
+        wildcard, _ = ingress_names(CONSUL_DOMAIN, self._options.datacenter)
+        return spec, frozenset() if hosts is None else frozenset((*hosts, wildcard))
+
+    async def close(self) -> None:
+        """Stop fetching keys."""
+        await self._certificates.close()
+
+    def _new_feed(self, listener: Listener) -> UpstreamFeed:
+        upstream = Upstream(
+            destination_name=listener_service(self._source.service, listener.name),
+            upstream_name=listener.name or f"port {listener.port}",
+            local_bind_address=self._address or ALL_IPV4,
+            local_bind_port=listener.port,
+        )
+        return UpstreamFeed(upstream, self._source, 0, self._options, self._view_set)

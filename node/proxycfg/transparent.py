@@ -1,0 +1,278 @@
+"""The transparent proxy part of a sidecar's configuration: its settings, and the upstreams created on demand."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from ipaddress import ip_address
+from typing import Any
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from node.config.agent_options import AgentOptions
+from node.proxycfg.upstream_feed import UpstreamFeed
+from node.reads.live_views import View, ViewSet
+from raftstate.acl import ALLOW_ALL, READ, Authorizer
+from raftstate.chain.kinds.mesh import is_mesh_only
+from raftstate.chain.transparent import transparent_proxy_of
+from raftstate.model.address import LOOPBACK, host_port, is_ip
+from raftstate.model.catalog import ServiceProxy, Upstream
+from raftstate.model.clusters import federated_datacenter, peer_of, split_qualified_name
+from raftstate.model.sidecar import Endpoint, SidecarUpstream, settings_of
+from raftstate.model.transparent import (
+    AMBIGUOUS,
+    DEFAULT_OUTBOUND_PORT,
+    DNS_PORT_KEY,
+    ON_DEMAND_MAX,
+    TRANSPARENT,
+    MeshService,
+    TransparentConfig,
+    TransparentProxy,
+    instance_on_node,
+    parse_upstream_name,
+    restriction,
+)
+from raftstate.model.wording import join_names
+
+Entry = Mapping[str, Any] | None
+NewFeed = Callable[[Upstream, ViewSet], UpstreamFeed]
+Configure = Callable[[UpstreamFeed], SidecarUpstream | None]
+UNREADABLE_MAX = 100
+SHARED_ADDRESSES_MAX = 5
+_UNNAMED_SERVICE = "\0"
+_WILDCARDS = {"0.0.0.0": LOOPBACK, "::": "::1"}
+
+
+def with_mode(proxy: ServiceProxy, defaults: Entry, proxy_defaults: Entry) -> ServiceProxy:
+    """Return a proxy with the entries' ``Mode`` and ``TransparentProxy``. Registered values take precedence."""
+    entries = [entry for entry in (defaults, proxy_defaults) if entry]
+    settings = (proxy.transparent, *map(transparent_proxy_of, entries))
+    merged = TransparentProxy(
+        next(filter(None, (item.outbound_listener_port for item in settings)), 0),
+        any(item.dialed_directly for item in settings),
+    )
+    mode = next(filter(None, (proxy.mode, *(entry.get("Mode") for entry in entries))), "")
+    return replace(proxy, mode=mode, transparent_proxy=merged if merged != TransparentProxy() else UNSET)
+
+
+def outbound_port(proxy: ServiceProxy, defaults: Entry, proxy_defaults: Entry) -> int:
+    """Return a proxy's outbound listener port, or 0 in direct mode."""
+    proxy = with_mode(proxy, defaults, proxy_defaults)
+    return proxy.transparent.outbound_listener_port or DEFAULT_OUTBOUND_PORT if proxy.mode == TRANSPARENT else 0
+
+
+class TransparentFeed:
+    """Watches the virtual addresses and the on-demand upstreams, while the proxy is in transparent mode."""
+
+    def __init__(
+        self,
+        options: AgentOptions,
+        view_set: ViewSet,
+        new_feed: NewFeed,
+        wake: Callable[[], None],
+    ) -> None:
+        self._options, self._view_set, self._wake = options, view_set, wake
+        self.enabled = False
+        """Whether the proxy supports transparent mode. Gateways and older sidecars do not."""
+        self.authorizer: Callable[[], Authorizer] = lambda: ALLOW_ALL
+        """Returns the current permissions of the sidecar's ACL token."""
+        self.wanted: tuple[str, ...] = ()
+        """The names of the on-demand upstreams."""
+        self._new_feed = new_feed
+        self._upstreams: dict[str, _OnDemand] = {}
+        self._last_inputs: object = None
+        self._addresses: View | None = None
+        self._visible: tuple[object, object, tuple[MeshService, ...]] = (None, None, ())
+        """The services that the token may read, and the rows and authorizer that they were selected from."""
+        self._restricted: tuple[str, ...] = ()
+        self._restricted_ports: tuple[int, ...] = ()
+
+    def want(self, names: Iterable[str]) -> None:
+        """Replace the on-demand upstreams; see :func:`raftstate.model.transparent.upstream_name`."""
+        wanted = tuple(dict.fromkeys(names))[:ON_DEMAND_MAX]
+        if wanted != self.wanted:
+            self.wanted = wanted
+            self._wake()
+
+    def config(
+        self, proxy: ServiceProxy, defaults: Entry, proxy_defaults: Entry, mesh: Entry
+    ) -> TransparentConfig | None:
+        """Return the section; None while the addresses are not known."""
+        port = outbound_port(proxy, defaults, proxy_defaults) if self.enabled else 0
+        if not port:
+            if self._addresses is not None:
+                self._view_set.release(self._addresses)
+            self._addresses = None
+            return TransparentConfig()
+        if self._addresses is None:
+            self._addresses = self._view_set.acquire("catalog.virtual_addresses")
+        if not self._addresses.is_loaded:
+            return None
+        options = self._options
+        dns_port = str(
+            {**settings_of((proxy_defaults or {}).get("Config")), **settings_of(proxy.config)}.get(DNS_PORT_KEY)
+        )
+        address = next(iter(options.dns_addresses), "")
+        services = self._visible_services(self._addresses.typed(MeshService))
+        return TransparentConfig(
+            outbound_port=port,
+            dns_port=int(dns_port) if dns_port.isdecimal() and int(dns_port) <= 65535 else 0,
+            mesh_destinations_only=is_mesh_only(mesh),
+            services=services,
+            restricted=self._restricted,
+            restricted_ports=self._restricted_ports,
+            domains=options.dns_domains,
+            agent_dns=(_WILDCARDS.get(address, address), options.dns_port) if address else None,
+            agent_ports=options.api_ports,
+            agent_on_loopback=options.api_on_loopback,
+        )
+
+    def _visible_services(self, rows: tuple[MeshService, ...]) -> tuple[MeshService, ...]:
+        token = self.authorizer()
+        if self._visible[0] is not rows or self._visible[1] is not token:
+            visible = (row for row in rows if token.allows("service", row.service, READ))
+            self._visible = rows, token, tuple(replace(row, create_index=0, modify_index=0) for row in visible)
+            hidden = [row for row in rows if not token.allows("service", row.service, READ)]
+            self._restricted = tuple(sorted({item for row in hidden for item in _restrictions(row)}))
+            self._restricted_ports = tuple(sorted({row.port for row in hidden if row.hosts}))
+        return self._visible[2]
+
+    @property
+    def has_narrow_token(self) -> bool:
+        """Whether the proxy is in transparent mode, and its token may not read a service that no rule names."""
+        return self.is_active and not self.authorizer().allows("service", _UNNAMED_SERVICE, READ)
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the proxy is in transparent mode."""
+        return self._addresses is not None
+
+    def unreadable(self) -> tuple[str, ...]:
+        """Return some of the services that the app cannot call because the token may not read them."""
+        if self._addresses is None:
+            return ()
+        rows, visible = self._addresses.typed(MeshService), self._visible[2]
+        hidden = {row.name for row in rows} - {row.name for row in visible} if len(visible) < len(rows) else ()
+        return tuple(sorted(hidden)[:UNREADABLE_MAX])
+
+    @property
+    def feeds(self) -> list[UpstreamFeed]:
+        """The feeds of the on-demand upstreams."""
+        return [item.feed for item in self._upstreams.values()]
+
+    def _locate(self, name: str) -> tuple[str, str]:
+        """Return the service and cluster of a `MeshService.name`."""
+        service, cluster = split_qualified_name(name)
+        row = self._addresses.by_key(MeshService).get(name.lower()) if self._addresses is not None else None
+        return (service, cluster) if cluster and (row is None or row.imported) else (name, "")
+
+    def invalidate(self) -> None:
+        """Have the next call of :meth:`upstreams` recompute all of them."""
+        self._last_inputs = None
+
+    def upstreams(
+        self, proxy: ServiceProxy, configure: Configure, inputs: object = None
+    ) -> Sequence[SidecarUpstream | None]:
+        """Return the on-demand upstreams that are known. The sidecar keeps its copies of the others.
+
+        ``inputs`` is what ``configure`` depends on besides a feed's views. While it stays equal and is not None, only
+        the upstreams whose views have changed are recomputed.
+        """
+        token, before, self._upstreams = self.authorizer(), self._upstreams, {}
+        is_unchanged = inputs is not None and (inputs, proxy, token) == self._last_inputs
+        self._last_inputs = inputs, proxy, token
+        result: list[SidecarUpstream | None] = []
+        for name in self.wanted if self._addresses is not None else ():
+            item = before.get(name)
+            if item is None or item.is_stale or not is_unchanged:
+                service, cluster = self._locate(parse_upstream_name(name)[0])
+                if not token.allows("service", service, READ):
+                    error = f"the sidecar's ACL token lacks service:read on {service!r}; add it to the token's policy"
+                    result.append(SidecarUpstream(name, service, "", 0, error=error, on_demand=True))
+                    continue
+                if item is None or item.destination != (service, cluster):
+                    item = _OnDemand(name, (service, cluster), self._view_set, self._new_feed)
+                item.update(proxy, configure)
+            self._upstreams[name] = item
+            config = item.config
+            if config is not None and parse_upstream_name(name)[1] == AMBIGUOUS:
+                config = replace(config, error=shared_addresses(item.destination[0], self._visible[2]))
+            result.append(config)
+        for name, item in before.items():
+            if self._upstreams.get(name) is not item:
+                item.feed.close()
+        return list(filter(None, result))
+
+
+def shared_addresses(name: str, services: Iterable[MeshService]) -> str:
+    """Describe the addresses of a service that others claim too, each with its services; empty if there are none."""
+    claims: dict[str, set[str]] = {}
+    for service in services:
+        endpoints = (host_port(item.address, item.port) for item in service.instances if item.id == AMBIGUOUS)
+        for address in (*endpoints, *service.ambiguous_addresses):
+            claims.setdefault(address, set()).add(service.name)
+    shared = [f"{address} ({join_names(sorted(names))})" for address, names in claims.items() if name in names]
+    listed = "; ".join(shared[:SHARED_ADDRESSES_MAX])
+    return listed and f"several services or instances are registered at {listed}"
+
+
+def _restrictions(service: MeshService) -> Iterator[str]:
+    """Yield the digests of the names and addresses that would otherwise reach a service outside the mesh."""
+    if not service.outside_mesh:
+        yield restriction(service.key)
+    yield from map(restriction, (*service.manual_addresses, *service.ambiguous_addresses))
+    endpoints = [(host, service.port) for host in service.hosts]
+    for host, port in (*endpoints, *((item.address, item.port) for item in service.instances)):
+        yield restriction(str(ip_address(host)) if is_ip(host) else host, port)
+
+
+class _OnDemand:
+    """One on-demand upstream, with its last configuration. ``destination`` is its service and cluster."""
+
+    def __init__(self, name: str, destination: tuple[str, str], view_set: ViewSet, new_feed: NewFeed) -> None:
+        self.destination = destination
+        service, cluster = destination
+        self._upstream = Upstream(
+            service, upstream_name=name, datacenter=federated_datacenter(cluster), destination_peer=peer_of(cluster)
+        )
+        self.feed = new_feed(self._upstream, ViewSet(view_set, self._mark_stale))
+        self.feed.bypasses_chain = bool(parse_upstream_name(name)[1])  # as in Consul
+        self.config: SidecarUpstream | None = None
+        self.is_stale = True
+
+    def _mark_stale(self) -> None:
+        self.is_stale = True
+
+    def update(self, proxy: ServiceProxy, configure: Configure) -> None:
+        # As in Consul, a declared upstream's settings apply to the transparent calls too.
+        own = self._upstream
+        declared = (
+            item
+            for item in proxy.upstreams
+            if (item.destination_name, item.destination_peer) == (own.destination_name, own.destination_peer)
+        )
+        settings = next((item.config for item in declared), {})
+        self.feed.update_settings(replace(self._upstream, config=settings), proxy.local_service_port)
+        config = configure(self.feed)
+        self.config, self.is_stale = config and _on_demand(config), config is None
+
+
+def _on_demand(upstream: SidecarUpstream) -> SidecarUpstream:
+    """Mark an upstream as on demand. One for a single instance keeps only that instance, whatever its health."""
+    upstream = replace(upstream, on_demand=True)
+    instance = parse_upstream_name(upstream.name)[1]
+    if not instance:
+        return upstream
+
+    def selected(endpoints: Iterable[Endpoint]) -> tuple[Endpoint, ...]:
+        return tuple(
+            replace(item, healthy=True)
+            for item in endpoints
+            if not item.gateway and instance in (item.service_id, instance_on_node(item.service_id, item.node))
+        )
+
+    return replace(
+        upstream,
+        endpoints=selected(upstream.endpoints),
+        targets={id: selected(endpoints) for id, endpoints in upstream.targets.items()},
+    )
