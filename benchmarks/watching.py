@@ -26,10 +26,11 @@ import psutil
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from cli.client import Api
-from cli.sidecar.config_stream import UpdateStream
+from cli.sidecar.agent_stream import agent_endpoint
 from cli.sidecar.startup import RetryingApi
-from cli.sidecar.traffic_reports import TrafficReports
 from proxy.config.configuration import Configuration
+from proxy.control.stream import UpdateStream
+from proxy.control.traffic_reports import TrafficReports
 from proxy.roles.report import ProxyReport
 from raftstate.model.traffic import CallerCounts, Tap, TappedCall
 from tests.support.ports import free_ports
@@ -74,8 +75,10 @@ async def sidecar(api: Api, number: int) -> None:
     await asyncio.to_thread(api.put, "/v1/agent/service/register", {"Name": name, "Port": 40_000 + number})
     traffic = TrafficReports(Counts(), time.time())
     trials = Mock(close=AsyncMock(), outcomes=tuple)
-    stream = UpdateStream(api, f"{name}-proxy", definition, traffic, trials, log=print, on_applied=lambda: None)
-    await stream.open(60.0)
+    stream = UpdateStream(
+        agent_endpoint(api), f"{name}-proxy", definition, traffic, trials, log=print, on_applied=lambda: None
+    )
+    await stream.open(60.0, lambda: None)
     try:
         async for _ in stream.updates():
             pass

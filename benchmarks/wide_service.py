@@ -17,11 +17,10 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from unittest.mock import Mock
 
-from cli.client import Api
-from cli.sidecar.config_stream import UpdateStream
 from node.agent.agent import LocalAgent
 from node.backend import ViewEvent
 from node.proxycfg.feed import SidecarFeed
+from proxy.control.stream import UpdateStream
 from proxy.roles.options import SidecarOptions
 from proxy.runtime.proxy import Proxy
 from raftstate.model.catalog import Check, Node, ServiceInstance, ServiceProxy, Upstream
@@ -72,7 +71,7 @@ class Follower:
 
     def __init__(self) -> None:
         self.sidecar = Proxy(SidecarOptions(public_port=0))
-        self.stream = UpdateStream(Api(), "web-1-proxy", {}, Mock(), Mock(), log=print, on_applied=lambda: None)
+        self.stream = UpdateStream(Mock(), "web-1-proxy", {}, Mock(), Mock(), log=print, on_applied=lambda: None)
 
     async def apply(self, line: bytes) -> None:
         update = self.stream.read(line)

@@ -11,20 +11,19 @@ import time
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from cli.client import Api, quote
 from cli.errors import CliError, Rejected
-from cli.sidecar.config_stream import UpdateStream
+from cli.sidecar.agent_stream import agent_endpoint, open_stream, run_check
 from cli.sidecar.handover import reload_report
 from cli.sidecar.plan import SidecarPlan
 from cli.sidecar.ports import AutoPortSockets
-from cli.sidecar.probes import Prober
 from cli.sidecar.reload import SUCCEEDED, ReloadReport
 from cli.sidecar.status_lines import StatusLines, log_status
 from cli.sidecar.successor import Predecessor, get_predecessor, start_successor
 from cli.sidecar.takeover import CONFIGURATION_TIMEOUT_S, unusable_files
-from cli.sidecar.traffic_reports import TrafficReports
 from cli.sidecar.ttl_check import keep_passing
 from cli.sidecar.upstreams import address_for_app, environment
 from cli.transparent.app_namespace import CONTROL_SOCKET, AppNamespace
@@ -37,6 +36,9 @@ from cli.wrapped.relay import (
     has_reached,
 )
 from node.host.service_manager import inherited_sockets, notify, notify_ready
+from proxy.control.probes import Prober
+from proxy.control.stream import UpdateStream
+from proxy.control.traffic_reports import TrafficReports
 from proxy.errors import ProxyError
 from proxy.logs.backlog import LogBacklog
 from proxy.logs.serving_output import log_handler
@@ -129,17 +131,20 @@ class Runner:
             namespace.serve(self.sidecar.intercept)
             self._watchers.append(asyncio.ensure_future(self._stop_with_namespace(namespace)))
         stream = self._stream = UpdateStream(
-            self.api,
+            agent_endpoint(self.api),
             self.plan.sidecar_id,
             self.plan.definition(self.ports),
             TrafficReports(self.sidecar, time.time(), self._backlog),
-            Prober(self.sidecar.config, namespace.link if namespace else None),
+            Prober(self.sidecar.config, partial(run_check, namespace=namespace.link if namespace else None)),
             log=log_status,
             on_applied=self._on_applied,
             replaces=self._predecessor.pid if self._predecessor is not None else "",
             deregistration_delay_s=self.plan.deregistration_delay_s,
-            namespace=namespace,
+            namespace_flags=namespace.settings.flags() if namespace else None,
+            app_error=lambda: namespace.error if namespace else "",
         )
+        if namespace is not None:
+            namespace.link.on_change(stream.schedule_ack)
         self.sidecar.on_unknown_key(stream.schedule_ack)
         stream.on_demand.attach(self.sidecar)
         self.sidecar.resolve_with(stream.query_dns)
@@ -296,7 +301,7 @@ class Runner:
 
     async def _open(self, stream: UpdateStream) -> bool:
         """Open the configuration stream; return False if a signal arrived first."""
-        open_task = asyncio.ensure_future(stream.open(self.plan.wait_s))
+        open_task = asyncio.ensure_future(open_stream(stream, self.api, self.plan.wait_s))
         stopped = asyncio.ensure_future(self.stopping.wait())
         try:
             await asyncio.wait({open_task, stopped}, return_when=asyncio.FIRST_COMPLETED)

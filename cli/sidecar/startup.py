@@ -20,6 +20,8 @@ BACKOFF_MIN_S, BACKOFF_MAX_S = 0.1, 2.0
 ATTEMPT_TIMEOUT_S = 10.0
 SHORT_TIMEOUT_S = 1.0
 """The timeout of a request to the servers, if the agent's cache can be used instead."""
+_HINT = "(-wait TIME sets a timeout)"
+WAITING_FOR_TOKEN = f"No server is reachable to verify the ACL token. Waiting for one {_HINT}"
 
 
 def is_temporary(error: CliError) -> bool:
@@ -54,16 +56,9 @@ class RetryingApi(Api):
                     raise
                 if type(error) not in logged_errors:
                     logged_errors.add(type(error))
-                    echo(waiting_message(error))
+                    echo(WAITING_FOR_TOKEN if isinstance(error, Rejected) else f"{error}. Waiting for it {_HINT}")
             time.sleep(backoff_s)
             backoff_s = min(backoff_s * 1.6, BACKOFF_MAX_S)
-
-
-def waiting_message(error: CliError) -> str:
-    """Return what is printed when a temporary error delays the start."""
-    if isinstance(error, Rejected):
-        return "No server is reachable to verify the ACL token. Waiting for one (-wait TIME sets a timeout)"
-    return f"{error}. Waiting for it (-wait TIME sets a timeout)"
 
 
 class Startup(Wire, frozen=True):

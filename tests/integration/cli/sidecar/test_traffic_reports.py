@@ -8,8 +8,8 @@ from collections.abc import Callable, Sequence
 import msgspec
 import pytest
 
-from cli.sidecar.traffic_reports import TrafficReports
 from proxy.config.configuration import Configuration
+from proxy.control.traffic_reports import TrafficReports
 from proxy.roles.report import ProxyReport
 from raftstate.model.external import STATES_MAX, ExternalState
 from raftstate.model.route_traffic import RouteCounts

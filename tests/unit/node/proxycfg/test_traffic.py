@@ -13,11 +13,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec import to_builtins
 
-from cli.client import Api
-from cli.sidecar.config_stream import UpdateStream
-from cli.sidecar.former_instances import FormerInstances
 from node.proxycfg.departures import DEPARTED_SERVICES_MAX, DEREGISTERED_MAX, Departures
 from node.proxycfg.traffic import default_protocol, endpoints_of, sidecar_config, upstream_config, upstream_protocol
+from proxy.control.former_instances import FormerInstances
+from proxy.control.stream import UpdateStream
 from raftstate.chain import compile_plan
 from raftstate.model.catalog import CRITICAL, WARNING, Check, InstanceHealth, Node, ServiceInstance, ServiceProxy
 from raftstate.model.plan import Target
@@ -243,7 +242,7 @@ async def test_a_sidecar_that_supports_deltas_gets_only_deltas(tmp_path: Path) -
         url = f"{node.url}/v1/agent/connect/proxy/echo-client-1-sidecar-proxy/stream"
         seen: dict[bool, list[list[int]]] = {}
         for takes in (False, True):
-            sidecar = UpdateStream(Api(), "", {}, Mock(), Mock(), log=print, on_applied=lambda: None)
+            sidecar = UpdateStream(Mock(), "", {}, Mock(), Mock(), log=print, on_applied=lambda: None)
             ports: list[list[int]] = []
             sizes = []
 

@@ -13,9 +13,10 @@ from aiohttp import web
 
 from cli.client import Api
 from cli.errors import NoAgent, NoLeader, Rejected
-from cli.sidecar.config_stream import PID_HEADER, UpdateStream
-from cli.sidecar.probes import Prober
-from cli.sidecar.traffic_reports import TrafficReports
+from cli.sidecar.agent_stream import agent_endpoint, open_stream, run_check
+from proxy.control.probes import Prober
+from proxy.control.stream import PID_HEADER, UpdateStream
+from proxy.control.traffic_reports import TrafficReports
 from raftstate.model.sidecar import SidecarUpdate
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
@@ -38,12 +39,12 @@ async def agent(handler: Handler) -> AsyncIterator[str]:
 
 def unused_parts() -> tuple[TrafficReports, Prober]:
     """Return what reports of calls and makes trial calls, for a sidecar that is asked for neither."""
-    return TrafficReports(SimpleNamespace(providers_to_refresh=tuple), 0.0), Prober(None)
+    return TrafficReports(SimpleNamespace(providers_to_refresh=tuple), 0.0), Prober(None, run_check)
 
 
 def _stream(address: str, said: list[str] | None = None) -> UpdateStream:
     return UpdateStream(
-        Api(address),
+        agent_endpoint(Api(address)),
         "web-1/x",
         {"ID": "web-1/x"},
         *unused_parts(),
@@ -81,7 +82,7 @@ async def test_lines_are_parsed_regardless_of_chunking() -> None:
 
     async with agent(handler) as address:
         stream = _stream(address)
-        await stream.open(1)
+        await open_stream(stream, Api(), 1)
         updates = await _take(stream, 3)
     assert [update.version for update in updates] == [1, 2, 3]
     assert updates[1].roots is not None
@@ -104,7 +105,7 @@ async def test_a_lost_agent_is_dialled_again() -> None:
 
     async with agent(handler) as address:
         stream = _stream(address, said)
-        await stream.open(1)
+        await open_stream(stream, Api(), 1)
         updates = await _take(stream, 2)
     assert [update.version for update in updates] == [1, 3]
     assert len([text for text in said if "lost the agent" in text]) == 1
@@ -124,7 +125,7 @@ async def test_garbage_is_ignored_and_not_fatal() -> None:
 
     async with agent(handler) as address:
         stream = _stream(address)
-        await stream.open(1)
+        await open_stream(stream, Api(), 1)
         assert (await _take(stream, 1))[0].version == 7
 
 
@@ -135,7 +136,7 @@ async def test_a_second_sidecar_is_rejected_with_the_agents_message() -> None:
     async with agent(handler) as address:
         stream = _stream(address)
         with pytest.raises(Rejected, match="pid 42") as error:
-            await stream.open(1)
+            await open_stream(stream, Api(), 1)
         assert error.value.exit_code == 1
         await stream.close()
 
@@ -151,7 +152,7 @@ async def test_waiting_for_an_election_is_bounded() -> None:
     async with agent(handler) as address:
         stream = _stream(address)
         with pytest.raises(NoLeader):
-            await stream.open(0.5)
+            await open_stream(stream, Api(), 0.5)
         await stream.close()
     assert dialled > 1
 
@@ -159,7 +160,7 @@ async def test_waiting_for_an_election_is_bounded() -> None:
 async def test_an_unreachable_agent_at_startup_is_an_error(unused_tcp_port: int) -> None:
     stream = _stream(f"127.0.0.1:{unused_tcp_port}")
     with pytest.raises(NoAgent, match="lictor cluster up"):
-        await stream.open(1)
+        await open_stream(stream, Api(), 1)
     await stream.close()
 
 
@@ -215,7 +216,7 @@ async def test_a_reopened_stream_sends_the_agent_its_former_targets() -> None:
     await runner.setup()
     await web.TCPSite(runner, "127.0.0.1", 0).start()
     stream = _stream(f"127.0.0.1:{runner.addresses[0][1]}")
-    await stream.open(1)
+    await open_stream(stream, Api(), 1)
     await _take(stream, 12)
     await runner.cleanup()
     said = [json.loads(body) for body in answers if body]
@@ -237,7 +238,7 @@ async def _updates_after_deregistration(
 
     async with agent(handler) as address:
         stream = UpdateStream(
-            Api(address, token="secret"),
+            agent_endpoint(Api(address, token="secret")),
             "egress",
             {},
             *unused_parts(),
@@ -245,7 +246,7 @@ async def _updates_after_deregistration(
             on_applied=lambda: None,
             deregistration_delay_s=delay_s,
         )
-        await stream.open(1)
+        await open_stream(stream, Api(), 1)
         return await _take(stream, 2), stream
 
 
@@ -279,6 +280,6 @@ async def test_an_agent_that_dies_is_reported_in_plain_words() -> None:
 
     async with agent(handler) as address:
         stream = _stream(address, said)
-        await stream.open(1)
+        await open_stream(stream, Api(), 1)
         await _take(stream, 2)
     assert said[0].startswith("lost the agent: the connection was closed unexpectedly;")

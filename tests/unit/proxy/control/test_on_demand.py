@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from cli.sidecar.on_demand import EVICTABLE_S, IDLE_S, OnDemandUpstreams
+from proxy.control.on_demand import EVICTABLE_S, IDLE_S, OnDemandUpstreams
 from raftstate.model.sidecar import SidecarUpdate, SidecarUpstream
 from raftstate.model.sidecar_changes import DeltaDecoder, DeltaEncoder
 from raftstate.model.transparent import ON_DEMAND_MAX

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from cli.sidecar.on_demand import FALLBACK_AFTER_S, OnDemandUpstreams
+from proxy.control.on_demand import FALLBACK_AFTER_S, OnDemandUpstreams
 from proxy.net.tasks import Tasks
 from raftstate.model.sidecar import SidecarUpdate
 

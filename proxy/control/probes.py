@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 
 from proxy.clusters.gateway_dialer import paths_to
 from proxy.clusters.probe import probe_instances
 from proxy.config.configuration import Configuration
-from proxy.net.namespace import NamespaceLink
 from proxy.net.tasks import Tasks
 from raftstate.model.address import LOOPBACK
 from raftstate.model.sidecar import ProbeReport, ProbeRequest, ProbeResult
@@ -16,8 +15,9 @@ from raftstate.model.sidecar import ProbeReport, ProbeRequest, ProbeResult
 class Prober:
     """Sends a sidecar's probes, with the same certificate and trust bundle as its real calls."""
 
-    def __init__(self, config: Configuration, namespace: NamespaceLink | None = None) -> None:
-        self._config, self._namespace = config, namespace
+    def __init__(self, config: Configuration, run_check: Callable[[str, str], Awaitable[ProbeResult]]) -> None:
+        """``run_check`` runs an encoded health check against the app's address."""
+        self._config, self._run_check = config, run_check
         self._reports: list[ProbeReport] = []
         self._tasks = Tasks("probes")
         self.on_outcome: Callable[[], None] = lambda: None
@@ -32,10 +32,8 @@ class Prober:
         config = self._config
         results: tuple[ProbeResult, ...]
         if request.check:
-            from cli.sidecar.exposed_checks import run_check  # few sidecars need these modules
-
             address = config.self.local_address if config.self is not None else LOOPBACK
-            results = (await run_check(request.check, address, self._namespace),)
+            results = (await self._run_check(request.check, address),)
         elif config.leaf is None:
             results = (ProbeResult("certificate", "the caller's sidecar has no certificate yet"),) * len(
                 request.callees

@@ -8,20 +8,19 @@ from __future__ import annotations
 import asyncio
 import os
 import random
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import aclosing, suppress
+from dataclasses import dataclass
 from typing import Any
+from urllib.parse import quote
 
 import msgspec
 
-from cli.client import Api, quote
-from cli.errors import CliError, NoAgent, NoLeader, Rejected
-from cli.sidecar.former_instances import FormerInstances
-from cli.sidecar.probes import Prober
-from cli.sidecar.startup import waiting_message
-from cli.sidecar.traffic_reports import TrafficReports
-from cli.sidecar.upstream_requests import UpstreamRequests
-from cli.transparent.app_namespace import AppNamespace
+from proxy.control.former_instances import FormerInstances
+from proxy.control.probes import Prober
+from proxy.control.traffic_reports import TrafficReports
+from proxy.control.upstream_requests import UpstreamRequests
+from proxy.errors import ProxyError
 from proxy.net.light_aiohttp import aiohttp
 from raftstate.model.reason_codes import REASON_HEADER, STREAM_IN_USE, TOKEN_UNVERIFIED, reason_code
 from raftstate.model.sidecar import SidecarAck, SidecarUpdate
@@ -65,8 +64,33 @@ CONNECT_TIMEOUT_S = 5.0
 MAX_LINE_BYTES = 64 << 20
 
 
-class StreamError(Exception):
+class StreamError(ProxyError):
     """The stream ended or could not be opened; another attempt may succeed."""
+
+
+class AgentNotReady(StreamError):
+    """The agent responded, but is overloaded, is stopping or has no leader."""
+
+
+class StreamRejected(ProxyError):
+    """The agent rejected the stream. ``status`` is the HTTP status, and ``reason`` is the reason code, if any."""
+
+    def __init__(self, text: str, status: int, reason: str) -> None:
+        super().__init__(text)
+        self.status, self.reason = status, reason
+
+
+@dataclass(frozen=True)
+class AgentEndpoint:
+    """How to reach the agent's HTTP API."""
+
+    url: str
+    connector: Callable[[], aiohttp.BaseConnector]
+    server_name: str | None
+    """The name to verify in the agent's certificate, if it is not the URL's host."""
+    credentials: Mapping[str, str]
+    """The authentication headers."""
+    has_token: bool
 
 
 class UpdateStream:
@@ -74,7 +98,7 @@ class UpdateStream:
 
     def __init__(
         self,
-        api: Api,
+        agent: AgentEndpoint,
         sidecar_id: str,
         definition: dict[str, Any],
         traffic: TrafficReports,
@@ -84,18 +108,18 @@ class UpdateStream:
         on_applied: Callable[[], None],
         replaces: str = "",
         deregistration_delay_s: float = 0.0,
-        namespace: AppNamespace | None = None,
+        namespace_flags: str | None = None,
+        app_error: Callable[[], str] = str,
     ) -> None:
         """``replaces`` identifies the process whose stream this process takes over, if any.
 
         A deregistration is passed on only after ``deregistration_delay_s``, so that calls in flight can finish. The
-        rejection of a token is passed on immediately.
+        rejection of a token is passed on immediately. If the app has its own network namespace, ``namespace_flags``
+        are the flags that selected it, and ``app_error`` returns why the app cannot be reached there.
         """
         self._deregistration_delay_s = deregistration_delay_s
         self._replaces = replaces
-        self._namespace = namespace
-        if namespace is not None:
-            namespace.link.on_change(self.schedule_ack)
+        self._namespace_flags, self._app_error = namespace_flags, app_error
         self.no_takeover_pending = asyncio.Event()
         """Cleared while another process is about to take over the stream. Losing the stream is then not reported."""
         self.no_takeover_pending.set()
@@ -104,11 +128,11 @@ class UpdateStream:
         self.token_error = ""
         """Why the ACL token was rejected; empty while it is valid."""
         self._configured = False
-        self._api = api
-        self._url = f"{api.endpoint.url}/v1/agent/connect/proxy/{quote(sidecar_id)}/stream"
-        self._ack_url = f"{api.endpoint.url}/v1/agent/connect/answer/{quote(sidecar_id)}"
-        self._upstreams_url = f"{api.endpoint.url}/v1/agent/connect/upstreams/{quote(sidecar_id)}"
-        self._dns_url = f"{api.endpoint.url}/v1/agent/connect/dns/{quote(sidecar_id)}?aliases"
+        self._agent = agent
+        self._url = f"{agent.url}/v1/agent/connect/proxy/{_quote(sidecar_id)}/stream"
+        self._ack_url = f"{agent.url}/v1/agent/connect/answer/{_quote(sidecar_id)}"
+        self._upstreams_url = f"{agent.url}/v1/agent/connect/upstreams/{_quote(sidecar_id)}"
+        self._dns_url = f"{agent.url}/v1/agent/connect/dns/{_quote(sidecar_id)}?aliases"
         self.on_demand = UpstreamRequests(self._request_upstreams)
         self._ack_task: asyncio.Task[None] | None = None
         self._body = msgspec.json.encode(definition)
@@ -133,9 +157,10 @@ class UpdateStream:
         self._session: aiohttp.ClientSession | None = None
         self._response: aiohttp.ClientResponse | None = None
 
-    async def open(self, wait_s: float) -> None:
-        """Open the stream for the first time. Raises :class:`CliError` when the agent rejects it, or does not respond
-        in time.
+    async def open(self, wait_s: float, on_unverified_token: Callable[[], None]) -> None:
+        """Open the stream for the first time. Raises `StreamRejected`, or `StreamError` after ``wait_s``.
+
+        ``on_unverified_token`` is called once if it has to wait for a server to verify the ACL token.
         """
         loop = asyncio.get_running_loop()
         started = loop.time()
@@ -145,7 +170,7 @@ class UpdateStream:
             try:
                 self._response = await self._dial()
                 return
-            except Rejected as error:
+            except StreamRejected as error:
                 retry_until = {STREAM_IN_USE: started + RESERVED_WAIT_S, TOKEN_UNVERIFIED: deadline}.get(
                     error.reason, started
                 )
@@ -153,12 +178,8 @@ class UpdateStream:
                     raise
                 if error.reason == TOKEN_UNVERIFIED and not has_logged:
                     has_logged = True
-                    self._log(waiting_message(error))
-            except StreamError as error:
-                if loop.time() + backoff_s > deadline:
-                    text = f"cannot reach an agent at {self._api.address} ({error}). Start one with lictor cluster up"
-                    raise NoAgent(text) from None
-            except NoLeader:
+                    on_unverified_token()
+            except StreamError:
                 if loop.time() + backoff_s > deadline:
                     raise
             await asyncio.sleep(backoff_s)
@@ -201,14 +222,14 @@ class UpdateStream:
                 if reopened:
                     continue
                 message = "lost the agent: it closed the stream"
-            except Rejected as error:
+            except StreamRejected as error:
                 message = f"the agent no longer accepts this sidecar: {error}"
                 if self._rejects_token(error) and not self.token_error:
                     self.token_error = f"the agent rejects its ACL token: {error}"
                     yield SidecarUpdate(version=self._version, registered=False)
                     self._on_applied()
                 self.replaced = self.replaced or (self._draining and error.reason == STREAM_IN_USE)
-            except (StreamError, CliError) as error:
+            except StreamError as error:
                 message = last_logged or f"lost the agent: {error}"
             except (msgspec.DecodeError, ValueError) as error:
                 message = f"cannot parse an update from the agent: {error}"
@@ -224,7 +245,7 @@ class UpdateStream:
     async def _registered_again(self) -> bool:
         """Try to open a new stream during the deregistration delay, and return whether that succeeded.
 
-        Raises :class:`Rejected` as soon as the token is rejected.
+        Raises :class:`StreamRejected` as soon as the token is rejected.
         """
         if not self._deregistration_delay_s:
             return False
@@ -235,18 +256,18 @@ class UpdateStream:
                     await asyncio.sleep(REGISTRATION_POLL_S)
                     try:
                         self._response = await self._dial()
-                    except (StreamError, CliError) as error:
-                        if isinstance(error, Rejected) and self._rejects_token(error):
+                    except (StreamError, StreamRejected) as error:
+                        if isinstance(error, StreamRejected) and self._rejects_token(error):
                             raise
                 self._log("registered again")
         return self._response is not None
 
-    def _rejects_token(self, error: Rejected) -> bool:
+    def _rejects_token(self, error: StreamRejected) -> bool:
         """Whether an error means that the token is not valid.
 
         A sidecar that has no token keeps serving, because ACLs may have just been enabled.
         """
-        return error.status == 403 and error.reason != TOKEN_UNVERIFIED and bool(self._api.token)
+        return error.status == 403 and error.reason != TOKEN_UNVERIFIED and self._agent.has_token
 
     def read(self, line: bytes) -> SidecarUpdate:
         """Decode an update, expanding a delta to whole sections.
@@ -290,14 +311,14 @@ class UpdateStream:
             await session.close()
 
     async def _dial(self) -> aiohttp.ClientResponse:
-        """Send the registration. Raises :class:`StreamError`, or a :class:`CliError` when the agent rejects it."""
+        """Send the registration. Raises :class:`StreamError` or :class:`StreamRejected`."""
         if self._session is None:
             timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_TIMEOUT_S, sock_read=IDLE_TIMEOUT_S)
-            self._session = aiohttp.ClientSession(connector=_connector(self._api), timeout=timeout)
+            self._session = aiohttp.ClientSession(connector=self._agent.connector(), timeout=timeout)
         headers = {"Content-Type": "application/json", **self._headers()}
         try:
             response = await self._session.post(
-                self._url, data=self._body, headers=headers, server_hostname=self._api.tls.server_name or None
+                self._url, data=self._body, headers=headers, server_hostname=self._agent.server_name
             )
             if response.status == 200:
                 return response
@@ -306,8 +327,8 @@ class UpdateStream:
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             raise StreamError(str(error) or type(error).__name__) from None
         if "no cluster leader" in text.lower() or response.status in (429, 503):
-            raise NoLeader(text)
-        raise Rejected(text or f"the agent returned status {response.status}", response.status, reason)
+            raise AgentNotReady(text)
+        raise StreamRejected(text or f"the agent returned status {response.status}", response.status, reason)
 
     def _acknowledge(self) -> None:
         """Acknowledge the last update, so that the agent can detect a hung sidecar.
@@ -337,7 +358,7 @@ class UpdateStream:
                 self._traffic.next_ack(now, self._version),
                 former_endpoints=former,
                 draining=self._draining,
-                app_error=self._namespace.error if self._namespace is not None else "",
+                app_error=self._app_error(),
                 probe_reports=self._prober.take_results(),
             )
             body = to_json(ack) if ack != SidecarAck() else None
@@ -347,7 +368,7 @@ class UpdateStream:
                     data=body,
                     headers=self._headers(),
                     timeout=timeout,
-                    server_hostname=self._api.tls.server_name or None,
+                    server_hostname=self._agent.server_name,
                 ) as response:
                     await response.read()
                     accepted = response.status == 200
@@ -380,7 +401,7 @@ class UpdateStream:
                 data=to_json(body),
                 headers=self._headers(),
                 timeout=aiohttp.ClientTimeout(total=ACK_TIMEOUT_S),
-                server_hostname=self._api.tls.server_name or None,
+                server_hostname=self._agent.server_name,
             ) as response:
                 content = await response.read()
                 return content if response.status == 200 else None
@@ -400,9 +421,9 @@ class UpdateStream:
             CLUSTERS_HEADER: "1",
             TRANSPARENT_HEADER: "1",
             **({} if self._configured else {STARTING_HEADER: "1"}),
-            **({} if self._namespace is None else {NAMESPACED_HEADER: quote(self._namespace.settings.flags())}),
+            **({} if self._namespace_flags is None else {NAMESPACED_HEADER: _quote(self._namespace_flags)}),
             **replaces,
-            **self._api.credentials,
+            **self._agent.credentials,
         }
 
     async def _lines(self, response: aiohttp.ClientResponse) -> AsyncGenerator[bytes, None]:
@@ -428,9 +449,5 @@ class UpdateStream:
             response.close()
 
 
-def _connector(api: Api) -> aiohttp.BaseConnector:
-    if api.endpoint.scheme == "unix":
-        return aiohttp.UnixConnector(api.endpoint.path)
-    if api.endpoint.scheme == "https":
-        return aiohttp.TCPConnector(ssl=api.tls.context())
-    return aiohttp.TCPConnector()
+def _quote(text: str) -> str:
+    return quote(text, safe="", errors="surrogateescape")
