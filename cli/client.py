@@ -9,7 +9,6 @@ from __future__ import annotations
 import http.client
 import json
 import os
-import random
 import socket
 import ssl
 import time
@@ -35,6 +34,7 @@ from cli.errors import AgentDown, CliError, NoAgent, NoLeader, OutcomeUnknown, R
 from cli.flags import Args, Flag, duration
 from cli.output import note
 from node.consul_fallback import FORWARDED_HEADER
+from raftstate.backoff import Backoff
 from raftstate.model.input_warnings import WARNING_HEADER, warn
 from raftstate.model.reason_codes import REASON_HEADER, RETRY_UNSAFE, reason_code
 
@@ -282,7 +282,7 @@ class Api:
     ) -> Response:
         is_write = request.method != "GET"
         deadline = time.monotonic() + self.wait_s
-        backoff_s, attempt_s_min, maybe_applied, has_warned = 0.05, 0.5, False, False
+        backoff, attempt_s_min, maybe_applied, has_warned = Backoff(0.05, 0.5, factor=1.6), 0.5, False, False
         unconfirmed: CliError | None = None
         while True:
             started_at = time.monotonic()
@@ -321,14 +321,14 @@ class Api:
                     has_warned = True
                     note(f"{problem}. Retrying until -wait expires")
                 maybe_applied = maybe_applied or isinstance(problem, OutcomeUnknown)
-            if time.monotonic() + backoff_s >= deadline or (once and maybe_applied):
+            delay_s = backoff.next_s()
+            if time.monotonic() + delay_s >= deadline or (once and maybe_applied):
                 if maybe_applied and not isinstance(problem, OutcomeUnknown):
                     problem = OutcomeUnknown(f"{problem} (an earlier attempt may have been applied)")
                 raise problem
             if is_write and maybe_applied and unconfirmed is None:
                 unconfirmed, request = problem, replace(request, may_be_applied=True)
-            time.sleep(backoff_s * random.uniform(0.5, 1.0))
-            backoff_s = min(backoff_s * 1.6, 0.5)
+            time.sleep(delay_s)
 
     @cached_property
     def _is_lictor(self) -> bool:

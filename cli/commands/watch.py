@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import random
 import signal
 import subprocess
 import time
@@ -17,6 +16,7 @@ from cli.errors import CliError, NoAgent, NoLeader, UsageError
 from cli.flags import Args, Commands, Flag, go_bool
 from cli.output import note, print_json
 from cli.wrapped.relay import RelayedProcess, survive_app_signals
+from raftstate.backoff import Backoff
 
 WAIT_S = 60.0
 """The wait time of each blocking query."""
@@ -77,7 +77,7 @@ def watch_changes(
     With ``single``, the state is one row or None instead of a list.
     """
     path, params = query
-    index, content_hash, backoff_s = 0, "", RETRY_S
+    index, content_hash, backoff = 0, "", Backoff(RETRY_S, RETRY_S_MAX)
     last_state: Any = _UNKNOWN
     while not is_stopped():
         cursor = [("hash", content_hash)] if content_hash else [("index", str(index))] if index else []
@@ -92,10 +92,9 @@ def watch_changes(
             if is_stopped():
                 return
             note(f"Still watching: {error}")
-            time.sleep(backoff_s * random.uniform(0.5, 1.0))
-            backoff_s = min(backoff_s * 2, RETRY_S_MAX)
+            time.sleep(backoff.next_s())
             continue
-        backoff_s = RETRY_S
+        backoff.reset()
         state = response.json() if response.status == 200 else None
         if single and state is not None:
             state = state[0]

@@ -13,6 +13,7 @@ from cli.client import Api, Request, Response, quote
 from cli.errors import CliError, NoAgent, NoLeader, OutcomeUnknown, Rejected
 from cli.flags import Args
 from cli.output import echo, note
+from raftstate.backoff import Backoff
 from raftstate.model.reason_codes import TOKEN_UNVERIFIED
 from raftstate.model.wire import Wire
 
@@ -47,8 +48,10 @@ class RetryingApi(Api):
     def _request_with_retries(
         self, request: Request, accepted: tuple[int, ...], *, once: bool = False, blocking_wait_s: float = 0.0
     ) -> Response:
-        deadline, backoff_s, logged_errors = time.monotonic() + self.retry_for_s, BACKOFF_MIN_S, set[type]()
+        deadline, logged_errors = time.monotonic() + self.retry_for_s, set[type]()
+        backoff = Backoff(BACKOFF_MIN_S, BACKOFF_MAX_S, factor=1.6, jitter=0.0)
         while True:
+            backoff_s = backoff.next_s()
             try:
                 return super()._request_with_retries(request, accepted, once=once, blocking_wait_s=blocking_wait_s)
             except CliError as error:
@@ -58,7 +61,6 @@ class RetryingApi(Api):
                     logged_errors.add(type(error))
                     echo(WAITING_FOR_TOKEN if isinstance(error, Rejected) else f"{error}. Waiting for it {_HINT}")
             time.sleep(backoff_s)
-            backoff_s = min(backoff_s * 1.6, BACKOFF_MAX_S)
 
 
 class Startup(Wire, frozen=True):

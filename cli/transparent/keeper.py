@@ -27,6 +27,7 @@ from cli.transparent.settings import NamespaceSettings
 from cli.transparent.socket_server import SocketServer
 from proxy.net import namespace
 from proxy.net.signals import APP_SIGNALS, CONTROL_SIGNALS, survive
+from raftstate.backoff import Backoff
 
 RETRY_MIN_S, RETRY_MAX_S = 0.1, 2.0
 
@@ -68,21 +69,20 @@ class Follower:
 
     def run(self) -> None:
         """Follow the target until the sidecar exits. Raises CliError if the first attempt fails."""
-        retry_s = RETRY_MIN_S
+        backoff = Backoff(RETRY_MIN_S, RETRY_MAX_S, factor=1.3, jitter=0.0)
         while True:
             try:
                 if (descriptor := self._target.open()) is None:
                     self._report(f"Waiting for {self._target.name}, which is not running")
                 else:
                     self._attach(descriptor)
-                    retry_s = RETRY_MIN_S
+                    backoff.reset()
             except CliError as error:
                 if not self._started:
                     raise
                 self._report(f"Waiting for {self._target.name}: {error}")
-            if self._sidecar_exits(within_s=retry_s):
+            if self._sidecar_exits(within_s=backoff.next_s()):
                 return
-            retry_s = min(retry_s * 1.3, RETRY_MAX_S)
 
     def _attach(self, descriptor: int) -> None:
         """Serve from a child process until the namespace is gone. Raises CliError."""

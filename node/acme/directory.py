@@ -20,6 +20,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from node.acme.schedule import OrderError, RenewalInfo, parse_timestamp, validation_error
 from node.acme.transport import Response, Transport, base64url, rejection, sign_jws
 from node.login.fetch import tls_context_for
+from raftstate.backoff import Backoff
 from raftstate.chain.kinds.acme_certificate import AcmeEntry
 from raftstate.model.acme import AcmeChallenge
 
@@ -215,7 +216,7 @@ class Directory:
 
     async def _poll(self, url: str, status: str, timeout_s: float) -> dict[str, Any]:
         """Poll a resource until its status changes, and return it. An outage of the CA does not end the wait."""
-        deadline, delay_s = time.monotonic() + timeout_s, POLL_MIN_S
+        deadline, backoff = time.monotonic() + timeout_s, Backoff(POLL_MIN_S, POLL_MAX_S, factor=1.5, jitter=0.0)
         while time.monotonic() < deadline:
             try:
                 response = await self._transport.post(url)
@@ -227,8 +228,7 @@ class Directory:
                     raise
                 log.warning("acme: still waiting for an order: %s", error)
                 requested_s = error.retry_after_s
-            await asyncio.sleep(min(max(delay_s, requested_s), RETRY_AFTER_MAX_S))
-            delay_s = min(delay_s * 1.5, POLL_MAX_S)
+            await asyncio.sleep(min(max(backoff.next_s(), requested_s), RETRY_AFTER_MAX_S))
         raise OrderError(f"timed out waiting for {self._spec.url} to complete the order", rejected=True)
 
     @contextmanager

@@ -11,6 +11,7 @@ from cryptography import x509
 from msgspec.structs import replace
 
 from node.errors import NodeError
+from raftstate.backoff import Backoff
 from raftstate.chain.kinds.acme_certificate import AcmeEntry
 from raftstate.model.acme import AcmeCertificate
 from raftstate.model.times import format_time
@@ -155,5 +156,5 @@ def poll_interval_s(info: RenewalInfo | None) -> float:
 def backoff_s(error: Exception, failures: int, jitter: float) -> float:
     """Return the backoff after ``failures`` failures, the last of which was ``error``."""
     rejected, requested_s = (error.rejected, error.retry_after_s) if isinstance(error, OrderError) else (False, 0.0)
-    doubled_s = (REJECTED_BACKOFF_S if rejected else UNREACHABLE_BACKOFF_S) * 2.0 ** min(failures - 1, 10)
-    return max(min(doubled_s, BACKOFF_MAX_S) * (1 + jitter / 10), requested_s)
+    backoff = Backoff(REJECTED_BACKOFF_S if rejected else UNREACHABLE_BACKOFF_S, BACKOFF_MAX_S, jitter=0.0)
+    return max(backoff.delay_s(failures - 1) * (1 + jitter / 10), requested_s)

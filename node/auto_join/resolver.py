@@ -6,13 +6,13 @@ import asyncio
 import contextlib
 import logging
 import os
-import random
 import time
 from collections.abc import AsyncIterator, Iterable, Mapping
 
 from node.auto_join.errors import AutoJoinError
 from node.auto_join.sources import is_source, parse_source
 from node.tasks import Tasks
+from raftstate.backoff import Backoff
 
 log = logging.getLogger("lictor.join")
 
@@ -68,8 +68,8 @@ class _Lookup:
     """One auto-join entry, and the addresses of its last successful lookup."""
 
     def __init__(self, entry: str, interval_s: float, environment: Mapping[str, str]) -> None:
-        self._source, self._interval_s, self._environment = parse_source(entry), interval_s, environment
-        self._wait_s = FIRST_INTERVAL_S
+        self._source, self._environment = parse_source(entry), environment
+        self._backoff = Backoff(FIRST_INTERVAL_S, max(interval_s, FIRST_INTERVAL_S), jitter=0.2)
         self.addresses: list[str] = []
         self.due_at = 0.0
 
@@ -87,5 +87,4 @@ class _Lookup:
             elif found != self.addresses:
                 log.info("join: auto-join with %s found %s", self._source, ", ".join(found))
             self.addresses = found
-        self.due_at = time.monotonic() + self._wait_s * random.uniform(0.8, 1)
-        self._wait_s = max(min(self._wait_s * 2, self._interval_s), FIRST_INTERVAL_S)
+        self.due_at = time.monotonic() + self._backoff.next_s()

@@ -62,6 +62,7 @@ from node.reads.views import Rows, as_delta, merge
 from node.rpc import transfer
 from node.rpc.client import ClientConnection
 from node.rpc.simulated_partitions import FaultFilter
+from raftstate.backoff import Backoff
 from raftstate.model.levels import RequiredLevel
 from raftstate.model.wire import to_msgpack
 from raftstate.state.levels import required_level
@@ -80,7 +81,7 @@ SLOW_RPCS = (
 """Prefixes of the operator RPCs for which a server may take longer than for a query."""
 QUORUM_LOST_AFTER_S = 3.0
 """If no server has known a leader for this long, the quorum is assumed to be lost."""
-RETRY_S_MIN, RETRY_S_MAX = 0.02, 0.25
+RETRY_S_MIN, RETRY_S_MAX = 0.04, 0.25
 BUSY_ATTEMPTS_MAX = 4
 UNPACED_QUERIES = frozenset(
     {"connect.linked_trust", "connect.revocations", "connect.roots", "intentions.match", "intentions.peers"}
@@ -143,7 +144,7 @@ class RpcBackend:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
         outcome_unknown = False
-        failures = busy_count = 0
+        backoff, busy_count = Backoff(RETRY_S_MIN, RETRY_S_MAX), 0
         last_error: NodeError = NoLeader()
         while (remaining_s := deadline - loop.time()) > 0:
             sent = False
@@ -172,9 +173,7 @@ class RpcBackend:
                 busy_count += 1
                 if busy_count >= BUSY_ATTEMPTS_MAX:
                     break
-            failures += 1
-            backoff_s = min(RETRY_S_MAX, RETRY_S_MIN * 2 ** min(failures, 5)) * random.uniform(0.5, 1.0)
-            await asyncio.sleep(max(0.0, min(backoff_s, deadline - loop.time())))
+            await asyncio.sleep(max(0.0, min(backoff.next_s(), deadline - loop.time())))
         raise UnknownOutcome() if outcome_unknown else last_error
 
     async def apply(
@@ -304,7 +303,7 @@ class RpcBackend:
     async def subscribe(self, name: str, params: Mapping[str, Any] | None = None) -> AsyncIterator[ViewEvent]:
         """See Backend.subscribe. When another server sends the whole view, only the difference is passed on."""
         rows: Rows | None = None
-        index = failures = 0
+        index, backoff = 0, Backoff(RETRY_S_MIN, RETRY_S_MAX, jitter=0.8)
         while True:
             rejection: Busy | None = None
             try:
@@ -316,7 +315,7 @@ class RpcBackend:
                 )
                 async with aclosing(cast(Any, connection.stream(wire.SUBSCRIBE, body, resumable=True))) as items:
                     async for item in items:
-                        failures = 0
+                        backoff.reset()
                         event = ViewEvent.unpack(item)
                         index = event.index
                         delta = event if rows is None else as_delta(rows, event)
@@ -335,9 +334,7 @@ class RpcBackend:
             if rejection is not None:
                 await self.subscriptions.wait_for_room(rejection)
                 continue
-            failures += 1
-            backoff_s = min(RETRY_S_MAX, RETRY_S_MIN * 2 ** min(failures, 5))
-            await asyncio.sleep(backoff_s * random.uniform(0.2, 1.0))
+            await asyncio.sleep(backoff.next_s())
 
     async def close(self) -> None:
         """Stop all cached queries."""

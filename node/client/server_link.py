@@ -18,6 +18,7 @@ from node.protocol.wire import HEARTBEAT, Heartbeat, HeartbeatReply, decode, enc
 from node.rpc.client import ClientConnection, dial
 from node.tasks import Tasks
 from node.tls.contexts import ALPN_RPC, ALPN_RPC_PACED, offer_protocols
+from raftstate.backoff import Backoff
 from raftstate.transport.link import server_address
 
 log = logging.getLogger("lictor.rpc")
@@ -197,6 +198,7 @@ class ServerLink:
 
     async def _maintain_connection(self) -> None:
         failures = rejections = 0
+        unreachable, overloaded = Backoff(BACKOFF_S_MIN, BACKOFF_S_MAX), Backoff(OVERLOADED_S_MIN, OVERLOADED_S_MAX)
         while True:
             connection = await self._dial_any(min(2.0**failures, TIMEOUT_FACTOR_MAX))
             if connection is None:
@@ -212,11 +214,7 @@ class ServerLink:
                     self._set_cluster_id("")
                 if failures == 1:
                     log.warning("rpc: no server responds; will keep trying: %s", "; ".join(self._failures))
-                backoff_factor = 2 ** min(failures, 8)
-                ceiling = min(BACKOFF_S_MAX, BACKOFF_S_MIN * backoff_factor)
-                if self._overloaded:
-                    ceiling = min(OVERLOADED_S_MAX, OVERLOADED_S_MIN * backoff_factor)
-                await asyncio.sleep(ceiling * random.uniform(0.5, 1.0))
+                await asyncio.sleep((overloaded if self._overloaded else unreachable).delay_s(failures))
                 continue
             failures = 0
             self._failures = [f"lost the connection to server {connection.peer.node}"]
@@ -245,9 +243,7 @@ class ServerLink:
                 log.warning(
                     "rpc: the servers reject this node's connections; see their logs for the reason. Will keep trying"
                 )
-            await asyncio.sleep(
-                min(REJECTED_BACKOFF_S_MAX, BACKOFF_S_MIN * 2.0**rejections) * random.uniform(0.5, 1.0)
-            )
+            await asyncio.sleep(Backoff(BACKOFF_S_MIN, REJECTED_BACKOFF_S_MAX).delay_s(rejections))
 
     def _on_connection_closed(self, connection: ClientConnection) -> None:
         if connection is self._connection:

@@ -20,6 +20,7 @@ from node.rpc.client import ClientConnection, dial
 from node.tasks import Tasks, wait_for_event
 from node.tls.contexts import ALPN_LINK, Peer
 from node.tls.wrong_datacenter import WrongDatacenter
+from raftstate.backoff import Backoff
 from raftstate.clock import utc_now
 from raftstate.model.link import Link, LinkServer
 from raftstate.transport.link import server_address
@@ -30,7 +31,7 @@ PING_INTERVAL_S = 1.0
 PING_TIMEOUT_S = 2.0
 """A server is down once it has sent nothing at all for this long after a ping."""
 DIAL_TIMEOUT_S, OFFER_TIMEOUT_S = 3.0, 1.0
-RETRY_S_MIN, RETRY_S_MAX = 0.05, 2.0
+BACKOFF = Backoff(0.05, 2.0)
 NEW_LINK_GRACE_S = 1.0
 """How long calls wait for a new link. The joining datacenter stores it last, and rejects connections until then."""
 RTT_WEIGHT = 0.25
@@ -249,8 +250,7 @@ class OutgoingLink:
             remote.wake.clear()
             if remote.has_failed and remote.offered is None:
                 failures += 1
-                backoff_s = min(RETRY_S_MAX, RETRY_S_MIN * 2 ** min(failures, 8))
-                await wait_for_event(remote.wake, backoff_s * random.uniform(0.5, 1.0))
+                await wait_for_event(remote.wake, BACKOFF.delay_s(failures))
 
     async def _dial(self, server: LinkServer, on_end: Callable[[ClientConnection], None]) -> ClientConnection:
         name = peer_name(server.name, self.row.name)

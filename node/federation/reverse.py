@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import random
 import ssl
 from collections.abc import Callable, Iterable
 
 from node.errors import NodeError
-from node.federation.link import DIAL_TIMEOUT_S, RETRY_S_MAX, RETRY_S_MIN
+from node.federation.link import BACKOFF, DIAL_TIMEOUT_S
 from node.rpc.client import handshake
 from node.rpc.server import ServerConnection
 from node.tasks import Tasks, wait_for_event
@@ -58,7 +57,7 @@ class ReverseConnections:
             if was_removed and self._rows[key].removed and not 0 < failures < REMOVED_ATTEMPTS_MAX:
                 del self._running[key, server]
                 return
-            await asyncio.sleep(min(RETRY_S_MAX, RETRY_S_MIN * 2 ** min(failures, 8)) * random.uniform(0.5, 1.0))
+            await asyncio.sleep(BACKOFF.delay_s(failures))
 
     async def _hold(self, key: str, server: LinkServer) -> bool:
         """Serve one connection until it ends; return whether it was used."""

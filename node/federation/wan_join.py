@@ -33,6 +33,7 @@ from node.rpc.server import Call
 from node.tasks import wait_for_event
 from node.tls.contexts import require_private_file
 from node.tls.join_tokens import DATACENTER, JoinToken, create_token, derive_token, parse_token
+from raftstate.backoff import Backoff
 from raftstate.model.levels import RequiredLevel
 from raftstate.state.commands import SetLink
 from raftstate.state.replication_tables import replication_state
@@ -247,7 +248,8 @@ class WanJoin:
         settings = self._local.config.federation
         loop = asyncio.get_running_loop()
         addresses = JoinAddresses(settings.retry_join, settings.retry_interval_s)
-        started_at, delay_s, reported = loop.time(), RETRY_S_MIN, ""
+        started_at, reported = loop.time(), ""
+        backoff = Backoff(RETRY_S_MIN, settings.retry_interval_s, factor=1.5, jitter=0.0)
         while True:
             self._retry_now.clear()
             if not self._has_joined or not all_links_up():
@@ -265,8 +267,7 @@ class WanJoin:
                 if self._retry_error:
                     self._retry_error += " (retry_max_wan was reached: restart this server to try again)"
                 return
-            await wait_for_event(self._retry_now, settings.retry_interval_s if self._has_joined else delay_s)
-            delay_s = min(settings.retry_interval_s, delay_s * 1.5)
+            await wait_for_event(self._retry_now, settings.retry_interval_s if self._has_joined else backoff.next_s())
 
     async def _join_all(self, addresses: Sequence[str]) -> tuple[bool, str]:
         """Return whether any address was joined, and the errors of the others."""

@@ -11,7 +11,6 @@ than the stored one is therefore never just dropped: the cluster's leader is ask
 from __future__ import annotations
 
 import asyncio
-import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import aclosing, contextmanager, nullcontext
 from typing import Any, Protocol, cast
@@ -27,6 +26,7 @@ from node.protocol.wire import QueryReply, QueryRequest, decode, encode
 from node.reads.replies import as_result
 from node.reads.views import canonical
 from node.tasks import Tasks
+from raftstate.backoff import Backoff
 from raftstate.model.clusters import describe_cluster, peer_of
 
 WATCHES_MAX = 16384
@@ -35,7 +35,7 @@ IDLE_TIMEOUT_S = 60.0
 """A watch ends after being unused for between one and two of these periods."""
 UNREAD_BYTES_MAX = 256 * 1024
 """It ends sooner once this much was received and then replaced since its last use."""
-RETRY_S_MIN, RETRY_S_MAX = 0.02, 1.0
+BACKOFF = Backoff(0.02, 1.0)
 LEADER_TIMEOUT_S = 15.0
 
 
@@ -266,7 +266,7 @@ class Watches:
                     watch.outage, watch.is_link_down = str(error), isinstance(error, NoPath)
                     watch.wake()
             failures += 1
-            await asyncio.sleep(min(RETRY_S_MAX, RETRY_S_MIN * 2 ** min(failures, 8)) * random.uniform(0.5, 1.0))
+            await asyncio.sleep(BACKOFF.delay_s(failures))
 
     async def _store(self, watch: Watch, item: RemoteResult, connection: RemoteConnection) -> None:
         """Store an item of the stream, or the leader's result if the item seems older. Raises NodeError."""

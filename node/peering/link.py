@@ -42,13 +42,14 @@ from node.rpc.listener import LinkEndpoint
 from node.rpc.server import Call, Methods
 from node.tasks import Tasks, wait_for_event
 from node.tls.contexts import ALPN_LINK, PEERING_ORIGIN, REVERSE_SUFFIX, Peer, peer_of
+from raftstate.backoff import Backoff
 from raftstate.model.link import SERVERS_MAX
 from raftstate.model.peering import OLDER_RELEASE, PeerDescription, Peering
 
 log = logging.getLogger("lictor.peering")
 
 HEARTBEAT_INTERVAL_S, HEARTBEAT_TIMEOUT_S = 1.0, 2.0
-RETRY_S_MIN, RETRY_S_MAX, TOMBSTONE_RETRY_S_MAX = 0.05, 2.0, 10.0
+BACKOFF, TOMBSTONE_BACKOFF = Backoff(0.05, 2.0), Backoff(0.05, 10.0)
 CONNECTIONS_MAX = 4 * SERVERS_MAX
 """Accepted connections of one peer. A new one beyond this closes the oldest."""
 RTT_WEIGHT = 0.25
@@ -208,8 +209,7 @@ class PeerLink:
                     serving.abort()
             was_stable = serving is not None and loop.time() - started_at > 2 * DIAL_TIMEOUT_S
             failures = 0 if was_stable else failures + 1
-            limit_s = TOMBSTONE_RETRY_S_MAX if self.row.deleted_at else RETRY_S_MAX
-            await asyncio.sleep(min(limit_s, RETRY_S_MIN * 2 ** min(failures, 10)) * random.uniform(0.5, 1.0))
+            await asyncio.sleep((TOMBSTONE_BACKOFF if self.row.deleted_at else BACKOFF).delay_s(failures))
 
     # -- heartbeats ------------------------------------------------------------------------------------------------
 

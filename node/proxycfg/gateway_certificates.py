@@ -15,6 +15,7 @@ from node.proxycfg.cache.saved_view import certificate_of
 from node.proxycfg.leaf import LeafEntry
 from node.reads.live_views import View, ViewSet
 from node.tasks import Tasks
+from raftstate.backoff import Backoff
 from raftstate.chain.ingress import INGRESS
 from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
 from raftstate.chain.kinds.api_gateway import CertificateRef, Listener
@@ -76,7 +77,7 @@ class GatewayCertificates:
         self._pending: set[CertificateRef] = set()
         self._tasks = Tasks("gateway certificates")
         self._fetching = False
-        self._retry_s = RETRY_MIN_S
+        self._backoff = Backoff(RETRY_MIN_S, RETRY_MAX_S, jitter=0.0)
 
     async def close(self) -> None:
         """Stop fetching keys."""
@@ -189,11 +190,10 @@ class GatewayCertificates:
         except NodeError as error:
             log.warning("gateway %s: cannot get the private keys of its certificates: %s", self._gateway, error)
         if self._fetched.keys() >= set(missing.values()):
-            self._retry_s = RETRY_MIN_S
+            self._backoff.reset()
         else:
             self._changed()  # apply the keys that did arrive before waiting to retry
-            await asyncio.sleep(self._retry_s)
-            self._retry_s = min(2 * self._retry_s, RETRY_MAX_S)
+            await asyncio.sleep(self._backoff.next_s())
         self._fetching = False
         self._changed()
 

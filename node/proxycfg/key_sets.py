@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import random
 import ssl
 from contextlib import suppress
 from functools import partial
@@ -24,6 +23,7 @@ from node.proxycfg.oidc_discovery import jwks_url
 from node.reads.observable import Observable
 from node.tasks import Tasks
 from proxy.authz.jwks import NoSigningKey, read_key_set
+from raftstate.backoff import Backoff
 from raftstate.chain.kinds.jwt_provider import KeySource, LocalKeys, RemoteKeys, key_set_text
 from raftstate.model.durations import parse_duration_s
 from raftstate.model.private_keys import from_base64
@@ -167,19 +167,17 @@ class KeySet(Observable):
         back_off = retry.retry_policy_back_off if retry is not None else None
         delay_s = (parse_duration_s(back_off.base_interval) if back_off is not None else 0) or BACKOFF_S
         max_delay_s = (parse_duration_s(back_off.max_interval) if back_off is not None else 0) or 10 * delay_s
-        retries_left = retry.num_retries if retry is not None else 0
+        backoff, retries_max = Backoff(delay_s, max_delay_s), retry.num_retries if retry is not None else 0
         while True:
             try:
                 self._replace(await self._download(remote))
                 await self._save()
                 return True
             except (Refused, ValueError, OSError) as error:
-                if retries_left <= 0:
+                if backoff.retries >= retries_max:
                     self._fail(str(error), str(URL(remote.uri or self._issuer).with_query(None)))
                     return False
-            retries_left -= 1
-            await asyncio.sleep(delay_s * random.uniform(0.5, 1.0))
-            delay_s = min(delay_s * 2, max_delay_s)
+            await asyncio.sleep(backoff.next_s())
 
     async def _download(self, remote: RemoteKeys) -> str:
         cluster = remote.jwks_cluster

@@ -33,6 +33,7 @@ from node.host.files import file_name, write_private
 from node.reads.live_views import View, Views, ViewSet
 from node.reads.observable import Observable
 from node.tasks import Tasks, wait_for_event
+from raftstate.backoff import Backoff
 from raftstate.clock import utc_now
 from raftstate.model.certificates import CARoots, Leaf
 from raftstate.model.identity import InvalidSpiffeId, SpiffeId, is_portable
@@ -276,15 +277,14 @@ class LeafManager:
 
     async def _renewal_loop(self, entry: LeafEntry) -> None:
         """Request the leaf and keep renewing it. Stop once it is no longer needed."""
-        delay_s = RETRY_MIN_S
+        backoff = Backoff(RETRY_MIN_S, RETRY_MAX_S)
         while not self._is_idle(entry):
             entry.due.clear()
             leaf = await self._usable_leaf(entry)
             if leaf is None:
-                await wait_for_event(entry.due, delay_s * random.uniform(0.5, 1.0))
-                delay_s = min(delay_s * 2, RETRY_MAX_S)
+                await wait_for_event(entry.due, backoff.next_s())
                 continue
-            delay_s = RETRY_MIN_S
+            backoff.reset()
             # Check periodically, because the clock may be set back.
             await wait_for_event(entry.due, min(max(self._renew_in_s(leaf), 0.5), CLOCK_CHECK_S))
             if not self._is_current(leaf):

@@ -6,7 +6,6 @@ The retry rules for reads, writes and operator RPCs are all here.
 from __future__ import annotations
 
 import asyncio
-import random
 from collections.abc import Awaitable, Callable, Collection
 from typing import TypeVar
 
@@ -14,10 +13,12 @@ from node.errors import Busy, NodeError, NoLeader, Stopped, TimedOut, UnknownOut
 from node.rpc.client import ClientConnection
 from node.server.peers import PeerConnections
 from node.server.raft_errors import translate
+from node.tasks import wait_for_event
+from raftstate.backoff import Backoff
 from raftstate.errors import RaftError
 from raftstate.replica.replica import Replica
 
-RETRY_S_MIN, RETRY_S_MAX = 0.01, 0.15
+BACKOFF = Backoff(0.01, 0.15)
 BUSY_ATTEMPTS_MAX = 4
 DOWN_AFTER_S = 3.0
 """A server that has been unreachable for this long counts as down."""
@@ -116,7 +117,7 @@ class LeaderRoute:
                     else NoLeader(f"No cluster leader: {outage}", lost_quorum=True)
                 )
             failures += 1
-            await self._back_off(failures, deadline - loop.time())
+            await wait_for_event(self._changed, max(0.0, min(BACKOFF.delay_s(failures), deadline - loop.time())))
         reason = self._replica.wait_reason
         raise UnknownOutcome() if outcome_unknown else NoLeader(f"No cluster leader: {reason}" if reason else "")
 
@@ -150,12 +151,3 @@ class LeaderRoute:
         if leader == self._replica.id or address is None:
             raise NoLeader("leadership is changing: try again", leader=leader)
         return await self._peers.get(leader, address)
-
-    async def _back_off(self, failures: int, remaining_s: float) -> None:
-        """Wait for a change of leader, or for a short time."""
-        pause_s = min(RETRY_S_MAX, RETRY_S_MIN * 2 ** min(failures, 6)) * random.uniform(0.5, 1.0)
-        try:
-            async with asyncio.timeout(max(0.0, min(pause_s, remaining_s))):
-                await self._changed.wait()
-        except TimeoutError:
-            pass

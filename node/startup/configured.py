@@ -30,6 +30,7 @@ from node.http.errors import HttpError
 from node.protocol.levels import wait_for_level
 from node.replication.roles import effective_state
 from node.tasks import Tasks
+from raftstate.backoff import Backoff
 from raftstate.model.autopilot import AutopilotConfig
 from raftstate.model.input_warnings import WarningsTo, lenient
 from raftstate.model.levels import NO_LEVEL
@@ -185,10 +186,10 @@ class ConfiguredAgent:
 
     async def _retry(self, denied: list[ConfiguredService]) -> None:
         """Keep registering services, because their token may be set or created later."""
-        pause_s = RETRY_MIN_S
+        backoff = Backoff(RETRY_MIN_S, RETRY_MAX_S, jitter=0.0)
         while denied:
-            await asyncio.sleep(pause_s)
-            denied, pause_s = await self._register_all(denied, self._register_again), min(pause_s * 2, RETRY_MAX_S)
+            await asyncio.sleep(backoff.next_s())
+            denied = await self._register_all(denied, self._register_again)
 
     def _changed(self, item: Item) -> None:
         """Register the checks of each newly registered service."""

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import random
 from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
@@ -22,6 +21,7 @@ from proxy.control.traffic_reports import TrafficReports
 from proxy.control.upstream_requests import UpstreamRequests
 from proxy.errors import ProxyError
 from proxy.net.light_aiohttp import aiohttp
+from raftstate.backoff import Backoff
 from raftstate.model.reason_codes import REASON_HEADER, STREAM_IN_USE, TOKEN_UNVERIFIED, reason_code
 from raftstate.model.sidecar import SidecarAck, SidecarUpdate
 from raftstate.model.sidecar_changes import DeltaDecoder
@@ -165,8 +165,9 @@ class UpdateStream:
         loop = asyncio.get_running_loop()
         started = loop.time()
         deadline = started + wait_s
-        backoff_s, has_logged = BACKOFF_MIN_S, False
+        backoff, has_logged = Backoff(BACKOFF_MIN_S, BACKOFF_MAX_S, factor=1.6, jitter=0.0), False
         while True:
+            backoff_s = backoff.next_s()
             try:
                 self._response = await self._dial()
                 return
@@ -183,11 +184,10 @@ class UpdateStream:
                 if loop.time() + backoff_s > deadline:
                     raise
             await asyncio.sleep(backoff_s)
-            backoff_s = min(backoff_s * 1.6, BACKOFF_MAX_S)
 
     async def updates(self) -> AsyncGenerator[SidecarUpdate, None]:
         """Yield updates forever."""
-        backoff_s = BACKOFF_MIN_S
+        backoff = Backoff(BACKOFF_MIN_S, BACKOFF_MAX_S, factor=1.6)
         last_logged = ""
         """The last message logged about the lost connection; empty while connected."""
         while True:
@@ -202,7 +202,8 @@ class UpdateStream:
                     async for line in lines:
                         if last_logged:
                             self._log("reconnected to the agent")
-                        last_logged, backoff_s = "", BACKOFF_MIN_S
+                        last_logged = ""
+                        backoff.reset()
                         update = self.on_demand.complete(self.read(line))
                         self._configured |= update.upstreams is not None
                         self.token_error = update.token_error or ""
@@ -239,8 +240,7 @@ class UpdateStream:
             if message != last_logged and not self._draining and not self.token_error:
                 last_logged = message
                 self._log(f"{message}; keeping the last configuration and retrying")
-            await asyncio.sleep(backoff_s * random.uniform(0.5, 1.0))
-            backoff_s = min(backoff_s * 1.6, BACKOFF_MAX_S)
+            await asyncio.sleep(backoff.next_s())
 
     async def _registered_again(self) -> bool:
         """Try to open a new stream during the deregistration delay, and return whether that succeeded.

@@ -30,6 +30,7 @@ from proxy.net.happy_eyeballs import race
 from proxy.net.poller import Poller
 from proxy.net.tasks import Tasks
 from proxy.net.tls import TlsTransport
+from raftstate.backoff import Backoff
 from raftstate.model.address import host_port
 from raftstate.model.clusters import describe_cluster
 from raftstate.model.mesh_gateway import CONTROL_ROUTE, GATEWAYS_MAX, HostPort, RoutedName
@@ -199,12 +200,11 @@ class ControlClients:
         return next((text for (name, _), text in self._errors.items() if name == cluster), "")
 
     async def _hold(self, cluster: str, label: str, address: HostPort) -> None:
-        key, delay_s = (cluster, address), RETRY_MIN_S
+        key, backoff = (cluster, address), Backoff(RETRY_MIN_S, RETRY_MAX_S)
         what = f"control connection to the mesh gateway {host_port(*address)} of {describe_cluster(cluster)}"
 
         def on_accepted() -> None:
-            nonlocal delay_s
-            delay_s = RETRY_MIN_S
+            backoff.reset()
             self._errors.pop(key, None)
             log.info("opened a %s", what)
 
@@ -215,8 +215,7 @@ class ControlClients:
                     if self._errors.get(key) != text:
                         log.warning("%s; retrying", text)
                     self._errors[key] = text
-                await asyncio.sleep(delay_s * random.uniform(0.5, 1.0))
-                delay_s = min(2 * delay_s, RETRY_MAX_S)
+                await asyncio.sleep(backoff.next_s())
         finally:
             self._errors.pop(key, None)
 

@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 import email.utils
 import logging
-import random
 import time
 from collections import Counter, deque
 from collections.abc import Callable, Mapping
@@ -25,6 +24,7 @@ from proxy.net.tls_client import tls_client_context
 from proxy.telemetry.access_log import Entry
 from proxy.telemetry.otlp_headers import Headers
 from proxy.telemetry.spans import Attribute, attribute, encode_span
+from raftstate.backoff import Backoff
 from raftstate.model.address import without_password
 
 log = logging.getLogger("lictor.proxy.spans")
@@ -205,7 +205,7 @@ class SpanExporter:
         self._failures += 1
         self._has_retry_after = wait_s is not None
         if wait_s is None:
-            wait_s = min(BACKOFF_S_MAX, BACKOFF_S * 2 ** min(self._failures - 1, 16)) * random.uniform(0.5, 1.0)
+            wait_s = Backoff(BACKOFF_S, BACKOFF_S_MAX).delay_s(self._failures - 1)
         self._not_before = asyncio.get_running_loop().time() + wait_s
         self._log.warning("unreachable", f"cannot export spans to the collector at {self._display_url}: {problem}")
         return True

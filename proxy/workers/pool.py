@@ -11,6 +11,7 @@ from proxy.roles.options import SidecarOptions
 from proxy.workers.ipc import Drain, ToWorker
 from proxy.workers.process import WorkerProcess
 from proxy.workers.sockets import WorkerSockets
+from raftstate.backoff import Backoff
 
 log = logging.getLogger("lictor.proxy")
 
@@ -79,7 +80,7 @@ class WorkerPool:
         self, index: int, on_start: Callable[[WorkerProcess], None], on_exit: Callable[[WorkerProcess], None]
     ) -> None:
         clock = asyncio.get_running_loop().time
-        backoff_s = _BACKOFF_MIN_S
+        backoff, failures = Backoff(_BACKOFF_MIN_S, _BACKOFF_MAX_S, jitter=0.0), 0
         while not self.stopping:
             started_at = clock()
             try:
@@ -89,8 +90,8 @@ class WorkerPool:
             else:
                 on_start(worker)
                 await self._run(worker, on_exit)
-            backoff_s = _BACKOFF_MIN_S if clock() - started_at > _STABLE_S else min(backoff_s * 2, _BACKOFF_MAX_S)
-            await asyncio.sleep(backoff_s)
+            failures = 0 if clock() - started_at > _STABLE_S else failures + 1
+            await asyncio.sleep(backoff.delay_s(failures))
 
     async def _run(self, worker: WorkerProcess, on_exit: Callable[[WorkerProcess], None]) -> None:
         """Receive a worker's messages until it exits."""

@@ -11,11 +11,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import random
 import ssl
 from collections.abc import Callable, Mapping
-from typing import Any, cast
+from typing import Any
 
+from raftstate.backoff import Backoff
 from raftstate.errors import RaftError
 from raftstate.model.levels import RAFT_PROTOCOLS
 from raftstate.transport.link import (
@@ -247,10 +247,6 @@ class TlsPeerTransport:
         if self._on_disconnected is not None:
             self._on_disconnected(peer)
 
-    def _backoff_s(self, failures: int) -> float:
-        ceiling: float = min(BACKOFF_S_MAX, BACKOFF_S_MIN * cast(float, 2 ** min(failures, 10)))
-        return ceiling * random.uniform(0.5, 1.0)
-
 
 class _Dialer:
     """The link to one peer: dials, waits until it breaks, and redials with jittered backoff."""
@@ -310,7 +306,7 @@ class _Dialer:
                     logged_causes.clear()
             await asyncio.sleep(BACKOFF_S_MIN / 2)
             try:
-                async with asyncio.timeout(self._owner._backoff_s(failures)):
+                async with asyncio.timeout(Backoff(BACKOFF_S_MIN, BACKOFF_S_MAX).delay_s(failures)):
                     await self._redial.wait()
             except TimeoutError:
                 pass
