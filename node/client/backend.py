@@ -68,7 +68,7 @@ from raftstate.model.wire import to_msgpack
 from raftstate.state.levels import required_level
 
 if TYPE_CHECKING:
-    from node.federation.backend import RemoteBackends
+    from node.links.backend import RemoteBackends
     from raftstate.state.commands import Command
 
 log = logging.getLogger("lictor.rpc")
@@ -121,7 +121,7 @@ class RpcBackend:
     def _remote_backends(self) -> RemoteBackends:
         if self._remote is None:  # imported late: most clusters have no links
             from node.client.other_datacenters import ThroughServer
-            from node.federation.backend import RemoteBackends
+            from node.links.backend import RemoteBackends
 
             self._remote = RemoteBackends(ThroughServer(self.link), self.at)
         return self._remote

@@ -10,7 +10,7 @@ from node.rpc.client import ClientConnection
 
 
 class ThroughServer:
-    """The `node.federation.backend.Route` of a client agent."""
+    """The `node.links.backend.Route` of a client agent."""
 
     relay_s = TRANSFER_S_MAX
 

@@ -15,8 +15,8 @@ from node.access.reading import FilteredBackend, Reader
 from node.access.tokens import Principal, lookup_key
 from node.backend import QueryResult, ReadMode
 from node.errors import Refused
-from node.federation.local_cluster import LocalCluster
 from node.federation.recent_tokens import RecentTokens
+from node.links.local_cluster import LocalCluster
 from node.protocol import operator_rpcs as rpcs
 from node.protocol import reports as mesh
 from node.protocol.external_rpcs import AGENT_RPCS, ListExternal

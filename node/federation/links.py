@@ -18,11 +18,11 @@ from node.config.settings import SERVER
 from node.errors import BadRequest, NodeError, NoPath, PkiError, Refused
 from node.federation.api import UP
 from node.federation.link import OutgoingLink
-from node.federation.local_cluster import LocalCluster
 from node.federation.membership import after_removal, after_update, is_behind, removed_error, without_indexes
 from node.federation.messages import PING, UPDATE, Membership, Pong, peer_name
 from node.federation.reverse import ReverseConnections
 from node.federation.serving import RemoteCalls
+from node.links.local_cluster import LocalCluster
 from node.protocol import wire
 from node.protocol.operator_rpcs import LinkStatus, Removal
 from node.protocol.wire import decode, encode

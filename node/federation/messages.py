@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-from contextvars import ContextVar
 from typing import Annotated
 
 import msgspec
 
-from node.protocol.wire import QueryReply
 from raftstate.model.link import Link
 from raftstate.model.replication import Primary
 
-WATCH = "watch"
-"""Within `protocol.REMOTE_STREAM`: streams a `RemoteResult` for each change of a query."""
 PING = "link.ping"
 UPDATE = "link.update"
 REMOVED = "datacenter-removed"
@@ -21,9 +17,6 @@ SAME_CLUSTER = "same-cluster"
 """The reason with which a server rejects a join by another server of its own cluster."""
 
 RETURN_ERROR_CHARS_MAX = 300
-HOPS_MAX = 3
-hops: ContextVar[int] = ContextVar("hops", default=0)
-"""The number of links that the current request has crossed."""
 
 
 def peer_name(server: str, datacenter: str) -> str:
@@ -33,28 +26,6 @@ def peer_name(server: str, datacenter: str) -> str:
 
 class _Body(msgspec.Struct, frozen=True, array_like=True):
     pass
-
-
-class RemoteRequest(_Body, frozen=True):
-    """A call for the servers of ``datacenter``.
-
-    It is wrapped in a method of its own because older servers ignore unknown fields, and would run it themselves.
-    """
-
-    datacenter: str
-    method: str
-    body: bytes
-    hops: int = 0
-    timeout_s: Annotated[float, msgspec.Meta(ge=0)] = 0.0
-    """If set, a relaying server waits this long for the response, not counting the time for the transfer."""
-
-
-class RemoteResult(_Body, frozen=True):
-    """The result of a remote query."""
-
-    reply: QueryReply
-    outage: str = ""
-    """If this is the last known result of a datacenter that cannot be reached: the reason."""
 
 
 class Pong(_Body, frozen=True):

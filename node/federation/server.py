@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from node.backend import Backend
 from node.errors import NoPath, PkiError
-from node.federation.local_cluster import LocalCluster, PrimaryRole
+from node.links.local_cluster import LocalCluster, PrimaryRole
 from node.protocol import wire
 from node.protocol.operator_rpcs import FederationStatus, GetFederation, JoinWan, Removal, RemoveDatacenter
 from node.rpc.client import ClientConnection
@@ -21,11 +21,11 @@ from raftstate.model.clusters import peer_of
 from raftstate.state.links import LINKS
 
 if TYPE_CHECKING:
-    from node.federation.backend import RemoteBackends
     from node.federation.links import Links
-    from node.federation.relay import Relay
     from node.federation.wan_join import WanJoin
-    from node.federation.watches import RemoteConnection
+    from node.links.backend import RemoteBackends
+    from node.links.relay import Relay
+    from node.links.watches import RemoteConnection
 
 PeerRoute = Callable[[str], Awaitable["RemoteConnection"]]
 """Returns the connection for reading from ``peer:NAME``. Raises NoPath."""
@@ -120,13 +120,13 @@ class Federation:
 
     @cached_property
     def _backends(self) -> RemoteBackends:
-        from node.federation.backend import RemoteBackends
+        from node.links.backend import RemoteBackends
 
         return RemoteBackends(self._route, self.local.backend.at)
 
     @cached_property
     def _relay(self) -> Relay:
-        from node.federation.relay import Relay
+        from node.links.relay import Relay
 
         return Relay(self._route, self._backends)
 

@@ -12,8 +12,8 @@ from msgspec.structs import replace
 from node.backend import QueryResult
 from node.errors import BadRequest, NoLeader, Refused
 from node.federation.access import RemoteAccess
-from node.federation.local_cluster import LocalCluster
-from node.federation.messages import HOPS_MAX, WATCH, RemoteRequest, RemoteResult, hops
+from node.links.local_cluster import LocalCluster
+from node.links.messages import HOPS_MAX, WATCH, RemoteRequest, RemoteResult, hops
 from node.protocol import wire
 from node.protocol.wire import (
     ApplyRequest,

@@ -20,11 +20,11 @@ from node.config.settings import is_loopback
 from node.errors import NodeError, PkiError, Refused, TimedOut, Unreachable
 from node.federation import rejoin
 from node.federation.links import Links
-from node.federation.local_cluster import LocalCluster, PrimaryRole
 from node.federation.membership import after_join, removed_error
 from node.federation.messages import SAME_CLUSTER, JoinChoices, JoinOffer, JoinSide, LinkJoin, Membership
 from node.join_port.port import split_address
 from node.join_port.secret import PUBLIC_JOIN_KEY, SharedSecret
+from node.links.local_cluster import LocalCluster, PrimaryRole
 from node.protocol.levels import check_leader
 from node.protocol.operator_rpcs import JoinWan, RaiseFeatureLevel, call_operator
 from node.protocol.wire import LINK_HELLO, LINK_JOIN, JoinHello, decode, encode

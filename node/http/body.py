@@ -11,7 +11,7 @@ from node.backend import QueryResult, Reads, RepeatableQuery
 from raftstate.model.wire import Wire
 
 if TYPE_CHECKING:
-    from node.federation.early_query import EarlyQuery
+    from node.links.early_query import EarlyQuery
 
 
 class RemoteRead(NamedTuple):

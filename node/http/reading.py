@@ -28,7 +28,7 @@ from node.queries.wan_addresses import TRANSLATED_HEADER, translate_result
 from raftstate.model.filter import BadFilter
 
 if TYPE_CHECKING:
-    from node.federation.backend import RemoteBackend
+    from node.links.backend import RemoteBackend
 
 T = TypeVar("T")
 CACHED_WAIT_S = 5.0

@@ -12,8 +12,8 @@ from typing import Any, cast
 from msgspec.structs import replace
 
 from node.errors import NodeError, NoPath, Refused, TimedOut, Unreachable
-from node.federation import messages as federation
-from node.federation.messages import RemoteRequest, RemoteResult
+from node.links import messages as links
+from node.links.messages import RemoteRequest, RemoteResult
 from node.peering.imported import import_reply, request_for
 from node.peering.messages import QUERY, WATCH, PeerRequest, printable
 from node.protocol import wire
@@ -24,7 +24,7 @@ FIRST_RESULT_TIMEOUT_S = 10.0
 
 
 class Imports:
-    """A `node.federation.backend.RemoteConnection` to a peer."""
+    """A `node.links.backend.RemoteConnection` to a peer."""
 
     def __init__(self, cluster: str, connection: ClientConnection, relay_to: str = "") -> None:
         """``relay_to``: the peering's ID, if the connection leads to another server of this cluster."""
@@ -64,7 +64,7 @@ class Imports:
 
     async def stream(self, method: str, body: bytes, *, resumable: bool = False) -> AsyncIterator[bytes]:
         """See RemoteConnection.stream."""
-        query, request = self._translate(body, federation.WATCH)
+        query, request = self._translate(body, links.WATCH)
         try:
             stream = self._connection.stream(WATCH, encode(request), timeout_s=FIRST_RESULT_TIMEOUT_S)
             async with aclosing(cast(Any, stream)) as items:

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from node.errors import NoLeader
-from node.federation.local_cluster import LocalCluster
+from node.links.local_cluster import LocalCluster
 from node.queries.server_names import SERVER_SERVICE
 from node.tls.contexts import ALPN_LINK, ALPN_LINK_FROM, TlsFiles, link_context
 from raftstate.model.address import host_port

@@ -15,7 +15,7 @@ import socket
 from collections.abc import Callable
 
 from node.config.settings import ANY_ADDRESS, NodeConfig
-from node.federation.local_cluster import LocalCluster
+from node.links.local_cluster import LocalCluster
 from node.protocol.wire import PEERING_EXCHANGE
 from node.rpc.listener import JoinEndpoint, LinkEndpoint, Listener
 from node.rpc.server import Methods

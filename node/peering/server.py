@@ -8,7 +8,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING
 
 from node.errors import NoPath, PkiError
-from node.federation.local_cluster import LocalCluster
+from node.links.local_cluster import LocalCluster
 from node.peering.own_cluster import OwnCluster
 from node.peering.port import PeeringPort
 from node.protocol.peering_rpcs import (

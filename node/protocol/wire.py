@@ -23,7 +23,7 @@ JOIN_HELLO, JOIN = "join.hello", "join"
 SNAPSHOT_SAVE = "snapshot.save"
 SNAPSHOT_RESTORE = "snapshot.restore"
 REMOTE, REMOTE_STREAM = "remote", "remote.stream"
-"""Calls for another datacenter; see `node.federation.messages`."""
+"""Calls for another datacenter; see `node.links.messages`."""
 LINK_HELLO, LINK_JOIN = "link.hello", "link.join"
 PEERING_EXCHANGE = "peering.exchange"
 

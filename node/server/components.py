@@ -14,8 +14,8 @@ from node.access.tokens import TokenResolver
 from node.acme.orders import CertificateOrders
 from node.backend import Applied
 from node.config.settings import ClusterConfig, NodeConfig
-from node.federation.local_cluster import LocalCluster
 from node.federation.server import Federation
+from node.links.local_cluster import LocalCluster
 from node.peering.server import PeeringService
 from node.protocol.external_rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
 from node.protocol.operator_rpcs import (

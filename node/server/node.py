@@ -14,8 +14,8 @@ from node.ca.authority import MeshCa
 from node.ca.linked_trust import TrustFollower
 from node.config.settings import SERVER, ClusterConfig, NodeConfig
 from node.errors import OlderRelease, PkiError
-from node.federation.local_cluster import LocalCluster
 from node.host.data_dir import node_id
+from node.links.local_cluster import LocalCluster
 from node.protocol.access_settings import access_defaults
 from node.protocol.operator_rpcs import (
     ExecuteQuery,

@@ -97,7 +97,7 @@ def apply_a_retry_twice() -> None:
 
 def apply_remote_writes_locally() -> None:
     """A write for another datacenter is applied in this one, as by a server that ignores the datacenter."""
-    from node.federation.backend import RemoteBackend
+    from node.links.backend import RemoteBackend
 
     async def apply(self: RemoteBackend, command: Any, **options: Any) -> Any:
         return await self._home("").apply(command, **options)

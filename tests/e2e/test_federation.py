@@ -14,7 +14,8 @@ import pytest_asyncio
 
 from node.errors import BadRequest, NodeError, NoPath, Refused, Unreachable
 from node.federation.access import RemoteAccess
-from node.federation.messages import HOPS_MAX, PING, RemoteRequest, hops
+from node.federation.messages import PING
+from node.links.messages import HOPS_MAX, RemoteRequest, hops
 from node.protocol import wire
 from node.protocol.wire import ApplyRequest, encode
 from node.rpc.server import Call

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from node.config.file import parse_config
-from node.federation.local_cluster import LocalCluster
+from node.links.local_cluster import LocalCluster
 from node.protocol.operator_rpcs import GetFederation
 from node.version import LICTOR_VERSION
 from raftstate.model.link import Link

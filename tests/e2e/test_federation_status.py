@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from cli.main import main
 from node.diagnosis.why import CAUSES
-from node.federation.backend import RemoteBackend
+from node.links.backend import RemoteBackend
 from node.traffic import view
 from tests.support.advice import Advice, command_name, commands_in
 from tests.support.federation import Datacenter, federation

@@ -13,7 +13,7 @@ import pytest_asyncio
 
 from node.access.tokens import hash_secret, using_token
 from node.errors import Refused
-from node.federation.messages import RemoteRequest
+from node.links.messages import RemoteRequest
 from node.protocol import wire
 from node.protocol.wire import ApplyRequest, QueryRequest, encode
 from raftstate.model.catalog import Node

@@ -9,10 +9,10 @@ import pytest
 import pytest_asyncio
 
 from node.errors import Refused
-from node.federation import backend
-from node.federation.backend import RemoteBackend
 from node.http.front import connection, early_reads
 from node.http.front.early_reads import QUERIES, Prediction, predict
+from node.links import backend
+from node.links.backend import RemoteBackend
 from node.protocol import wire
 from node.protocol.wire import QueryRequest
 from tests.support.federation import Federation, federation

@@ -15,7 +15,8 @@ import pytest
 from msgspec.structs import replace
 
 from node.errors import BadRequest, Refused, Unreachable
-from node.federation.messages import UPDATE, RemoteRequest
+from node.federation.messages import UPDATE
+from node.links.messages import RemoteRequest
 from node.peering import establishing, messages
 from node.peering.connections import ImportConnection
 from node.peering.dialing import dial_peer

@@ -12,7 +12,7 @@ from msgspec import to_builtins
 
 from node.backend import APPLY_TIMEOUT_S, Applied, Contact, OnApplied, QueryResult, ReadMode, ViewEvent
 from node.errors import NoPath, Refused, Unreachable
-from node.federation.backend import RemoteBackends
+from node.links.backend import RemoteBackends
 from node.protocol import operator_rpcs as rpcs
 from node.protocol.external_rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
 from node.protocol.replication_rpcs import GetReplicationStatus

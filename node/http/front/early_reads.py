@@ -16,8 +16,8 @@ from node.http.context import Context
 from node.http.front.heads import Head
 
 if TYPE_CHECKING:
-    from node.federation.backend import RemoteBackend
-    from node.federation.early_query import EarlyQuery
+    from node.links.backend import RemoteBackend
+    from node.links.early_query import EarlyQuery
 
 QUERIES: Mapping[str, tuple[str, str]] = {
     "catalog/connect/": ("catalog.connect", "service"),

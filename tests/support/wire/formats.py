@@ -24,6 +24,7 @@ from node.federation import messages as link_messages
 from node.http.endpoints.event import Event
 from node.http.responses.agent import Coordinate
 from node.join_port import discovery
+from node.links.messages import RemoteRequest, RemoteResult
 from node.peering import messages as peering_messages
 from node.peering.token import PeeringToken
 from node.protocol import operator_rpcs, reports, wire
@@ -62,8 +63,8 @@ _MESSAGES: dict[str, Any] = {
     "rpc join hello": wire.JoinHello,
     "rpc join request": wire.JoinRequest,
     "rpc join reply": wire.JoinReply,
-    "link remote request": link_messages.RemoteRequest,
-    "link remote result": link_messages.RemoteResult,
+    "link remote request": RemoteRequest,
+    "link remote result": RemoteResult,
     "link pong": link_messages.Pong,
     "link membership": link_messages.Membership,
     "link join request": link_messages.LinkJoin,

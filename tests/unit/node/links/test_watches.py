@@ -5,8 +5,8 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from node.federation.messages import RemoteResult
-from node.federation.watches import Watch
+from node.links.messages import RemoteResult
+from node.links.watches import Watch
 from node.protocol.wire import QueryReply, QueryRequest
 from raftstate.model.wire import to_msgpack
 

@@ -8,9 +8,9 @@ from contextlib import aclosing
 from functools import partial
 
 from node.errors import NodeError, NoPath, Unreachable
-from node.federation.backend import READ_TIMEOUT_S, RemoteBackends, Route
-from node.federation.early_query import EarlyQuery
-from node.federation.messages import WATCH, RemoteRequest
+from node.links.backend import READ_TIMEOUT_S, RemoteBackends, Route
+from node.links.early_query import EarlyQuery
+from node.links.messages import WATCH, RemoteRequest
 from node.protocol import wire
 from node.protocol.wire import QueryRequest, decode, encode
 from node.rpc import transfer

@@ -19,8 +19,8 @@ from msgspec.structs import replace
 
 from node.backend import Backend, QueryResult
 from node.errors import BadRequest, Busy, NodeError, NoPath, Refused
-from node.federation.messages import WATCH, RemoteRequest, RemoteResult
-from node.federation.token_changes import TokenChanges
+from node.links.messages import WATCH, RemoteRequest, RemoteResult
+from node.links.token_changes import TokenChanges
 from node.protocol import wire
 from node.protocol.wire import QueryReply, QueryRequest, decode, encode
 from node.reads.replies import as_result

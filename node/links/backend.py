@@ -34,10 +34,10 @@ from node.backend import (
     ViewEvent,
 )
 from node.errors import BadRequest, NodeError, NoPath, Refused, Stopped, TimedOut, UnknownOutcome, Unreachable
-from node.federation.early_query import EarlyQuery
-from node.federation.messages import RemoteRequest, RemoteResult, hops
-from node.federation.repeated_query import RepeatedQuery
-from node.federation.watches import RemoteConnection, Watches
+from node.links.early_query import EarlyQuery
+from node.links.messages import RemoteRequest, RemoteResult, hops
+from node.links.repeated_query import RepeatedQuery
+from node.links.watches import RemoteConnection, Watches
 from node.protocol import wire
 from node.protocol.operator_rpcs import with_request_id
 from node.protocol.wire import (

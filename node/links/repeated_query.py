@@ -11,7 +11,7 @@ from typing import Any
 
 from node.backend import OnResult, QueryResult
 from node.errors import NodeError
-from node.federation.messages import RemoteRequest, RemoteResult
+from node.links.messages import RemoteRequest, RemoteResult
 from node.protocol import wire
 from node.protocol.wire import QueryRequest, decode, encode
 from node.reads.replies import as_result, with_rows

@@ -1,0 +1,1 @@
+"""What federation and peering share: calls to another cluster, watches on it, and heartbeats."""
