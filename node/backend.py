@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeVar, runtime_checkable
 
 import msgspec
 
@@ -119,11 +119,6 @@ class Contact:
     """Age of the state that this node holds."""
 
 
-OnResult = Callable[[QueryResult | None], None]
-RepeatableQuery = Callable[[OnResult], bool]
-"""Starts a remote query, or returns False if it cannot. The callback gets the result, or None if the query failed."""
-
-
 @dataclass(frozen=True)
 class ViewEvent:
     """One update of a subscription. Keys identify rows within the view and have no other meaning."""
@@ -209,13 +204,6 @@ class Backend(Reads, Protocol):
         command may have been proposed, NoLeader if it certainly was not, Busy, BadRequest (too large).
         """
 
-    def submit(self, command: Command, on_applied: OnApplied) -> bool:
-        """Start a write without an asyncio task. Returns False if this fast path is not available: use `apply`.
-
-        `on_applied` is called once, in a later event loop iteration, with what `apply` would return or raise. It must
-        not raise.
-        """
-
     def query_now(self, name: str, params: Mapping[str, Any]) -> QueryResult | None:
         """Return what ``query(name, params, mode="stale")`` would, if that needs no waiting; else None.
 
@@ -244,3 +232,15 @@ class Backend(Reads, Protocol):
 def backend_of(backend: Backend, cluster: str) -> Backend:
     """Return the backend of a cluster, as `raftstate.model.clusters` names it."""
     return backend.peer(peer) if (peer := peer_of(cluster)) else backend.at(cluster)
+
+
+@runtime_checkable
+class Submitting(Protocol):
+    """A backend with a fast path for writes. Only a server has one."""
+
+    def submit(self, command: Command, on_applied: OnApplied) -> bool:
+        """Start a write without an asyncio task. Returns False if this fast path is not available: use `apply`.
+
+        `on_applied` is called once, in a later event loop iteration, with what `apply` would return or raise. It must
+        not raise.
+        """

@@ -21,7 +21,6 @@ from node.backend import (
     Applied,
     Backend,
     Contact,
-    OnApplied,
     QueryResult,
     ReadMode,
     ViewEvent,
@@ -203,10 +202,6 @@ class RpcBackend:
                 check_leader(needed, await call_operator(self, RaiseFeatureLevel(needed.level, needed.feature)))
             except BadRequest:
                 raise level_error(needed.feature, {f"{self.link.server} or the leader": 0}) from None
-
-    def submit(self, command: Command, on_applied: OnApplied) -> bool:
-        """See Backend.submit. A client agent never applies writes itself."""
-        return False
 
     async def query(
         self,

@@ -21,10 +21,6 @@ class ThroughServer:
         """See Route.connection."""
         return await self._link.connection(timeout_s)
 
-    def open_connection(self, datacenter: str) -> ClientConnection | None:
-        """See Route.open_connection."""
-        return self._link.open_connection()
-
     def bulk_connection(self, datacenter: str) -> AbstractAsyncContextManager[ClientConnection]:
         """See Route.bulk_connection."""
         return self._link.bulk_connection()

@@ -15,7 +15,6 @@ from node.access.reading import FilteredBackend, Reader
 from node.access.tokens import Principal, lookup_key
 from node.backend import QueryResult, ReadMode
 from node.errors import Refused
-from node.federation.recent_tokens import RecentTokens
 from node.links.local_cluster import LocalCluster
 from node.protocol import operator_rpcs as rpcs
 from node.protocol import reports as mesh
@@ -49,11 +48,6 @@ CATALOG_QUERIES = frozenset({
     "connect.linked_trust", "gateway.plan", "gateway.trust",
 })  # fmt: skip
 """Like `CATALOG_RPCS`: queries that have no filtering rule."""
-COMMON_QUERIES = frozenset({
-    "catalog.node", "catalog.nodes", "catalog.service", "catalog.services", "health.checks", "health.node",
-    "health.service", "health.state", "kv.get",
-})  # fmt: skip
-"""Frequent queries to which only their filtering rule applies."""
 
 
 class RemoteAccess:
@@ -62,7 +56,6 @@ class RemoteAccess:
     def __init__(self, local: LocalCluster) -> None:
         self._backend, self._tokens = local.backend, local.tokens
         self._key_list_policy = local.config.acl_key_list_policy
-        self._recent_tokens = RecentTokens(local.store, self.principal_now)
 
     async def _reader(self, token: str) -> Reader:
         assert self._tokens is not None
@@ -84,17 +77,6 @@ class RemoteAccess:
     def principal_now(self, token: str) -> Principal | None:
         """Return a token's principal, which stays the same object until its permissions change."""
         return None if self._tokens is None else self._tokens.resolve_nowait(lookup_key(token))
-
-    def needs_no_filter(self, request: QueryRequest) -> bool:
-        """Whether this is a common read whose whole result the token may see. If not, `query` decides."""
-        if request.name not in COMMON_QUERIES:
-            return False
-        if self._tokens is None:
-            return True
-        principal, rule = self._recent_tokens.principal(request.token or ""), rule_of(request.name)
-        if principal is None or rule is None or rule.permission is not None:
-            return False
-        return rule.allows_all_results(principal.authorizer, request.params)
 
     async def query(self, request: QueryRequest, mode: ReadMode) -> QueryResult:
         """Return the part of a query's result that the request's token may read. Raises Refused (403)."""

@@ -180,11 +180,6 @@ class OutgoingLink:
         assert connection is not None
         return connection
 
-    def open_connection(self) -> ClientConnection | None:
-        """Return the connection for calls if the link is up."""
-        best = self._best()
-        return None if best is None else best.connection
-
     async def extra_connection(self) -> ClientConnection:
         """Open another connection, which the caller must close. Raises NoPath."""
         try:

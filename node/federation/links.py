@@ -81,7 +81,6 @@ class Links:
         )
         calls = RemoteCalls(local)
         methods.add(wire.REMOTE, calls.call)
-        methods.add_direct(wire.REMOTE, calls.call_directly)
         methods.add_stream(wire.REMOTE_STREAM, calls.stream)
         methods.add_immediate(PING, self._ping)
         methods.add(UPDATE, self._update)
@@ -159,11 +158,6 @@ class Links:
     async def connection(self, datacenter: str, timeout_s: float = 0.0) -> ClientConnection:
         """See Route.connection. ``timeout_s`` is ignored, because a link has its own timeouts."""
         return await self._link(datacenter).connection()
-
-    def open_connection(self, datacenter: str) -> ClientConnection | None:
-        """See Route.open_connection."""
-        link = self._outgoing.get(datacenter.lower())
-        return None if link is None else link.open_connection()
 
     @asynccontextmanager
     async def bulk_connection(self, datacenter: str) -> AsyncIterator[ClientConnection]:

@@ -15,7 +15,7 @@ from node.protocol import wire
 from node.protocol.operator_rpcs import FederationStatus, GetFederation, JoinWan, Removal, RemoveDatacenter
 from node.rpc.client import ClientConnection
 from node.rpc.listener import LinkEndpoint
-from node.rpc.server import Call, Methods, Reply, Streaming, Unary
+from node.rpc.server import Call, Methods, Streaming, Unary
 from node.tasks import Tasks
 from raftstate.model.clusters import peer_of
 from raftstate.state.links import LINKS
@@ -43,10 +43,6 @@ class _ServerRoute:
         """See Route.connection."""
         return await (self._to_peer(datacenter) if peer_of(datacenter) else self._links().connection(datacenter))
 
-    def open_connection(self, datacenter: str) -> ClientConnection | None:
-        """See Route.open_connection."""
-        return self._links().open_connection(datacenter)
-
     def bulk_connection(self, datacenter: str) -> AbstractAsyncContextManager[ClientConnection]:
         """See Route.bulk_connection."""
         return self._links().bulk_connection(datacenter)
@@ -67,7 +63,6 @@ class Federation:
         self._is_linked = self._is_stopped = False
         self._unsubscribe: Callable[[], None] = lambda: None
         local.methods.add(wire.REMOTE, self._relay_call)
-        local.methods.add_direct(wire.REMOTE, self._relay_directly)
         local.methods.add_stream(wire.REMOTE_STREAM, self._relay_stream)
         joining.add(wire.LINK_HELLO, self._hello)
         joining.add(wire.LINK_JOIN, self._accept_join)
@@ -141,9 +136,6 @@ class Federation:
 
     async def _accept_join(self, call: Call) -> bytes:
         return await self._joins.accept(call)
-
-    def _relay_directly(self, call: Call, reply: Reply) -> bool:
-        return self._relay.call_directly(call, reply)
 
     async def _relay_call(self, call: Call) -> bytes:
         return await self._relay.call(call)

@@ -25,7 +25,7 @@ from node.protocol.wire import (
     decode,
     encode,
 )
-from node.rpc.server import Call, Reply
+from node.rpc.server import Call
 from node.tls.contexts import Peer
 from raftstate.model.wire import to_msgpack
 
@@ -47,11 +47,6 @@ class RemoteCalls:
 
     def _unwrap(self, call: Call) -> RemoteRequest:
         """Decode a call, and record its hops for the calls that the current task makes."""
-        request = self._decode(call)
-        hops.set(request.hops + 1)
-        return request
-
-    def _decode(self, call: Call) -> RemoteRequest:
         request, own = decode(call.body, RemoteRequest), self._local.config.datacenter
         if request.datacenter.lower() != own.lower():
             raise BadRequest(f"a call for datacenter {request.datacenter[:80]!r} was sent to {own}")
@@ -61,20 +56,8 @@ class RemoteCalls:
                 f"to {own}: check that all datacenters have the same primary_datacenter",
                 http_status=508,
             )
+        hops.set(request.hops + 1)
         return request
-
-    def call_directly(self, call: Call, reply: Reply) -> bool:
-        """Serve a read without a task, if this server is the leader and the token may read the whole result."""
-        request = self._decode(call)
-        if request.method != wire.QUERY:
-            return False
-        query = decode(request.body, QueryRequest)
-        if query.mode != "default" or not self._access.needs_no_filter(query):
-            return False
-        if (result := self._local.query_under_lease(query.name, query.params)) is None:
-            return False
-        reply.send(_encode(result))
-        return True
 
     async def call(self, call: Call) -> bytes:
         """Run a read, a write, an operator RPC or a restore."""

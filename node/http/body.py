@@ -3,51 +3,27 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Mapping
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any
 
 from aiohttp import web
 
-from node.backend import QueryResult, Reads, RepeatableQuery
+from node.backend import Reads
 from raftstate.model.wire import Wire
-
-if TYPE_CHECKING:
-    from node.links.early_query import EarlyQuery
-
-
-class RemoteRead(NamedTuple):
-    """How a query was read from another datacenter, so that it can be read again."""
-
-    repeat: RepeatableQuery
-    filtered: bool
-    """Whether ACLs filtered the result."""
 
 
 class Body:
     """A buffered request body with aiohttp's read methods. It also carries the state that `record_query` saves for
     response caching."""
 
-    __slots__ = ("_data", "early", "may_block", "prefetched", "recorded_query", "remote_read", "still_authorized")
+    __slots__ = ("_data", "may_block", "recorded_query", "still_authorized")
 
-    def __init__(self, data: bytes, *, may_block: bool = True, early: EarlyQuery | None = None) -> None:
+    def __init__(self, data: bytes, *, may_block: bool = True) -> None:
         self._data = data
-        self.early = early
-        """A remote query that was sent for this request; see `node.http.front.early_reads`."""
         self.may_block = may_block
         """False if a blocking query has timed out, so the handler must respond with the current data."""
         self.recorded_query: tuple[str, Mapping[str, Any], Any] | None = None
-        self.remote_read: RemoteRead | None = None
-        """Set if the recorded query ran in another datacenter."""
-        self.prefetched: tuple[str, Mapping[str, Any], QueryResult] | None = None
-        """A remote query that has already run for this request: its name, parameters and result."""
         self.still_authorized: Callable[[], bool] | None = None
         """Whether the request's token still has the permissions it had when this response was built."""
-
-    def take_prefetched(self, name: str, params: Mapping[str, Any]) -> QueryResult | None:
-        """Return the result of a query if it was prefetched."""
-        if self.prefetched is None or self.prefetched[:2] != (name, params):
-            return None
-        result, self.prefetched = self.prefetched[2], None
-        return result
 
     def is_eof(self) -> bool:
         return not self._data
@@ -92,10 +68,8 @@ class Parked(Exception):
         """Whether this is a `?stale` read. If so, this node's local state decides whether to wait."""
 
 
-def record_query(
-    request: web.Request, name: str, params: Mapping[str, Any], raw: Any, remote: RemoteRead | None
-) -> None:
-    """Record the query behind the response to a stale or remote read, and the query's result."""
+def record_query(request: web.Request, name: str, params: Mapping[str, Any], raw: Any) -> None:
+    """Record the query behind the response to a stale read, and the query's result."""
     content: Any = request.content
     if isinstance(content, Body):
-        content.recorded_query, content.remote_read = (name, params, raw), remote
+        content.recorded_query = name, params, raw

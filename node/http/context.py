@@ -119,8 +119,6 @@ class Context:
     """Set if the request is for another datacenter. The backends and ``access`` are then that datacenter's, and
     even ``unfiltered`` returns only what the request's token may read there."""
     other_datacenters: RemoteHandler | None = None
-    remote_contexts: dict[str, Context] = field(default_factory=dict, repr=False, compare=False)
-    """The contexts of the linked datacenters that requests have named, by lowercase name."""
     home: Context = field(init=False, repr=False, compare=False)
     """The unfiltered context of this agent's own datacenter."""
     backend: Reads = field(init=False)

@@ -36,7 +36,7 @@ class OtherDatacenters:
     def __init__(self, home: Context, routes: Mapping[str, Route]) -> None:
         """``routes``: see `routes_by_name`."""
         self._home, self._routes = home, routes
-        self._contexts = home.remote_contexts
+        self._contexts: dict[str, Context] = {}
         self._links: dict[str, Any] = {}
         """By datacenter: the link from which its context was built."""
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 import msgspec
 from aiohttp import web
@@ -13,7 +13,7 @@ from aiohttp import web
 from node.access.readable import can_read_imports
 from node.backend import QueryResult, ReadMode, Reads
 from node.errors import NodeError
-from node.http.body import Body, Parked, RemoteRead, record_query
+from node.http.body import Body, Parked, record_query
 from node.http.context import Context
 from node.http.errors import BadRequest, HttpError
 from node.http.options import ReadOptions, read_options
@@ -26,9 +26,6 @@ from node.queries.locality import Location, distance
 from node.queries.prepared_queries import location_near
 from node.queries.wan_addresses import TRANSLATED_HEADER, translate_result
 from raftstate.model.filter import BadFilter
-
-if TYPE_CHECKING:
-    from node.links.backend import RemoteBackend
 
 T = TypeVar("T")
 CACHED_WAIT_S = 5.0
@@ -46,7 +43,6 @@ class ReadResult:
     options: ReadOptions
     query: tuple[str, dict[str, Any], Any] | None = None
     """Set if the response can be cached: the query's name and parameters, and its result before local filtering."""
-    remote: RemoteRead | None = None
 
     def decode(self, kind: type[T]) -> T:
         """Return the value as a model type."""
@@ -119,18 +115,12 @@ async def _read_remote(
     ctx: Context, request: web.Request, name: str, params: dict[str, Any], options: ReadOptions
 ) -> ReadResult:
     """Read from another datacenter. Remote watches replace local views."""
-    backend, body = cast("RemoteBackend", ctx.unfiltered), cast(Any, request.content)
+    backend, body = ctx.unfiltered, cast(Any, request.content)
     mode = "stale" if options.cached and options.max_age_s != 0 else cast(ReadMode, options.mode)
     was_cached = mode == "stale" and backend.query_now(name, params) is not None
     can_park = isinstance(body, Body) and request.method == "GET" and options.min_index > 0
     wait_s = 0.0 if can_park else options.wait_s
-    is_repeatable = not (options.min_index or options.cached or options.max_stale_s is not None)
-    repeat = backend.repeatable(name, params, mode) if is_repeatable else None
-    result = body.take_prefetched(name, params) if isinstance(body, Body) else None
-    if isinstance(body, Body) and body.early is not None and not options.min_index:
-        early, body.early = body.early, None
-        result = await backend.finish_early(early, name, params, mode)
-    result = result or await backend.query(name, params, mode=mode, min_index=options.min_index, wait_s=wait_s)
+    result = await backend.query(name, params, mode=mode, min_index=options.min_index, wait_s=wait_s)
     age_s = result.last_contact_ms / 1000
     age_limits_s = (options.max_stale_s, options.max_age_s if options.cached else None)
     is_too_old = any(limit_s is not None and age_s > limit_s for limit_s in age_limits_s)
@@ -146,10 +136,7 @@ async def _read_remote(
         headers |= {"X-Cache": "HIT" if was_cached else "MISS", "Age": str(result.last_contact_ms // 1000)}
     if ctx.agent.options.translate_wan_addrs:
         return ReadResult(translate_result(name, result.raw), result.index, headers | TRANSLATED_HEADER, options)
-    if repeat is None:
-        return ReadResult(result.raw, result.index, headers, options)
-    remote = RemoteRead(repeat, result.filtered)
-    return ReadResult(result.raw, result.index, headers, options, (name, params, result.raw), remote)
+    return ReadResult(result.raw, result.index, headers, options)
 
 
 async def _read_peer(
@@ -299,7 +286,7 @@ async def rows_response(
     # Sorting by distance from another node also depends on that node's row, so it is not cached.
     is_cacheable = result.options.near in ("", "_agent")
     if is_cacheable and result.query is not None:
-        record_query(request, *result.query, result.remote)
+        record_query(request, *result.query)
     body = ctx.rendered.get(request.raw_path, result.raw) if is_cacheable else None
     if body is None:
         body = await json_list(rows(), shape, matches)

@@ -12,7 +12,6 @@ import uuid
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, aclosing, suppress
 from dataclasses import replace
-from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 from weakref import WeakValueDictionary
 
@@ -26,17 +25,12 @@ from node.backend import (
     Applied,
     Backend,
     Contact,
-    OnApplied,
-    OnResult,
     QueryResult,
     ReadMode,
-    RepeatableQuery,
     ViewEvent,
 )
 from node.errors import BadRequest, NodeError, NoPath, Refused, Stopped, TimedOut, UnknownOutcome, Unreachable
-from node.links.early_query import EarlyQuery
 from node.links.messages import RemoteRequest, RemoteResult, hops
-from node.links.repeated_query import RepeatedQuery
 from node.links.watches import RemoteConnection, Watches
 from node.protocol import wire
 from node.protocol.operator_rpcs import with_request_id
@@ -69,8 +63,6 @@ TRANSIT_S = 2.0
 READ_TIMEOUT_S = QUERY_TIMEOUT_S + TRANSIT_S
 CONNECT_TIMEOUT_S = 3.0
 RETRY_S = 0.1
-EARLY_QUERIES_MAX = 32
-"""Per datacenter. A rejected request does not wait for its early query, so nothing else limits their number."""
 LINK_STATE_QUERIES = frozenset({"mesh_gateway.list"})
 """The subscriptions that also get an event when the link goes down or returns."""
 
@@ -87,9 +79,6 @@ class Route(Protocol):
 
         Raises NoPath, or Unreachable if a client agent has no server.
         """
-
-    def open_connection(self, datacenter: str) -> ClientConnection | None:
-        """Like `connection`, but return None instead of waiting or raising."""
 
     def bulk_connection(self, datacenter: str) -> AbstractAsyncContextManager[ClientConnection]:
         """Like `connection`, for a snapshot, which must not delay other calls."""
@@ -135,8 +124,6 @@ class RemoteBackend:
     def __init__(self, datacenter: str, route: Route, home: Callable[[str], Backend], tasks: Tasks) -> None:
         self.datacenter, self._route, self._home = datacenter, route, home
         self.watches = Watches(datacenter, self._connect, home(""), tasks)
-        self._read_timeout_s = READ_TIMEOUT_S + route.relay_s
-        self._early_in_flight = 0
 
     def at(self, datacenter: str) -> Backend:
         """See Backend.at."""
@@ -158,28 +145,17 @@ class RemoteBackend:
         return encode(RemoteRequest(self.datacenter, method, encode(request), hops.get(), timeout_s))
 
     async def _call(
-        self,
-        method: str,
-        request: msgspec.Struct,
-        timeout_s: float,
-        *,
-        write: bool = False,
-        once: bool = False,
-        early: EarlyQuery | None = None,
+        self, method: str, request: msgspec.Struct, timeout_s: float, *, write: bool = False, once: bool = False
     ) -> bytes:
         """Make a call, and repeat it if its connection breaks, unless ``once`` is set.
 
-        A ``write`` that fails after it may have been received raises UnknownOutcome. ``early`` is the first
-        attempt, if it has already been sent.
+        A ``write`` that fails after it may have been received raises UnknownOutcome.
         """
         loop = asyncio.get_running_loop()
         deadline, maybe_received = loop.time() + timeout_s, False
         while True:
-            was_sent = early is not None
+            was_sent = False
             try:
-                if early is not None:
-                    response, early = early.response(), None
-                    return await response
                 connection, was_sent = await self._connect(deadline - loop.time()), True
                 remaining_s = max(deadline - loop.time(), RETRY_S)
                 body = self._wrap(method, request, remaining_s)
@@ -220,10 +196,6 @@ class RemoteBackend:
             raise BadRequest(f"the command cannot be encoded: {error}") from None
         request = ApplyRequest(request_id or uuid.uuid4().hex, raw, token=caller_token.get())
         return as_applied(decode(await self._call(wire.APPLY, request, timeout_s, write=True), ApplyReply))
-
-    def submit(self, command: Command, on_applied: OnApplied) -> bool:
-        """See Backend.submit. Remote writes have no fast path."""
-        return False
 
     async def operator(self, rpc_name: str, params: Mapping[str, Any] | None = None) -> Any:
         """See Backend.operator. Only an RPC that has a request ID is repeated after its connection broke."""
@@ -281,59 +253,16 @@ class RemoteBackend:
             watch = self.watches.get(request)
             await watch.changed(0)
             return watch.result() if watch.outage else replace(watch.result(), consistency=mode)
-        return _result_of(request, await self.fetch(request))
-
-    def send_early(self, name: str, params: dict[str, Any], token: str) -> EarlyQuery | None:
-        """Send a query in the default mode, for `finish_early`. Return None if it cannot be sent at once."""
-        connection = self._route.open_connection(self.datacenter)
-        if connection is None or self._early_in_flight >= EARLY_QUERIES_MAX:
-            return None
-        early = EarlyQuery(self.datacenter, QueryRequest(name, params, "default", token=token))
-        body = self._wrap(wire.QUERY, early.request)
-        try:
-            connection.start_call(wire.REMOTE, body, self._read_timeout_s, partial(self._on_early_outcome, early))
-        except NodeError:
-            return None
-        self._early_in_flight += 1
-        return early
-
-    def _on_early_outcome(self, early: EarlyQuery, outcome: bytes | NodeError) -> None:
-        self._early_in_flight -= 1
-        if not early.outcome.cancelled():
-            early.outcome.set_result(outcome)
-
-    async def finish_early(
-        self, early: EarlyQuery, name: str, params: Mapping[str, Any], mode: ReadMode
-    ) -> QueryResult | None:
-        """Like a non-blocking `query`, but return None unless ``early`` is that query, with the current token."""
-        request = self._request(name, params, mode)
-        if (early.datacenter, early.request) != (self.datacenter, request):
-            return None
-        return _result_of(request, await self.fetch(request, early))
-
-    def repeatable(self, name: str, params: Mapping[str, Any], mode: ReadMode) -> RepeatableQuery:
-        """Return a way to run a non-blocking query again with the current token, without a task."""
-        request = self._request(name, params, mode)
-        if mode == "stale":
-            return partial(self._read_watch, request)
-        return RepeatedQuery(self.datacenter, request, self._route.open_connection, self._read_timeout_s)
-
-    def _read_watch(self, request: QueryRequest, on_result: OnResult) -> bool:
-        watch = self.watches.find(request)
-        if watch is None or watch.reply is None or watch.failure is not None:
-            return False
-        on_result(watch.result())
-        return True
+        fetched = await self.fetch(request)
+        return as_result(fetched.reply, "stale" if fetched.outage else mode, request.name)
 
     def _can_watch(self, request: QueryRequest) -> bool:
         return self.watches.has_spare_capacity or self.watches.find(request) is not None
 
-    async def fetch(
-        self, request: QueryRequest, early: EarlyQuery | None = None, timeout_s: float = READ_TIMEOUT_S
-    ) -> RemoteResult:
+    async def fetch(self, request: QueryRequest) -> RemoteResult:
         """Run a query in the datacenter. During an outage, fall back to its watch unless it must be consistent."""
         try:
-            return decode(await self._call(wire.QUERY, request, timeout_s, early=early), RemoteResult)
+            return decode(await self._call(wire.QUERY, request, READ_TIMEOUT_S), RemoteResult)
         except NoPath as error:
             watch = self.watches.find(request)
             if watch is None or watch.reply is None or request.mode == "consistent" or error.reason == NoPath.UNKNOWN:
@@ -376,10 +305,6 @@ class RemoteBackend:
                     yield ViewEvent(result.index, True, rows, is_link_down=is_down)
                 elif any(changes := difference(before, rows)) or is_down != was_down:
                     yield ViewEvent(result.index, False, *changes, is_link_down=is_down)
-
-
-def _result_of(request: QueryRequest, result: RemoteResult) -> QueryResult:
-    return as_result(result.reply, "stale" if result.outage else wire.read_mode(request.mode), request.name)
 
 
 class PeerBackend(RemoteBackend):

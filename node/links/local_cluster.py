@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Protocol
 
 from node.access.tokens import TokenResolver
-from node.backend import Backend, QueryResult
+from node.backend import Backend
 from node.config.settings import ClusterConfig, NodeConfig
 from node.errors import NoLeader
 from node.rpc.server import Methods
@@ -41,8 +41,6 @@ class LocalCluster:
     replica: Replica
     backend: Backend
     store: Callable[[], Store]
-    query_under_lease: Callable[[str, Mapping[str, Any]], QueryResult | None]
-    """Runs a read in the default mode; returns None if it would have to wait or to be forwarded."""
     tokens: TokenResolver | None
     """None if ACLs are disabled."""
     methods: Methods

@@ -21,16 +21,12 @@ def as_applied(reply: ApplyReply) -> Applied:
 
 def as_result(reply: QueryReply, mode: ReadMode, name: str) -> QueryResult:
     """Return a query's result; rows are model types where `VALUE_TYPES` names one."""
-    return with_rows(reply, mode, _decoder_for(name).decode(reply.value))
+    rows = _decoder_for(name).decode(reply.value)
+    return QueryResult(
+        reply.index, reply.known_leader, reply.last_contact_ms, rows, mode, reply.applied_index, reply.filtered
+    )
 
 
 @lru_cache(maxsize=256)
 def _decoder_for(query: str) -> msgspec.msgpack.Decoder[Any]:
     return msgspec.msgpack.Decoder(VALUE_TYPES.get(query, object))
-
-
-def with_rows(reply: QueryReply, mode: ReadMode, rows: Any) -> QueryResult:
-    """Return a query's result, given its decoded rows."""
-    return QueryResult(
-        reply.index, reply.known_leader, reply.last_contact_ms, rows, mode, reply.applied_index, reply.filtered
-    )

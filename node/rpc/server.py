@@ -159,10 +159,6 @@ class Reply:
         """Send the response; call this only once."""
         self._connection.end_direct(self._call_id, outcome)
 
-    def continue_with(self, method: Unary, call: Call) -> None:
-        """Instead of `send`: run ``method`` in a task, and send its response."""
-        self._connection.continue_direct(self._call_id, method, call)
-
 
 def _noop() -> None:
     pass
@@ -391,13 +387,6 @@ class ServerConnection(FrameConnection):
                 self._fail(call_id, outcome)
             else:
                 self.send(Response(call_id, outcome))
-
-    def continue_direct(self, call_id: int, method: Unary, call: Call) -> None:
-        """Give a task to a call without one, unless it was cancelled."""
-        if call_id in self._direct and not self.closed:
-            self._direct.remove(call_id)
-            work = partial(self._respond, call_id, method, call)
-            self._calls[call_id] = self._tasks.spawn(self._guard(call_id, work))
 
     def end_feed(self, call_id: int, error: NodeError) -> None:
         """End a pushed stream with an error."""

@@ -84,7 +84,7 @@ class ServerBackend:
         return await self.writes.apply(command, request_id=request_id, timeout_s=timeout_s)
 
     def submit(self, command: Command, on_applied: OnApplied) -> bool:
-        """See Backend.submit."""
+        """See Submitting.submit."""
         return self.writes.submit(command, on_applied)
 
     # -- reads -----------------------------------------------------------------------------------------------------
@@ -142,13 +142,6 @@ class ServerBackend:
         return QueryResult(
             result.index, stamp.known_leader, stamp.last_contact_ms, result.value, "stale", stamp.index
         )
-
-    def query_under_lease(self, name: str, params: Mapping[str, Any]) -> QueryResult | None:
-        """Run a read in the default mode, or return None if it would have to wait or to be forwarded."""
-        if not self.replica.reads.has_lease():
-            return None
-        result = self.reads.query(name, params)
-        return QueryResult(result.index, True, 0, result.value, "default", self.replica.applied_index)
 
     async def _read_locally(
         self, name: str, params: Mapping[str, Any], mode: ReadMode, remaining_s: float

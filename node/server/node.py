@@ -350,7 +350,6 @@ class ServerNode:
             self.replica,
             self.backend,
             store=lambda: self.nodes.store,
-            query_under_lease=self.backend.query_under_lease,
             wrong_datacenter=lambda: self.renewal.wrong_datacenter,
             tokens=tokens,
             methods=self.rpc.methods,

@@ -58,13 +58,13 @@ async def test_the_datacenter_parameter_is_an_alias(fed: Federation) -> None:
 async def test_a_repeated_read_crosses_the_link_once_and_sees_every_change(
     fed: Federation, node: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    service, queries, needs_no_filter = f"repeated-{node}", [], RemoteAccess.needs_no_filter
+    service, queries, query = f"repeated-{node}", [], RemoteAccess.query
 
-    def counted(self: RemoteAccess, request: Any) -> bool:
+    async def counted(self: RemoteAccess, request: Any, mode: Any) -> Any:
         queries.append(request.params.get("service"))
-        return needs_no_filter(self, request)
+        return await query(self, request, mode)
 
-    monkeypatch.setattr(RemoteAccess, "needs_no_filter", counted)
+    monkeypatch.setattr(RemoteAccess, "query", counted)
     for count in (1, 2, 3):
         await fed["dc2"].put("/v1/catalog/register", instance(f"host-{count}", service))
         for _ in range(3):
@@ -72,6 +72,20 @@ async def test_a_repeated_read_crosses_the_link_once_and_sees_every_change(
             assert len(msgspec.json.decode(response.body)) == count
             assert response.headers["X-Consul-Effective-Consistency"] == "leader"
     assert queries.count(service) == 9
+
+
+@through
+async def test_a_read_is_sent_again_if_its_connection_breaks(
+    fed: Federation, node: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await fed["dc2"].put("/v1/kv/resent", b"value")
+    link = await fed["dc1"].servers["server-1"].federation.connection("dc2")
+    send = link.send
+    monkeypatch.setattr(
+        link, "send", lambda frame: link.abort() if getattr(frame, "method", "") == wire.REMOTE else send(frame)
+    )
+    response = await fed["dc1"].request("GET", "/v1/kv/resent?dc=dc2&raw", node=node)
+    assert (response.body, link.closed) == (b"value", True)
 
 
 @through

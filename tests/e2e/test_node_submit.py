@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from node.backend import Applied
+from node.backend import Applied, Submitting
 from node.errors import NodeError
 from raftstate.state.commands import KVCas, KVLock, KVSet, SessionRenew
 from tests.support.cluster import cluster
@@ -44,7 +44,7 @@ async def test_the_leader_submits_a_write_and_reports_its_outcome(tmp_path: Path
         assert (applied.value, applied.refusal) == (True, None)
         found = await follower.backend.query("kv.get", {"key": "k"}, mode="consistent")
         assert found.value["ModifyIndex"] == applied.index
-        assert not running.clients["client-1"].backend.submit(KVSet("k", b"w"), caller)
+        assert not isinstance(running.clients["client-1"].backend, Submitting)
         assert len(caller.told) == 1
 
 

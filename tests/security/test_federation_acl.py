@@ -53,6 +53,15 @@ async def create_token(datacenter: Datacenter, policy: str = "app") -> dict[str,
 
 
 @through
+async def test_a_read_without_a_valid_token_is_denied(fed: Federation, node: str) -> None:
+    for token in ("", "unknown"):
+        response = await fed["dc1"].request("GET", "/v1/kv/secret/password?dc=dc2&raw", node=node, token=token)
+        assert response.status == 403, response.text
+    with using_token("unknown"), pytest.raises(Refused, match="ACL not found"):
+        await fed["dc1"].backend(node).at("dc2").query("kv.get", {"key": "secret/password"})
+
+
+@through
 async def test_a_token_has_the_permissions_of_the_target_datacenter(fed: Federation, node: str) -> None:
     dc1, token = fed["dc1"], await create_token(fed["dc2"])
     options = {"node": node, "token": token["SecretID"]}

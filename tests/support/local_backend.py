@@ -53,9 +53,6 @@ class _NoRoute:
     async def connection(self, datacenter: str, timeout_s: float) -> Any:
         raise NoPath.unknown(datacenter)
 
-    def open_connection(self, datacenter: str) -> None:
-        return None
-
     def bulk_connection(self, datacenter: str) -> Any:
         raise NoPath.unknown(datacenter)
 
@@ -88,7 +85,7 @@ class LocalBackend:
         return self._apply(command, request_id)
 
     def submit(self, command: Command, on_applied: OnApplied) -> bool:
-        """See Backend.submit."""
+        """See Submitting.submit."""
         try:
             applied = self._apply(command, None)
         except (OverflowError, MalformedCommand):

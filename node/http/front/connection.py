@@ -9,15 +9,12 @@ from __future__ import annotations
 import asyncio
 import logging
 import sys
-from contextvars import Context, copy_context
-from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
 from aiohttp import web
 
 from node.http.body import Body, Parked
 from node.http.front import repeated_reads as repeats
-from node.http.front.early_reads import send_early
 from node.http.front.heads import HEAD_BYTES_MAX, Head, is_blocking_query
 from node.http.front.listener import HttpListener
 from node.http.front.repeated_headers import RequestStream
@@ -228,26 +225,10 @@ class Connection(asyncio.Protocol):
         self._busy = True
         if head.parked is not None and listener.parking.park_if_unchanged(self, head, listener.stale_read):
             return False
-        if (remote := head.cached_remote_response) is not None and not listener.closing:
-            if repeats.repeat_remote_read(remote, partial(self._finish_remote_read, head, copy_context())):
-                return not self._busy
-            head.cached_remote_response = None
         if listener.writes is not None and listener.writes.submit(head, body, self):
             return False
-        early = send_early(head, listener.remote_contexts) if listener.remote_contexts else None
-        self._run_handler(head, Body(body, early=early))
+        self._run_handler(head, Body(body))
         return not self._busy
-
-    def _finish_remote_read(self, head: Head, context: Context, outcome: bytes | Body) -> None:
-        """Continue in this connection's ``context``: handlers must not inherit the variables of the link's."""
-        if self._discarding:
-            return
-        if isinstance(outcome, bytes):
-            self.log_shared(head, outcome)
-            context.run(self.send_response, outcome, close_after=False)
-        else:
-            head.cached_remote_response = None
-            context.run(self._run_handler, head, outcome)
 
     def _run_handler(self, head: Head, body: Body) -> None:
         task = asyncio.Task(self._respond(head, body), loop=self._listener.loop, **_EAGER)

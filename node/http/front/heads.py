@@ -60,7 +60,6 @@ class Head:
     __slots__ = (
         "_message",
         "body_size",
-        "cached_remote_response",
         "cached_response",
         "fields",
         "match",
@@ -81,8 +80,6 @@ class Head:
         """The route, set by `routing.py`."""
         self.cached_response: Any = None
         """The cached response for this head; see `repeated_reads.py`."""
-        self.cached_remote_response: Any = None
-        """The same for a read in another datacenter."""
         self.parked: Any = None
         """The query that a request with this head last waited for; see `blocking_queries.py`."""
 

@@ -60,7 +60,6 @@ class HttpListener:
         self.parking = ParkedQueries(wait_for_change)
         self.writes = writes
         self.request_log = app[CONTEXT].request_log
-        self.remote_contexts = app[CONTEXT].remote_contexts
         self.heads = HeadCache(streams)
         self.closing = False
         self.networks: dict[str, Network] = {}

@@ -1,19 +1,18 @@
-"""Caches responses to repeated stale and remote reads for as long as their rows are unchanged.
+"""Caches responses to repeated stale reads for as long as their rows are unchanged.
 
 A handler records (`node.http.body.record_query`) which query it ran and which rows it found. The body depends only on
 the request line, the headers and those rows, so an identical request runs just the query, and gets the cached body if
 the rows are the same.
 
-Only non-blocking reads are recorded: those with `?stale`, and those in another datacenter. With ACLs, a response also
-depends on the token's permissions, so it is cached with a function that checks whether they have changed.
+Only local, non-blocking reads with `?stale` are recorded. With ACLs, a response also depends on the token's
+permissions, so it is cached with a function that checks whether they have changed.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextvars import copy_context
-from functools import partial
-from typing import Any, NamedTuple
+from typing import Any
 
 from aiohttp import web
 from aiohttp.helpers import rfc822_formatted_time
@@ -22,9 +21,8 @@ from aiohttp.http import SERVER_SOFTWARE
 from node.backend import QueryResult
 from node.errors import NodeError
 from node.http.acl.anonymous import RESTRICTED_HEADER
-from node.http.body import Body, RemoteRead
+from node.http.body import Body
 from node.http.front.heads import Head
-from node.http.reading import consistency_name
 from node.http.request_metrics import response_counter
 from node.http.respond import FILTERED_HEADER, JSON_TYPE, query_headers
 from raftstate.metrics import Counter
@@ -59,13 +57,6 @@ class CachedResponse:
         self.tail = f"{extra_headers}Content-Type: {JSON_TYPE}\r\nContent-Length: {len(body)}\r\nDate: "
 
 
-class CachedRemoteResponse(NamedTuple):
-    """A cached response to a read in another datacenter, with what is needed to run its query there."""
-
-    response: CachedResponse
-    read: RemoteRead
-
-
 CACHED_HEADERS = (FILTERED_HEADER, RESTRICTED_HEADER, "X-Consul-Default-ACL-Policy", "Content-Encoding", "Vary")
 """Headers that show how ACLs or compression changed a response."""
 
@@ -79,17 +70,13 @@ def store(head: Head, body: Body, response: web.Response, acls_enabled: bool) ->
         extra_headers = "".join(
             [f"{name}: {response.headers[name]}\r\n" for name in CACHED_HEADERS if name in response.headers]
         )
-        cached = CachedResponse(
+        head.cached_response = CachedResponse(
             *body.recorded_query,
             content,
             response_counter(head.method, head.match, "200"),
             body.still_authorized,
             extra_headers,
         )
-        if body.remote_read is None:
-            head.cached_response = cached
-        else:
-            head.cached_remote_response = CachedRemoteResponse(cached, body.remote_read)
 
 
 _SERVER = f"\r\nServer: {SERVER_SOFTWARE}\r\n\r\n"
@@ -108,39 +95,9 @@ def cached_response(cached: CachedResponse, stale_read: StaleRead) -> bytes | No
         )
     except NodeError:
         return None  # the handler will get the same error and send the response
-    return None if result is None else _if_unchanged(cached, result, "stale")
-
-
-def repeat_remote_read(remote: CachedRemoteResponse, on_outcome: Callable[[bytes | Body], None]) -> bool:
-    """Run the query in its datacenter; return False if the handler must do that.
-
-    ``on_outcome`` gets the cached response if nothing has changed. Otherwise it gets the body with which to run the
-    handler. That body holds the new result, so the request still takes one round trip.
-    """
-    context, still_authorized = remote.response.context, remote.response.still_authorized
-    if context is not None and still_authorized is not None and not context.run(still_authorized):
-        return False
-    return remote.read.repeat(partial(_on_remote_result, remote, on_outcome))
-
-
-def _on_remote_result(
-    remote: CachedRemoteResponse, on_outcome: Callable[[bytes | Body], None], result: QueryResult | None
-) -> None:
-    cached, body = remote.response, Body(b"")
-    if result is not None:
-        is_comparable = result.filtered == remote.read.filtered
-        if is_comparable and (response := _if_unchanged(cached, result, consistency_name(result.consistency))):
-            cached.raw = result.raw  # the next comparison is then by identity
-            on_outcome(response)
-            return
-        body.prefetched = cached.name, cached.params, result
-    on_outcome(body)
-
-
-def _if_unchanged(cached: CachedResponse, result: QueryResult, consistency: str) -> bytes | None:
-    if not (result.raw is cached.raw or result.raw == cached.raw):
+    if result is None or not (result.raw is cached.raw or result.raw == cached.raw):
         return None
     cached.counter.add()
-    headers = query_headers(result.index, result.known_leader, result.last_contact_ms, consistency)
+    headers = query_headers(result.index, result.known_leader, result.last_contact_ms, "stale")
     lines = "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
     return f"HTTP/1.1 200 OK\r\n{lines}{cached.tail}{rfc822_formatted_time()}{_SERVER}".encode() + cached.body

@@ -8,6 +8,7 @@ from typing import Any, cast
 
 from aiohttp import web
 
+from node.backend import Submitting
 from node.http.context import CONTEXT
 from node.http.front.connection import Connection
 from node.http.front.guards import FrontOptions
@@ -65,7 +66,7 @@ class FrontRunner(web.AppRunner):
         is_standard = list(self.app.middlewares) == expected
         acls_disabled = is_standard and ctx.access is None
         stale_read = backend.query_now if is_standard else None
-        writes = FastWrites(ctx, self._builders) if is_standard else None
+        writes = FastWrites(ctx, backend, self._builders) if is_standard and isinstance(backend, Submitting) else None
         server = cast(web.Server, super().server)
         self._listener = HttpListener(
             self.app,

@@ -20,7 +20,7 @@ from aiohttp import web
 
 from node.access.commands import always_permits
 from node.access.tokens import AccessControl, bearer_token
-from node.backend import Applied
+from node.backend import Applied, Submitting
 from node.errors import NodeError
 from node.http.context import Context
 from node.http.errors import HttpError
@@ -54,8 +54,8 @@ class FastWrites:
     ``builders`` has the functions that build commands, by method and path; a path may end in ``{key}``.
     """
 
-    def __init__(self, ctx: Context, builders: Mapping[tuple[str, str], CommandBuilder]) -> None:
-        self._ctx = ctx
+    def __init__(self, ctx: Context, backend: Submitting, builders: Mapping[tuple[str, str], CommandBuilder]) -> None:
+        self._ctx, self._backend = ctx, backend
         self._exact = {route: build for route, build in builders.items() if "{" not in route[1]}
         self._by_prefix = [
             (method, path, path.partition("{")[0], build) for (method, path), build in builders.items() if "{" in path
@@ -89,7 +89,7 @@ class FastWrites:
             return False  # the handler reports them
         if ctx.access is not None and not self._is_permitted(ctx.access, head.fields, command):
             return False
-        if not ctx.unfiltered.submit(command, partial(self._on_applied, connection, head, path, body)):
+        if not self._backend.submit(command, partial(self._on_applied, connection, head, path, body)):
             return False
         self._pending.add(connection)
         LOOP.requests -= 1  # a write that only waits for Raft does not count as event loop load
