@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import random
 import ssl
-import time
 from collections.abc import Callable
 
 from node.config.settings import SERVER
@@ -14,8 +12,8 @@ from node.errors import OTHER_CLUSTER, NodeError, NoPath, OtherCluster, PkiError
 from node.federation.api import DOWN, UP
 from node.federation.messages import PING, REMOVED, RETURN_ERROR_CHARS_MAX, Pong, peer_name
 from node.federation.one_way import OneWayDetector
+from node.links.heartbeat import Heartbeats
 from node.protocol.operator_rpcs import LinkServerStatus, LinkStatus
-from node.protocol.wire import decode
 from node.rpc.client import ClientConnection, dial
 from node.tasks import Tasks, wait_for_event
 from node.tls.contexts import ALPN_LINK, Peer
@@ -27,15 +25,10 @@ from raftstate.transport.link import server_address
 
 log = logging.getLogger("lictor.federation")
 
-PING_INTERVAL_S = 1.0
-PING_TIMEOUT_S = 2.0
-"""A server is down once it has sent nothing at all for this long after a ping."""
 DIAL_TIMEOUT_S, OFFER_TIMEOUT_S = 3.0, 1.0
 BACKOFF = Backoff(0.05, 2.0)
 NEW_LINK_GRACE_S = 1.0
 """How long calls wait for a new link. The joining datacenter stores it last, and rejects connections until then."""
-RTT_WEIGHT = 0.25
-"""The weight of a new sample in the moving average of the round-trip time."""
 
 
 class _RemoteServer:
@@ -227,12 +220,13 @@ class OutgoingLink:
                     connection = await self._dial(remote.server, lambda connection: remote.wake.set())
                 else:
                     connection = await self._take_offered(remote)
+                pings = Heartbeats(connection, PING, Pong)
                 while True:
                     remote.wake.clear()
-                    await self._ping(remote, connection)
+                    await self._ping(remote, pings)
                     remote.connection, remote.has_failed, failures = connection, False, 0
                     self._notify()
-                    await wait_for_event(remote.wake, PING_INTERVAL_S * random.uniform(0.8, 1.0))
+                    await pings.pause(remote.wake)
             except NodeError as error:
                 # A connection that was closed, not timed out, gets one more attempt before calls fail.
                 remote.has_failed = remote.connection is None or isinstance(error, TimedOut)
@@ -262,25 +256,15 @@ class OutgoingLink:
         connection.peer = Peer(name, SERVER, self.row.name)
         return connection
 
-    async def _ping(self, remote: _RemoteServer, connection: ClientConnection) -> None:
+    async def _ping(self, remote: _RemoteServer, pings: Heartbeats[Pong]) -> None:
         """Measure the round-trip time, and learn whether the server is the leader. Raises NodeError."""
-        loop = asyncio.get_running_loop()
-        started_s = time.perf_counter()
-        try:
-            pong = decode(await connection.call(PING, b"", PING_TIMEOUT_S), Pong)
-        except TimedOut:
-            if remote.connection is not None and connection.is_busy_with_transfer(PING_TIMEOUT_S):
-                return
-            raise
+        if (pong := await pings.send()) is None:
+            return
         if pong.cluster_id != self.row.cluster_id:
-            raise OtherCluster(f"{connection.peer.node} at {remote.server.address} {OTHER_CLUSTER}")
-        sample_s = time.perf_counter() - started_s
-        remote.rtt_s += (sample_s - remote.rtt_s) * (RTT_WEIGHT if remote.connection is not None else 1.0)
-        previous, remote.pong, self._up_at, self.was_removed = remote.pong, pong, loop.time(), False
-        others_have_leader = any(other.is_up and other.pong.known_leader for other in self._servers.values())
-        if remote.connection is not None and not (pong.known_leader or previous.known_leader) and others_have_leader:
-            # Watches on this connection would get no more changes. Closing it moves them to another server.
-            raise Unreachable(f"{connection.peer.node} has lost contact with its leader")
+            raise OtherCluster(f"{pings.connection.peer.node} at {remote.server.address} {OTHER_CLUSTER}")
+        remote.pong, remote.rtt_s = pong, pings.average(remote.rtt_s)
+        self._up_at, self.was_removed = asyncio.get_running_loop().time(), False
+        pings.require_leader(any(other.is_up and other.pong.known_leader for other in self._servers.values()))
 
     def _record_error(self, remote: _RemoteServer, error: NodeError) -> None:
         self.was_removed = self.was_removed or (isinstance(error, Refused) and error.reason == REMOVED)

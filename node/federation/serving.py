@@ -2,40 +2,38 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
+from functools import partial
 
 import msgspec
 from msgspec.structs import replace
 
+from node.access.tokens import Principal
 from node.backend import QueryResult
 from node.errors import BadRequest, NoLeader, Refused
 from node.federation.access import RemoteAccess
 from node.links.local_cluster import LocalCluster
 from node.links.messages import HOPS_MAX, WATCH, RemoteRequest, RemoteResult, hops
+from node.links.watches import next_change
 from node.protocol import wire
 from node.protocol.wire import (
     ApplyRequest,
     OperatorRequest,
-    QueryReply,
     QueryRequest,
     RestoreRequest,
     SaveRequest,
     decode,
     encode,
 )
+from node.reads.replies import as_reply
 from node.rpc.server import Call
 from node.tls.contexts import Peer
-from raftstate.model.wire import to_msgpack
 
 REMOTE_ROLE = "remote"
-WATCH_PAUSE_S = 0.02
-"""The shortest time between two results of a watch. Changes in between are sent together."""
 WATCH_CHECK_S = 0.5
 """How often an idle watch checks its token and this server's contact with the leader. With the transit time, a
 revocation must take less than a second."""
-WATCH_WAIT_S = 300.0
 
 
 class RemoteCalls:
@@ -110,19 +108,11 @@ class RemoteCalls:
             principal = self._access.principal_now(token)
             result = await self._access.query(request, "stale")
             yield _encode(result)
-            await asyncio.sleep(WATCH_PAUSE_S)
-            change = asyncio.ensure_future(
-                backend.wait_for_change(request.name, request.params, result.index, WATCH_WAIT_S)
-            )
-            try:
-                while not (await asyncio.wait({change}, timeout=WATCH_CHECK_S))[0]:
-                    has_leader = backend.contact().known_leader
-                    if has_leader != result.known_leader or self._access.principal_now(token) is not principal:
-                        break
-                else:
-                    change.result()
-            finally:
-                change.cancel()
+            has_changed = partial(self._has_changed, token, principal)
+            await next_change(backend, request.name, request.params, result, WATCH_CHECK_S, has_changed)
+
+    def _has_changed(self, token: str, principal: Principal | None) -> bool:
+        return self._access.principal_now(token) is not principal
 
 
 def _without_identity(call: Call, body: msgspec.Struct) -> Call:
@@ -130,11 +120,7 @@ def _without_identity(call: Call, body: msgspec.Struct) -> Call:
 
 
 def _encode(result: QueryResult) -> bytes:
-    value = msgspec.Raw(to_msgpack(result.raw))
-    reply = QueryReply(
-        result.index, result.applied_index, result.known_leader, result.last_contact_ms, value, result.filtered
-    )
-    return encode(RemoteResult(reply))
+    return encode(RemoteResult(as_reply(result)))
 
 
 def _unknown_method(request: RemoteRequest) -> BadRequest:

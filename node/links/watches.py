@@ -11,12 +11,13 @@ than the stored one is therefore never just dropped: the cluster's leader is ask
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from contextlib import aclosing, contextmanager, nullcontext
 from typing import Any, Protocol, cast
 
 from msgspec.structs import replace
 
+from node.access.tokens import WATCH_WAIT_S
 from node.backend import Backend, QueryResult
 from node.errors import BadRequest, Busy, NodeError, NoPath, Refused
 from node.links.messages import WATCH, RemoteRequest, RemoteResult
@@ -37,6 +38,8 @@ UNREAD_BYTES_MAX = 256 * 1024
 """It ends sooner once this much was received and then replaced since its last use."""
 BACKOFF = Backoff(0.02, 1.0)
 LEADER_TIMEOUT_S = 15.0
+PAUSE_S = 0.02
+"""The shortest time between two results of a watch. Changes in between are sent together."""
 
 
 class RemoteConnection(Protocol):
@@ -282,3 +285,26 @@ class Watches:
 
 def _key(request: QueryRequest) -> tuple[str, str]:
     return canonical(request.name, request.params), request.token or ""
+
+
+async def next_change(
+    backend: Backend,
+    name: str,
+    params: Mapping[str, Any],
+    result: QueryResult | QueryReply,
+    check_s: float,
+    is_outdated: Callable[[], bool] = lambda: False,
+) -> None:
+    """The serving end of a watch: return when the query that gave ``result`` must be read again.
+
+    Its rows are watched. Every ``check_s``, this server's contact with the leader and ``is_outdated`` are checked.
+    """
+    await asyncio.sleep(PAUSE_S)
+    change = asyncio.ensure_future(backend.wait_for_change(name, params, result.index, WATCH_WAIT_S))
+    try:
+        while not (await asyncio.wait({change}, timeout=check_s))[0]:
+            if backend.contact().known_leader != result.known_leader or is_outdated():
+                return
+        change.result()
+    finally:
+        change.cancel()

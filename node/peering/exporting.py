@@ -2,28 +2,23 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncGenerator
 from typing import Any
 
-import msgspec
-
-from node.backend import Backend, QueryResult, ReadMode
+from node.backend import Backend, ReadMode
 from node.errors import BadRequest, NodeError, NoLeader, Refused
+from node.links.watches import next_change
 from node.peering.messages import PeerRequest
 from node.protocol import wire
 from node.protocol.wire import QueryReply, decode, encode
+from node.reads.replies import as_reply
 from node.rpc.server import Call
 from raftstate.model.peering import Peering
-from raftstate.model.wire import to_msgpack
 from raftstate.state.peer_queries import PEER_QUERIES
 
 FOR_PEER = "peering.for_peer"
-WATCH_PAUSE_S = 0.02
-"""The shortest time between two results of a watch. Changes in between are sent together."""
 WATCH_CHECK_S = 1.0
 """How often an idle watch checks this server's contact with the leader."""
-WATCH_WAIT_S = 300.0
 
 
 class Exports:
@@ -38,19 +33,19 @@ class Exports:
         params = {name: request.params.get(name, "") for name in query.params}
         return {**self._peering, "query": request.query, "params": params}
 
-    async def _read(self, params: dict[str, Any], mode: ReadMode) -> tuple[QueryResult, bytes]:
+    async def _read(self, params: dict[str, Any], mode: ReadMode) -> QueryReply:
         try:
             result = await self._backend.query(FOR_PEER, params, mode=mode)
         except NodeError:  # its message may name this cluster's servers
             raise NoLeader("the cluster has no leader") from None
         if not result.raw:
             raise Refused("the peering is not established", http_status=403)
-        return result, to_msgpack(result.raw[0])
+        return as_reply(result.with_value(result.raw[0], filtered=False))
 
     async def query(self, call: Call) -> bytes:
         """Run a query once."""
         request = decode(call.body, PeerRequest)
-        return _reply(*await self._read(self._params(request), wire.read_mode(request.mode)))
+        return encode(await self._read(self._params(request), wire.read_mode(request.mode)))
 
     async def watch(self, call: Call) -> AsyncGenerator[bytes, None]:
         """Yield a query's result, and again whenever its value or KnownLeader changes.
@@ -59,25 +54,8 @@ class Exports:
         """
         backend, params, sent = self._backend, self._params(decode(call.body, PeerRequest)), None
         while True:
-            result, value = await self._read(params, "stale")
-            if sent != (value, result.known_leader):
-                sent = value, result.known_leader
-                yield _reply(result, value)
-            await asyncio.sleep(WATCH_PAUSE_S)
-            change = asyncio.ensure_future(backend.wait_for_change(FOR_PEER, params, result.index, WATCH_WAIT_S))
-            try:
-                while not (await asyncio.wait({change}, timeout=WATCH_CHECK_S))[0]:
-                    if backend.contact().known_leader != result.known_leader:
-                        break
-                else:
-                    change.result()
-            finally:
-                change.cancel()
-
-
-def _reply(result: QueryResult, value: bytes) -> bytes:
-    return encode(
-        QueryReply(
-            result.index, result.applied_index, result.known_leader, result.last_contact_ms, msgspec.Raw(value)
-        )
-    )
+            reply = await self._read(params, "stale")
+            if sent != (reply.value, reply.known_leader):
+                sent = reply.value, reply.known_leader
+                yield encode(reply)
+            await next_change(backend, FOR_PEER, params, reply, WATCH_CHECK_S)

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-import random
 import ssl
 import time
 from collections.abc import Callable
@@ -19,7 +18,8 @@ from typing import Any
 from msgspec.structs import replace
 
 from node.config.settings import SERVER
-from node.errors import NodeError, NoLeader, PkiError, TimedOut, Unreachable
+from node.errors import NodeError, NoLeader, PkiError, Unreachable
+from node.links.heartbeat import Heartbeats
 from node.peering.connections import ExportConnection, ImportConnection
 from node.peering.dialing import DIAL_TIMEOUT_S, dial_peer
 from node.peering.exporting import Exports
@@ -40,7 +40,7 @@ from node.rpc.client import ClientConnection, Handshake
 from node.rpc.connection import FrameConnection
 from node.rpc.listener import LinkEndpoint
 from node.rpc.server import Call, Methods
-from node.tasks import Tasks, wait_for_event
+from node.tasks import Tasks
 from node.tls.contexts import ALPN_LINK, PEERING_ORIGIN, REVERSE_SUFFIX, Peer, peer_of
 from raftstate.backoff import Backoff
 from raftstate.model.link import SERVERS_MAX
@@ -48,11 +48,9 @@ from raftstate.model.peering import OLDER_RELEASE, PeerDescription, Peering
 
 log = logging.getLogger("lictor.peering")
 
-HEARTBEAT_INTERVAL_S, HEARTBEAT_TIMEOUT_S = 1.0, 2.0
 BACKOFF, TOMBSTONE_BACKOFF = Backoff(0.05, 2.0), Backoff(0.05, 10.0)
 CONNECTIONS_MAX = 4 * SERVERS_MAX
 """Accepted connections of one peer. A new one beyond this closes the oldest."""
-RTT_WEIGHT = 0.25
 
 
 class PeerLink:
@@ -215,12 +213,13 @@ class PeerLink:
 
     async def _send_heartbeats(self, connection: ClientConnection, ended: asyncio.Event, address: str = "") -> None:
         """Offer a connection for requests for as long as it responds to heartbeats, then close it."""
+        heartbeats = Heartbeats(connection, HEARTBEAT, HeartbeatReply)
         try:
             while True:
-                await self._send_heartbeat(connection)
+                await self._send_heartbeat(heartbeats)
                 if address in self._remote.addresses:
                     self._drop_old_addresses(keep=0)
-                if await wait_for_event(ended, HEARTBEAT_INTERVAL_S * random.uniform(0.8, 1.0)):
+                if await heartbeats.pause(ended):
                     break
             self.error = f"the connection to {connection.peer.node} was closed"
         except NodeError as error:
@@ -230,17 +229,13 @@ class PeerLink:
             if self._replies.pop(connection, None) is not None:
                 self._on_change()
 
-    async def _send_heartbeat(self, connection: ClientConnection) -> None:
-        previous, loop = self._replies.get(connection), asyncio.get_running_loop()
+    async def _send_heartbeat(self, heartbeats: Heartbeats[HeartbeatReply]) -> None:
+        connection, loop = heartbeats.connection, asyncio.get_running_loop()
         heartbeat = Heartbeat(fingerprint(self._remote), incarnation=self._own.local.replica.cluster_id)
-        asked_at, started_s, self._sent_at = loop.time(), time.perf_counter(), time.time()
-        try:
-            body = await connection.call(HEARTBEAT, encode(heartbeat), HEARTBEAT_TIMEOUT_S)
-        except TimedOut:
-            if previous is not None and connection.is_busy_with_transfer(HEARTBEAT_TIMEOUT_S):
-                return
-            raise
-        reply = self._replies[connection] = decode(body, HeartbeatReply)
+        asked_at, self._sent_at = loop.time(), time.time()
+        if (reply := await heartbeats.send(encode(heartbeat))) is None:
+            return
+        previous, self._replies[connection] = self._replies.get(connection), reply
         is_being_upgraded = reply.incarnation and not reply.is_upgraded  # it must not pass for two clusters
         if reply.known_leader and not (reply.deleted or is_being_upgraded):
             self.sightings.record(reply.incarnation or OLDER_RELEASE, connection.peer.node, asked_at, loop.time())
@@ -252,12 +247,8 @@ class PeerLink:
             if self.row.dials and not reply.is_copy:  # behind a load balancer, the next attempt may reach another
                 raise Unreachable(f"{connection.peer.node} belongs to a cluster that was restored from the peer")
             return
-        self._rtt_s += (time.perf_counter() - started_s - self._rtt_s) * (1.0 if previous is None else RTT_WEIGHT)
-        self._heartbeat_at = time.time()
-        others_have_leader = any(other.known_leader and self._is_usable(other) for other in self._replies.values())
-        if previous is not None and not (reply.known_leader or previous.known_leader) and others_have_leader:
-            # Watches on this connection would get no more changes. Closing it moves them to another server.
-            raise Unreachable(f"{connection.peer.node} has lost contact with its leader")
+        self._rtt_s, self._heartbeat_at = heartbeats.average(self._rtt_s), time.time()
+        heartbeats.require_leader(any(item.known_leader and self._is_usable(item) for item in self._replies.values()))
 
     def _answer_heartbeat(self, ended: asyncio.Event, call: Call) -> bytes:
         heartbeat, replica = decode(call.body, Heartbeat), self._own.local.replica

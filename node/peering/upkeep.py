@@ -14,9 +14,10 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from node.errors import NodeError
+from node.links.heartbeat import HEARTBEAT_TIMEOUT_S
 from node.peering.establishing import peer_problem
 from node.peering.incarnations import after_sightings
-from node.peering.link import HEARTBEAT_TIMEOUT_S, PeerLink
+from node.peering.link import PeerLink
 from node.peering.messages import HEARTBEAT, Heartbeat, printable
 from node.peering.own_cluster import OwnCluster
 from node.protocol.wire import encode

@@ -1,4 +1,4 @@
-"""Decodes a server's RPC replies. Client agents load this module without the server-side ones."""
+"""Converts a server's RPC replies. Client agents load this module without the server-side ones."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import msgspec
 from node.backend import Applied, QueryResult, ReadMode, Rejection
 from node.protocol.wire import ApplyReply, QueryReply
 from node.reads.views import VALUE_TYPES
+from raftstate.model.wire import to_msgpack
 
 SIGN_TIMEOUT_S = 10.0
 
@@ -24,6 +25,14 @@ def as_result(reply: QueryReply, mode: ReadMode, name: str) -> QueryResult:
     rows = _decoder_for(name).decode(reply.value)
     return QueryResult(
         reply.index, reply.known_leader, reply.last_contact_ms, rows, mode, reply.applied_index, reply.filtered
+    )
+
+
+def as_reply(result: QueryResult) -> QueryReply:
+    """Return a local query's result in the form in which it is sent."""
+    value = msgspec.Raw(to_msgpack(result.raw))
+    return QueryReply(
+        result.index, result.applied_index, result.known_leader, result.last_contact_ms, value, result.filtered
     )
 
 

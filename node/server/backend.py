@@ -23,12 +23,11 @@ from node.backend import (
 from node.errors import TimedOut
 from node.protocol import wire
 from node.protocol.wire import OperatorRequest, QueryReply, QueryRequest, SignRequest, decode, encode
-from node.reads.replies import SIGN_TIMEOUT_S, as_result
+from node.reads.replies import SIGN_TIMEOUT_S, as_reply, as_result
 from node.reads.store_reads import StoreReads
 from node.server.leader_route import LeaderRoute
 from node.server.writes import ServerWrites
 from raftstate.errors import RaftError
-from raftstate.model.wire import to_msgpack
 
 if TYPE_CHECKING:
     from node.ca.authority import MeshCa
@@ -171,7 +170,7 @@ class ServerBackend:
         body = encode(request)
 
         async def run_locally(remaining_s: float) -> bytes:
-            return self.encode_reply(await self._read_locally(request.name, request.params, mode, remaining_s))
+            return encode(as_reply(await self._read_locally(request.name, request.params, mode, remaining_s)))
 
         return await self.route.run(
             run_locally,
@@ -179,19 +178,6 @@ class ServerBackend:
             timeout_s=QUERY_TIMEOUT_S,
             write=False,
             forwarded=forwarded,
-        )
-
-    def encode_reply(self, result: QueryResult) -> bytes:
-        """Encode a local query result."""
-        return encode(
-            QueryReply(
-                result.index,
-                result.applied_index,
-                result.known_leader,
-                result.last_contact_ms,
-                msgspec.Raw(to_msgpack(result.raw)),
-                result.filtered,
-            )
         )
 
     def subscribe(self, name: str, params: Mapping[str, Any] | None = None) -> AsyncIterator[ViewEvent]:

@@ -38,6 +38,7 @@ from node.protocol.wire import (
     decode,
     encode,
 )
+from node.reads.replies import as_reply
 from node.rpc.server import Call, Feed, Methods, Reply
 from node.server.agent_reports import AgentReports, parse_heartbeat
 from node.server.backend import ServerBackend
@@ -172,7 +173,7 @@ class ServerRpc:
         )
         if access is not None and request.min_index > 0:  # the token may have lost permissions during the wait
             await access.read(call.peer.node, request.token, request.name, request.params)
-        return self._backend.encode_reply(result)
+        return encode(as_reply(result))
 
     async def _query_filtered(self, access: RpcAuthorizer, node: str, request: QueryRequest, mode: ReadMode) -> bytes:
         """Run a query, and remove the rows that its token may not read."""
@@ -187,7 +188,7 @@ class ServerRpc:
         if row_filter is not None:
             rows = row_filter(result.raw)
             result = replace(result, raw=rows, filtered=len(rows) < len(result.raw or ()), _builtins=msgspec.UNSET)
-        return self._backend.encode_reply(result)
+        return encode(as_reply(result))
 
     def _authorizer_for(self, call: Call) -> RpcAuthorizer | None:
         """Return the authorizer for a call; None if ACLs are off, or if a server has already checked it."""

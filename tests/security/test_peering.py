@@ -119,7 +119,7 @@ async def test_a_peer_reads_only_exports_and_writes_nothing(tmp_path: Path, monk
         versions: set[int] = set()
         await has_flapped()
         with monkeypatch.context() as patch:
-            patch.setattr("node.peering.link.HEARTBEAT_INTERVAL_S", 0.02)
+            patch.setattr("node.links.heartbeat.INTERVAL_S", 0.02)
             patch.setattr(OwnCluster, "describe", flapping)
             await wait_until(has_flapped, True)
         assert 0 < len(versions) - 1 <= UPDATES_BURST
