@@ -168,7 +168,7 @@ class ServerWrites:
             await self.level.require(unmet)
 
     def submit(self, command: Command, on_applied: OnApplied) -> bool:
-        """See Submitting.submit. If the first attempt fails, it is retried as in `apply`, with the same request ID."""
+        """See Submitting.submit. A failed first attempt is retried as in `apply`, with the same request ID."""
         if self._needs_task(command):
             return False  # `apply` asks the leader to raise the level, or reports why it cannot
         if not self._replica.is_leader:

@@ -24,7 +24,7 @@ from node.federation import messages as link_messages
 from node.http.endpoints.event import Event
 from node.http.responses.agent import Coordinate
 from node.join_port import discovery
-from node.links.messages import RemoteRequest, RemoteResult
+from node.links.messages import WATCH, RemoteRequest, RemoteResult
 from node.peering import messages as peering_messages
 from node.peering.token import PeeringToken
 from node.protocol import operator_rpcs, reports, wire
@@ -121,7 +121,7 @@ def formats() -> dict[str, Any]:
     found |= {f"table {table.name}": table.row_type for table in Store(families.family_tables()).tables()}
     found |= {f"entry {name}": kind.schema for name, kind in KINDS.items()}
     found |= {f"rpc method {name}": None for name in _string_constants(wire)}
-    found |= {f"link constant {name}": None for name in _string_constants(link_messages)}
+    found |= {f"link constant {name}": None for name in (WATCH, *_string_constants(link_messages))}
     found |= {f"peering constant {name}": None for name in _string_constants(peering_messages)}
     found |= {f"verb {name}": None for name in _string_constants(reports)}
     found["agent folders"] = Literal[agent_store.SavedService.folder, agent_store.SavedCheck.folder]
