@@ -3,7 +3,7 @@
 A value is either a model object, or plain dicts and lists with Consul's field names (*builtins*).
 :class:`QueryResult` provides both forms, whether the value was read on this node or came over RPC.
 
-The RPCs that `Backend.operator` runs are in `node.protocol.operator_rpcs`.
+The RPCs that `Backend.operator` runs are declared as `node.protocol.declarations` describes.
 """
 
 from __future__ import annotations

@@ -23,7 +23,8 @@ from node.host.inherited_listeners import LISTENERS
 from node.host.logs import set_log_level, setup_logging
 from node.host.service_manager import notify_ready
 from node.join_port.discovery import AgentInfo
-from node.protocol.operator_rpcs import GetRaftConfiguration, call_operator
+from node.protocol.declarations import call_operator
+from node.protocol.operator_rpcs import GetRaftConfiguration
 from node.tasks import Tasks
 from proxy.net.descriptors import raise_limit
 from raftstate.clock import boot_clock

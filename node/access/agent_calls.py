@@ -16,15 +16,11 @@ import msgspec
 
 from node.access.commands import RunQuery, list_permissions, reads_tree, required_permissions
 from node.access.permissions import ANY, Permission, denial_message, first_missing
+from node.access.queries import query_spec
 from node.access.readable import visible_keys, visible_txn_outcome
 from node.access.tokens import TokenResolver, lookup_key
 from node.errors import Refused
-from node.protocol import operator_rpcs as rpcs
-from node.protocol import peering_rpcs as peering
-from node.protocol import reports as mesh
-from node.protocol.external_rpcs import AGENT_RPCS, ListExternal
-from node.protocol.replication_rpcs import GetReplicationStatus
-from node.protocol.wire import TOKEN_QUERIES
+from node.protocol.declarations import Need
 from raftstate.acl import DENY, LIST, READ, WRITE, Authorizer, compile_rules, node_rules, parse_rules
 from raftstate.model.catalog import serves_gateway
 from raftstate.state import commands as c
@@ -35,26 +31,6 @@ COORDINATES = "_lictor/coordinates/"
 """The key prefix of node coordinates."""
 _SHARED_PREFIXES = (EVENTS, COORDINATES)
 """Key prefixes that every agent may read."""
-_UNRESTRICTED_RPCS = frozenset({
-    rpcs.LeaderAddress.rpc_name, rpcs.PeerAddresses.rpc_name, rpcs.GetRaftStatus.rpc_name,
-    rpcs.GetKnownServers.rpc_name, rpcs.RaiseFeatureLevel.rpc_name, rpcs.WriteAcl.rpc_name, rpcs.OpenSecrets.rpc_name,
-    rpcs.WriteBatch.rpc_name, rpcs.SealKey.rpc_name, rpcs.OpenKeys.rpc_name, rpcs.ShareLimits.rpc_name,
-    rpcs.Login.rpc_name, rpcs.Logout.rpc_name, rpcs.LoginUrl.rpc_name, rpcs.LoginCallback.rpc_name, mesh.REPORT,
-    mesh.TRAFFIC, mesh.ROUTES, mesh.HISTORY, mesh.CALLS, mesh.PROBE, mesh.PROBE_RESULTS, ListExternal.rpc_name,
-    rpcs.GetFederation.rpc_name, GetReplicationStatus.rpc_name, rpcs.ExecuteQuery.rpc_name, *AGENT_RPCS,
-    peering.GetPeerLinks.rpc_name,
-})  # fmt: skip
-"""Operator RPCs that need no permission, or check a token themselves."""
-_READ_RPCS = frozenset(
-    {
-        rpcs.GetRaftConfiguration.rpc_name,
-        rpcs.GetAutopilotHealth.rpc_name,
-        rpcs.GetAutopilotSettings.rpc_name,
-        mesh.SEEN,
-        mesh.TOKENS,
-    }
-)
-_RPC_RESOURCES = dict.fromkeys(peering.WRITE_RPCS, "peering") | {mesh.TOKENS: "acl"}
 _KV_PREFIX_QUERIES = frozenset({"kv.list", "kv.keys", "kv.locked"})
 
 ResultFilter = Callable[[Any], Any]
@@ -139,31 +115,23 @@ class RpcAuthorizer:
 
     def subscribe(self, token: str | None, name: str) -> None:
         """Authorize a subscription, whose rows are shared by all of the agent's callers. Raises Refused (403)."""
-        if self.is_checked(token) and name.startswith(TOKEN_QUERIES):
+        if self.is_checked(token) and query_spec(name).per_token:
             raise Refused(
                 f"Permission denied: {name} depends on a token: use a query, not a subscription", http_status=403
             )
 
     async def sign(self, node: str, token: str | None, service: str, instance: str) -> None:
         """Authorize a request for a service certificate. A node may get one for each service registered on it."""
-        if not self.is_checked(token) or instance:  # an instance must be registered on the calling node anyway
-            return
-        existing = await self._run_query("catalog.node", {"node": node})
-        if existing and any(row["Service"] == service for row in existing["Services"].values()):
-            return
-        await self._require(node, token, [Permission("service", WRITE, service)])
+        if not instance:  # an instance must be registered on the calling node anyway
+            await self.operate(node, token, Need("service", WRITE, service, unless_registered=True))
 
-    async def operate(self, node: str, token: str | None, rpc_name: str) -> None:
-        """Authorize the operator RPC named ``rpc_name``. Raises Refused (403)."""
-        if self.is_checked(token) and rpc_name not in _UNRESTRICTED_RPCS:
-            resource = _RPC_RESOURCES.get(rpc_name, "operator")
-            await self._require(node, token, [Permission(resource, READ if rpc_name in _READ_RPCS else WRITE)])
-
-    async def tap(self, node: str, token: str | None, params: Mapping[str, Any]) -> None:
-        """Authorize a tap on a service's live calls, whose paths may be sensitive. Raises Refused (403)."""
-        if self.is_checked(token):
-            service = mesh.read(params.get("request"), mesh.TapRequest).tap.service
-            await self._require(node, token, [Permission("service", WRITE, service)])
+    async def operate(self, node: str, token: str | None, need: Need) -> None:
+        """Authorize an operator RPC that declares a permission. Raises Refused (403)."""
+        if not self.is_checked(token):
+            return
+        existing = await self._run_query("catalog.node", {"node": node}) if need.unless_registered else None
+        if not (existing and any(row["Service"] == need.name for row in existing["Services"].values())):
+            await self._require(node, token, [Permission(need.resource, need.access, need.name)])
 
     async def snapshot(self, node: str, token: str | None) -> None:
         """Authorize saving or restoring a snapshot. Raises Refused (403)."""

@@ -53,7 +53,7 @@ def _field(row: Any, attribute: str) -> Any:
     return row.get(_consul_name(attribute)) if isinstance(row, dict) else getattr(row, attribute)
 
 
-def _rule_by_field(resource: str, attribute: str) -> Rule:
+def by_field(resource: str, attribute: str) -> Rule:
     """Return a rule for rows that require read permission on the resource named in one of their fields."""
 
     def rows(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
@@ -193,66 +193,20 @@ def _unlisted_queries(token: Authorizer) -> IsVisible:
     return lambda row: not (can_write_tokens or _has_name(row))
 
 
-_PUBLIC = Rule()
-_ACL = Rule(permission=Permission("acl", READ))
-_OPERATOR = Rule(permission=Permission("operator", READ))
-_NODES = _rule_by_field("node", "node")
-_CHECKS = _INSTANCES = Rule(_NODE_AND_SERVICE, _flat_rows)
-_HEALTH = Rule(_NODE_AND_SERVICE, _health)
-_INTENTIONS = Rule((INTENTION,), _intentions)
-_KEYS = Rule(("key",), visible_keys)
-_CONFIG = Rule(("service", INTENTION, "mesh", "operator"), _config)
-_SESSIONS = _rule_by_field("session", "node")
-
-FILTER_RULES: Mapping[str, Rule] = {
-    "catalog.datacenters": _PUBLIC,
-    "catalog.nodes": _NODES,
-    "catalog.services": Rule(("service",), value=_service_names),
-    "catalog.service": _INSTANCES,
-    "catalog.connect": _proxy_rule(_flat_rows),
-    "catalog.node": Rule(_NODE_AND_SERVICE, value=_node_and_services),
-    "catalog.virtual_addresses": _rule_by_field("service", "name"),
-    "health.service": _HEALTH,
-    "health.services": _HEALTH,
-    "health.connect": _proxy_rule(_health),
-    "health.node": _CHECKS,
-    "health.checks": _CHECKS,
-    "health.state": _CHECKS,
-    "health.agents": _CHECKS,
-    "intentions.list": _INTENTIONS,
-    "intentions.get": _INTENTIONS,
-    "intentions.exact": _INTENTIONS,
-    "intentions.match": _INTENTIONS,
-    "intentions.peers": _INTENTIONS,
-    "intentions.resolve": Rule(("service",), value=_reference),
-    "connect.roots": _PUBLIC,
-    "connect.ca_config": _OPERATOR,
-    "connect.revocations": Rule((), _revocations),
-    "kv.get": _KEYS,
-    "kv.list": _KEYS,
-    "kv.keys": _KEYS,
-    "kv.locked": _KEYS,
-    "session.info": _SESSIONS,
-    "session.list": _SESSIONS,
-    "session.node": _SESSIONS,
-    "config.get": _CONFIG,
-    "config.list": _CONFIG,
-    "gateway.services": _rule_by_field("service", "service"),
-    "discovery.chain": Rule(("service",), value=lambda token, params, plan: plan),  # recompiled: see `reading.py`
-    "prepared_query.get": Rule((), _queries),
-    "prepared_query.list": Rule((), _queries, unlisted=_unlisted_queries),
-    **{f"acl.{name}": _ACL for name in (
-        "token", "tokens", "list", "policy", "policies", "role", "roles",
-    )},
-}  # fmt: skip
-"""Rules by query."""
+def needs(resource: str) -> Rule:
+    """Return a rule for results that require one permission, and are not filtered."""
+    return Rule(permission=Permission(resource, READ))
 
 
-def rule_of(query: str) -> Rule | None:
-    """Return the rule of a query; None if it is for servers only."""
-    if (rule := FILTER_RULES.get(query)) is not None:
-        return rule
-    from raftstate.state.families import read_permission  # imported late: client agents seldom need it
-
-    permission = read_permission(query)
-    return Rule(permission=Permission(permission, READ)) if permission else None
+PUBLIC = Rule()
+SERVICE_NAMES = Rule(("service",), value=_service_names)
+NODE_WITH_SERVICES = Rule(_NODE_AND_SERVICE, value=_node_and_services)
+INSTANCES, PROXY_INSTANCES = Rule(_NODE_AND_SERVICE, _flat_rows), _proxy_rule(_flat_rows)
+HEALTH, PROXY_HEALTH = Rule(_NODE_AND_SERVICE, _health), _proxy_rule(_health)
+INTENTIONS = Rule((INTENTION,), _intentions)
+REFERENCE = Rule(("service",), value=_reference)
+REVOCATIONS = Rule((), _revocations)
+KEYS = Rule(("key",), visible_keys)
+CONFIG = Rule(("service", INTENTION, "mesh", "operator"), _config)
+PLAN = Rule(("service",), value=lambda token, params, plan: plan)  # recompiled: see `reading.py`
+PREPARED_QUERY, PREPARED_QUERIES = Rule((), _queries), Rule((), _queries, unlisted=_unlisted_queries)

@@ -13,12 +13,12 @@ from typing import Any
 import msgspec
 
 from node.access.permissions import Permission, denial_message, first_missing
-from node.access.readable import rule_of
+from node.access.queries import query_spec
+from node.access.readable import Rule
 from node.access.tokens import Principal
 from node.backend import Contact, QueryResult, ReadMode, Reads
 from node.errors import Refused
-from node.protocol import operator_rpcs as rpcs
-from node.protocol.reports import PROBE
+from node.protocol.declarations import spec_of
 from raftstate.acl import DENY_ALL, READ, WRITE
 from raftstate.chain import BadEntry, compile_plan
 from raftstate.model.catalog import Node
@@ -27,17 +27,6 @@ from raftstate.model.plan import Plan
 
 SLICE_ROWS = 1024
 """Rows filtered per event loop iteration; a server must send Raft heartbeats in between."""
-APPLIED_AFTER_FILTERING = {
-    "kv.keys": ("separator",),
-    "catalog.nodes": ("node_meta",),
-    "catalog.services": ("node_meta",),
-}
-"""By query: the parameters that are applied after ACL filtering, because their effect could reveal hidden rows."""
-UNRESTRICTED_RPCS = frozenset({
-    rpcs.LeaderAddress.rpc_name, rpcs.PeerAddresses.rpc_name, rpcs.GetKnownServers.rpc_name, rpcs.WriteAcl.rpc_name,
-    rpcs.OpenSecrets.rpc_name, rpcs.Logout.rpc_name, rpcs.WriteBatch.rpc_name, rpcs.GetFederation.rpc_name, PROBE,
-})  # fmt: skip
-"""Operator RPCs that reveal nothing hidden, or check the token themselves."""
 
 
 class Reader:
@@ -65,8 +54,8 @@ class Reader:
 
     def can_read_result(self, name: str, params: Mapping[str, Any]) -> bool:
         """Whether the token may read every result of a query. Raises Refused if it may not run the query."""
-        rule = rule_of(name)
-        if rule is None:
+        rule = query_spec(name).rule
+        if not isinstance(rule, Rule):
             raise Refused(
                 f"Permission denied: no ACL rule is defined for reading {name}: please report this bug",
                 http_status=403,
@@ -82,8 +71,8 @@ class Reader:
         """
         if self.can_read_result(name, params) or value is None:
             return value, False
-        token, rule = self.principal.authorizer, rule_of(name)
-        assert rule is not None
+        token, rule = self.principal.authorizer, query_spec(name).rule
+        assert isinstance(rule, Rule)
         if rule.value is not None:
             visible = rule.value(token, params, value)
             return visible, visible != value
@@ -139,9 +128,7 @@ class FilteredBackend:
             if not wait_s or self._reader.can_read_result(name, params):
                 return result
             wait_s = 0.0  # the token lost permissions during the wait
-        backend_params = {
-            key: value for key, value in params.items() if key not in APPLIED_AFTER_FILTERING.get(name, ())
-        }
+        backend_params = {key: value for key, value in params.items() if key not in query_spec(name).after_filtering}
         result = await self._backend.query(name, backend_params, mode=mode, min_index=min_index, wait_s=wait_s)
         if wait_s:
             await self._reader.refresh()
@@ -195,6 +182,6 @@ class FilteredBackend:
 
         An RPC that reveals data needs the operator permission, unless its endpoint overrides that requirement.
         """
-        if rpc_name not in UNRESTRICTED_RPCS:
+        if not spec_of(rpc_name, params or {}).for_any_request:
             self._reader.require(Permission("operator", WRITE))
         return await self._backend.operator(rpc_name, params)

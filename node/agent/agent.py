@@ -24,7 +24,8 @@ from node.config.agent_options import AgentOptions
 from node.config.settings import NodeConfig
 from node.errors import NodeError
 from node.host.data_dir import node_id
-from node.protocol.operator_rpcs import GetAutopilotHealth, RemovePeer, TransferLeader, call_operator
+from node.protocol.declarations import call_operator
+from node.protocol.operator_rpcs import GetAutopilotHealth, RemovePeer, TransferLeader
 from node.proxycfg.cache.files import CacheFiles
 from node.proxycfg.cache.sidecars import SidecarCache
 from node.proxycfg.cache.tokens import SidecarTokens

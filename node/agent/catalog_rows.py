@@ -7,8 +7,8 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from node.access.queries import SINGLE_ROW_KEY
 from node.reads.live_views import View
-from node.reads.views import SINGLE_ROW_KEY
 from raftstate.model.catalog import SERF_HEALTH, Check, Node, ServiceInstance
 from raftstate.state.commands import CatalogRegister
 

@@ -22,8 +22,8 @@ from node.backend import Backend
 from node.config.agent_options import AgentOptions
 from node.errors import NodeError
 from node.input.consul_json import BadJson, convert
+from node.protocol.declarations import call_operator
 from node.protocol.external_rpcs import AssignedCheck, AssignedChecks, GetAssignedChecks, RemoveInstance, ReportResult
-from node.protocol.operator_rpcs import call_operator
 from node.queries.external_checks import CHECKS, INTERNAL_ADDRESSES, NODE_HEALTH, PING
 from node.tasks import Tasks
 from raftstate.model.catalog import CRITICAL, Check

@@ -24,16 +24,17 @@ from node.agent.streams.traffic import REPORT_INTERVAL_S, TrafficReports
 from node.backend import Backend
 from node.errors import BadRequest, NodeError, Refused
 from node.protocol.access_settings import AccessDefaults
+from node.protocol.declarations import call_operator
 from node.protocol.reports import (
-    CALLS,
     CALLS_MAX,
     MESSAGE_CHARS_MAX,
-    PROBE_RESULTS,
-    REPORT,
     AgentProbeReply,
     AgentProbeRequest,
     AgentTraffic,
+    Report,
+    ReportCalls,
     ReportInstructions,
+    ReportProbe,
     SidecarState,
     TokenUser,
 )
@@ -86,7 +87,7 @@ class MeshReports:
 
     async def _report(self) -> None:
         """Send a report and apply the response's instructions. Raises NodeError, msgspec.ValidationError."""
-        response = await self._backend.operator(REPORT, {"report": to_msgpack(self.report())})
+        response = await call_operator(self._backend, Report(to_msgpack(self.report())))
         instructions = msgspec.convert(response, ReportInstructions)
         self._watched = instructions.every_s < REPORT_INTERVAL_S
         self._traffic.watch(Watch(instructions.every_s, instructions.taps))
@@ -119,7 +120,7 @@ class MeshReports:
         """Run the probes that `lictor why` requested, and report the results."""
         try:
             results = await self.run_probes(request)
-            await self._backend.operator(PROBE_RESULTS, {"reply": to_msgpack(AgentProbeReply(request.id, results))})
+            await call_operator(self._backend, ReportProbe(to_msgpack(AgentProbeReply(request.id, results))))
         except NodeError as error:
             log.debug("agent: cannot report probe results: %s", error)
 
@@ -139,7 +140,7 @@ class MeshReports:
             calls = tuple(self._calls)
             self._calls.clear()
             try:
-                await self._backend.operator(CALLS, {"calls": to_msgpack(calls)})
+                await call_operator(self._backend, ReportCalls(to_msgpack(calls)))
             except NodeError as error:
                 log.debug("agent: cannot forward tapped calls: %s", error)
             await asyncio.sleep(FORWARD_INTERVAL_S)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
 
+from node.access.queries import query_spec
 from node.access.tokens import caller_token
 from node.backend import (
     APPLY_TIMEOUT_S,
@@ -30,20 +31,10 @@ from node.client.server_link import ServerLink
 from node.client.subscriptions import Subscriptions
 from node.errors import BadRequest, Busy, NodeError, NoLeader, Refused, Stopped, TimedOut, UnknownOutcome, Unreachable
 from node.protocol import wire
+from node.protocol.declarations import Retry, call_operator, decode_rpc, spec_of, with_request_id
 from node.protocol.levels import check_leader, level_error, needed_by_encoded
-from node.protocol.operator_rpcs import (
-    Block,
-    GetKnownServers,
-    RaiseFeatureLevel,
-    WriteAcl,
-    WriteBatch,
-    call_operator,
-    decode_rpc,
-    with_request_id,
-)
-from node.protocol.reports import PROBE, REPORT
+from node.protocol.operator_rpcs import Block, GetKnownServers, RaiseFeatureLevel
 from node.protocol.wire import (
-    TOKEN_QUERIES,
     ApplyReply,
     ApplyRequest,
     OperatorRequest,
@@ -72,27 +63,10 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("lictor.rpc")
 
-OPERATOR_TIMEOUT_S = 35.0
-SLOW_RPCS = (
-    "raft.", "ca.", REPORT, PROBE, "federation.join", "replication.promote", "replication.start", "peering.establish",
-    "acl.login", "acl.oidc_",
-)  # fmt: skip
-"""Prefixes of the operator RPCs for which a server may take longer than for a query."""
 QUORUM_LOST_AFTER_S = 3.0
 """If no server has known a leader for this long, the quorum is assumed to be lost."""
 RETRY_S_MIN, RETRY_S_MAX = 0.04, 0.25
 BUSY_ATTEMPTS_MAX = 4
-UNPACED_QUERIES = frozenset(
-    {"connect.linked_trust", "connect.revocations", "connect.roots", "intentions.match", "intentions.peers"}
-)
-"""Subscriptions that revoke access. After a reconnect they do not wait for the others."""
-
-
-def _is_slow(rpc_name: str, params: Mapping[str, Any]) -> bool:
-    """Whether an operator RPC may take longer than a query. Validating an auth method calls its provider."""
-    if rpc_name == WriteAcl.rpc_name:
-        return wire.command_name(params["command"]) == "UpsertAuthMethod"
-    return rpc_name.startswith(SLOW_RPCS)
 
 
 class RpcBackend:
@@ -286,7 +260,7 @@ class RpcBackend:
 
         async def attempt(connection: ClientConnection, remaining_s: float) -> bytes:
             wait_remaining_s = max(0.0, wait_deadline - loop.time())
-            token = self._token() if name.startswith(TOKEN_QUERIES) or not self.link.sends_tokens() else ""
+            token = self._token() if query_spec(name).per_token or not self.link.sends_tokens() else ""
             request = QueryRequest(
                 name, dict(params), mode, min_index, wait_remaining_s, self._seen_index, token=token
             )
@@ -303,7 +277,7 @@ class RpcBackend:
             rejection: Busy | None = None
             try:
                 connection = await self.link.connection(3600.0)
-                if name not in UNPACED_QUERIES:
+                if not query_spec(name).revokes_access:
                     await self.subscriptions.take_turn(connection)
                 body = encode(
                     SubscribeRequest(name, dict(params or {}), index, "" if self.link.sends_tokens() else None)
@@ -351,25 +325,24 @@ class RpcBackend:
     async def operator(self, rpc_name: str, params: Mapping[str, Any] | None = None) -> Any:
         """See Backend.operator. RPCs about this node are handled locally."""
         params = with_request_id(rpc_name, params or {})
-        if rpc_name == Block.rpc_name:
+        if rpc_name == Block.spec.name:
             request = decode_rpc(Block, params)
             return {"Blocked": self._faults.block(request.peers, one_way=request.one_way)}
-        if rpc_name == GetKnownServers.rpc_name:
+        if rpc_name == GetKnownServers.spec.name:
             servers = [{"Node": name, "Address": address} for name, address in self.link.known.current().items()]
             return {"Servers": servers, "Connected": self.link.server}
-        if rpc_name in (WriteAcl.rpc_name, WriteBatch.rpc_name):
+        spec = spec_of(rpc_name, params)
+        if spec.carries_command:
             await self._require_level(needed_by_encoded(params["command"]))
         body = encode(OperatorRequest(rpc_name, params, token=self._token()))
         response = await self._retry(
             lambda connection, remaining_s: connection.call(wire.OPERATOR, body, remaining_s),
-            OPERATOR_TIMEOUT_S if _is_slow(rpc_name, params) else QUERY_TIMEOUT_S,
-            write=rpc_name.startswith(
-                ("raft.add", "raft.remove", "raft.transfer", "ca.", "node_ca.rotate", "acl.", "batch.")
-            ),
-            once=rpc_name == "raft.transfer_leader" and not params.get("id"),
+            spec.timeout_s,
+            write=spec.retry is not Retry.SAFE,
+            once=spec.retry is Retry.ONCE,
         )
         value = msgspec.msgpack.decode(response)
-        if rpc_name in (WriteAcl.rpc_name, WriteBatch.rpc_name):
+        if spec.carries_command:
             self._seen_index = max(self._seen_index, value["index"])
         return value
 
@@ -392,4 +365,4 @@ class RpcBackend:
 
 def _cache_token(query: str) -> str:
     """Return the caller's token if the query's result depends on it; other tokens cannot share that result."""
-    return caller_token.get() if query.startswith(TOKEN_QUERIES) else ""
+    return caller_token.get() if query_spec(query).per_token else ""

@@ -10,44 +10,19 @@ import msgspec
 
 from node.access.agent_calls import COORDINATES, EVENTS, event_name, list_permission
 from node.access.permissions import Permission
-from node.access.readable import rule_of
+from node.access.queries import Unfiltered, query_spec
+from node.access.readable import Rule
 from node.access.reading import FilteredBackend, Reader
 from node.access.tokens import Principal, lookup_key
 from node.backend import QueryResult, ReadMode
 from node.errors import Refused
 from node.links.local_cluster import LocalCluster
-from node.protocol import operator_rpcs as rpcs
-from node.protocol import reports as mesh
-from node.protocol.external_rpcs import AGENT_RPCS, ListExternal
-from node.protocol.replication_rpcs import GetReplicationStatus
-from node.protocol.wire import OPERATOR_RPCS_SERVERS_ONLY, QUERIES_SERVERS_ONLY, QueryRequest
+from node.protocol.declarations import Callers, Reveals, Spec
+from node.protocol.wire import QueryRequest
 from raftstate.acl import ALLOW_ALL, READ
 from raftstate.acl.templates import MANAGEMENT_RULES
 from raftstate.model.acl import Grants
 from raftstate.model.kv import KVEntry
-
-NODE_RPCS = frozenset({
-    mesh.REPORT, mesh.CALLS, mesh.PROBE_RESULTS, rpcs.OpenKeys.rpc_name, rpcs.ShareLimits.rpc_name,
-    rpcs.Block.rpc_name, *AGENT_RPCS, *OPERATOR_RPCS_SERVERS_ONLY,
-})  # fmt: skip
-"""Operator RPCs in which a node acts for itself, so no other datacenter may use them."""
-SELF_CHECKING_RPCS = frozenset(kind.rpc_name for kind in (
-    rpcs.LeaderAddress, rpcs.PeerAddresses, rpcs.GetKnownServers, rpcs.RaiseFeatureLevel, rpcs.WriteAcl,
-    rpcs.OpenSecrets, rpcs.WriteBatch, rpcs.SealKey, rpcs.Login, rpcs.Logout, rpcs.LoginUrl, rpcs.LoginCallback,
-    GetReplicationStatus, rpcs.ExecuteQuery,
-)) | {mesh.TAP}  # fmt: skip
-"""Operator RPCs that are public, or check the token themselves."""
-CATALOG_RPCS = frozenset({mesh.TRAFFIC, mesh.ROUTES, mesh.HISTORY, mesh.PROBE, ListExternal.rpc_name})
-"""Operator RPCs whose results name any service or node. A local agent filters them; the servers cannot."""
-PUBLIC_QUERIES = frozenset({"acl.bootstrap", "prepared_query.resolve"})
-"""As in Consul, anyone who knows a prepared query's name or ID may execute it."""
-MESH_QUERIES = frozenset({"link.trust", "link.instances", "mesh_gateway.list"})
-"""What the proxies of a federated datacenter need for their calls. As locally, agents need no token to read it."""
-CATALOG_QUERIES = frozenset({
-    "catalog.node_name", "catalog.node_rows", "catalog.services_by_port", "catalog.services_by_address",
-    "connect.linked_trust", "gateway.plan", "gateway.trust",
-})  # fmt: skip
-"""Like `CATALOG_RPCS`: queries that have no filtering rule."""
 
 
 class RemoteAccess:
@@ -61,15 +36,14 @@ class RemoteAccess:
         assert self._tokens is not None
         return Reader(await self._tokens.resolve(token), partial(self._tokens.resolve, token))
 
-    async def operate(self, token: str, rpc_name: str) -> None:
-        """Apply the extra checks for a remote operator RPC, on top of those for client agents. Raises Refused
-        (403)."""
-        if rpc_name in NODE_RPCS:
-            raise Refused(f"{rpc_name} cannot be called from another datacenter", http_status=403)
-        if self._tokens is None or rpc_name in SELF_CHECKING_RPCS:
+    async def operate(self, token: str, spec: Spec) -> None:
+        """Apply the checks for a remote operator RPC that go beyond those for client agents. Raises Refused (403)."""
+        if spec.callers < Callers.DATACENTERS:
+            raise Refused(f"{spec.name} cannot be called from another datacenter", http_status=403)
+        if self._tokens is None or spec.reveals is Reveals.NOTHING:
             return
         reader = await self._reader(token)
-        if rpc_name in CATALOG_RPCS:
+        if spec.reveals is Reveals.CATALOG:
             _require_catalog(reader)
         else:
             reader.require(Permission("operator", READ))
@@ -81,7 +55,8 @@ class RemoteAccess:
     async def query(self, request: QueryRequest, mode: ReadMode) -> QueryResult:
         """Return the part of a query's result that the request's token may read. Raises Refused (403)."""
         name, params, token = request.name, request.params, request.token or ""
-        if name in QUERIES_SERVERS_ONLY:
+        spec = query_spec(name)
+        if spec.callers < Callers.DATACENTERS:
             raise Refused(f"{name} cannot be read from another datacenter", http_status=403)
         if name == "acl.resolve" and params.get("secret_hash") == lookup_key(token):
             result = await self._backend.query(name, params, mode=mode)
@@ -90,7 +65,7 @@ class RemoteAccess:
                 # This server's acl_token_file is valid without a stored token, for example on a new secondary.
                 return result.with_value(Grants("", rules=(MANAGEMENT_RULES,)), filtered=False)
             return result
-        if self._tokens is not None and name not in MESH_QUERIES:
+        if self._tokens is not None and spec.rule is not Unfiltered.NO_TOKEN:
             reader = await self._reader(token)
             if self._key_list_policy and (permission := list_permission(name, params)):
                 reader.require(permission)
@@ -113,14 +88,14 @@ class RemoteAccess:
 
 def _may_read_unfiltered(reader: Reader, name: str, params: Mapping[str, Any]) -> bool:
     """Whether a query's result needs no filtering. Raises Refused if the token may not run it."""
-    principal = reader.principal
-    if principal.authorizer.allows_everything or name in PUBLIC_QUERIES:
+    principal, rule = reader.principal, query_spec(name).rule
+    if principal.authorizer.allows_everything or rule is Unfiltered.ANY_TOKEN:
         return True
     if name == "acl.token" and params == {"accessor_id": principal.accessor_id}:
         return True
-    if rule_of(name) is not None:
+    if isinstance(rule, Rule):
         return False
-    if name in CATALOG_QUERIES:
+    if rule is Unfiltered.CATALOG:
         _require_catalog(reader)
     else:
         reader.require(Permission("acl", READ))

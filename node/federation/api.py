@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from node.backend import Reads
 from node.errors import BadRequest
-from node.protocol.operator_rpcs import GetFederation, LinkStatus, call_operator
+from node.protocol.declarations import call_operator
+from node.protocol.operator_rpcs import GetFederation, LinkStatus
 
 UP, DOWN = "up", "down"
 """The states of a link, and of each of its servers."""

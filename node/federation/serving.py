@@ -17,6 +17,7 @@ from node.links.local_cluster import LocalCluster
 from node.links.messages import HOPS_MAX, WATCH, RemoteRequest, RemoteResult, hops
 from node.links.watches import next_change
 from node.protocol import wire
+from node.protocol.declarations import spec_of
 from node.protocol.wire import (
     ApplyRequest,
     OperatorRequest,
@@ -80,7 +81,7 @@ class RemoteCalls:
                 return ApplyRequest(write.request_id, write.command, token=write.token or "")
             case wire.OPERATOR:
                 rpc = decode(request.body, OperatorRequest)
-                await self._access.operate(rpc.token or "", rpc.rpc_name)
+                await self._access.operate(rpc.token or "", spec_of(rpc.rpc_name, rpc.params))
                 return OperatorRequest(rpc.rpc_name, rpc.params, token=rpc.token or "")
             case wire.SNAPSHOT_RESTORE:
                 restore = decode(request.body, RestoreRequest)

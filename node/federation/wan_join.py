@@ -25,8 +25,9 @@ from node.federation.messages import SAME_CLUSTER, JoinChoices, JoinOffer, JoinS
 from node.join_port.port import split_address
 from node.join_port.secret import PUBLIC_JOIN_KEY, SharedSecret
 from node.links.local_cluster import LocalCluster, PrimaryRole
+from node.protocol.declarations import call_operator
 from node.protocol.levels import check_leader
-from node.protocol.operator_rpcs import JoinWan, RaiseFeatureLevel, call_operator
+from node.protocol.operator_rpcs import JoinWan, RaiseFeatureLevel
 from node.protocol.wire import LINK_HELLO, LINK_JOIN, JoinHello, decode, encode
 from node.rpc.join import TIMEOUT_S, authenticated_connection
 from node.rpc.server import Call

@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from node.errors import BadRequest
-from node.protocol.operator_rpcs import SealKey, call_operator
+from node.protocol.declarations import call_operator
+from node.protocol.operator_rpcs import SealKey
 from raftstate.chain.key_material import SECRET_FIELDS, field_of, sanitized, with_field, without_secrets
 from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
 from raftstate.chain.kinds.certificates import INLINE_CERTIFICATE

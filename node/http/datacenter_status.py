@@ -8,7 +8,8 @@ from node.diagnosis.datacenters import Datacenters
 from node.errors import BadRequest, NodeError
 from node.federation.api import UP
 from node.http.context import Context
-from node.protocol.operator_rpcs import GetFederation, call_operator
+from node.protocol.declarations import call_operator
+from node.protocol.operator_rpcs import GetFederation
 from node.protocol.replication_rpcs import ReplicationStatus, replication_status
 
 REPLICATION_TIMEOUT_S = 3.0

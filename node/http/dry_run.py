@@ -7,7 +7,8 @@ from collections.abc import Mapping
 from node.http.certificate_keys import with_sealed_keys
 from node.http.context import Context
 from node.http.errors import BadRequest
-from node.protocol.operator_rpcs import RaiseFeatureLevel, call_operator
+from node.protocol.declarations import call_operator
+from node.protocol.operator_rpcs import RaiseFeatureLevel
 from node.protocol.replication_rpcs import PRIMARY, replication_status
 from node.replication.global_writes import is_global_write
 from node.server.admission import require_within_limits

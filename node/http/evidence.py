@@ -20,7 +20,14 @@ from node.diagnosis.shared_entries import local_entries
 from node.errors import BadRequest, NodeError, Refused
 from node.http.context import Context
 from node.http.shared_datacenters import shared_services
-from node.protocol.reports import PROBE, ROUTES, AgentProbeReply, AgentProbeRequest, RouteTraffic
+from node.protocol.declarations import call_operator
+from node.protocol.reports import (
+    AgentProbeReply,
+    AgentProbeRequest,
+    GetRouteTraffic,
+    Probe,
+    RouteTraffic,
+)
 from raftstate.chain.listener_name import is_listener
 from raftstate.model.catalog import InstanceHealth
 from raftstate.model.clusters import LinkedTrust, split_qualified_name
@@ -129,7 +136,7 @@ async def _without_remote_entries(
 async def route_traffic(ctx: Context, gateway: str = "") -> dict[str, list[RouteTraffic]]:
     """Return the traffic of the routes of one gateway, or of all."""
     try:
-        reply = await ctx.unfiltered.operator(ROUTES, {"gateway": gateway})
+        reply = await call_operator(ctx.unfiltered, GetRouteTraffic(gateway))
     except (BadRequest, Refused):  # an older server does not know the RPC
         return {}
     return msgspec.convert(reply, dict[str, list[RouteTraffic]])
@@ -224,7 +231,7 @@ async def run_probes(
         async with asyncio.timeout(timeout_s):
             if ctx.is_own_node(request.node):
                 return await ctx.agent.mesh_reports.run_probes(request)
-            reply = await ctx.unfiltered.operator(PROBE, {"request": to_msgpack(request)})
+            reply = await call_operator(ctx.unfiltered, Probe(to_msgpack(request)))
             return msgspec.convert(reply, AgentProbeReply).results
     except (NodeError, TimeoutError):
         return ()

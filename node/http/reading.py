@@ -10,6 +10,7 @@ from typing import Any, TypeVar, cast
 import msgspec
 from aiohttp import web
 
+from node.access.queries import query_spec
 from node.access.readable import can_read_imports
 from node.backend import QueryResult, ReadMode, Reads
 from node.errors import NodeError
@@ -21,7 +22,6 @@ from node.http.peer_reads import PeerReads, empty_result
 from node.http.permit import PERMISSIONS
 from node.http.respond import filtered_by_acls, json_list, json_response, query_headers
 from node.http.selectors import row_filter
-from node.protocol.wire import TOKEN_QUERIES
 from node.queries.locality import Location, distance
 from node.queries.prepared_queries import location_near
 from node.queries.wan_addresses import TRANSLATED_HEADER, translate_result
@@ -79,12 +79,7 @@ async def read(
         return await _read_peer(ctx, request, name, params or {}, options)
     # Whether results are reported as filtered by ACLs must not depend on the requested tags.
     has_tag_filter = ctx.reader is not None and "tags" in (params or ())
-    if (
-        options.cached
-        and rows
-        and not has_tag_filter
-        and not (ctx.access is not None and name.startswith(TOKEN_QUERIES))
-    ):
+    if options.cached and rows and not has_tag_filter and not (ctx.access is not None and query_spec(name).per_token):
         return await _read_view(ctx, name, params, options)
     body = cast(Any, request.content)
     can_park = (

@@ -17,6 +17,7 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
+from node.access.queries import query_spec
 from node.access.tokens import caller_token
 from node.backend import (
     APPLY_TIMEOUT_S,
@@ -33,7 +34,7 @@ from node.errors import BadRequest, NodeError, NoPath, Refused, Stopped, TimedOu
 from node.links.messages import RemoteRequest, RemoteResult, hops
 from node.links.watches import RemoteConnection, Watches
 from node.protocol import wire
-from node.protocol.operator_rpcs import with_request_id
+from node.protocol.declarations import SLOW_S, Retry, spec_of, with_request_id
 from node.protocol.wire import (
     ApplyReply,
     ApplyRequest,
@@ -45,7 +46,7 @@ from node.protocol.wire import (
     encode,
 )
 from node.reads.replies import as_applied, as_result
-from node.reads.views import ROW_KEYS, VALUE_TYPES, Rows, difference, rows_of
+from node.reads.views import Rows, difference, rows_of
 from node.rpc import transfer
 from node.rpc.client import ClientConnection
 from node.tasks import Tasks
@@ -57,14 +58,11 @@ from raftstate.model.wire import to_msgpack
 if TYPE_CHECKING:
     from raftstate.state.commands import Command
 
-OPERATOR_TIMEOUT_S = 35.0
 TRANSIT_S = 2.0
 """Added to the other datacenter's own timeout for a read, so that its error arrives before the call times out."""
 READ_TIMEOUT_S = QUERY_TIMEOUT_S + TRANSIT_S
 CONNECT_TIMEOUT_S = 3.0
 RETRY_S = 0.1
-LINK_STATE_QUERIES = frozenset({"mesh_gateway.list"})
-"""The subscriptions that also get an event when the link goes down or returns."""
 
 
 class Route(Protocol):
@@ -198,11 +196,12 @@ class RemoteBackend:
         return as_applied(decode(await self._call(wire.APPLY, request, timeout_s, write=True), ApplyReply))
 
     async def operator(self, rpc_name: str, params: Mapping[str, Any] | None = None) -> Any:
-        """See Backend.operator. Only an RPC that has a request ID is repeated after its connection broke."""
-        params = with_request_id(rpc_name, params or {})
-        has_id = "request_id" in params
-        request = OperatorRequest(rpc_name, params, token=caller_token.get())
-        response = await self._call(wire.OPERATOR, request, OPERATOR_TIMEOUT_S, write=has_id, once=not has_id)
+        """See Backend.operator."""
+        request = OperatorRequest(rpc_name, with_request_id(rpc_name, params or {}), token=caller_token.get())
+        retry = spec_of(rpc_name, request.params).retry
+        response = await self._call(
+            wire.OPERATOR, request, SLOW_S, write=retry is not Retry.SAFE, once=retry is Retry.ONCE
+        )
         return msgspec.msgpack.decode(response)
 
     async def sign_leaf(self, csr_pem: str, *, service: str, instance: str = "") -> str:
@@ -290,7 +289,8 @@ class RemoteBackend:
 
     async def subscribe(self, name: str, params: Mapping[str, Any] | None = None) -> AsyncIterator[ViewEvent]:
         """See Backend.subscribe. Raises NoPath if the first rows cannot be read, or the datacenter is removed."""
-        if name in ROW_KEYS and name not in VALUE_TYPES:
+        spec = query_spec(name)
+        if spec.row_key is not None and spec.result is object:
             raise BadRequest(f"{name} cannot be subscribed to in another datacenter: use a blocking query")
         watch = self.watches.get(self._request(name, params))
         rows: Rows | None = None
@@ -300,7 +300,7 @@ class RemoteBackend:
                 await watch.changed(version)
                 version, result = watch.version, watch.result()
                 before, rows = rows, rows_of(name, result.raw)
-                was_down, is_down = is_down, watch.is_link_down and name in LINK_STATE_QUERIES
+                was_down, is_down = is_down, watch.is_link_down and spec.follows_link
                 if before is None:
                     yield ViewEvent(result.index, True, rows, is_link_down=is_down)
                 elif any(changes := difference(before, rows)) or is_down != was_down:

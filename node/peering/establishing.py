@@ -22,8 +22,9 @@ from node.peering.dialing import dial_peer
 from node.peering.messages import Accepted, Exchange, printable
 from node.peering.own_cluster import OwnCluster
 from node.peering.token import PeeringToken, create_token, hash_secret, parse_token
+from node.protocol.declarations import call_operator
 from node.protocol.levels import check_leader
-from node.protocol.operator_rpcs import RaiseFeatureLevel, call_operator
+from node.protocol.operator_rpcs import RaiseFeatureLevel
 from node.protocol.peering_rpcs import TOKEN_TTL_S_MAX, Establish, GeneratedToken, GenerateToken, RemovePeering
 from node.protocol.wire import PEERING_EXCHANGE, decode, encode
 from node.rpc.client import Handshake

@@ -10,7 +10,14 @@ from typing import Any
 
 import msgspec
 
-from node.protocol.operator_rpcs import OperatorRpc, Text
+from node.protocol.declarations import (
+    Callers,
+    OperatorRpc,
+    Retry,
+    Reveals,
+    Spec,
+    Text,
+)
 from raftstate.model.catalog import Check
 
 NO_AGENT = "all agents have external_checks off or run an older release"
@@ -36,14 +43,14 @@ class AssignedChecks(msgspec.Struct, frozen=True):
 class GetAssignedChecks(OperatorRpc[dict[str, Any]], frozen=True):
     """Return the calling agent's `AssignedChecks`."""
 
-    rpc_name = "external.assigned"
+    spec = Spec("external.assigned", Callers.AGENTS, None, Retry.SAFE, caller_field="by")
     by: str = ""
 
 
 class ReportResult(OperatorRpc[bool], frozen=True):
     """Write a check's result. Returns False if the check has changed; the agent then refetches its assignment."""
 
-    rpc_name = "external.result"
+    spec = Spec("external.result", Callers.AGENTS, None, Retry.IDEMPOTENT, caller_field="by")
     node: Text
     check_id: Text
     status: Text
@@ -54,20 +61,16 @@ class ReportResult(OperatorRpc[bool], frozen=True):
 class RemoveInstance(OperatorRpc[bool], frozen=True):
     """Deregister the instance of a check that has been critical for longer than its definition allows."""
 
-    rpc_name = "external.remove"
+    spec = Spec("external.remove", Callers.AGENTS, None, Retry.IDEMPOTENT, caller_field="by")
     node: Text
     check_id: Text
     by: str = ""
 
 
-AGENT_RPCS = frozenset({GetAssignedChecks.rpc_name, ReportResult.rpc_name, RemoveInstance.rpc_name})
-"""RPCs whose ``by`` field names the calling agent."""
-
-
 class ListExternal(OperatorRpc[list[dict[str, Any]]], frozen=True):
     """List all external nodes with their checks and assigned agents, as `ExternalNode`."""
 
-    rpc_name = "external.list"
+    spec = Spec("external.list", Callers.DATACENTERS, None, Retry.SAFE, reveals=Reveals.CATALOG)
 
 
 class ExternalCheck(msgspec.Struct, frozen=True, rename="pascal"):

@@ -11,7 +11,8 @@ import msgspec
 
 from node.backend import Reads
 from node.errors import BadRequest, NodeError, Refused
-from node.protocol.operator_rpcs import RaiseFeatureLevel, call_operator
+from node.protocol.declarations import call_operator
+from node.protocol.operator_rpcs import RaiseFeatureLevel
 from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.state.commands import Command
 from raftstate.state.levels import required_level

@@ -1,50 +1,31 @@
-"""Operator RPCs: every server operation other than reading and writing the state store.
-
-Each RPC is a type whose fields are its parameters. It is sent as a name and a map of those fields
-(`node.protocol.wire.OperatorRequest`), because servers of other releases may know fewer or more fields. The RPCs for
-mesh traffic are in `node.protocol.reports`.
-"""
+"""The operator RPCs for the servers, the CAs, federation, ACLs and gateways. See `node.protocol.declarations`."""
 
 from __future__ import annotations
 
-import uuid
-from collections.abc import Mapping
-from typing import Annotated, Any, ClassVar, Generic, NotRequired, TypedDict, TypeVar
+from dataclasses import replace
+from typing import Any, NotRequired, TypedDict
 
 import msgspec
 
-from node.backend import Reads
-from node.errors import BadRequest
+from node.protocol.declarations import (
+    OPERATOR_READ,
+    OPERATOR_WRITE,
+    SLOW_S,
+    Callers,
+    Need,
+    OperatorRpc,
+    Params,
+    Retry,
+    Reveals,
+    Spec,
+    Text,
+)
+from node.protocol.wire import command_name
+from raftstate.acl import WRITE
 from raftstate.model.request_limits import Demand, LimitShare
 
-A = TypeVar("A")
-Result = TypeVar("Result", covariant=True)
-Text = Annotated[str, msgspec.Meta(min_length=1)]
-
-
-class OperatorRpc(msgspec.Struct, Generic[Result], frozen=True, omit_defaults=True):
-    """Base class of all operator RPCs. ``Result`` is the result type."""
-
-    rpc_name: ClassVar[str]
-
-
-V = TypeVar("V", bound=OperatorRpc[Any])
-
-
-async def call_operator(backend: Reads, request: OperatorRpc[A]) -> A:
-    """Run an operator RPC, on the leader if it requires that. Raises NodeError."""
-    response: A = await backend.operator(request.rpc_name, msgspec.to_builtins(request, builtin_types=(bytes,)))
-    return response
-
-
-def decode_rpc(kind: type[V], params: Mapping[str, Any]) -> V:
-    """Decode a received RPC. Raises BadRequest, which names the invalid field."""
-    try:
-        request: V = msgspec.convert(dict(params), kind)
-    except msgspec.ValidationError as error:
-        raise BadRequest(f"{kind.rpc_name}: {error}") from None
-    return request
-
+ADD_PEER_TIMEOUT_S = 65.0
+"""A new server may need a snapshot to catch up."""
 
 # -- the servers ---------------------------------------------------------------------------------------------------
 
@@ -70,7 +51,9 @@ class RaftConfiguration(TypedDict):
 class GetRaftConfiguration(OperatorRpc[RaftConfiguration], frozen=True):
     """Return the servers, as the leader knows them."""
 
-    rpc_name = "raft.configuration"
+    spec = Spec(
+        "raft.configuration", Callers.DATACENTERS, OPERATOR_READ, Retry.SAFE, on_leader=True, timeout_s=SLOW_S
+    )
     consistent: bool = False
     """Whether a quorum must confirm the leadership first."""
 
@@ -78,7 +61,14 @@ class GetRaftConfiguration(OperatorRpc[RaftConfiguration], frozen=True):
 class AddPeer(OperatorRpc[None], frozen=True):
     """Add a server. It becomes a voter once it has caught up."""
 
-    rpc_name = "raft.add_peer"
+    spec = Spec(
+        "raft.add_peer",
+        Callers.SERVERS,
+        OPERATOR_WRITE,
+        Retry.IDEMPOTENT,
+        on_leader=True,
+        timeout_s=ADD_PEER_TIMEOUT_S,
+    )
     id: Text
     address: Text
 
@@ -86,7 +76,9 @@ class AddPeer(OperatorRpc[None], frozen=True):
 class RemovePeer(OperatorRpc[None], frozen=True):
     """Remove a server, by its id, its node's name or its address."""
 
-    rpc_name = "raft.remove_peer"
+    spec = Spec(
+        "raft.remove_peer", Callers.DATACENTERS, OPERATOR_WRITE, Retry.IDEMPOTENT, on_leader=True, timeout_s=SLOW_S
+    )
     id: str = ""
     address: str = ""
     previous_leader: str = msgspec.field(default="", name="asked")
@@ -96,17 +88,24 @@ class RemovePeer(OperatorRpc[None], frozen=True):
 class Leave(OperatorRpc[None], frozen=True):
     """Remove the calling server; completes when a quorum has committed the removal."""
 
-    rpc_name = "raft.leave"
+    spec = Spec("raft.leave", Callers.SERVERS, OPERATOR_WRITE, Retry.IDEMPOTENT, on_leader=True, timeout_s=SLOW_S)
     id: Text
 
 
 class TransferLeader(OperatorRpc[None], frozen=True):
     """Transfer leadership to the given server, or to any."""
 
-    rpc_name = "raft.transfer_leader"
+    spec = Spec(
+        "raft.transfer_leader", Callers.DATACENTERS, OPERATOR_WRITE, Retry.ONCE, on_leader=True, timeout_s=SLOW_S
+    )
     id: str = ""
     previous_leader: str = msgspec.field(default="", name="asked")
     """As in `RemovePeer`."""
+
+    @classmethod
+    def spec_for(cls, params: Params) -> Spec:
+        """Without a target, a second attempt would move leadership again."""
+        return replace(cls.spec, retry=Retry.IDEMPOTENT) if params.get("id") else cls.spec
 
 
 class RaftMember(TypedDict):
@@ -141,19 +140,19 @@ class RaftStatus(TypedDict):
 class GetRaftStatus(OperatorRpc[RaftStatus], frozen=True):
     """Return the responding server's own view of Raft."""
 
-    rpc_name = "raft.status"
+    spec = Spec("raft.status", Callers.DATACENTERS, None, Retry.SAFE, timeout_s=SLOW_S)
 
 
 class LeaderAddress(OperatorRpc[str], frozen=True):
     """The leader's address, IP:PORT; empty if there is none."""
 
-    rpc_name = "status.leader"
+    spec = Spec("status.leader", Callers.DATACENTERS, None, Retry.SAFE, reveals=Reveals.NOTHING, for_any_request=True)
 
 
 class PeerAddresses(OperatorRpc[list[str]], frozen=True):
     """The addresses of the voters."""
 
-    rpc_name = "status.peers"
+    spec = Spec("status.peers", Callers.DATACENTERS, None, Retry.SAFE, reveals=Reveals.NOTHING, for_any_request=True)
 
 
 class KnownServer(TypedDict):
@@ -173,13 +172,13 @@ class KnownServers(TypedDict):
 class GetKnownServers(OperatorRpc[KnownServers], frozen=True):
     """Return the servers that the receiving node knows; never forwarded."""
 
-    rpc_name = "node.servers"
+    spec = Spec("node.servers", Callers.DATACENTERS, None, Retry.SAFE, reveals=Reveals.NOTHING, for_any_request=True)
 
 
 class GetRowCounts(OperatorRpc[dict[str, int]], frozen=True):
     """Return the row counts of the larger tables in a server's state."""
 
-    rpc_name = "state.rows"
+    spec = Spec("state.rows", Callers.DATACENTERS, OPERATOR_WRITE, Retry.SAFE)
 
 
 class Blocked(TypedDict):
@@ -191,7 +190,7 @@ class Blocked(TypedDict):
 class Block(OperatorRpc[Blocked], frozen=True):
     """Drop all frames to and from these nodes, or only those from them. Affects only the receiving node."""
 
-    rpc_name = "faults.block"
+    spec = Spec("faults.block", Callers.NOBODY, OPERATOR_WRITE, Retry.IDEMPOTENT)
     peers: list[str] = []
     one_way: bool = False
 
@@ -199,7 +198,7 @@ class Block(OperatorRpc[Blocked], frozen=True):
 class GetFeatureLevel(OperatorRpc[int], frozen=True):
     """Return the feature level that a server supports. Older releases do not implement this RPC."""
 
-    rpc_name = "level.known"
+    spec = Spec("level.known", Callers.DATACENTERS, OPERATOR_WRITE, Retry.SAFE)
 
 
 class RaiseFeatureLevel(OperatorRpc[int | None], frozen=True):
@@ -209,7 +208,7 @@ class RaiseFeatureLevel(OperatorRpc[int | None], frozen=True):
     `node.protocol.levels.check_leader`.
     """
 
-    rpc_name = "level.reach"
+    spec = Spec("level.reach", Callers.DATACENTERS, None, Retry.SAFE, on_leader=True, reveals=Reveals.NOTHING)
     level: int
     by: str
     """The feature that needs the level."""
@@ -262,19 +261,19 @@ class AutopilotSettings(TypedDict):
 class GetAutopilotHealth(OperatorRpc[AutopilotHealth], frozen=True):
     """Return the health of the servers."""
 
-    rpc_name = "autopilot.health"
+    spec = Spec("autopilot.health", Callers.DATACENTERS, OPERATOR_READ, Retry.SAFE, on_leader=True)
 
 
 class GetAutopilotSettings(OperatorRpc[AutopilotSettings], frozen=True):
     """Return autopilot's effective settings."""
 
-    rpc_name = "autopilot.configuration"
+    spec = Spec("autopilot.configuration", Callers.DATACENTERS, OPERATOR_READ, Retry.SAFE, on_leader=True)
 
 
 class RotateRoot(OperatorRpc[dict[str, Any]], frozen=True):
     """Create a new root for the mesh CA and return the ``CARoot``. Idempotent for the same request ID."""
 
-    rpc_name = "ca.rotate"
+    spec = Spec("ca.rotate", Callers.DATACENTERS, OPERATOR_WRITE, Retry.IDEMPOTENT, on_leader=True, timeout_s=SLOW_S)
     request_id: str = ""
 
 
@@ -289,10 +288,18 @@ class JoinTokenResponse(TypedDict):
 class CreateJoinToken(OperatorRpc[JoinTokenResponse], frozen=True):
     """Create a join token for new hosts."""
 
-    rpc_name = "join.token"
+    spec = Spec("join.token", Callers.DATACENTERS, OPERATOR_WRITE, Retry.SAFE, on_leader=True)
     role: str | None = None
     """``client`` (the default) or ``server``."""
     ttl_s: float | None = None
+
+    @classmethod
+    def spec_for(cls, params: Params) -> Spec:
+        """An agent's certificate alone must not be traded for a server's, and for the cluster key."""
+        if (role := params.get("role")) not in ("server", "datacenter"):
+            return cls.spec
+        refusal = f"without ACLs, a join token for a {role} must be created on a server: point -http-addr at one"
+        return replace(cls.spec, permission=replace(OPERATOR_WRITE, without_acls=refusal))
 
 
 class RotationResponse(TypedDict):
@@ -304,15 +311,8 @@ class RotationResponse(TypedDict):
 class RotateNodeCa(OperatorRpc[RotationResponse], frozen=True):
     """Start a rotation of the node CA. Idempotent for the same request ID."""
 
-    rpc_name = "node_ca.rotate"
+    spec = Spec("node_ca.rotate", Callers.DATACENTERS, OPERATOR_WRITE, Retry.IDEMPOTENT, on_leader=True)
     request_id: str = ""
-
-
-def with_request_id(rpc_name: str, params: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a copy of an RPC's parameters that is safe to retry: with a request ID, if the RPC needs one."""
-    if "request_id" in params or rpc_name in (RotateRoot.rpc_name, RotateNodeCa.rpc_name):
-        return {**params, "request_id": params.get("request_id") or uuid.uuid4().hex}
-    return dict(params)
 
 
 class RotationStatus(TypedDict):
@@ -331,7 +331,7 @@ class RotationStatus(TypedDict):
 class GetRotationStatus(OperatorRpc[RotationStatus], frozen=True):
     """Return the progress of the node CA rotation."""
 
-    rpc_name = "node_ca.status"
+    spec = Spec("node_ca.status", Callers.DATACENTERS, OPERATOR_WRITE, Retry.SAFE, on_leader=True)
 
 
 # -- federation ----------------------------------------------------------------------------------------------------
@@ -388,13 +388,13 @@ class FederationStatus(TypedDict):
 class GetFederation(OperatorRpc[FederationStatus], frozen=True):
     """Return the links of the responding server."""
 
-    rpc_name = "federation.status"
+    spec = Spec("federation.status", Callers.DATACENTERS, None, Retry.SAFE, for_any_request=True)
 
 
 class ExecuteQuery(OperatorRpc[Any], frozen=True):
     """Run a prepared query with failover, and return a `node.queries.failover.Execution`."""
 
-    rpc_name = "query.execute"
+    spec = Spec("query.execute", Callers.DATACENTERS, None, Retry.SAFE, reveals=Reveals.NOTHING)
     name: str
     token: str
     """The caller's token. The query's own token takes precedence."""
@@ -405,7 +405,7 @@ class ExecuteQuery(OperatorRpc[Any], frozen=True):
 class JoinWan(OperatorRpc[str], frozen=True):
     """Federate with the datacenter of the server at ``HOST[:PORT]``, and return its name."""
 
-    rpc_name = "federation.join"
+    spec = Spec("federation.join", Callers.SERVERS, OPERATOR_WRITE, Retry.ONCE, timeout_s=SLOW_S)
     address: Text
     token: str = ""
     """A join token of that datacenter; if empty, the shared key is used."""
@@ -425,7 +425,7 @@ class Removal(TypedDict):
 class RemoveDatacenter(OperatorRpc[Removal], frozen=True):
     """Remove a datacenter from the federation, or one of its failed servers, given as ``SERVER.DATACENTER``."""
 
-    rpc_name = "federation.remove"
+    spec = Spec("federation.remove", Callers.DATACENTERS, OPERATOR_WRITE, Retry.ONCE)
     name: Text
 
 
@@ -442,7 +442,7 @@ class NewToken(TypedDict):
 class Login(OperatorRpc[NewToken], frozen=True):
     """Exchange another system's token for an ACL token. ``meta`` appears in its description."""
 
-    rpc_name = "acl.login"
+    spec = Spec("acl.login", Callers.DATACENTERS, None, Retry.IDEMPOTENT, timeout_s=SLOW_S, reveals=Reveals.NOTHING)
     method: str
     bearer_token: str
     meta: dict[str, str] = {}
@@ -451,14 +451,16 @@ class Login(OperatorRpc[NewToken], frozen=True):
 class Logout(OperatorRpc[bool], frozen=True):
     """Delete a token that was created by a login."""
 
-    rpc_name = "acl.logout"
+    spec = Spec(
+        "acl.logout", Callers.DATACENTERS, None, Retry.IDEMPOTENT, reveals=Reveals.NOTHING, for_any_request=True
+    )
     token: str = ""
 
 
 class LoginUrl(OperatorRpc[str], frozen=True):
     """Return the URL for a browser login. The client sends the same ``client_nonce`` to start and to finish it."""
 
-    rpc_name = "acl.oidc_url"
+    spec = Spec("acl.oidc_url", Callers.DATACENTERS, None, Retry.SAFE, timeout_s=SLOW_S, reveals=Reveals.NOTHING)
     method: str
     redirect_uri: str
     client_nonce: str = ""
@@ -468,7 +470,7 @@ class LoginUrl(OperatorRpc[str], frozen=True):
 class LoginCallback(OperatorRpc[NewToken], frozen=True):
     """Finish a browser login with the values that the provider returned."""
 
-    rpc_name = "acl.oidc_callback"
+    spec = Spec("acl.oidc_callback", Callers.DATACENTERS, None, Retry.ONCE, timeout_s=SLOW_S, reveals=Reveals.NOTHING)
     method: str
     state: str
     code: str
@@ -486,7 +488,15 @@ class Outcome(TypedDict):
 class WriteAcl(OperatorRpc[Outcome], frozen=True):
     """Write a MessagePack-encoded ACL command, if the caller's token allows it (`node.server.acl_writes`)."""
 
-    rpc_name = "acl.write"
+    spec = Spec(
+        "acl.write",
+        Callers.DATACENTERS,
+        None,
+        Retry.IDEMPOTENT,
+        reveals=Reveals.NOTHING,
+        for_any_request=True,
+        carries_command=True,
+    )
     token: str
     command: bytes
     request_id: str
@@ -495,11 +505,25 @@ class WriteAcl(OperatorRpc[Outcome], frozen=True):
     digest: str = ""
     """Identifies the client's request, if a retry of it has another command (`raftstate.state.request_ids`)."""
 
+    @classmethod
+    def spec_for(cls, params: Params) -> Spec:
+        """Validating an auth method calls its provider."""
+        is_slow = isinstance(command := params.get("command"), bytes) and command_name(command) == "UpsertAuthMethod"
+        return replace(cls.spec, timeout_s=SLOW_S) if is_slow else cls.spec
+
 
 class WriteBatch(OperatorRpc[Outcome], frozen=True):
     """Write a MessagePack-encoded batch, if the caller's token allows all of it (`node.server.batch_writes`)."""
 
-    rpc_name = "batch.write"
+    spec = Spec(
+        "batch.write",
+        Callers.DATACENTERS,
+        None,
+        Retry.IDEMPOTENT,
+        reveals=Reveals.NOTHING,
+        for_any_request=True,
+        carries_command=True,
+    )
     token: str
     command: bytes
     request_id: str
@@ -508,7 +532,7 @@ class WriteBatch(OperatorRpc[Outcome], frozen=True):
 class OpenSecrets(OperatorRpc[dict[str, str]], frozen=True):
     """Decrypt the ``sealed`` secrets and return them under the same keys. Requires permission to write ACL tokens."""
 
-    rpc_name = "acl.secrets"
+    spec = Spec("acl.secrets", Callers.DATACENTERS, None, Retry.SAFE, reveals=Reveals.NOTHING, for_any_request=True)
     token: str
     sealed: dict[str, bytes]
 
@@ -519,7 +543,7 @@ class OpenSecrets(OperatorRpc[dict[str, str]], frozen=True):
 class SealKey(OperatorRpc[str], frozen=True):
     """Encrypt a certificate's private key, or the key of an ACME external account."""
 
-    rpc_name = "certificate.seal"
+    spec = Spec("certificate.seal", Callers.DATACENTERS, None, Retry.SAFE, reveals=Reveals.NOTHING)
     name: str = ""
     certificate: str = ""
     key: str = ""
@@ -530,11 +554,17 @@ class SealKey(OperatorRpc[str], frozen=True):
 class OpenKeys(OperatorRpc[dict[str, str]], frozen=True):
     """Return the keys of the certificates that a gateway's listeners use. Only for the node that runs the gateway."""
 
-    rpc_name = "certificate.open"
+    spec = Spec("certificate.open", Callers.AGENTS, OPERATOR_WRITE, Retry.SAFE, caller_field="node")
     gateway: str = ""
     node: str = ""
     names: tuple[str, ...] = ()
     """The entries whose keys to return; empty for all. Servers of release 0.3.0 always return all."""
+
+    @classmethod
+    def spec_for(cls, params: Params) -> Spec:
+        """The keys need the same permission as the gateway's own certificate."""
+        need = Need("service", WRITE, str(params.get("gateway", "")), unless_registered=True)
+        return replace(cls.spec, permission=need)
 
 
 class AcmeRenewal(TypedDict):
@@ -547,7 +577,7 @@ class AcmeRenewal(TypedDict):
 class RenewAcmeCertificate(OperatorRpc[AcmeRenewal], frozen=True):
     """Order the certificate of an ``acme-certificate`` entry now."""
 
-    rpc_name = "acme.renew"
+    spec = Spec("acme.renew", Callers.DATACENTERS, OPERATOR_WRITE, Retry.IDEMPOTENT, on_leader=True)
     name: str = ""
 
 
@@ -573,7 +603,7 @@ class LimitAllocation(TypedDict):
 class ShareLimits(OperatorRpc[LimitAllocation], frozen=True):
     """Report the demand at an agent's sidecars, and return each sidecar's part of the shared limits."""
 
-    rpc_name = "mesh.limits"
+    spec = Spec("mesh.limits", Callers.AGENTS, None, Retry.SAFE, on_leader=True, caller_field="node")
     node: str
     proxies: dict[str, ProxyDemands] = msgspec.field(name="places")
     """The demand, by sidecar ID."""

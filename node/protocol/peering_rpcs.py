@@ -6,11 +6,21 @@ from typing import NotRequired, TypedDict
 
 from node.backend import Reads
 from node.errors import BadRequest
-from node.protocol.operator_rpcs import OperatorRpc, call_operator
+from node.protocol.declarations import (
+    SLOW_S,
+    Callers,
+    Need,
+    OperatorRpc,
+    Retry,
+    Spec,
+    call_operator,
+)
+from raftstate.acl import WRITE
 from raftstate.model.peering import FAILING, Peering
 
 TOKEN_TTL_S, TOKEN_TTL_S_MAX = 24 * 3600.0, 30 * 24 * 3600.0
 FAILING_AFTER_MS = 2000
+PEERING_WRITE = Need("peering", WRITE)
 
 
 class GeneratedToken(TypedDict):
@@ -23,7 +33,7 @@ class GeneratedToken(TypedDict):
 class GenerateToken(OperatorRpc[GeneratedToken], frozen=True):
     """Create a pending peering, or replace the token of an existing one."""
 
-    rpc_name = "peering.generate_token"
+    spec = Spec("peering.generate_token", Callers.DATACENTERS, PEERING_WRITE, Retry.IDEMPOTENT)
     name: str
     meta: dict[str, str] = {}
     external_addresses: tuple[str, ...] = ()
@@ -33,7 +43,7 @@ class GenerateToken(OperatorRpc[GeneratedToken], frozen=True):
 class Establish(OperatorRpc[None], frozen=True):
     """Use another cluster's token."""
 
-    rpc_name = "peering.establish"
+    spec = Spec("peering.establish", Callers.DATACENTERS, PEERING_WRITE, Retry.ONCE, timeout_s=SLOW_S)
     name: str
     token: str
     meta: dict[str, str] = {}
@@ -42,7 +52,7 @@ class Establish(OperatorRpc[None], frozen=True):
 class RemovePeering(OperatorRpc[None], frozen=True):
     """Delete a peering, if it exists."""
 
-    rpc_name = "peering.delete"
+    spec = Spec("peering.delete", Callers.DATACENTERS, PEERING_WRITE, Retry.IDEMPOTENT)
     name: str
 
 
@@ -73,11 +83,7 @@ class PeerLinkStatus(TypedDict):
 class GetPeerLinks(OperatorRpc[dict[str, PeerLinkStatus]], frozen=True):
     """Return the responding server's links, by the ID of their peering."""
 
-    rpc_name = "peering.links"
-
-
-WRITE_RPCS = frozenset(kind.rpc_name for kind in (GenerateToken, Establish, RemovePeering))
-"""They require ``peering = "write"``."""
+    spec = Spec("peering.links", Callers.DATACENTERS, None, Retry.SAFE)
 
 
 async def peer_links(backend: Reads) -> dict[str, PeerLinkStatus]:

@@ -6,7 +6,16 @@ from typing import Final, TypedDict
 
 from node.backend import Reads
 from node.errors import BadRequest
-from node.protocol.operator_rpcs import OperatorRpc, call_operator
+from node.protocol.declarations import (
+    OPERATOR_WRITE,
+    SLOW_S,
+    Callers,
+    OperatorRpc,
+    Retry,
+    Reveals,
+    Spec,
+    call_operator,
+)
 
 PRIMARY: Final = "primary"
 SYNCING: Final = "syncing"
@@ -40,19 +49,21 @@ class ReplicationStatus(TypedDict):
 class GetReplicationStatus(OperatorRpc[ReplicationStatus], frozen=True):
     """Return the status of replication. In a secondary, the leader is asked if there is one."""
 
-    rpc_name = "replication.status"
+    spec = Spec("replication.status", Callers.DATACENTERS, None, Retry.SAFE, reveals=Reveals.NOTHING)
 
 
 class GetLeaderReplicationStatus(OperatorRpc[ReplicationStatus], frozen=True):
     """Return the leader's status of replication."""
 
-    rpc_name = "replication.leader_status"
+    spec = Spec("replication.leader_status", Callers.DATACENTERS, OPERATOR_WRITE, Retry.SAFE, on_leader=True)
 
 
 class StartReplication(OperatorRpc[ReplicationStatus], frozen=True):
     """Retry replication now, and return the status after that attempt."""
 
-    rpc_name = "replication.start"
+    spec = Spec(
+        "replication.start", Callers.DATACENTERS, OPERATOR_WRITE, Retry.IDEMPOTENT, on_leader=True, timeout_s=SLOW_S
+    )
     replace: bool = False
     """Whether to overwrite this datacenter's own global objects."""
 
@@ -77,7 +88,9 @@ class Promotion(TypedDict):
 class Promote(OperatorRpc[Promotion], frozen=True):
     """Make this datacenter the primary."""
 
-    rpc_name = "replication.promote"
+    spec = Spec(
+        "replication.promote", Callers.DATACENTERS, OPERATOR_WRITE, Retry.ONCE, on_leader=True, timeout_s=SLOW_S
+    )
 
 
 async def replication_status(backend: Reads) -> ReplicationStatus | None:

@@ -1,13 +1,27 @@
-"""What an agent reports to its server about the traffic of its sidecars. Sent as MessagePack arrays."""
+"""What an agent reports to its server about the traffic of its sidecars, and the RPCs that send and read it."""
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any, TypeVar
 
 import msgspec
 
 from node.errors import BadRequest
 from node.protocol.access_settings import AccessDefaults
+from node.protocol.declarations import (
+    OPERATOR_READ,
+    OPERATOR_WRITE,
+    SLOW_S,
+    Callers,
+    Need,
+    OperatorRpc,
+    Params,
+    Retry,
+    Reveals,
+    Spec,
+)
+from raftstate.acl import READ, WRITE
 from raftstate.model.external import ExternalState
 from raftstate.model.intention import ENFORCE
 from raftstate.model.observations import Dependencies, ProxyObservations
@@ -17,27 +31,6 @@ from raftstate.model.sidecar import ProbeResult
 from raftstate.model.traffic import NO_CAUSE, EjectedInstance, ObservedRequest, Refusal, RefusalCause, Tap, TappedCall
 from raftstate.model.transparent import EgressCounts
 
-REPORT = "mesh.report"
-"""The RPC for an agent's report. The reply is a :class:`ReportInstructions`, sent when the next report is
-due."""
-TRAFFIC = "mesh.traffic"
-"""The RPC that returns the traffic of the whole mesh."""
-SEEN = "mesh.seen"
-"""The RPC that returns all recorded calls, with method and path where known."""
-TOKENS = "mesh.tokens"
-"""The RPC that returns what depends on which ACL token."""
-ROUTES = "mesh.routes"
-"""The RPC that returns the traffic of the gateways' routes."""
-HISTORY = "mesh.history"
-"""The RPC that returns the last hour of a service's traffic."""
-CALLS = "mesh.calls"
-"""The RPC with which an agent forwards tapped calls."""
-TAP = "mesh.tap"
-"""The RPC that returns the calls matching a tap, and keeps the tap active."""
-PROBE = "mesh.try"
-"""The RPC that asks another node's agent to run probes."""
-PROBE_RESULTS = "mesh.tried"
-"""The RPC with which an agent returns probe results."""
 CALLS_MAX = 2000
 """Maximum number of calls waiting to be forwarded or read. Beyond it, the oldest are dropped."""
 PAIRS_MAX = 5000
@@ -239,6 +232,91 @@ class TapReply(_Row, frozen=True):
 
     calls: tuple[TappedCall, ...] = ()
     after: dict[str, int] = {}
+
+
+class Report(OperatorRpc[Any], frozen=True):
+    """Send an encoded `AgentTraffic`. The result is a `ReportInstructions`, sent when the next report is due."""
+
+    spec = Spec("mesh.report", Callers.AGENTS, None, Retry.SAFE, timeout_s=SLOW_S, caller_field="node")
+    report: bytes
+    node: str = ""
+
+
+class GetTraffic(OperatorRpc[Any], frozen=True):
+    """Return the traffic of the whole mesh, or with ``own`` the reports of the responding server's agents."""
+
+    spec = Spec("mesh.traffic", Callers.DATACENTERS, None, Retry.SAFE, reveals=Reveals.CATALOG)
+    own: bool = False
+
+
+class GetObservedCalls(OperatorRpc[Any], frozen=True):
+    """Return all recorded calls, with method and path where known."""
+
+    spec = Spec("mesh.seen", Callers.DATACENTERS, OPERATOR_READ, Retry.SAFE)
+
+
+class GetTokenUsers(OperatorRpc[Any], frozen=True):
+    """Return what depends on which ACL token."""
+
+    spec = Spec("mesh.tokens", Callers.DATACENTERS, Need("acl", READ), Retry.SAFE)
+
+
+class GetRouteTraffic(OperatorRpc[Any], frozen=True):
+    """Return the `RouteTraffic` of one gateway's routes, or of all."""
+
+    spec = Spec("mesh.routes", Callers.DATACENTERS, None, Retry.SAFE, reveals=Reveals.CATALOG)
+    gateway: str = ""
+
+
+class GetHistory(OperatorRpc[Any], frozen=True):
+    """Return the last hour of a service's traffic, or with ``own`` the responding server's part of it."""
+
+    spec = Spec("mesh.history", Callers.DATACENTERS, None, Retry.SAFE, reveals=Reveals.CATALOG)
+    service: str = ""
+    own: bool = False
+
+
+class ReportCalls(OperatorRpc[None], frozen=True):
+    """Forward an encoded list of `TappedCall`."""
+
+    spec = Spec("mesh.calls", Callers.AGENTS, None, Retry.SAFE)
+    calls: bytes
+
+
+class ReadTap(OperatorRpc[Any], frozen=True):
+    """Return the `TapReply` to an encoded `TapRequest`, and keep the tap active."""
+
+    spec = Spec("mesh.tap", Callers.DATACENTERS, OPERATOR_WRITE, Retry.SAFE, reveals=Reveals.NOTHING)
+    request: bytes
+
+    @classmethod
+    def spec_for(cls, params: Params) -> Spec:
+        """The paths of a service's calls may be sensitive."""
+        return replace(
+            cls.spec, permission=Need("service", WRITE, read(params.get("request"), TapRequest).tap.service)
+        )
+
+
+class Probe(OperatorRpc[Any], frozen=True):
+    """Have any node's agent run an encoded `AgentProbeRequest`. The result is an `AgentProbeReply`."""
+
+    spec = Spec(
+        "mesh.try",
+        Callers.DATACENTERS,
+        None,
+        Retry.SAFE,
+        timeout_s=SLOW_S,
+        reveals=Reveals.CATALOG,
+        for_any_request=True,
+    )
+    request: bytes
+
+
+class ReportProbe(OperatorRpc[None], frozen=True):
+    """Return an encoded `AgentProbeReply` to the server that requested the probes."""
+
+    spec = Spec("mesh.tried", Callers.AGENTS, None, Retry.SAFE)
+    reply: bytes
 
 
 T = TypeVar("T")

@@ -99,7 +99,7 @@ class SignRequest(_Body, frozen=True):
 
 
 class OperatorRequest(_Body, frozen=True):
-    """A request to run an operator RPC (`node.protocol.operator_rpcs`)."""
+    """A request to run an operator RPC (`node.protocol.declarations`)."""
 
     rpc_name: str = msgspec.field(name="verb")
     params: dict[str, Any] = {}
@@ -225,13 +225,6 @@ SERVERS_ONLY = frozenset({
 })  # fmt: skip
 """Commands that a client agent may not write. Otherwise one compromised host could add a root certificate and assume
 any identity, or give itself a management token. Batches may contain such commands, so they use ``batch.write``."""
-QUERIES_SERVERS_ONLY = frozenset({"internal.ca_signing_material", "acl.tokens", "peering.for_peer"})
-"""Queries that a client agent may not run, because they return the CA's encrypted key or tokens, or are for peers."""
-OPERATOR_RPCS_SERVERS_ONLY = frozenset({"raft.add_peer", "raft.leave", "raft.standing", "federation.join"})
-"""Operator RPCs that a client agent may not use. A joining server adds itself, using a server certificate."""
-
-TOKEN_QUERIES = ("kv.", "acl.token", "acl.list")
-"""Prefixes of the queries whose result depends on the caller's token."""
 
 
 def command_name(raw: bytes | bytearray | memoryview | msgspec.Raw) -> str:

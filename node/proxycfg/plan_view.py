@@ -6,8 +6,8 @@ from typing import Any
 
 import msgspec
 
+from node.access.queries import SEPARATOR, SINGLE_ROW_KEY
 from node.reads.live_views import View
-from node.reads.views import SEPARATOR, SINGLE_ROW_KEY
 from raftstate.chain.flat_plan import flat_plan
 from raftstate.model.keyed_changes import changed_items, with_items
 from raftstate.model.plan import ROW_PREFIXES, TABLES, Plan

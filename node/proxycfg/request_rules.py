@@ -7,8 +7,8 @@ from typing import Any
 
 import msgspec
 
+from node.access.queries import SEPARATOR
 from node.reads.live_views import View, ViewSet
-from node.reads.views import SEPARATOR
 from raftstate.chain.kinds.request_limits import REQUEST_LIMITS, LimitsEntry, limits_of
 from raftstate.chain.kinds.request_tests import REQUEST_TESTS, TestsEntry, tests_of
 from raftstate.chain.rate_limits import rate_limits

@@ -11,7 +11,8 @@ from collections.abc import Sequence
 import msgspec
 
 from node.backend import ReadMode, Reads
-from node.protocol.operator_rpcs import ExecuteQuery, call_operator
+from node.protocol.declarations import call_operator
+from node.protocol.operator_rpcs import ExecuteQuery
 from raftstate.model.catalog import InstanceHealth
 from raftstate.model.clusters import cluster_of
 from raftstate.model.prepared_query import QueryFailover, QueryFailoverTarget

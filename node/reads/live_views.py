@@ -14,10 +14,11 @@ from typing import Any, Protocol, TypeVar, cast
 
 import msgspec
 
+from node.access.queries import query_spec
 from node.access.tokens import using_token
 from node.backend import Backend, ViewEvent, backend_of
 from node.errors import BadRequest, NodeError, NoPath
-from node.protocol.operator_rpcs import A, OperatorRpc, call_operator
+from node.protocol.declarations import A, OperatorRpc, call_operator
 from node.reads.observable import Observable
 from node.reads.views import Rows, canonical, merge
 from node.tasks import Tasks
@@ -28,19 +29,6 @@ log = logging.getLogger("lictor.agent.views")
 IDLE_TIMEOUT_S = 60.0
 """How long an unused view is kept for the next reader."""
 RETRY_DELAY_S = 0.5
-FALLBACK_QUERIES = {"gateway.plan": "discovery.chain"}
-"""Fallbacks for queries that 0.3.0 servers do not support. Each has the same parameters and equivalent rows."""
-OPTIONAL_QUERIES = frozenset(
-    {
-        "catalog.virtual_addresses",
-        "connect.linked_trust",
-        "gateway.trust",
-        "mesh_gateway.clusters",
-        "mesh_gateway.services",
-        "mesh_gateway.server_routes",
-    }
-)
-"""Queries that older servers do not support and that have no fallback. Their views keep their rows, or stay empty."""
 UNSUPPORTED_RETRY_S = 60.0
 """Delay before retrying a query that a server did not support."""
 CLUSTER = "@cluster"
@@ -284,16 +272,17 @@ class Views:
         try:
             await self._subscribe(view, view.name)
         except BadRequest:
-            if view.name in OPTIONAL_QUERIES:
+            spec = query_spec(view.name)
+            if spec.optional:
                 if not view.is_loaded:
                     view.apply(ViewEvent(0, True, {}))
                 await asyncio.sleep(UNSUPPORTED_RETRY_S)
                 return
-            if view.name not in FALLBACK_QUERIES:
+            if not spec.fallback:
                 raise
             with suppress(TimeoutError):
                 async with asyncio.timeout(UNSUPPORTED_RETRY_S):
-                    await self._subscribe(view, FALLBACK_QUERIES[view.name])
+                    await self._subscribe(view, spec.fallback)
 
     async def _subscribe(self, view: View, query: str) -> None:
         # Closing the generator at once ends the stream on the server.

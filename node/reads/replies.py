@@ -7,9 +7,9 @@ from typing import Any
 
 import msgspec
 
+from node.access.queries import query_spec
 from node.backend import Applied, QueryResult, ReadMode, Rejection
 from node.protocol.wire import ApplyReply, QueryReply
-from node.reads.views import VALUE_TYPES
 from raftstate.model.wire import to_msgpack
 
 SIGN_TIMEOUT_S = 10.0
@@ -21,7 +21,7 @@ def as_applied(reply: ApplyReply) -> Applied:
 
 
 def as_result(reply: QueryReply, mode: ReadMode, name: str) -> QueryResult:
-    """Return a query's result; rows are model types where `VALUE_TYPES` names one."""
+    """Return a query's result; rows are model types where its declaration names one."""
     rows = _decoder_for(name).decode(reply.value)
     return QueryResult(
         reply.index, reply.known_leader, reply.last_contact_ms, rows, mode, reply.applied_index, reply.filtered
@@ -38,4 +38,4 @@ def as_reply(result: QueryResult) -> QueryReply:
 
 @lru_cache(maxsize=256)
 def _decoder_for(query: str) -> msgspec.msgpack.Decoder[Any]:
-    return msgspec.msgpack.Decoder(VALUE_TYPES.get(query, object))
+    return msgspec.msgpack.Decoder(query_spec(query).result)

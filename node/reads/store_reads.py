@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
+from node.access.queries import check_declared, query_spec
 from node.backend import WAIT_S_MAX, Applied, Rejection, ViewEvent
 from node.errors import BadRequest
+from node.protocol.declarations import Callers
 from node.reads.view_hub import ViewHub
 from raftstate.state.catalog_queries import ChangedInstances, changed_instances
-from raftstate.state.families import BadQuery, run_query
+from raftstate.state.families import BadQuery, queries, run_query
 from raftstate.state.result import ReadResult
 
 if TYPE_CHECKING:
@@ -18,8 +20,7 @@ if TYPE_CHECKING:
     from raftstate.state.machine import StateMachine
     from raftstate.state.recent import Mark
 
-ALLOWED_INTERNAL_QUERIES = frozenset({"internal.digest"})
-"""The only ``internal.*`` queries that clients may run."""
+check_declared(queries())
 
 
 def outcome(applied: MachineApplied) -> Applied:
@@ -41,7 +42,7 @@ class StoreReads:
 
     def query(self, name: str, params: Mapping[str, Any]) -> ReadResult:
         """Run a query for a client. Raises BadRequest."""
-        if name.startswith("internal.") and name not in ALLOWED_INTERNAL_QUERIES:
+        if query_spec(name).callers is Callers.NOBODY:
             raise BadRequest(f"query {name!r} is internal to the servers")
         return self.run_any_query(name, params)
 

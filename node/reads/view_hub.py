@@ -18,6 +18,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Protocol
 
+from node.access.queries import query_spec
 from node.backend import ViewEvent
 from node.errors import Unreachable
 from node.reads.views import Rows, apply_changes, canonical, difference, rows_of
@@ -34,9 +35,6 @@ HISTORY_EVENTS = 64
 LAG_WAIT_S = 2.0
 """How long a subscriber waits for a lagging server to catch up. After that, it must try another server."""
 REFRESH_PAUSE_MAX_S = 0.05
-THROTTLED_VIEWS = frozenset({"catalog.node_rows", "health.node"})
-"""Per-node views, which an agent compares with its own registrations. They are refreshed less often: on a node with
-thousands of services, a refresh takes tens of milliseconds and every registration is a change."""
 THROTTLED_PAUSE_FACTOR, THROTTLED_PAUSE_MAX_S = 20, 1.0
 SLICE_S = 0.004
 SUBSCRIBERS_PER_BATCH = 16
@@ -344,7 +342,7 @@ class ViewHub:
             view.unserved = len(view.rpc_subscribers)
         elapsed_s = time.perf_counter() - started_at
         pause_s = min(REFRESH_PAUSE_MAX_S, 2 * elapsed_s)
-        if view.name in THROTTLED_VIEWS:
+        if query_spec(view.name).per_node:
             pause_s = min(THROTTLED_PAUSE_MAX_S, THROTTLED_PAUSE_FACTOR * elapsed_s)
         view.next_refresh_at = asyncio.get_running_loop().time() + pause_s
 

@@ -6,91 +6,16 @@ identity. Only rows that a query builds (an instance with its checks) are compar
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
-from operator import attrgetter
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 import msgspec
 
+from node.access.queries import SEPARATOR, SINGLE_ROW_KEY, query_spec
 from node.backend import ViewEvent
-from raftstate.model.catalog import Check, InstanceHealth, Node, ServiceInstance
-from raftstate.model.certificates import CARoots, Revocation
-from raftstate.model.clusters import LinkedTrust
-from raftstate.model.external import GatewayLink
-from raftstate.model.gateway_trust import TrustRow
-from raftstate.model.intention import Intention
-from raftstate.model.mesh_gateway import GatewayCluster, MeshGateway
 from raftstate.model.plan import ROW_PREFIXES, Plan, without_tables
-from raftstate.model.transparent import MeshService
 
 Rows = dict[str, Any]
-SEPARATOR = "\x00"
-SINGLE_ROW_KEY = ""
-"""The key of the single row of a view whose value is not a list."""
-
-
-def _keyed_by(*attributes: str) -> Callable[[Any], str]:
-    """Return the key function for rows that are identified by these fields."""
-    values = attrgetter(*attributes)
-    return lambda row: SEPARATOR.join(values(row))
-
-
-_SERVICE = _keyed_by("node", "service_id")
-_CHECK = _keyed_by("node", "check_id")
-_INTENTION = _keyed_by("destination_service", "destination_name", "source_scope", "source_name")
-ROW_KEYS: dict[str, Callable[[Any], str]] = {
-    "catalog.nodes": attrgetter("node"),
-    "catalog.service": _SERVICE,
-    "catalog.connect": _SERVICE,
-    "catalog.node_rows": lambda row: row.id if isinstance(row, ServiceInstance) else SINGLE_ROW_KEY,
-    "catalog.services_by_port": _keyed_by("node", "id"),
-    "catalog.virtual_addresses": attrgetter("key"),
-    "health.service": _keyed_by("service.node", "service.id"),
-    "health.connect": _keyed_by("service.node", "service.id"),
-    "health.node": _CHECK,
-    "health.checks": _CHECK,
-    "health.state": _CHECK,
-    "health.agents": _CHECK,
-    "intentions.list": _INTENTION,
-    "intentions.match": _INTENTION,
-    "intentions.peers": _INTENTION,
-    "connect.revocations": _keyed_by("kind", "service", "value"),
-    "connect.linked_trust": attrgetter("cluster"),
-    "link.instances": _keyed_by("service.node", "service.id"),
-    "kv.list": attrgetter("key"),
-    "session.list": attrgetter("id"),
-    "session.node": attrgetter("id"),
-    "config.list": lambda entry: SEPARATOR.join((entry["Kind"], entry["Name"])),
-    "gateway.services": attrgetter("service"),
-    "gateway.trust": attrgetter("service"),
-    "mesh_gateway.list": _keyed_by("node", "id"),
-    "mesh_gateway.clusters": attrgetter("cluster"),
-    "public_certificates.challenges": _keyed_by("host", "token"),
-}
-
-VALUE_TYPES: dict[str, Any] = {
-    "catalog.nodes": list[Node],
-    "catalog.virtual_addresses": list[MeshService],
-    "health.service": list[InstanceHealth],
-    "health.connect": list[InstanceHealth],
-    "health.services": list[InstanceHealth],
-    "health.node": list[Check],
-    "health.checks": list[Check],
-    "health.state": list[Check],
-    "health.agents": list[Check],
-    "intentions.list": list[Intention],
-    "connect.roots": CARoots,
-    "connect.linked_trust": list[LinkedTrust],
-    "link.instances": list[InstanceHealth],
-    "discovery.chain": Plan,
-    "gateway.plan": Plan,
-    "connect.revocations": list[Revocation],
-    "gateway.services": list[GatewayLink],
-    "gateway.trust": list[TrustRow],
-    "mesh_gateway.list": list[MeshGateway],
-    "mesh_gateway.clusters": list[GatewayCluster],
-}
-"""The result types that are decoded as model values when they arrive over RPC; other results stay builtins."""
 
 
 def rows_of(name: str, value: Any) -> Rows:
@@ -101,7 +26,7 @@ def rows_of(name: str, value: Any) -> Rows:
     """
     if value is None:
         return {}
-    key = ROW_KEYS.get(name)
+    key = query_spec(name).row_key
     if key is not None and isinstance(value, (list, tuple)):
         return {key(row): row for row in value}
     if name == "catalog.services" and isinstance(value, Mapping):

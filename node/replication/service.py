@@ -16,7 +16,7 @@ from node.access.tokens import TokenResolver
 from node.config.settings import ClusterConfig
 from node.errors import NodeError, Refused
 from node.protocol import replication_rpcs as rpcs
-from node.protocol.operator_rpcs import call_operator
+from node.protocol.declarations import call_operator
 from node.protocol.wire import ApplyReply
 from node.replication import messages
 from node.replication.links import Links

@@ -22,7 +22,8 @@ from node.access.tokens import TokenResolver, hash_secret, using_token
 from node.backend import Applied, Backend
 from node.errors import BadRequest, Refused
 from node.host.text_files import NotText, read_text
-from node.protocol.operator_rpcs import OpenSecrets, Outcome, WriteAcl, call_operator
+from node.protocol.declarations import call_operator
+from node.protocol.operator_rpcs import OpenSecrets, Outcome, WriteAcl
 from node.server.token_secrets import TokenSecrets, auth_method_secret_name, query_secret_name
 from raftstate.acl import WRITE
 from raftstate.model.auth_method import GLOBAL

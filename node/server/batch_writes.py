@@ -15,7 +15,8 @@ from node.access.permissions import denial_message, first_missing
 from node.access.tokens import TokenResolver, using_token
 from node.backend import Applied, Backend
 from node.errors import BadRequest, Refused
-from node.protocol.operator_rpcs import Outcome, WriteBatch, call_operator
+from node.protocol.declarations import call_operator
+from node.protocol.operator_rpcs import Outcome, WriteBatch
 from node.server.acl_writes import to_outcome, unwrap_outcome
 from raftstate.state import commands as c
 
@@ -29,7 +30,7 @@ def decode_batch(request: WriteBatch) -> c.Batch:
     try:
         return _decoder.decode(request.command)
     except (msgspec.MsgspecError, RecursionError) as error:
-        raise BadRequest(f"{request.rpc_name}: not a batch: {error}") from None
+        raise BadRequest(f"{request.spec.name}: not a batch: {error}") from None
 
 
 class BatchWrites:

@@ -19,7 +19,13 @@ from typing import Literal
 
 import msgspec
 
-from node.protocol.operator_rpcs import OperatorRpc
+from node.protocol.declarations import (
+    OPERATOR_WRITE,
+    Callers,
+    OperatorRpc,
+    Retry,
+    Spec,
+)
 from raftstate.raft.membership import Member
 
 EMPTY, BOOTSTRAPPED, JOINING, MEMBER = "empty", "founded", "joining", "member"
@@ -47,7 +53,7 @@ class BootstrapStatus(msgspec.Struct, frozen=True):
 class GetBootstrapStatus(OperatorRpc[BootstrapStatus], frozen=True):
     """Return a server's bootstrap status. Servers request it from each other before they bootstrap or join."""
 
-    rpc_name = "raft.standing"
+    spec = Spec("raft.standing", Callers.SERVERS, OPERATOR_WRITE, Retry.SAFE)
 
 
 @dataclass(frozen=True)

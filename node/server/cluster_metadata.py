@@ -50,7 +50,7 @@ async def assign_cluster_id(replica: Replica, peers: PeerConnections) -> None:
                 if member.id != replica.id:
                     connection = await peers.get(member.id, member.address)
                     await connection.call(
-                        OPERATOR, encode(OperatorRequest(GetBootstrapStatus.rpc_name)), QUERY_TIMEOUT_S
+                        OPERATOR, encode(OperatorRequest(GetBootstrapStatus.spec.name)), QUERY_TIMEOUT_S
                     )
             cluster_id = str(uuid.uuid4())
             await replica.set_cluster_id(cluster_id)

@@ -36,7 +36,18 @@ from node.protocol.operator_rpcs import (
 )
 from node.protocol.peering_rpcs import Establish, GenerateToken, GetPeerLinks, RemovePeering
 from node.protocol.replication_rpcs import GetLeaderReplicationStatus, GetReplicationStatus, Promote, StartReplication
-from node.protocol.reports import CALLS, HISTORY, PROBE, PROBE_RESULTS, REPORT, ROUTES, SEEN, TAP, TOKENS, TRAFFIC
+from node.protocol.reports import (
+    GetHistory,
+    GetObservedCalls,
+    GetRouteTraffic,
+    GetTokenUsers,
+    GetTraffic,
+    Probe,
+    ReadTap,
+    Report,
+    ReportCalls,
+    ReportProbe,
+)
 from node.protocol.wire import OPERATOR
 from node.replication.links import Links
 from node.replication.sealing import Sealing
@@ -87,7 +98,7 @@ def make_feature_level(core: ServerCore) -> FeatureLevel:
         core.replica, core.peers, core.backend.apply, core.backend.operator
     )
     core.handlers.add(GetFeatureLevel, level.supported_level)
-    core.handlers.add(RaiseFeatureLevel, level.reach, on_leader=True)
+    core.handlers.add(RaiseFeatureLevel, level.reach)
     return level
 
 
@@ -96,16 +107,16 @@ def make_mesh(core: ServerCore) -> MeshTraffic:
     mesh = MeshTraffic(
         core.node.name, partial(_run_on_server, core.peers), core.nodes.other_servers, core.nodes.agents
     )
-    core.handlers.add_raw(REPORT, mesh.report)
-    core.handlers.add_raw(TRAFFIC, mesh.traffic)
-    core.handlers.add_raw(SEEN, mesh.observed_calls)
-    core.handlers.add_raw(TOKENS, mesh.token_users)
-    core.handlers.add_raw(CALLS, mesh.record_calls)
-    core.handlers.add_raw(ROUTES, mesh.routes)
-    core.handlers.add_raw(HISTORY, mesh.history)
-    core.handlers.add_raw(TAP, mesh.tap)
-    core.handlers.add_raw(PROBE, mesh.probe)
-    core.handlers.add_raw(PROBE_RESULTS, mesh.probes.record_result)
+    core.handlers.add(Report, mesh.report)
+    core.handlers.add(GetTraffic, mesh.traffic)
+    core.handlers.add(GetObservedCalls, mesh.observed_calls)
+    core.handlers.add(GetTokenUsers, mesh.token_users)
+    core.handlers.add(ReportCalls, mesh.record_calls)
+    core.handlers.add(GetRouteTraffic, mesh.routes)
+    core.handlers.add(GetHistory, mesh.history)
+    core.handlers.add(ReadTap, mesh.tap)
+    core.handlers.add(Probe, mesh.probe)
+    core.handlers.add(ReportProbe, mesh.probes.record_result)
     return mesh
 
 
@@ -176,9 +187,9 @@ def make_certificates(core: ServerCore, cluster_key: bytes, shared_key: bytes) -
         cluster_id=lambda: core.replica.cluster_id,
         shared_key=shared_key,
     )
-    core.handlers.add(CreateJoinToken, certificates.create_join_token, on_leader=True)
-    core.handlers.add(RotateNodeCa, certificates.rotate, on_leader=True)
-    core.handlers.add(GetRotationStatus, certificates.status, on_leader=True)
+    core.handlers.add(CreateJoinToken, certificates.create_join_token)
+    core.handlers.add(RotateNodeCa, certificates.rotate)
+    core.handlers.add(GetRotationStatus, certificates.status)
     return certificates
 
 
@@ -217,7 +228,7 @@ def make_replication(
     federation.role = replication.local
     core.backend.writes.forwarder_for = replication.forwarder_for
     core.handlers.add(GetReplicationStatus, replication.get_status)
-    core.handlers.add(GetLeaderReplicationStatus, replication.get_leader_status, on_leader=True)
-    core.handlers.add(StartReplication, replication.start, on_leader=True)
-    core.handlers.add(Promote, replication.promote, on_leader=True)
+    core.handlers.add(GetLeaderReplicationStatus, replication.get_leader_status)
+    core.handlers.add(StartReplication, replication.start)
+    core.handlers.add(Promote, replication.promote)
     return replication

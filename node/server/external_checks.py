@@ -104,7 +104,7 @@ class ExternalChecks:
     async def record_result(self, request: ReportResult) -> bool:
         """Write a result if it has changed. Raises Refused if the check is not assigned to the agent."""
         if request.status not in STATUSES:
-            raise BadRequest(f"{request.rpc_name}: status must be one of {', '.join(STATUSES)}")
+            raise BadRequest(f"{request.spec.name}: status must be one of {', '.join(STATUSES)}")
         check = self._assigned_to(request.node, request.check_id, request.by)
         if (check.status, check.output) == (request.status, request.output):
             return True

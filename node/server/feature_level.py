@@ -71,7 +71,7 @@ class FeatureLevel:
         try:
             check_leader(
                 needed,
-                await self._operator(RaiseFeatureLevel.rpc_name, {"level": needed.level, "by": needed.feature}),
+                await self._operator(RaiseFeatureLevel.spec.name, {"level": needed.level, "by": needed.feature}),
             )
         except BadRequest:  # the leader is older and does not know this RPC
             raise level_error(needed.feature, _servers_below(await self._query_levels(), needed.level)) from None
@@ -168,7 +168,7 @@ class FeatureLevel:
         try:
             connection = await self._peers.get(server, address)
             response = await connection.call(
-                OPERATOR, encode(OperatorRequest(GetFeatureLevel.rpc_name)), QUERY_TIMEOUT_S
+                OPERATOR, encode(OperatorRequest(GetFeatureLevel.spec.name)), QUERY_TIMEOUT_S
             )
             return msgspec.msgpack.decode(response, type=int)
         except BadRequest:

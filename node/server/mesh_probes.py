@@ -9,11 +9,10 @@ from __future__ import annotations
 import asyncio
 import uuid
 from collections.abc import Callable
-from typing import Any
 
 import msgspec
 
-from node.protocol.reports import AgentProbeReply, AgentProbeRequest, read
+from node.protocol.reports import AgentProbeReply, AgentProbeRequest, ReportProbe, read
 
 PROBE_TIMEOUT_S = 10.0
 """How long to wait for an agent; its probes time out sooner."""
@@ -58,9 +57,9 @@ class Probes:
             if remaining:
                 self._pending[request.node] = remaining
 
-    async def record_result(self, params: dict[str, Any]) -> None:
+    async def record_result(self, rpc: ReportProbe) -> None:
         """Record an agent's probe result."""
-        reply = read(params.get("reply"), AgentProbeReply)
+        reply = read(rpc.reply, AgentProbeReply)
         response = self._in_flight.get(reply.id)
         if response is not None and not response.done():
             response.set_result(reply)

@@ -17,14 +17,20 @@ from typing import Any, TypeVar
 import msgspec
 
 from node.errors import BadRequest, NodeError
+from node.protocol.declarations import OperatorRpc, encode_rpc
 from node.protocol.reports import (
-    HISTORY,
-    PROBE,
-    TAP,
-    TRAFFIC,
     AgentProbeReply,
     AgentProbeRequest,
     AgentTraffic,
+    GetHistory,
+    GetObservedCalls,
+    GetRouteTraffic,
+    GetTokenUsers,
+    GetTraffic,
+    Probe,
+    ReadTap,
+    Report,
+    ReportCalls,
     ReportInstructions,
     RouteTraffic,
     TapReply,
@@ -114,12 +120,12 @@ class MeshTraffic:
         self.taps.close()
         await self._tasks.close()
 
-    async def report(self, params: dict[str, Any]) -> ReportInstructions:
+    async def report(self, rpc: Report) -> ReportInstructions:
         """Record an agent's report, and hold the response until the next report is due."""
-        node = str(params.get("node") or self._node)
+        node = rpc.node or self._node
         if node not in self._reports and len(self._reports) >= AGENTS_MAX:
             raise BadRequest(f"this server already holds the reports of {AGENTS_MAX} agents")
-        report, previous = read_report(params.get("report")), self._reports.get(node)
+        report, previous = read_report(rpc.report), self._reports.get(node)
         # After a longer gap, the agent has probably been reporting to another server, which recorded those calls.
         if previous is not None and self._now() - previous.at < STALE_AFTER_S:
             self._history.record(previous.report, report, time.time())
@@ -151,13 +157,13 @@ class MeshTraffic:
         if (release := self._waiting.get(node)) is not None:
             release.set()
 
-    async def traffic(self, params: dict[str, Any]) -> Any:
+    async def traffic(self, rpc: GetTraffic) -> Any:
         """Return the traffic of the mesh. If ``own`` is set, return only the reports of this server's agents."""
         first_watcher = self._now() >= self._watched_until
         self._watched_until = self._now() + WATCHER_TTL_S
         if first_watcher:
             self._release_all()
-        if params.get("own") is True:
+        if rpc.own:
             return self._local_rows()
         if self._now() < self._cached_until:
             return self._cached_traffic
@@ -165,14 +171,14 @@ class MeshTraffic:
             self._gather_task = self._tasks.spawn(self._gather())
         return await asyncio.shield(self._gather_task)
 
-    async def observed_calls(self, params: dict[str, Any]) -> dict[str, Any]:
+    async def observed_calls(self, rpc: GetObservedCalls) -> dict[str, Any]:
         """Return all service-to-service calls that the agents have observed."""
-        await self.traffic({})
+        await self.traffic(GetTraffic())
         return seen_of(*self._latest)
 
-    async def token_users(self, params: dict[str, Any]) -> dict[str, Any]:
+    async def token_users(self, rpc: GetTokenUsers) -> dict[str, Any]:
         """Return what depends on which ACL token, and the nodes for which that is not known."""
-        await self.traffic({})
+        await self.traffic(GetTraffic())
         reports, silent = self._latest
         users = [
             {"Node": node, "Kind": user.kind, "Name": user.name, "AccessorID": user.accessor_id}
@@ -182,19 +188,18 @@ class MeshTraffic:
         older = {node for node, report in reports if report.token_users is None}.intersection(self._agents())
         return {"Users": users, "Unknown": sorted(silent | older)}
 
-    async def routes(self, params: dict[str, Any]) -> dict[str, list[RouteTraffic]]:
+    async def routes(self, rpc: GetRouteTraffic) -> dict[str, list[RouteTraffic]]:
         """Return the traffic of the routes of one ``gateway``, or of all."""
-        await self.traffic({})
-        return routes_by_gateway((report for _, report in self._latest[0]), str(params.get("gateway", "")))
+        await self.traffic(GetTraffic())
+        return routes_by_gateway((report for _, report in self._latest[0]), rpc.gateway)
 
-    async def history(self, params: dict[str, Any]) -> ServiceHistory | HistoryPart:
+    async def history(self, rpc: GetHistory) -> ServiceHistory | HistoryPart:
         """Return a ``service``'s traffic in the last hour. If ``own`` is set, return only this server's part."""
-        service = str(params.get("service", ""))
-        own = self._history.part(service)
-        if params.get("own") is True:
+        own = self._history.part(rpc.service)
+        if rpc.own:
             return own
-        request = {"service": service, "own": True}
-        others = (self._query_server(*server, HISTORY, request, HistoryPart) for server in self._other_servers())
+        request = GetHistory(rpc.service, own=True)
+        others = (self._query_server(*server, request, HistoryPart) for server in self._other_servers())
         parts = await asyncio.gather(*others)
         return service_history([own, *filter(None, parts)], time.time(), parts.count(None))
 
@@ -205,9 +210,7 @@ class MeshTraffic:
         return [_Row(node, now - stored.at, stored.report) for node, stored in self._reports.items()]
 
     async def _gather(self) -> dict[str, Any]:
-        requests = [
-            self._query_server(*server, TRAFFIC, {"own": True}, list[_Row]) for server in self._other_servers()
-        ]
+        requests = [self._query_server(*server, GetTraffic(own=True), list[_Row]) for server in self._other_servers()]
         responses = await asyncio.gather(*requests)
         started_at = self._now()
         latest: dict[str, _Row] = {}
@@ -225,20 +228,18 @@ class MeshTraffic:
         self._cached_until = now + max(CACHE_TTL_S, (now - started_at) / COLLECT_TIME_SHARE)
         return self._cached_traffic
 
-    async def record_calls(self, params: dict[str, Any]) -> None:
+    async def record_calls(self, rpc: ReportCalls) -> None:
         """Record tapped calls from an agent."""
-        self.taps.record(read(params.get("calls"), tuple[TappedCall, ...]))
+        self.taps.record(read(rpc.calls, tuple[TappedCall, ...]))
 
-    async def tap(self, params: dict[str, Any]) -> TapReply:
+    async def tap(self, rpc: ReadTap) -> TapReply:
         """Return the calls that a tap matches, from the agents of all servers."""
-        request = read(params.get("request"), TapRequest)
+        request = read(rpc.request, TapRequest)
         calls, last = self.taps.read(request.tap, request.after.get(self._node, 0))
         after = {self._node: last}
         if not request.local_only:
             body = to_msgpack(msgspec.structs.replace(request, local_only=True))
-            requests = [
-                self._query_server(*server, TAP, {"request": body}, TapReply) for server in self._other_servers()
-            ]
+            requests = [self._query_server(*server, ReadTap(body), TapReply) for server in self._other_servers()]
             for reply in await asyncio.gather(*requests):
                 calls += reply.calls if reply is not None else ()
                 after |= reply.after if reply is not None else {}
@@ -247,9 +248,9 @@ class MeshTraffic:
             tuple(sorted(calls, key=lambda call: call.time)), after if request.local_only else request.after | after
         )
 
-    async def probe(self, params: dict[str, Any]) -> AgentProbeReply:
+    async def probe(self, rpc: Probe) -> AgentProbeReply:
         """Ask the agent of any node to send probes. The reply is empty if no server can reach it."""
-        request = read(params.get("request"), AgentProbeRequest)
+        request = read(rpc.request, AgentProbeRequest)
         existing = self._reports.get(request.node)
         requests: list[asyncio.Task[AgentProbeReply | None]] = []
         if existing is not None and self._now() - existing.at < STALE_AFTER_S:
@@ -259,9 +260,7 @@ class MeshTraffic:
             body = to_msgpack(msgspec.structs.replace(request, local_only=True))
             requests += [
                 self._tasks.spawn(
-                    self._query_server(
-                        *server, PROBE, {"request": body}, AgentProbeReply, PROBE_TIMEOUT_S + PEER_TIMEOUT_S
-                    )
+                    self._query_server(*server, Probe(body), AgentProbeReply, PROBE_TIMEOUT_S + PEER_TIMEOUT_S)
                 )
                 for server in self._other_servers()
             ]
@@ -281,17 +280,16 @@ class MeshTraffic:
         self,
         node: str,
         address: str,
-        rpc_name: str,
-        params: dict[str, Any],
+        rpc: OperatorRpc[Any],
         kind: type[T],
         wait_s: float = PEER_TIMEOUT_S,
     ) -> T | None:
         """Return another server's response, or None if it is unreachable; its agents then move to other servers."""
         try:
-            body = encode(OperatorRequest(rpc_name, params, forwarded=True))
+            body = encode(OperatorRequest(rpc.spec.name, encode_rpc(rpc), forwarded=True))
             return msgspec.msgpack.decode(await self._call_server(node, address, body, wait_s), type=kind)
         except (NodeError, msgspec.MsgspecError) as error:
-            log.debug("server: %s did not respond to %s: %s", node, rpc_name, error)
+            log.debug("server: %s did not respond to %s: %s", node, rpc.spec.name, error)
             return None
 
     @staticmethod

@@ -173,7 +173,7 @@ class ServerNode:
         self.backend.writes.admission.keys = KeyAdmission(lambda: self.nodes.store, keys)
         handlers.add(SealKey, keys.seal)
         handlers.add(OpenKeys, keys.open)
-        handlers.add(ShareLimits, SharedLimits().run, on_leader=True)
+        handlers.add(ShareLimits, SharedLimits().run)
         self.duties = LeaderDuties(
             self.backend,
             self.replica,
@@ -183,7 +183,7 @@ class ServerNode:
             first_token=initial_management_token(config, secrets.seal),
         )
         orders = components.make_acme_orders(core, self.duties, secrets, keys)
-        handlers.add(RenewAcmeCertificate, orders.renew, on_leader=True)
+        handlers.add(RenewAcmeCertificate, orders.renew)
         self.certificates = components.make_certificates(core, cluster_key, self._shared_key)
         self.renewal = CertificateRenewal(
             files,

@@ -1,4 +1,4 @@
-"""The operator RPCs that a server implements, and which of them run on the leader."""
+"""The operator RPCs that a server implements, and how they reach the leader."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from node.ca.sealing import SealError
 from node.errors import BadRequest, NoLeader, Refused, TimedOut, UnknownOutcome, Unreachable
 from node.protocol import operator_rpcs as rpcs
 from node.protocol import wire
+from node.protocol.declarations import Params, Retry, V, decode_rpc, spec_of, with_request_id
 from node.protocol.wire import OperatorRequest, RestoreRequest, encode
 from node.rpc import transfer
 from node.rpc.client import ClientConnection
@@ -31,15 +32,10 @@ if TYPE_CHECKING:
     from node.server.feature_level import FeatureLevel
 
 OPERATOR_TIMEOUT_S = 30.0
-ADD_TIMEOUT_S = 60.0
-READ_ONLY_RPCS = frozenset(
-    {rpcs.GetRaftConfiguration.rpc_name, rpcs.GetAutopilotHealth.rpc_name, rpcs.GetAutopilotSettings.rpc_name}
-)
-"""The leader's read-only RPCs."""
+"""The least time for which a server tries to run an RPC on the leader."""
+RESPONSE_S = 5.0
+"""Part of an RPC's timeout that is left for the response to reach a client agent."""
 _COUNTED_TABLES = ("nodes", "services", "checks", "intentions", "kv", "sessions", "config_entries", "tokens")
-
-Handler = Callable[[dict[str, Any]], Awaitable[Any]]
-"""Runs an RPC, given its parameters by name."""
 
 
 class OperatorHandlers:
@@ -61,16 +57,15 @@ class OperatorHandlers:
         self._health, self._autopilot, self._names = health, autopilot, names
         self.level: FeatureLevel | None = None
         """The cluster's feature level."""
-        self._leader_handlers: dict[str, Handler] = {}
-        self._local_handlers: dict[str, Handler] = {}
-        self.add(rpcs.GetRaftConfiguration, self._configuration, on_leader=True)
-        self.add(rpcs.AddPeer, self._add_peer, on_leader=True)
-        self.add(rpcs.RemovePeer, self._remove_peer, on_leader=True)
-        self.add(rpcs.Leave, self._leave, on_leader=True)
-        self.add(rpcs.TransferLeader, self._transfer_leader, on_leader=True)
-        self.add(rpcs.GetAutopilotHealth, self._autopilot_health, on_leader=True)
-        self.add(rpcs.GetAutopilotSettings, self._autopilot_settings, on_leader=True)
-        self.add(rpcs.RotateRoot, self._rotate_root, on_leader=True)
+        self._handlers: dict[str, Callable[[Params], Awaitable[Any]]] = {}
+        self.add(rpcs.GetRaftConfiguration, self._configuration)
+        self.add(rpcs.AddPeer, self._add_peer)
+        self.add(rpcs.RemovePeer, self._remove_peer)
+        self.add(rpcs.Leave, self._leave)
+        self.add(rpcs.TransferLeader, self._transfer_leader)
+        self.add(rpcs.GetAutopilotHealth, self._autopilot_health)
+        self.add(rpcs.GetAutopilotSettings, self._autopilot_settings)
+        self.add(rpcs.RotateRoot, self._rotate_root)
         self.add(rpcs.GetRaftStatus, self._raft_status)
         self.add(rpcs.LeaderAddress, self._leader_address)
         self.add(rpcs.PeerAddresses, self._peer_addresses)
@@ -78,27 +73,23 @@ class OperatorHandlers:
         self.add(rpcs.GetKnownServers, self._servers)
         self.add(rpcs.GetRowCounts, self._state_rows)
 
-    def add(self, kind: type[rpcs.V], run: Callable[[rpcs.V], Awaitable[Any]], *, on_leader: bool = False) -> None:
-        """Add an RPC that runs on any server, or with ``on_leader`` only on the leader."""
-        self.add_raw(kind.rpc_name, lambda params: run(rpcs.decode_rpc(kind, params)), on_leader=on_leader)
-
-    def add_raw(self, name: str, run: Handler, *, on_leader: bool = False) -> None:
-        """Add an RPC that decodes its own parameters."""
-        (self._leader_handlers if on_leader else self._local_handlers)[name] = run
+    def add(self, kind: type[V], run: Callable[[V], Awaitable[Any]]) -> None:
+        """Add the handler of an RPC."""
+        self._handlers[kind.spec.name] = lambda params: run(decode_rpc(kind, params))
 
     async def run(self, request: OperatorRequest) -> bytes:
         """Run an RPC; return its value as MessagePack. Raises BadRequest for an unknown one."""
-        if (local := self._local_handlers.get(request.rpc_name)) is not None:
+        handler = self._handlers.get(request.rpc_name)
+        if handler is None:
+            raise BadRequest(f"unknown operator RPC {request.rpc_name!r}; known: {', '.join(sorted(self._handlers))}")
+        spec = spec_of(request.rpc_name, request.params)
+        if not spec.on_leader:
             try:
-                return to_msgpack(await local(request.params))
+                return to_msgpack(await handler(request.params))
             except RaftError as error:
                 raise translate(error) from None
-        handler = self._leader_handlers.get(request.rpc_name)
-        if handler is None:
-            known = ", ".join(sorted((*self._local_handlers, *self._leader_handlers)))
-            raise BadRequest(f"unknown operator RPC {request.rpc_name!r}; known: {known}")
 
-        params = rpcs.with_request_id(request.rpc_name, request.params)
+        params = with_request_id(request.rpc_name, request.params)
 
         async def run_locally(remaining_s: float) -> bytes:
             return to_msgpack(await handler(params))
@@ -114,8 +105,8 @@ class OperatorHandlers:
         return await self._route.run(
             run_locally,
             forward_to_leader,
-            timeout_s=ADD_TIMEOUT_S if request.rpc_name == rpcs.AddPeer.rpc_name else OPERATOR_TIMEOUT_S,
-            write=request.rpc_name not in READ_ONLY_RPCS,
+            timeout_s=max(OPERATOR_TIMEOUT_S, spec.timeout_s - RESPONSE_S),
+            write=spec.retry is not Retry.SAFE,
             forwarded=request.forwarded,
         )
 
@@ -135,11 +126,11 @@ class OperatorHandlers:
     async def _add_peer(self, request: rpcs.AddPeer) -> None:
         if self.level is not None:
             await self.level.admit(request.id, request.address)
-        await self._replica.membership.add(request.id, request.address, ADD_TIMEOUT_S)
+        await self._replica.membership.add(request.id, request.address, request.spec.timeout_s - RESPONSE_S)
 
     async def _remove_peer(self, request: rpcs.RemovePeer) -> None:
         if not request.id and not request.address:
-            raise BadRequest(f"{request.rpc_name} needs id or address")
+            raise BadRequest(f"{request.spec.name} needs id or address")
         members = self._replica.members()
         if request.id:
             matches = [member for member in members if member.id == self._id_of(request.id)]

@@ -12,17 +12,14 @@ from typing import Any, TypeVar, cast
 import msgspec
 
 from node.access.agent_calls import RpcAuthorizer
+from node.access.queries import query_spec
 from node.backend import READ_MODES, QueryResult, ReadMode
 from node.config.settings import SERVER
 from node.errors import BadRequest, NodeError, Refused
 from node.protocol import wire
 from node.protocol.access_settings import AccessDefaults
-from node.protocol.external_rpcs import AGENT_RPCS
-from node.protocol.operator_rpcs import Block, CreateJoinToken, OpenKeys, ShareLimits
-from node.protocol.reports import REPORT, TAP
+from node.protocol.declarations import Callers, spec_of
 from node.protocol.wire import (
-    OPERATOR_RPCS_SERVERS_ONLY,
-    QUERIES_SERVERS_ONLY,
     SERVERS_ONLY,
     AgentsReport,
     ApplyReply,
@@ -48,7 +45,6 @@ from node.server.operator_handlers import OperatorHandlers
 from node.server.raft_errors import translate
 from node.tasks import Tasks
 from node.tls.clock import HostClock
-from node.tls.join_tokens import DATACENTER
 from raftstate.errors import RaftError
 from raftstate.state.envelope import any_command
 
@@ -56,8 +52,6 @@ BATCH_INTERVAL_S = 0.1
 """How long heartbeats are batched before they are forwarded to the leader."""
 REPLY_CACHE_TTL_S = 0.02
 """How long one encoded heartbeat response is reused; there may be thousands of heartbeats per second."""
-UPSTREAM_QUERIES = frozenset({"catalog.service", "catalog.services_by_port", "discovery.chain", "health.connect"})
-"""Queries that proxies subscribe to for each upstream. They cannot displace those for authorization and DNS."""
 
 T = TypeVar("T")
 _commands = msgspec.msgpack.Decoder(any_command())
@@ -66,7 +60,7 @@ _commands = msgspec.msgpack.Decoder(any_command())
 def is_essential(body: bytes) -> bool:
     """Whether a subscription may use a connection's reserve."""
     try:
-        return decode(body, SubscribeRequest).name not in UPSTREAM_QUERIES
+        return not query_spec(decode(body, SubscribeRequest).name).per_upstream
     except BadRequest:
         return False
 
@@ -130,7 +124,7 @@ class ServerRpc:
     async def apply(self, call: Call) -> bytes:
         """Handle a write."""
         request = decode(call.body, ApplyRequest)
-        _check_servers_only(call, command_name(request.command), SERVERS_ONLY)
+        _check_command(call, request.command)
         result_filter = None
         if (access := self._authorizer_for(call)) is not None:
             result_filter = await access.write(call.peer.node, request.token, _command(request.command))
@@ -144,7 +138,7 @@ class ServerRpc:
         if not self._backend.replica.is_leader:
             return False
         request = decode(call.body, ApplyRequest)
-        _check_servers_only(call, command_name(request.command), SERVERS_ONLY)
+        _check_command(call, request.command)
         if (access := self._authorizer_for(call)) is not None:
             if not access.can_check_now(request.token):
                 return False
@@ -155,7 +149,7 @@ class ServerRpc:
     async def query(self, call: Call) -> bytes:
         """Handle a read; only the leader serves a forwarded read."""
         request = decode(call.body, QueryRequest)
-        _check_servers_only(call, request.name, QUERIES_SERVERS_ONLY)
+        _check_caller(call, request.name, query_spec(request.name).callers)
         if request.forwarded and call.peer.role == SERVER:  # that server has checked the token
             return await self._backend.query_leader(request, forwarded=True)
         mode = wire.read_mode(request.mode)
@@ -196,7 +190,7 @@ class ServerRpc:
 
     def _subscription(self, call: Call) -> SubscribeRequest:
         request = decode(call.body, SubscribeRequest)
-        _check_servers_only(call, request.name, QUERIES_SERVERS_ONLY)
+        _check_caller(call, request.name, query_spec(request.name).callers)
         return request
 
     def _authorize_subscription(self, call: Call, request: SubscribeRequest) -> None:
@@ -237,31 +231,15 @@ class ServerRpc:
     async def operator(self, call: Call) -> bytes:
         """Run an operator RPC."""
         request = decode(call.body, OperatorRequest)
-        _check_servers_only(call, request.rpc_name, OPERATOR_RPCS_SERVERS_ONLY)
-        if request.rpc_name == Block.rpc_name:
-            raise BadRequest("faults must be set through each node's own API, not over RPC")
-        access = self._authorizer_for(call)
-        is_authorized = call.peer.role == SERVER or (access is not None and access.is_checked(request.token))
-        role = request.params.get("role")
-        if request.rpc_name == CreateJoinToken.rpc_name and role in (SERVER, DATACENTER) and not is_authorized:
-            # Otherwise an agent's certificate could be traded for a server's, and for the cluster key.
-            raise Refused(
-                f"without ACLs, a join token for a {role} must be created on a server: point -http-addr at one",
-                http_status=403,
-            )
-        if access is not None and request.rpc_name == TAP:
-            await access.tap(call.peer.node, request.token, request.params)
-        elif access is not None:
-            await access.operate(call.peer.node, request.token, request.rpc_name)
-        if access is not None and request.rpc_name == OpenKeys.rpc_name:
-            await access.sign(call.peer.node, request.token, str(request.params.get("gateway", "")), "")
-        is_limit_report = (
-            request.rpc_name == ShareLimits.rpc_name and call.peer.role != SERVER
-        )  # servers forward it to the leader
-        if is_limit_report or request.rpc_name in (REPORT, OpenKeys.rpc_name):  # an agent may act only for itself
-            request = msgspec.structs.replace(request, params={**request.params, "node": call.peer.node})
-        if request.rpc_name in AGENT_RPCS:
-            request = msgspec.structs.replace(request, params={**request.params, "by": call.peer.node})
+        spec, is_server = spec_of(request.rpc_name, request.params), call.peer.role == SERVER
+        _check_caller(call, spec.name, spec.callers)
+        if spec.permission is not None and not is_server:
+            if self._access is not None and self._access.is_checked(request.token):
+                await self._access.operate(call.peer.node, request.token, spec.permission)
+            elif spec.permission.without_acls:
+                raise Refused(spec.permission.without_acls, http_status=403)
+        if spec.caller_field and not (is_server and spec.on_leader):  # a server forwards its agents' calls
+            request = msgspec.structs.replace(request, params={**request.params, spec.caller_field: call.peer.node})
         return await self._handlers.run(request)
 
     async def snapshot_save(self, call: Call) -> AsyncGenerator[bytes, None]:
@@ -396,9 +374,16 @@ def _run_synchronously(check: Coroutine[Any, Any, T]) -> T:
     raise RuntimeError("the ACL check unexpectedly awaited")
 
 
-def _check_servers_only(call: Call, name: str, servers_only: frozenset[str]) -> None:
-    """Raise Refused if a client agent makes a server-only request."""
-    if call.peer.role != SERVER and name in servers_only:
+def _check_caller(call: Call, name: str, callers: Callers) -> None:
+    """Raise Refused if the calling node may not send a request."""
+    if callers <= Callers.SERVERS and call.peer.role != SERVER:
         raise Refused(
             f"{name} is for servers only: {call.peer.node} has a {call.peer.role} certificate", http_status=403
         )
+    if callers is Callers.NOBODY:
+        raise Refused(f"{name} cannot be sent to another node", http_status=403)
+
+
+def _check_command(call: Call, command: msgspec.Raw) -> None:
+    if (name := command_name(command)) in SERVERS_ONLY:
+        _check_caller(call, name, Callers.SERVERS)

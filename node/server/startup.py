@@ -167,13 +167,13 @@ class RaftStartup:
         try:
             return decode(
                 await connection.call(
-                    OPERATOR, encode(OperatorRequest(GetBootstrapStatus.rpc_name)), QUERY_TIMEOUT_S
+                    OPERATOR, encode(OperatorRequest(GetBootstrapStatus.spec.name)), QUERY_TIMEOUT_S
                 ),
                 BootstrapStatus,
             )
         except BadRequest:
             # Version 0.1.0 does not know this RPC. Such a server always has cluster state.
-            body = await connection.call(OPERATOR, encode(OperatorRequest(GetRaftStatus.rpc_name)), QUERY_TIMEOUT_S)
+            body = await connection.call(OPERATOR, encode(OperatorRequest(GetRaftStatus.spec.name)), QUERY_TIMEOUT_S)
             rows = msgspec.msgpack.decode(body)["members"]
             return BootstrapStatus(
                 MEMBER, members=tuple(Member(row["id"], row["address"], row["voter"]) for row in rows)

@@ -7,7 +7,8 @@ import time
 from typing import Any
 
 from node.backend import Backend
-from node.protocol.reports import TRAFFIC
+from node.protocol.declarations import call_operator
+from node.protocol.reports import GetTraffic
 
 POLL_INTERVAL_S = 1.0
 WATCHED_S = 12.0
@@ -62,7 +63,7 @@ class MeshView:
             index, _ = await self.read(index, remaining_s)
 
     async def _refresh(self) -> None:
-        value = await self._backend.operator(TRAFFIC, {})
+        value = await call_operator(self._backend, GetTraffic())
         if value != self._value or not self._index:
             self._value = value
             self._index = max(self._index + 1, int(time.time() * 1000))

@@ -1,7 +1,7 @@
 """The registry of the replicated state, by *family*: a group of related commands, queries and tables.
 
 To add a table, add its family to `FAMILIES`. Everything else derives from that: which commands and queries exist, who
-may run them, and what a snapshot contains.
+may write, and what a snapshot contains. `node.access.queries` declares who may read.
 """
 
 from __future__ import annotations
@@ -70,10 +70,6 @@ class Family:
     write: str = ""
     """The permission that its commands need, such as ``operator``. If empty, `node.access.commands` has a rule for
     each command, and a command without a rule needs all permissions.
-    """
-    read: str = ""
-    """The permission that its queries need. If empty, `node.access.readable` has a rule for each query, and a query
-    without a rule is restricted to servers.
     """
 
 
@@ -151,13 +147,11 @@ FAMILIES: dict[str, Family] = {
     ),
     "exposed keys": Family(
         queries={"config.exposed_keys": exposed_keys.list_all},
-        read="mesh",
     ),
     "autopilot": Family(
         commands={c.SetAutopilot: autopilot.put},
         queries={"operator.autopilot": autopilot.get},
         write="operator",
-        read="operator",
     ),
     "access control": Family(
         commands={
@@ -182,7 +176,6 @@ FAMILIES: dict[str, Family] = {
             "acl.auth_method": auth_methods.method, "acl.auth_methods": auth_methods.methods,
             "acl.binding_rule": auth_methods.rule, "acl.binding_rules": auth_methods.rules,
         },
-        read="acl",
     ),
     "prepared queries": Family(
         tables=(prepared_queries.PreparedQueries,),
@@ -203,13 +196,11 @@ FAMILIES: dict[str, Family] = {
             "public_certificates.list": acme_certificates.list_all,
             "public_certificates.challenges": acme_certificates.challenges,
         },
-        read="mesh",
     ),
     "links": Family(
         tables=(links.Links,),
         commands={c.SetLink: links.put, c.DeleteLink: links.delete},
         queries={"federation.link": links.get},
-        read="operator",
     ),
     "peerings": Family(
         tables=(peerings.Peerings, peerings.DeletedPeerings),
@@ -218,11 +209,9 @@ FAMILIES: dict[str, Family] = {
             "peering.get": peerings.get, "peering.list": peerings.list_all,
             "peering.for_peer": peer_queries.run_for_peer,
         },
-        read="peering",
     ),
     "exports": Family(
         queries={"exports.list": exports.list_all, "exports.consumers": exports.consumers},
-        read="mesh",
     ),
     "linked trust": Family(
         tables=(linked_trust.LinkedTrusts,),
@@ -247,7 +236,6 @@ FAMILIES: dict[str, Family] = {
         },
         queries={"replication.state": replication.state, "replication.discarded": replication.discarded},
         write="acl",
-        read="acl",
     ),
     "virtual addresses": Family(
         tables=(virtual_addresses.VirtualAddresses,),
@@ -315,8 +303,3 @@ def family_tables() -> list[type[Table[Any, Any]]]:
 def write_permission(command: type[c.Command]) -> str:
     """Return the permission that a command's family requires."""
     return next((family.write for family in FAMILIES.values() if command in family.commands), "")
-
-
-def read_permission(query: str) -> str:
-    """Return the permission that a query's family requires."""
-    return next((family.read for family in FAMILIES.values() if query in family.queries), "")

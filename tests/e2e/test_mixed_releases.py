@@ -18,8 +18,9 @@ import pytest
 from node.backend import Backend
 from node.client.backend import RpcBackend
 from node.errors import NodeError, NoLeader, Refused, Stopped, TimedOut, UnknownOutcome, Unreachable
+from node.protocol.declarations import call_operator
 from node.protocol.levels import LEVEL_UNKNOWN, LEVEL_UNSUPPORTED
-from node.protocol.operator_rpcs import TransferLeader, call_operator
+from node.protocol.operator_rpcs import TransferLeader
 from node.protocol.wire import APPLY, ApplyReply, ApplyRequest, decode, encode
 from node.server.node import ServerNode
 from raftstate.model.catalog import KIND_CONNECT_PROXY, Node, ServiceInstance, ServiceProxy

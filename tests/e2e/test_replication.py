@@ -381,10 +381,10 @@ async def test_a_primary_that_lost_its_data_does_not_empty_the_secondary(tmp_pat
         await reaches(fed["dc2"], "replicating")
         await fed["dc2"].put("/v1/config", defaults("web"))
         await fed["dc1"].stop()
-        await fed["dc2"].backend().operator(RemoveDatacenter.rpc_name, {"name": "dc1"})
+        await fed["dc2"].backend().operator(RemoveDatacenter.spec.name, {"name": "dc1"})
         rebuilt = fed.add("rebuilt", name="dc1")
         await rebuilt.start()
-        await rebuilt.backend().operator(JoinWan.rpc_name, {"address": fed["dc2"].config.servers()[0].rpc_endpoint})
+        await rebuilt.backend().operator(JoinWan.spec.name, {"address": fed["dc2"].config.servers()[0].rpc_endpoint})
         assert (await reaches(fed["dc2"], "blocked"))["Conflicts"] == ["service-defaults web"]
         output = await lictor(fed["dc2"], "operator federation promote")
         assert "1 global object(s) of dc1 differ" in output

@@ -35,8 +35,6 @@ def test_lists_of_names_refer_to_tags_that_exist() -> None:
     tags = {command.tag() for command in families.handlers()}
     assert tags >= wire.SERVERS_ONLY
     assert tags >= {tag for listed in writes._CONSUL_METRIC_NAMES.values() for tag in listed}
-    assert families.queries().keys() >= wire.QUERIES_SERVERS_ONLY
-    assert formats().keys() >= {f"verb {name}" for name in wire.OPERATOR_RPCS_SERVERS_ONLY}
 
 
 def test_a_generated_cluster_file_keeps_its_released_header() -> None:

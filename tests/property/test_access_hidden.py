@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from node.access.readable import rule_of
+from node.access.queries import QUERIES, Unfiltered
 from node.http.context import OPEN
 from node.http.endpoints.table import routes_by_name
 from node.traffic import view
@@ -139,7 +139,7 @@ def test_every_endpoint_that_returns_rows_is_covered() -> None:
 
 
 def test_every_query_has_a_rule_or_is_for_servers() -> None:
-    assert {name for name in queries() if rule_of(name) is None} == {
+    assert {name for name in queries() if isinstance(QUERIES[name].rule, Unfiltered)} == {
         "acl.resolve", "acl.bootstrap", "internal.digest", "internal.ca_signing_material",
         "catalog.node_name", "catalog.node_rows", "catalog.services_by_port", "catalog.services_by_address",
         "prepared_query.resolve", "gateway.plan", "gateway.trust",

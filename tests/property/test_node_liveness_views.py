@@ -6,8 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from node.access.queries import QUERIES
 from node.backend import ViewEvent
-from node.reads.views import ROW_KEYS, as_delta, canonical, difference, merge, rows_of
+from node.reads.views import as_delta, canonical, difference, merge, rows_of
 from node.rpc.mass_disconnects import ConnectionLosses
 from node.server.liveness import GRACE_S_MAX, Deadlines, GracePeriod, heartbeat_interval_s
 from raftstate.model.catalog import Check, InstanceHealth, Node, ServiceInstance
@@ -152,5 +153,5 @@ _ROWS: dict[str, list[object]] = {
 
 @pytest.mark.parametrize("query", _ROWS)
 def test_each_row_has_its_own_key(query: str) -> None:
-    assert query in ROW_KEYS
+    assert QUERIES[query].row_key is not None
     assert len(rows_of(query, _ROWS[query])) == len(_ROWS[query])

@@ -17,6 +17,7 @@ from node.access.tokens import Principal, principal_of
 from node.backend import QueryResult
 from node.errors import BadRequest, Refused
 from node.federation.access import RemoteAccess
+from node.protocol.declarations import spec_of
 from node.protocol.reports import TapRequest
 from node.protocol.wire import OperatorRequest, QueryRequest, SubscribeRequest, encode
 from node.rpc.server import Call
@@ -120,7 +121,7 @@ def rpc_attempts(name: str, params: dict[str, Any]) -> dict[str, Attempt]:
         return lambda token: server(token).operator(call(peer, OperatorRequest(name, params, token=secret(token))))
 
     async def remote(token: str) -> str:
-        await remote_access(token, Behind()).operate(secret(token), name)
+        await remote_access(token, Behind()).operate(secret(token), spec_of(name, params))
         return await direct(REMOTE)(token)
 
     return {
@@ -179,7 +180,6 @@ async def decision(caller: str, attempt: Attempt) -> str:
 
 async def decisions() -> list[str]:
     names = sorted(name.split()[1] for name in formats() if name.startswith("verb ") and name.count(" ") == 1)
-    names.remove("enforce")  # a constant that is not an RPC
     requests = {f"rpc {name}": rpc_attempts(name, PARAMS) for name in [*names, "unknown"]}
     for role in ("server", "datacenter"):
         requests[f"rpc join.token for a {role}"] = rpc_attempts("join.token", {"role": role})

@@ -13,7 +13,8 @@ import pytest
 from node.access.tokens import TokenResolver, hash_secret
 from node.backend import Contact
 from node.errors import BadRequest, Refused
-from node.protocol.operator_rpcs import WriteAcl, call_operator, decode_rpc
+from node.protocol.declarations import call_operator, decode_rpc
+from node.protocol.operator_rpcs import WriteAcl
 from node.server.acl_writes import RESET_FILE, AclCommand, AclWrites, encode_write, write_acl
 from raftstate.acl import WRITE
 from raftstate.model.acl import MANAGEMENT_ID, Bootstrap, Policy, Role, Token

@@ -10,7 +10,6 @@ import pytest
 
 from node.access.agent_calls import RpcAuthorizer
 from node.errors import NodeError, Refused
-from node.protocol.external_rpcs import AGENT_RPCS
 from node.protocol.wire import ApplyRequest, OperatorRequest, QueryRequest, SubscribeRequest, encode
 from node.rpc.server import Call
 from node.server.rpc_methods import ServerRpc
@@ -74,7 +73,8 @@ async def test_agents_cannot_call_server_only_methods(method: str, body: object)
     with pytest.raises(Refused, match="is for servers only: client-1 has a client certificate") as caught:
         await ask(method, body, AGENT)
     assert caught.value.http_status == 403
-    with pytest.raises(Reached):
+    is_for_nobody = getattr(body, "name", "") == "internal.ca_signing_material"
+    with pytest.raises(Refused if is_for_nobody else Reached):
         await ask(method, body, SERVER)
 
 
@@ -91,7 +91,7 @@ async def test_agents_can_call_the_methods_that_local_commands_need(method: str,
         await ask(method, body, AGENT)
 
 
-@pytest.mark.parametrize("rpc_name", sorted(AGENT_RPCS))
+@pytest.mark.parametrize("rpc_name", ["external.assigned", "external.remove", "external.result"])
 async def test_an_agent_reports_on_external_nodes_only_as_itself_and_needs_no_token(rpc_name: str) -> None:
     asked: list[dict[str, Any]] = []
 

@@ -8,15 +8,14 @@ import uuid
 from collections.abc import AsyncIterator, Mapping
 from typing import TYPE_CHECKING, Any, cast
 
-from msgspec import to_builtins
-
 from node.backend import APPLY_TIMEOUT_S, Applied, Contact, OnApplied, QueryResult, ReadMode, ViewEvent
 from node.errors import NoPath, Refused, Unreachable
 from node.links.backend import RemoteBackends
 from node.protocol import operator_rpcs as rpcs
+from node.protocol import reports
+from node.protocol.declarations import RPCS, OperatorRpc, decode_rpc
 from node.protocol.external_rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
 from node.protocol.replication_rpcs import GetReplicationStatus
-from node.protocol.reports import CALLS, HISTORY, REPORT, ROUTES, SEEN, TAP, TOKENS, TRAFFIC
 from node.reads.store_reads import StoreReads, outcome
 from node.server.acl_writes import decode_write
 from node.server.acl_writes import to_outcome as acl_outcome
@@ -70,11 +69,19 @@ class LocalBackend:
         self._node, self._address = node, address
         self.mesh = MeshTraffic(node, _no_server, tuple, tuple)
         self.external = ExternalChecks(lambda: self.machine.store, self.apply)
-        self._external: dict[str, tuple[type[rpcs.OperatorRpc[Any]], Any]] = {
-            GetAssignedChecks.rpc_name: (GetAssignedChecks, self.external.assigned),
-            ReportResult.rpc_name: (ReportResult, self.external.record_result),
-            RemoveInstance.rpc_name: (RemoveInstance, self.external.remove),
-            ListExternal.rpc_name: (ListExternal, self.external.list_nodes),
+        self._handlers: dict[type[OperatorRpc[Any]], Any] = {
+            GetAssignedChecks: self.external.assigned,
+            ReportResult: self.external.record_result,
+            RemoveInstance: self.external.remove,
+            ListExternal: self.external.list_nodes,
+            reports.Report: self.mesh.report,
+            reports.GetTraffic: self.mesh.traffic,
+            reports.GetObservedCalls: self.mesh.observed_calls,
+            reports.GetTokenUsers: self.mesh.token_users,
+            reports.GetRouteTraffic: self.mesh.routes,
+            reports.GetHistory: self.mesh.history,
+            reports.ReportCalls: self.mesh.record_calls,
+            reports.ReadTap: self.mesh.tap,
         }
         self._index = 1  # as raft's own first entry: an empty query's index is 1, and a first command must exceed it
 
@@ -153,7 +160,7 @@ class LocalBackend:
         """Run the operator commands that make sense for a single process."""
         if rpc_name == "status.leader":
             return self._address
-        if rpc_name == rpcs.GetFederation.rpc_name:
+        if rpc_name == rpcs.GetFederation.spec.name:
             return {
                 "Datacenter": "dc1",
                 "Server": self._node,
@@ -162,49 +169,34 @@ class LocalBackend:
                 "Dialable": True,
             }
         if rpc_name == "acl.write":
-            asked = rpcs.decode_rpc(rpcs.WriteAcl, params or {})
+            asked = decode_rpc(rpcs.WriteAcl, params or {})
             command = decode_write(asked, self.secrets)
             if isinstance(command, UpsertAuthMethod | UpsertBindingRule):
                 await self.logins.check(command)
             return acl_outcome(await self.apply(command, request_id=with_digest(asked.request_id, asked.digest)))
         if rpc_name == "acl.secrets":
-            return self.secrets.open(rpcs.decode_rpc(rpcs.OpenSecrets, params or {}).sealed)
-        if rpc_name == rpcs.SealKey.rpc_name:
+            return self.secrets.open(decode_rpc(rpcs.OpenSecrets, params or {}).sealed)
+        if rpc_name == rpcs.SealKey.spec.name:
             return await GatewayKeys(lambda: self.machine.store, self.secrets).seal(
-                rpcs.decode_rpc(rpcs.SealKey, params or {})
+                decode_rpc(rpcs.SealKey, params or {})
             )
-        if rpc_name == rpcs.OpenKeys.rpc_name:
+        if rpc_name == rpcs.OpenKeys.spec.name:
             keys = GatewayKeys(lambda: self.machine.store, self.secrets)
-            return await keys.open(rpcs.decode_rpc(rpcs.OpenKeys, params or {}))
+            return await keys.open(decode_rpc(rpcs.OpenKeys, params or {}))
         logins = {
             rpcs.Login: self.logins.login,
             rpcs.Logout: self.logins.logout,
             rpcs.LoginUrl: self.logins.url,
             rpcs.LoginCallback: self.logins.callback,
         }
-        if (kind := next((one for one in logins if one.rpc_name == rpc_name), None)) is not None:
-            return await cast(Any, logins[kind])(rpcs.decode_rpc(kind, params or {}))
+        if (kind := next((one for one in logins if one.spec.name == rpc_name), None)) is not None:
+            return await cast(Any, logins[kind])(decode_rpc(kind, params or {}))
         if rpc_name == "batch.write":
-            written = rpcs.decode_rpc(rpcs.WriteBatch, params or {})
+            written = decode_rpc(rpcs.WriteBatch, params or {})
             return acl_outcome(await self.apply(decode_batch(written), request_id=written.request_id or None))
-        if rpc_name == REPORT:
-            return to_builtins(await self.mesh.report(dict(params or {})))
-        if rpc_name in (TRAFFIC, SEEN):
-            return await (self.mesh.traffic if rpc_name == TRAFFIC else self.mesh.observed_calls)({})
-        if rpc_name == TOKENS:
-            return await self.mesh.token_users({})
-        if rpc_name in (ROUTES, HISTORY):
-            return to_builtins(
-                await (self.mesh.routes if rpc_name == ROUTES else self.mesh.history)(dict(params or {}))
-            )
-        if rpc_name in (CALLS, TAP):
-            return to_builtins(
-                await (self.mesh.record_calls if rpc_name == CALLS else self.mesh.tap)(dict(params or {}))
-            )
-        if (external := self._external.get(rpc_name)) is not None:
-            kind_of_ask, run = external
-            return from_msgpack(to_msgpack(await run(rpcs.decode_rpc(kind_of_ask, params or {}))), object)
-        if rpc_name in (rpcs.RaiseFeatureLevel.rpc_name, GetReplicationStatus.rpc_name):
+        if (kind := RPCS.get(rpc_name)) in self._handlers:
+            return from_msgpack(to_msgpack(await self._handlers[kind](decode_rpc(kind, params or {}))), object)
+        if rpc_name in (rpcs.RaiseFeatureLevel.spec.name, GetReplicationStatus.spec.name):
             return None
         if rpc_name == "status.peers":
             return [self._address]

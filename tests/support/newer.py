@@ -10,6 +10,8 @@ from typing import ClassVar
 import pytest
 
 import node.protocol.levels
+from node.access.queries import QUERIES, QuerySpec
+from node.access.readable import needs
 from raftstate.chain.kinds import KINDS
 from raftstate.chain.kinds.definition import EditorHelp, Kind
 from raftstate.chain.schema import NamespacedSchema, Problems
@@ -129,13 +131,12 @@ PEERS = families.Family(
     commands={SetPeer: _set, DeletePeer: _delete},
     queries={"peers.list": _all},
     write="mesh",
-    read="operator",
 )
 
 
 @contextmanager
 def new_table() -> Iterator[None]:
-    """Add a table of peers with its commands and queries, with a single declaration."""
+    """Add a table of peers with its commands and queries."""
     made = (families.handlers, families.queries, find_query, envelope._decoder, node.protocol.levels._commands)
 
     def forget() -> None:
@@ -144,6 +145,7 @@ def new_table() -> Iterator[None]:
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setitem(families.FAMILIES, "peers", PEERS)
+        patch.setitem(QUERIES, "peers.list", QuerySpec(needs("operator")))
         forget()
         yield
     forget()

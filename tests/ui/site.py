@@ -14,8 +14,7 @@ from playwright.async_api import Browser, async_playwright
 
 from node.backend import Contact
 from node.errors import NoLeader
-from node.protocol.reports import HISTORY, SEEN, TRAFFIC, RouteTraffic
-from node.protocol.reports import ROUTES as ROUTE_TRAFFIC
+from node.protocol.reports import RouteTraffic
 from tests.support.http_api import Node, SigningBackend, TestCa, serving
 from tests.ui import meshes
 
@@ -44,13 +43,13 @@ class SiteBackend(SigningBackend):
         return Contact(not self.lost, 0)
 
     async def operator(self, rpc_name: str, params: Mapping[str, Any] | None = None) -> Any:
-        if rpc_name == TRAFFIC:
+        if rpc_name == "mesh.traffic":
             return self.traffic
-        if rpc_name == ROUTE_TRAFFIC:
+        if rpc_name == "mesh.routes":
             return to_builtins(self.routes)
-        if rpc_name == HISTORY:
+        if rpc_name == "mesh.history":
             return to_builtins(meshes.history(self._call_rate((params or {})["service"])))
-        if rpc_name == SEEN:
+        if rpc_name == "mesh.seen":
             pairs = [pair | {"Requests": []} for pair in self.traffic["Pairs"]]
             return {"Pairs": pairs, "Since": {}, "Silent": []}
         if rpc_name == "autopilot.health":

@@ -12,7 +12,8 @@ from msgspec import to_builtins
 from msgspec.structs import replace
 from playwright.async_api import Browser, Locator, Page, Route, expect
 
-from node.protocol.reports import CALLS
+from node.protocol.declarations import call_operator
+from node.protocol.reports import ReportCalls
 from raftstate.model.observations import FailureStreak, ProxyObservations
 from raftstate.model.traffic import TappedCall
 from raftstate.model.wire import to_msgpack
@@ -139,12 +140,12 @@ async def test_a_service_has_charts_and_a_live_tap(shop: Node, page: Page) -> No
         for n in range(150)
         for status in (200, 503)
     ]
-    await shop.backend.operator(CALLS, {"calls": to_msgpack(calls)})
+    await call_operator(shop.backend, ReportCalls(to_msgpack(calls)))
     await expect(tap).to_contain_text("150 calls")
     await expect(tap.locator("tbody tr")).to_have_count(100)
     await expect(tap.locator("tbody tr").first).to_contain_text(f"503GET {MARKUP}149")
     failed = replace(calls[0], grpc_status="INTERNAL")
-    await shop.backend.operator(CALLS, {"calls": to_msgpack([failed])})
+    await call_operator(shop.backend, ReportCalls(to_msgpack([failed])))
     await expect(tap.locator("tbody tr").first.locator(".badge.bad")).to_have_text("INTERNAL")
     await tap.get_by_role("button", name="Stop tap").click()
     await expect(tap.get_by_role("status")).to_have_text("Stopped.")

@@ -10,7 +10,8 @@ import msgspec
 from node.agent.streams.connected import ConnectedSidecar, ConnectedSidecars
 from node.backend import Backend
 from node.errors import BadRequest, NodeError, Refused
-from node.protocol.operator_rpcs import ProxyDemands, ShareLimits, call_operator
+from node.protocol.declarations import call_operator
+from node.protocol.operator_rpcs import ProxyDemands, ShareLimits
 from raftstate.model.request_limits import LimitShare, limit_ids, merge_demands
 from raftstate.model.sidecar import SidecarAck
 

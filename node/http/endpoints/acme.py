@@ -6,7 +6,8 @@ from aiohttp import web
 
 from node.http.context import OPERATOR_READ, OPERATOR_WRITE, Context, Routes
 from node.http.respond import json_response
-from node.protocol.operator_rpcs import AcmeRenewal, RenewAcmeCertificate, call_operator
+from node.protocol.declarations import call_operator
+from node.protocol.operator_rpcs import AcmeRenewal, RenewAcmeCertificate
 
 routes = Routes("gateways", read=OPERATOR_READ, write=OPERATOR_WRITE)
 

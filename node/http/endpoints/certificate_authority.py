@@ -17,7 +17,8 @@ from node.http.respond import json_response
 from node.http.responses.connect import CAConfigRow, RootRow, Roots
 from node.http.writing import body_as, request_id, write
 from node.input.consul_json import is_neutral
-from node.protocol.operator_rpcs import RotateRoot, call_operator
+from node.protocol.declarations import call_operator
+from node.protocol.operator_rpcs import RotateRoot
 from raftstate.model.certificates import CAConfig, CARoot, CARoots, Revocation
 from raftstate.model.durations import parse_duration_s
 from raftstate.model.wire import Wire, from_fields_of

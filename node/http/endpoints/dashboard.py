@@ -14,7 +14,8 @@ from node.http.errors import HttpError
 from node.http.evidence import may_diagnose, route_traffic
 from node.http.options import path_part
 from node.http.respond import filtered_by_acls, json_response
-from node.protocol.reports import HISTORY
+from node.protocol.declarations import call_operator
+from node.protocol.reports import GetHistory
 from node.queries.gateways import certificate_statuses_of, entries_of
 from node.traffic.history import ServiceHistory
 from raftstate.chain.destination import stored_destination
@@ -30,9 +31,9 @@ _UNKNOWN_RPC = (BadRequest, Refused)
 
 async def history(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Call rate, errors and latency of a service or an ingress gateway over the last hour."""
-    params = {"service": path_part(request, "service", "service name")}
+    rpc = GetHistory(path_part(request, "service", "service name"))
     try:
-        return json_response(await ctx.unfiltered.operator(HISTORY, params))
+        return json_response(await call_operator(ctx.unfiltered, rpc))
     except _UNKNOWN_RPC:
         return json_response(ServiceHistory())
 

@@ -7,8 +7,8 @@ from aiohttp import web
 
 from node.http.context import FILTER, Context, Routes
 from node.http.respond import filtered_by_acls, json_response
+from node.protocol.declarations import call_operator
 from node.protocol.external_rpcs import ExternalNode, ListExternal
-from node.protocol.operator_rpcs import call_operator
 
 routes = Routes("external nodes", read=FILTER)
 

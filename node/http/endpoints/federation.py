@@ -6,7 +6,8 @@ from aiohttp import web
 
 from node.http.context import OPERATOR_READ, Context, Routes
 from node.http.respond import json_response
-from node.protocol.operator_rpcs import FederationStatus, GetFederation, call_operator
+from node.protocol.declarations import call_operator
+from node.protocol.operator_rpcs import FederationStatus, GetFederation
 from node.protocol.replication_rpcs import ReplicationStatus, replication_status
 
 routes = Routes("federation", read=OPERATOR_READ)

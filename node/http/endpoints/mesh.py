@@ -20,7 +20,8 @@ from node.http.responses.mesh import MeshSeen, MeshTokens, MeshTraffic
 from node.http.shared_datacenters import SharedResults, read_shared
 from node.http.writing import body_as
 from node.input.config_entries import stored_entry
-from node.protocol.reports import SEEN, TAP, TOKENS, TapReply, TapRequest
+from node.protocol.declarations import call_operator
+from node.protocol.reports import GetObservedCalls, GetTokenUsers, ReadTap, TapReply, TapRequest
 from node.queries.gateways import entries_of
 from node.traffic.egress import egress_effects, narrow_callers
 from node.traffic.shared_traffic import combined_seen
@@ -50,7 +51,7 @@ async def traffic(ctx: Context, request: web.Request) -> web.StreamResponse:
 async def tokens(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The sidecars, gateways, registrations and agents that depend on each ACL token."""
     await ctx.mesh.refresh()
-    return json_response(await ctx.unfiltered.operator(TOKENS, {}))
+    return json_response(await call_operator(ctx.unfiltered, GetTokenUsers()))
 
 
 @routes.add("GET", "/v1/mesh/seen", access=OPERATOR_READ, response=MeshSeen)
@@ -59,7 +60,7 @@ async def seen(ctx: Context, request: web.Request) -> web.StreamResponse:
 
     ``?shared`` adds the calls in the datacenters that share this one's intentions.
     """
-    own = await ctx.unfiltered.operator(SEEN, {})
+    own = await call_operator(ctx.unfiltered, GetObservedCalls())
     shared = await read_shared(ctx, _seen) if "shared" in request.query else SharedResults[Any]()
     body = combined_seen(own, shared.results) if shared.results else own
     return json_response(body | {"Unchecked": shared.unchecked})
@@ -69,7 +70,7 @@ async def _seen(ctx: Context) -> Any:
     """Return a datacenter's recorded calls. Raises Refused without ``operator:read``."""
     if not ctx.may_read("operator", ""):
         raise Refused("Permission denied: the token lacks operator:read", http_status=403)
-    return await ctx.unfiltered.operator(SEEN, {})
+    return await call_operator(ctx.unfiltered, GetObservedCalls())
 
 
 class SimulateBody(Wire, frozen=True):
@@ -185,14 +186,14 @@ async def tap(ctx: Context, request: web.Request) -> web.StreamResponse:
     spec = _tap(request)
     response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson", "Cache-Control": "no-store"})
     tap_request = TapRequest(spec)
-    reply = msgspec.convert(await ctx.unfiltered.operator(TAP, {"request": to_msgpack(tap_request)}), TapReply)
+    reply = msgspec.convert(await call_operator(ctx.unfiltered, ReadTap(to_msgpack(tap_request))), TapReply)
     await response.prepare(request)
     while request.transport is not None and not request.transport.is_closing():
         # Write even when idle, to detect a disconnected reader so that the sidecars can stop tapping.
         await response.write(b"".join(to_json(call) + b"\n" for call in reply.calls) or b"\n")
         await asyncio.sleep(TAP_POLL_S)
         tap_request = TapRequest(spec, reply.after)
-        reply = msgspec.convert(await ctx.unfiltered.operator(TAP, {"request": to_msgpack(tap_request)}), TapReply)
+        reply = msgspec.convert(await call_operator(ctx.unfiltered, ReadTap(to_msgpack(tap_request))), TapReply)
     return response
 
 

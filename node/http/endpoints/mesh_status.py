@@ -27,8 +27,9 @@ from node.http.evidence import collect_evidence, may_diagnose
 from node.http.instances import CatalogInstances
 from node.http.peering_status import collect_peerings
 from node.http.respond import filtered_by_acls, json_response
+from node.protocol.declarations import call_operator
 from node.protocol.external_rpcs import NO_AGENT, ExternalNode, ListExternal
-from node.protocol.operator_rpcs import AutopilotServer, GetAutopilotHealth, call_operator
+from node.protocol.operator_rpcs import AutopilotServer, GetAutopilotHealth
 from node.queries.gateways import certificate_statuses_of, entries_with_indexes
 from node.queries.server_names import SERVER_SERVICE
 from proxy.authz import compile_policy

@@ -9,6 +9,7 @@ from node.http.context import OPERATOR_READ, OPERATOR_WRITE, Context, Routes
 from node.http.errors import BadRequest
 from node.http.respond import json_response
 from node.http.writing import body_as
+from node.protocol.declarations import call_operator
 from node.protocol.operator_rpcs import (
     CreateJoinToken,
     GetRotationStatus,
@@ -16,7 +17,6 @@ from node.protocol.operator_rpcs import (
     RotateNodeCa,
     RotationResponse,
     RotationStatus,
-    call_operator,
 )
 from raftstate.model.durations import parse_duration_s
 from raftstate.model.wire import Wire

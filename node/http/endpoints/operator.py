@@ -17,6 +17,7 @@ from node.http.respond import freshness, json_response
 from node.http.responses.common import FreshnessRow
 from node.http.writing import body_as, write
 from node.input.consul_json import Duration
+from node.protocol.declarations import call_operator
 from node.protocol.operator_rpcs import (
     AddPeer,
     AutopilotHealth,
@@ -30,7 +31,6 @@ from node.protocol.operator_rpcs import (
     RaftConfiguration,
     RemovePeer,
     TransferLeader,
-    call_operator,
 )
 from node.queries.server_names import SERVER_SERVICE
 from node.server.autopilot import DEFAULTS, state

@@ -20,7 +20,7 @@ from node.http.responses.peering import (
 from node.http.writing import body_as
 from node.input.consul_json import Duration
 from node.protocol import peering_rpcs as rpcs
-from node.protocol.operator_rpcs import call_operator
+from node.protocol.declarations import call_operator
 from raftstate.acl import READ, WRITE
 from raftstate.model.peering import Peering
 from raftstate.model.wire import Wire

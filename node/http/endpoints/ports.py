@@ -11,7 +11,8 @@ from node.errors import NodeError
 from node.http.context import AGENT_READ, Context, Routes
 from node.http.respond import json_response
 from node.http.responses.mesh import PortProbe
-from node.protocol.reports import PROBE, AgentProbeReply, AgentProbeRequest
+from node.protocol.declarations import call_operator
+from node.protocol.reports import AgentProbeReply, AgentProbeRequest, Probe
 from raftstate.model.catalog import KIND_CONNECT_PROXY, PASSING, Check, Node
 from raftstate.model.sidecar import PROBE_TARGETS_MAX
 from raftstate.model.wire import to_msgpack
@@ -55,6 +56,6 @@ async def _other_nodes(ctx: Context) -> list[str]:
 async def _probe_from(ctx: Context, node: str, callees: list[tuple[str, str, str]]) -> AgentProbeReply:
     request = AgentProbeRequest(node, "", "", tuple(callees))
     try:
-        return msgspec.convert(await ctx.backend.operator(PROBE, {"request": to_msgpack(request)}), AgentProbeReply)
+        return msgspec.convert(await call_operator(ctx.backend, Probe(to_msgpack(request))), AgentProbeReply)
     except NodeError:
         return AgentProbeReply()  # the server runs an older release, or has just gone down

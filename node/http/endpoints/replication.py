@@ -16,7 +16,7 @@ from node.http.respond import json_response
 from node.http.responses.acl import NEVER, Replication
 from node.http.writing import request_id
 from node.protocol import replication_rpcs as rpcs
-from node.protocol.operator_rpcs import call_operator
+from node.protocol.declarations import call_operator
 from raftstate.model.replication import DiscardedChange
 from raftstate.state.commands import ClearDiscardedChanges
 

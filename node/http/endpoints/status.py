@@ -6,7 +6,8 @@ from aiohttp import web
 
 from node.http.context import OPEN, Context, Routes
 from node.http.respond import json_response
-from node.protocol.operator_rpcs import LeaderAddress, PeerAddresses, call_operator
+from node.protocol.declarations import call_operator
+from node.protocol.operator_rpcs import LeaderAddress, PeerAddresses
 
 routes = Routes("status", read=OPEN)
 

@@ -33,7 +33,8 @@ from node.http.endpoints.why_remote import (
 )
 from node.http.errors import BadRequest
 from node.http.evidence import probe_apps
-from node.protocol.reports import PROBE, AgentProbeReply, AgentProbeRequest
+from node.protocol.declarations import call_operator
+from node.protocol.reports import AgentProbeReply, AgentProbeRequest, Probe
 from node.proxycfg.traffic import endpoints_of, mode_of
 from node.proxycfg.transparent import outbound_port
 from node.queries.gateways import entries_of
@@ -528,7 +529,7 @@ class FactCollector:
         if self._ctx.is_own_node(caller.node):
             return await agent.mesh_reports.run_probes(request)
         try:
-            reply = await backend.operator(PROBE, {"request": to_msgpack(request)})
+            reply = await call_operator(backend, Probe(to_msgpack(request)))
         except BadRequestFromServer:
             return ()  # a server of an older release
         return msgspec.convert(reply, AgentProbeReply).results

@@ -17,7 +17,7 @@ import msgspec
 
 from node.backend import Backend
 from node.config.agent_options import AgentOptions
-from node.protocol.operator_rpcs import A, OperatorRpc
+from node.protocol.declarations import A, OperatorRpc
 from node.proxycfg.cache import saved_view
 from node.proxycfg.cache.files import CacheFiles
 from node.proxycfg.cache.saved_view import CertificateKey, SavedView, ViewFile

@@ -18,6 +18,7 @@ from typing import Any, Literal
 import msgspec
 
 from cli.compiled import PACKAGES, ROOT
+from node.access.queries import QUERIES
 from node.agent import store as agent_store
 from node.agent.checks import ttl_states
 from node.federation import messages as link_messages
@@ -27,8 +28,8 @@ from node.join_port import discovery
 from node.links.messages import WATCH, RemoteRequest, RemoteResult
 from node.peering import messages as peering_messages
 from node.peering.token import PeeringToken
-from node.protocol import operator_rpcs, reports, wire
-from node.reads.views import VALUE_TYPES
+from node.protocol import reports, wire
+from node.protocol.declarations import RPCS
 from node.rpc import frames
 from node.server import logins, mesh_traffic, rejoin, writes
 from node.startup import configured
@@ -117,18 +118,16 @@ def formats() -> dict[str, Any]:
     found = _MESSAGES | _FILES
     found |= {f"command {command.tag()}": command for command in families.handlers()}
     found |= {f"query {name}": _parameters(name) for name in families.queries()}
-    found |= {f"query {name} result": kind for name, kind in VALUE_TYPES.items()}
+    found |= {f"query {name} result": spec.result for name, spec in QUERIES.items() if spec.result is not object}
     found |= {f"table {table.name}": table.row_type for table in Store(families.family_tables()).tables()}
     found |= {f"entry {name}": kind.schema for name, kind in KINDS.items()}
     found |= {f"rpc method {name}": None for name in _string_constants(wire)}
     found |= {f"link constant {name}": None for name in (WATCH, *_string_constants(link_messages))}
     found |= {f"peering constant {name}": None for name in _string_constants(peering_messages)}
-    found |= {f"verb {name}": None for name in _string_constants(reports)}
     found["agent folders"] = Literal[agent_store.SavedService.folder, agent_store.SavedCheck.folder]
-    for rpc in structs():
-        if issubclass(rpc, operator_rpcs.OperatorRpc) and "rpc_name" in vars(rpc):
-            found[f"verb {rpc.rpc_name}"] = rpc
-            found[f"verb {rpc.rpc_name} result"] = typing.get_args(vars(rpc)["__orig_bases__"][0])[0]
+    for rpc in structs().intersection(RPCS.values()):
+        found[f"verb {rpc.spec.name}"] = rpc
+        found[f"verb {rpc.spec.name} result"] = typing.get_args(vars(rpc)["__orig_bases__"][0])[0]
     return found
 
 

@@ -90,7 +90,7 @@ async def test_the_initial_settings_wait_for_servers_that_are_still_starting(
         starting = ["server-3"]
 
         async def operator_of_a_new_cluster(name: str, params: Any) -> Any:
-            if starting and name == RaiseFeatureLevel.rpc_name:
+            if starting and name == RaiseFeatureLevel.spec.name:
                 raise level_error("it", {starting.pop(): None})
             return await operator(name, params)
 

@@ -12,7 +12,8 @@ from node.http.endpoints.acl.tokens import respond_with_token
 from node.http.respond import json_response
 from node.http.responses.acl import AuthUrlRow, TokenRow
 from node.http.writing import body_as
-from node.protocol.operator_rpcs import Login, LoginCallback, LoginUrl, Logout, NewToken, OperatorRpc, call_operator
+from node.protocol.declarations import OperatorRpc, call_operator
+from node.protocol.operator_rpcs import Login, LoginCallback, LoginUrl, Logout, NewToken
 from raftstate.model.wire import Wire
 
 routes = Routes("login", when_enabled, write=OPEN_UNFILTERED)

@@ -11,7 +11,8 @@ import pytest
 from node.client.backend import RpcBackend
 from node.errors import Busy, NodeError, Refused, UnknownOutcome, Unreachable
 from node.login import fetch
-from node.protocol.operator_rpcs import Login, LoginCallback, LoginUrl, OperatorRpc, WriteAcl, call_operator
+from node.protocol.declarations import OperatorRpc, call_operator
+from node.protocol.operator_rpcs import Login, LoginCallback, LoginUrl, WriteAcl
 from node.protocol.wire import OperatorRequest
 from node.rpc.simulated_partitions import FaultFilter
 from raftstate.model.auth_method import AuthMethod

@@ -16,7 +16,8 @@ import pytest
 
 from node.backend import Contact, ViewEvent
 from node.errors import NoLeader
-from node.protocol.operator_rpcs import OpenKeys, decode_rpc
+from node.protocol.declarations import decode_rpc
+from node.protocol.operator_rpcs import OpenKeys
 from node.proxycfg import feed
 from node.proxycfg.cache import files
 from node.proxycfg.cache.saved_view import ViewFile
@@ -62,7 +63,7 @@ class Servers(SigningBackend):
             yield event
 
     async def operator(self, rpc_name: str, params: Mapping[str, Any] | None = None) -> Any:
-        if rpc_name != OpenKeys.rpc_name:
+        if rpc_name != OpenKeys.spec.name:
             return await super().operator(rpc_name, params)
         if not (self.up.is_set() and self.opens_keys):
             raise NoLeader

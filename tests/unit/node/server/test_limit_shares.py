@@ -6,7 +6,8 @@ from typing import Any
 
 import msgspec
 
-from node.protocol.operator_rpcs import ProxyDemands, ShareLimits, decode_rpc
+from node.protocol.declarations import decode_rpc
+from node.protocol.operator_rpcs import ProxyDemands, ShareLimits
 from node.server.limit_shares import SharedLimits
 from raftstate.model.request_limits import Demand
 

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any
 
 import msgspec
 import pytest
 
 from node.errors import Busy, Unreachable
-from node.protocol.reports import AgentTraffic, TapReply, TapRequest
+from node.protocol.reports import AgentTraffic, ReadTap, Report, ReportCalls, TapReply, TapRequest
 from node.server import mesh_taps
 from node.server.mesh_traffic import MeshTraffic
 from raftstate.model.traffic import Tap, TappedCall
@@ -23,30 +22,30 @@ def call(path: str, service: str = "api") -> TappedCall:
     return TappedCall(path, "web", "web-1", service, "x", "http/1.1", "GET", path, 200, "app", 1.0)
 
 
-def params(request: TapRequest) -> dict[str, Any]:
-    return {"request": to_msgpack(request)}
+def params(request: TapRequest) -> ReadTap:
+    return ReadTap(to_msgpack(request))
 
 
 async def test_calls_from_all_servers_are_read_once_and_agents_are_notified_immediately() -> None:
     async def ask(name: str, address: str, request: bytes, timeout_s: float) -> bytes:
         if name != "s2":
             raise Unreachable("away")
-        return to_msgpack(await other.tap(msgspec.msgpack.decode(request)[1]))
+        return to_msgpack(await other.tap(ReadTap(**msgspec.msgpack.decode(request)[1])))
 
     other = MeshTraffic("s2", ask, tuple, tuple)
     asked = MeshTraffic("s1", ask, lambda: (("s1", ""), ("s2", ""), ("s3", "")), tuple)
-    report = {"node": "a", "report": to_msgpack(AgentTraffic())}
+    report = Report(to_msgpack(AgentTraffic()), "a")
     waiting = asyncio.ensure_future(other.report(report))
     await asyncio.sleep(0)
     reply = await asked.tap(params(TapRequest(API)))
     assert reply == TapReply((), {"s1": 0, "s2": 0})
     async with asyncio.timeout(PATIENCE_S):
         assert (await waiting).taps == (API,)
-    await other.record_calls({"calls": to_msgpack((call("/2"), call("/x", "db")))})
-    await asked.record_calls({"calls": to_msgpack((call("/1"),))})
+    await other.record_calls(ReportCalls(to_msgpack((call("/2"), call("/x", "db")))))
+    await asked.record_calls(ReportCalls(to_msgpack((call("/1"),))))
     reply = await asked.tap(params(TapRequest(API, reply.after)))
     assert [each.path for each in reply.calls] == ["/1", "/2"]
-    await other.record_calls({"calls": to_msgpack((call("/3"),))})
+    await other.record_calls(ReportCalls(to_msgpack((call("/3"),))))
     reply = await asked.tap(params(TapRequest(API, reply.after)))
     assert [each.path for each in reply.calls] == ["/3"]
     await other.close()
