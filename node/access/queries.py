@@ -30,8 +30,8 @@ SINGLE_ROW_KEY = ""
 
 
 class Unfiltered(Enum):
-    """Takes the place of a `Rule` for a query that only a node's own components run. HTTP handlers cannot run it for a
-    restricted token. The member states what the token of another datacenter needs."""
+    """Takes the place of a `Rule` for a query that only a node's own components run. HTTP handlers cannot run it for
+    a restricted token. The member states what the token of another datacenter needs."""
 
     NO_TOKEN = auto()
     """Its proxies need this for their calls, and its agents share their views between tokens."""
@@ -71,7 +71,7 @@ class QuerySpec:
 
 
 def _keyed_by(*attributes: str) -> Callable[[Any], str]:
-    values = attrgetter(*attributes)
+    values: Callable[[Any], Any] = attrgetter(*attributes)
     return values if len(attributes) == 1 else lambda row: SEPARATOR.join(values(row))
 
 

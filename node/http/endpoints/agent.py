@@ -26,9 +26,8 @@ from node.http.respond import empty, filtered_by_acls, json_response
 from node.http.responses.agent import ALIVE, FAILED, AgentHost, AgentSelf, AgentVersion, Coordinate, MemberRow
 from node.http.wan_members import wan_members
 from node.http.writing import body_as, request_id, write
-from node.protocol.declarations import OperatorRpc, call_operator
+from node.protocol.declarations import A, OperatorRpc, call_operator
 from node.protocol.operator_rpcs import (
-    A,
     GetFederation,
     GetKnownServers,
     GetRaftConfiguration,

@@ -12,7 +12,9 @@ from node.client.backend import RpcBackend
 from node.errors import Busy, NodeError, Refused, UnknownOutcome, Unreachable
 from node.login import fetch
 from node.protocol.declarations import OperatorRpc, call_operator
-from node.protocol.operator_rpcs import Login, LoginCallback, LoginUrl, WriteAcl
+from node.protocol.operator_rpcs import Login, LoginCallback, LoginUrl, RemoveDatacenter, TransferLeader, WriteAcl
+from node.protocol.peering_rpcs import Establish
+from node.protocol.replication_rpcs import Promote
 from node.protocol.wire import OperatorRequest
 from node.rpc.simulated_partitions import FaultFilter
 from raftstate.model.auth_method import AuthMethod
@@ -59,10 +61,11 @@ async def test_a_full_queue_alone_is_reported_as_busy() -> None:
         await backend(Busy("full")).apply(KVSet(key="k", value=b"v"), timeout_s=10)
 
 
-async def test_a_transfer_that_may_have_moved_leadership_is_not_sent_again() -> None:
+@pytest.mark.parametrize("rpc", [TransferLeader(), Establish("east", "token"), RemoveDatacenter("dc2"), Promote()])
+async def test_an_rpc_that_cannot_be_repeated_is_sent_once(rpc: OperatorRpc[Any]) -> None:
     link = Link(Unreachable(), Refused("the second attempt"))
     with pytest.raises(UnknownOutcome):
-        await backend_on(link).operator("raft.transfer_leader")
+        await call_operator(backend_on(link), rpc)
     assert len(link.bodies) == 1
 
 
