@@ -103,7 +103,7 @@ def add_peer(args: Args) -> None:
 def recover(args: Args) -> None:
     """Let a stopped server whose Raft data is damaged or lost rejoin its peers."""
     from node.config.state_ownership import load_config_of
-    from node.server.recovery import recover as prepare
+    from node.server.rejoin import recover as prepare
 
     config = load_config_of(args.text("config"), args.text("node"))
     node = config.node(args.text("node"))

@@ -8,7 +8,7 @@ import logging
 import random
 import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import aclosing
+from contextlib import AbstractAsyncContextManager, aclosing
 from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
@@ -50,6 +50,7 @@ from node.protocol.wire import (
 from node.reads.replies import SIGN_TIMEOUT_S, as_applied, as_result
 from node.reads.views import Rows, as_delta, merge
 from node.rpc import transfer
+from node.rpc.call_timer import TRANSFER_S_MAX
 from node.rpc.client import ClientConnection
 from node.rpc.simulated_partitions import FaultFilter
 from raftstate.backoff import Backoff
@@ -67,6 +68,23 @@ QUORUM_LOST_AFTER_S = 3.0
 """If no server has known a leader for this long, the quorum is assumed to be lost."""
 RETRY_S_MIN, RETRY_S_MAX = 0.04, 0.25
 BUSY_ATTEMPTS_MAX = 4
+
+
+class ThroughServer:
+    """The `node.links.backend.Route` of a client agent: its server relays the calls over its links."""
+
+    relay_s = TRANSFER_S_MAX
+
+    def __init__(self, link: ServerLink) -> None:
+        self._link = link
+
+    async def connection(self, datacenter: str, timeout_s: float) -> ClientConnection:
+        """See Route.connection."""
+        return await self._link.connection(timeout_s)
+
+    def bulk_connection(self, datacenter: str) -> AbstractAsyncContextManager[ClientConnection]:
+        """See Route.bulk_connection."""
+        return self._link.bulk_connection()
 
 
 class RpcBackend:
@@ -93,7 +111,6 @@ class RpcBackend:
 
     def _remote_backends(self) -> RemoteBackends:
         if self._remote is None:  # imported late: most clusters have no links
-            from node.client.other_datacenters import ThroughServer
             from node.links.backend import RemoteBackends
 
             self._remote = RemoteBackends(ThroughServer(self.link), self.at)

@@ -17,8 +17,7 @@ from node.protocol.wire import CERTIFICATE, CertificateReply, CertificateRequest
 from node.rpc.simulated_partitions import FaultFilter
 from node.tasks import Tasks
 from node.tls import contexts as node_tls
-from node.tls.clock import HostClock
-from node.tls.node_warnings import NodeWarnings
+from node.tls.node_warnings import HostClock, NodeWarnings
 from node.tls.renewal import CertificateRenewal
 
 log = logging.getLogger("lictor.client")

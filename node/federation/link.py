@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import ssl
 from collections.abc import Callable
 
@@ -11,7 +12,6 @@ from node.config.settings import SERVER
 from node.errors import OTHER_CLUSTER, NodeError, NoPath, OtherCluster, PkiError, Refused, TimedOut, Unreachable
 from node.federation.api import DOWN, UP
 from node.federation.messages import PING, REMOVED, RETURN_ERROR_CHARS_MAX, Pong, peer_name
-from node.federation.one_way import OneWayDetector
 from node.links.heartbeat import Heartbeats
 from node.protocol.operator_rpcs import LinkServerStatus, LinkStatus
 from node.rpc.client import ClientConnection, dial
@@ -29,6 +29,26 @@ DIAL_TIMEOUT_S, OFFER_TIMEOUT_S = 3.0, 1.0
 BACKOFF = Backoff(0.05, 2.0)
 NEW_LINK_GRACE_S = 1.0
 """How long calls wait for a new link. The joining datacenter stores it last, and rejects connections until then."""
+CONFIRM_S = 5.0
+"""Longer than a dial and its backoff, so that a link that is just recovering does not count."""
+PING_GAP_S_MAX = 3.0
+
+
+class OneWayDetector:
+    """Detects a link that works only in one direction, as behind NAT or a firewall. Pure."""
+
+    def __init__(self) -> None:
+        self._since = self._pinged_at = -math.inf
+
+    def on_ping(self, now: float, *, is_up: bool) -> None:
+        """Record a ping, and whether this server could reach its sender's datacenter at that time."""
+        if is_up or now - self._pinged_at > PING_GAP_S_MAX:
+            self._since = now
+        self._pinged_at = now
+
+    def is_confirmed(self, now: float) -> bool:
+        """Whether pings keep arriving although the link is down."""
+        return now - self._pinged_at <= PING_GAP_S_MAX and self._pinged_at - self._since >= CONFIRM_S
 
 
 class _RemoteServer:

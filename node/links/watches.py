@@ -17,11 +17,10 @@ from typing import Any, Protocol, cast
 
 from msgspec.structs import replace
 
-from node.access.tokens import WATCH_WAIT_S
+from node.access.tokens import RETRY_S, WATCH_WAIT_S, lookup_key, using_token
 from node.backend import Backend, QueryResult
 from node.errors import BadRequest, Busy, NodeError, NoPath, Refused
 from node.links.messages import WATCH, RemoteRequest, RemoteResult
-from node.links.token_changes import TokenChanges
 from node.protocol import wire
 from node.protocol.wire import QueryReply, QueryRequest, decode, encode
 from node.reads.replies import as_result
@@ -40,6 +39,7 @@ BACKOFF = Backoff(0.02, 1.0)
 LEADER_TIMEOUT_S = 15.0
 PAUSE_S = 0.02
 """The shortest time between two results of a watch. Changes in between are sent together."""
+Listener = Callable[[], None]
 
 
 class RemoteConnection(Protocol):
@@ -308,3 +308,47 @@ async def next_change(
         change.result()
     finally:
         change.cancel()
+
+
+class TokenChanges:
+    """Detects changes of tokens' permissions in another datacenter, with one local blocking query per token."""
+
+    def __init__(self, datacenter: str, home: Backend, tasks: Tasks) -> None:
+        """``datacenter``: where the permissions apply. ``home``: this node's own backend."""
+        self._datacenter, self._home, self._tasks = datacenter, home, tasks
+        self._followed: dict[str, tuple[set[Listener], asyncio.Task[Any]]] = {}
+
+    @contextmanager
+    def listen(self, token: str, listener: Listener) -> Iterator[None]:
+        """Call ``listener`` whenever the token is deleted or its permissions may have changed."""
+        if token not in self._followed:
+            added: set[Listener] = set()
+            self._followed[token] = added, self._tasks.spawn(self._follow(token, added))
+        listeners, task = self._followed[token]
+        listeners.add(listener)
+        try:
+            yield
+        finally:
+            listeners.remove(listener)
+            if not listeners:
+                del self._followed[token]
+                task.cancel()
+
+    async def _follow(self, token: str, listeners: set[Listener]) -> None:
+        params = {"secret_hash": lookup_key(token), "datacenter": self._datacenter}
+        index, is_first = 0, True
+        grants: object = object()  # unknown: if the first read fails, the next result counts as a change
+        while True:
+            try:
+                with using_token(""):  # the lookup must keep working after the token is deleted
+                    result = await self._home.query(
+                        "acl.resolve", params, mode="stale", min_index=index, wait_s=WATCH_WAIT_S if index else 0.0
+                    )
+            except NodeError:
+                await asyncio.sleep(RETRY_S)
+            else:
+                if not is_first and result.raw != grants:
+                    for listener in listeners:
+                        listener()
+                index, grants = max(result.index, 1), result.raw
+            is_first = False

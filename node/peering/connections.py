@@ -1,16 +1,24 @@
-"""The two ends of a connection with a peer, with tighter limits than those between a cluster's own nodes."""
+"""Dials a peer's servers, and limits both ends of a connection more tightly than between a cluster's own nodes.
+
+The SNI always names the peer's servers. A mesh gateway routes by it, and a server ignores it.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import ssl
 from collections.abc import Callable
 
-from node.rpc.client import ClientConnection
+from node.errors import Unreachable
+from node.rpc.client import ClientConnection, Handshake, handshake
 from node.rpc.connection import FrameConnection
 from node.rpc.frames import BadFrame, Frame, Request
 from node.rpc.server import Methods, ServerConnection
 from node.tasks import Tasks
 from node.tls.contexts import Peer
+from raftstate.model.mesh_gateway import SERVERS_ROUTE, HostPort, RoutedName, cluster_label
+from raftstate.model.peering import PeerDescription
+from raftstate.transport.link import server_address
 
 RESULT_BYTES_MAX = 16 * 1024 * 1024
 RESULT_BYTES_PER_S = 32 * 1024 * 1024
@@ -18,6 +26,7 @@ REQUEST_BYTES_MAX = 4 * 1024
 REQUEST_BYTES_PER_S = 256 * 1024
 CALLS_MAX = 4096
 """Calls and watches in progress on one connection."""
+DIAL_TIMEOUT_S = 3.0
 
 
 class _ReadLimit:
@@ -88,3 +97,26 @@ class ExportConnection(ServerConnection):
         if isinstance(frame, Request) and frame.upload:
             raise BadFrame("a peer may not upload")
         super().frame_received(frame)
+
+
+async def dial_peer(
+    peer: PeerDescription, address: str, gateway: HostPort | None, context: ssl.SSLContext, protocol: str
+) -> Handshake:
+    """Connect through one of this cluster's gateways, if given. As in Consul, fall back to the peer's ``address``.
+
+    Raises Unreachable.
+    """
+    sni = RoutedName(SERVERS_ROUTE, cluster_label(peer.trust_domain, peer.datacenter)).server_name()
+
+    async def connect(to: HostPort) -> Handshake:
+        return await handshake(to, context, peer.datacenter, timeout_s=DIAL_TIMEOUT_S, protocol=protocol, sni=sni)
+
+    if gateway is None:
+        return await connect(server_address(address))
+    try:
+        return await connect(gateway)
+    except Unreachable as through_gateway:
+        try:
+            return await connect(server_address(address))
+        except Unreachable as directly:
+            raise Unreachable(f"through the mesh gateway: {through_gateway}; directly: {directly}") from None

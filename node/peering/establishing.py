@@ -17,8 +17,7 @@ import uuid
 from msgspec.structs import replace
 
 from node.errors import BadRequest, NodeError, PkiError, Refused, Unreachable
-from node.peering.connections import ImportConnection
-from node.peering.dialing import dial_peer
+from node.peering.connections import ImportConnection, dial_peer
 from node.peering.messages import Accepted, Exchange, printable
 from node.peering.own_cluster import OwnCluster
 from node.peering.token import PeeringToken, create_token, hash_secret, parse_token

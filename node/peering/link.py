@@ -20,8 +20,7 @@ from msgspec.structs import replace
 from node.config.settings import SERVER
 from node.errors import NodeError, NoLeader, PkiError, Unreachable
 from node.links.heartbeat import Heartbeats
-from node.peering.connections import ExportConnection, ImportConnection
-from node.peering.dialing import DIAL_TIMEOUT_S, dial_peer
+from node.peering.connections import DIAL_TIMEOUT_S, ExportConnection, ImportConnection, dial_peer
 from node.peering.exporting import Exports
 from node.peering.incarnations import FORGET_AFTER_S, Sightings, follows
 from node.peering.messages import (

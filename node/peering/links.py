@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from node.backend import QUERY_TIMEOUT_S
 from node.config.settings import SERVER
 from node.errors import NodeError, NoPath, PkiError, Refused, Unreachable
-from node.peering.dialing import DIAL_TIMEOUT_S
+from node.peering.connections import DIAL_TIMEOUT_S
 from node.peering.importing import Imports
 from node.peering.link import PeerLink
 from node.peering.messages import ALL_LINKS, QUERY, REPORTS, WATCH, LinkReport, PeerRequest, fingerprint

@@ -1,8 +1,14 @@
-"""Compares a secondary's global objects with the primary's, and splits the difference into commands. Pure."""
+"""Finds where a secondary's global objects differ from the primary's, and splits the difference into commands.
+
+The datacenters first compare one digest for each bucket of keys.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+import asyncio
+import zlib
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from hashlib import blake2b
 from typing import Any
 
 from raftstate.model.acl import Bootstrap
@@ -10,12 +16,23 @@ from raftstate.model.equality import is_identical
 from raftstate.model.replication import ObjectChange, ObjectKey
 from raftstate.model.wire import to_msgpack
 from raftstate.state.entry_jwt import EntryJwt
-from raftstate.state.global_objects import TABLES, global_row, is_equivalent, name_of, row_key, table_of, watch_key
+from raftstate.state.global_objects import (
+    TABLES,
+    global_keys,
+    global_row,
+    is_equivalent,
+    name_of,
+    row_key,
+    table_of,
+    watch_key,
+)
 from raftstate.state.store import Store
 
 Objects = Mapping[ObjectKey, Any]
 """Global objects without their indexes; None for one that does not exist."""
 _TABLE_ORDER = {name: number for number, name in enumerate(TABLES)}
+BUCKETS = 1024
+_KEYS_PER_YIELD = 500
 
 
 def differences(store: Store, primary: Objects, keys: Iterable[ObjectKey]) -> dict[ObjectKey, Any]:
@@ -69,3 +86,25 @@ def as_change(key: ObjectKey, row: Any) -> ObjectChange:
 def size_of(change: ObjectChange) -> int:
     """Return a change's encoded size in bytes."""
     return len(to_msgpack(change))
+
+
+def bucket_of(key: ObjectKey) -> int:
+    """Return the bucket of an object."""
+    return zlib.crc32(to_msgpack(key)) % BUCKETS
+
+
+async def digests(store: Store, unseal: Callable[[Any], Any]) -> tuple[int, ...]:
+    """Return the digest of each bucket. An object that changes meanwhile may count with either version."""
+    result = [0] * BUCKETS
+    for number, key in enumerate(list(global_keys(store)), 1):
+        if number % _KEYS_PER_YIELD == 0:
+            await asyncio.sleep(0)
+        if (row := global_row(store, key)) is not None:
+            content = to_msgpack((key, unseal(row)))
+            result[bucket_of(key)] ^= int.from_bytes(blake2b(content, digest_size=8).digest())
+    return tuple(result)
+
+
+def differing(own: Sequence[int], other: Sequence[int]) -> frozenset[int]:
+    """Return the buckets whose digests differ."""
+    return frozenset(bucket for bucket, pair in enumerate(zip(own, other, strict=True)) if pair[0] != pair[1])

@@ -9,7 +9,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from node.errors import Busy
-from node.replication.buckets import differing
+from node.replication.diff import differing
 from node.replication.messages import ChangesRequest, Page
 from raftstate.model.replication import ObjectChange, ObjectKey, Primary
 

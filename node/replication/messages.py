@@ -45,7 +45,7 @@ class Page(msgspec.Struct, frozen=True):
     waited_s: float = 0.0
     """How long after the request's arrival the objects were read."""
     digests: tuple[int, ...] = ()
-    """Sent instead of changes that are not known; see `node.replication.buckets`."""
+    """Sent instead of changes that are not known; see `node.replication.diff`."""
 
 
 class WriteRequest(msgspec.Struct, frozen=True):

@@ -1,4 +1,7 @@
-"""Promotes a secondary to primary. Leaders periodically announce the current primary to all linked datacenters."""
+"""Promotes a secondary to primary. Leaders periodically announce the current primary to all linked datacenters.
+
+In a handover, a primary that is merely slow is waited for, so no write is lost.
+"""
 
 from __future__ import annotations
 
@@ -7,10 +10,10 @@ import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
 
-from node.errors import NodeError, Refused
+from node.errors import NodeError, NoLeader, NoPath, Refused, Stopped, TimedOut, Unreachable
 from node.protocol.replication_rpcs import Promotion, ReplicationStatus
 from node.protocol.wire import decode, encode
-from node.replication import handover, roles
+from node.replication import roles
 from node.replication.links import Links
 from node.replication.local import LocalDatacenter
 from node.replication.messages import ANNOUNCE, Announcement
@@ -25,6 +28,13 @@ ANNOUNCE_INTERVAL_S = 1.0
 ANNOUNCE_TIMEOUT_S = 2.0
 REQUEST_WAIT_S = 8.0
 """How long one request waits for a promotion, which is less than the timeout of any hop."""
+RESPONSE_TIMEOUT_S = 60.0
+"""How long a primary whose link is up may take to respond."""
+LINK_DOWN_S = 4.0
+"""How long a link that is down is given to return. Congestion can break it briefly."""
+FAILING_S = 10.0
+"""The last changes are given up once replication has kept failing for this long."""
+POLL_S = 0.25
 
 
 class Promotions:
@@ -137,7 +147,7 @@ class Promotions:
         successor = roles.successor(before, local.name, epoch, self._members())
         response = await self._send(previous, successor, waits=True) if previous in known else None
         is_handing_over = not is_blocked and response is not None and response.rank == successor.rank
-        if is_handing_over and await handover.completes(local, before.primary, self._status):
+        if is_handing_over and await _handover_completes(local, before.primary, self._status):
             return True
 
         def take_over(state: ReplicationState) -> ReplicationState | None:
@@ -171,7 +181,7 @@ class Promotions:
 
     async def _send(self, datacenter: str, primary: Primary, *, waits: bool) -> Primary | None:
         if waits:
-            return await handover.ask_primary(datacenter, partial(self._call, datacenter, primary))
+            return await _ask_primary(datacenter, partial(self._call, datacenter, primary))
         try:
             async with asyncio.timeout(ANNOUNCE_TIMEOUT_S):
                 return await self._call(datacenter, primary, ANNOUNCE_TIMEOUT_S)
@@ -212,3 +222,48 @@ def _superseded_error(state: ReplicationState) -> Refused:
         f"{state.primary.datacenter} has just been promoted: repeat the command if this datacenter should replace it",
         http_status=409,
     )
+
+
+async def _ask_primary(name: str, send: Callable[[float], Awaitable[Primary]]) -> Primary | None:
+    """Return the response to an announcement; None if the link stays down, or the datacenter cannot process it.
+
+    ``send`` takes a timeout. Raises Refused if the link stays up, but there is no response.
+    """
+    loop = asyncio.get_running_loop()
+    deadline, down_until = loop.time() + RESPONSE_TIMEOUT_S, None
+    while (remaining_s := deadline - loop.time()) > 0:
+        try:
+            return await send(remaining_s)
+        except (Unreachable, Stopped, TimedOut):
+            pass  # another of its servers may respond
+        except NoPath as error:
+            down_until = down_until or loop.time() + LINK_DOWN_S
+            if error.reason == NoPath.UNKNOWN or loop.time() >= down_until:
+                return None
+        except NodeError:
+            return None
+        await asyncio.sleep(POLL_S)
+    raise Refused(
+        f"the primary datacenter {name} is reachable, but has not responded for {RESPONSE_TIMEOUT_S:g} s. Try again. "
+        "To promote this datacenter without the latest changes, stop the primary's servers first",
+        http_status=409,
+    )
+
+
+async def _handover_completes(
+    local: LocalDatacenter, previous: Primary, status: Callable[[], ReplicationStatus]
+) -> bool:
+    """Wait until the replicator has read the last changes of ``previous``, and has made this datacenter the primary.
+
+    Return False if it keeps failing, or another datacenter is promoted. Raises NoLeader if this server stops leading.
+    """
+    loop = asyncio.get_running_loop()
+    last_error, give_up_at = status()["LastError"], None
+    while not await local.wait_until(lambda state: state.primary != previous, POLL_S):
+        if not local.backend.replica.is_leader:
+            raise NoLeader
+        if (error := status()["LastError"]) != last_error:
+            last_error, give_up_at = error, give_up_at or loop.time() + FAILING_S
+            if loop.time() >= give_up_at:
+                return False
+    return not local.state.is_secondary

@@ -11,7 +11,7 @@ from typing import Any
 
 from node.errors import BadRequest, Busy, NodeError, NoPath, Refused
 from node.protocol.wire import ApplyReply, decode, encode
-from node.replication import buckets, diff, roles
+from node.replication import diff, roles
 from node.replication.fetch import Update, fetch
 from node.replication.links import Links
 from node.replication.local import LocalDatacenter
@@ -143,7 +143,7 @@ class Replicator:
         request = ChangesRequest(
             local.acl_enabled, local.token(), state.source_cluster, since, wait_s=wait_s, epoch=state.primary.epoch
         )
-        own_digests = partial(buckets.digests, local.store, self._sealing.unseal)
+        own_digests = partial(diff.digests, local.store, self._sealing.unseal)
         return await fetch(get_page, request, self._decode_row, own_digests), read_at
 
     def _decode_row(self, change: ObjectChange) -> Any:
@@ -159,7 +159,7 @@ class Replicator:
         keys = list(update.objects)
         if update.buckets:
             own_keys = (key for key in global_objects.global_keys(store) if key not in update.objects)
-            keys += [key for key in own_keys if buckets.bucket_of(key) in update.buckets]
+            keys += [key for key in own_keys if diff.bucket_of(key) in update.buckets]
         changes: dict[ObjectKey, Any] = {}
         for start in range(0, len(keys), _KEYS_PER_YIELD):
             if start:

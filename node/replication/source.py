@@ -14,7 +14,7 @@ from node.access.permissions import Permission, denial_message, first_missing
 from node.access.tokens import TokenResolver, hash_secret
 from node.errors import NoLeader, Refused
 from node.protocol.wire import decode, encode
-from node.replication import buckets, diff, global_writes
+from node.replication import diff, global_writes
 from node.replication.local import LocalDatacenter
 from node.replication.messages import ChangesRequest, Page, WriteReply, WriteRequest
 from node.replication.sealing import Sealing
@@ -72,7 +72,7 @@ class Source:
             return encode(Page(state.primary, local.cluster_id, 0))
         if (keys := self._requested_keys(request)) is None:
             page = Page(state.primary, local.cluster_id, local.store.index)
-            return encode(replace(page, digests=await buckets.digests(local.store, self._sealing.unseal)))
+            return encode(replace(page, digests=await diff.digests(local.store, self._sealing.unseal)))
         return encode(self._page(sorted(key for key in keys if key > request.after), time.monotonic() - arrived_at))
 
     def _changed_keys(self, request: ChangesRequest) -> set[ObjectKey] | None:
@@ -84,7 +84,7 @@ class Source:
         if not request.buckets:
             return self._changed_keys(request)
         keys = global_objects.global_keys(self._local.store)
-        return {key for key in keys if key > request.after and buckets.bucket_of(key) in request.buckets}
+        return {key for key in keys if key > request.after and diff.bucket_of(key) in request.buckets}
 
     def _page(self, keys: list[ObjectKey], waited_s: float) -> Page:
         local, store = self._local, self._local.store

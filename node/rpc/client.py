@@ -25,7 +25,6 @@ from node.errors import (
     from_wire,
 )
 from node.rpc.call_timer import CallTimer
-from node.rpc.call_window import CallWindow
 from node.rpc.connection import FrameConnection
 from node.rpc.frames import (
     REQUEST_BYTES_MAX,
@@ -40,6 +39,7 @@ from node.rpc.frames import (
     Request,
     Response,
 )
+from node.rpc.pacing import CallWindow
 from node.tls.contexts import ALPN_LINK, ALPN_RPC, ALPN_RPC_PACED, Peer, peer_of
 from raftstate.model.address import host_port
 

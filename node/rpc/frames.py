@@ -41,7 +41,7 @@ class Request(_Frame, frozen=True, tag=1):
     body: bytes
     upload: bool = False
     windowed: bool = False
-    """Requests flow control for the items; see `node.rpc.call_window`."""
+    """Requests flow control for the items; see `node.rpc.pacing`."""
 
 
 class Response(_Frame, frozen=True, tag=2):

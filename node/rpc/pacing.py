@@ -7,6 +7,7 @@ responses are neither counted nor queued, so they wait behind at most one window
 
 from __future__ import annotations
 
+import asyncio
 from collections import deque
 from collections.abc import Iterator
 
@@ -29,6 +30,8 @@ UNQUEUED_BYTES_MAX = 1024
 WINDOW_BYTES_MIN, WINDOW_BYTES_MAX = 128 * 1024, 1024 * 1024
 QUEUE_DELAY_S = 0.4
 """The window is the amount that the link delivers in this time. It grows on a link with a shorter round trip."""
+CALL_WINDOW_BYTES = 2 * 1024 * 1024
+"""Allows 50 MB/s with a round-trip time of 40 ms."""
 
 
 def is_exempt(frame: Frame) -> bool:
@@ -151,3 +154,33 @@ class PartReceiver:
     def discard(self, call_id: int) -> None:
         """Drop the incomplete frame of a cancelled call."""
         self._incomplete.pop(call_id, None)
+
+
+class CallWindow:
+    """The unconsumed bytes of one stream or upload, so that a slow reader slows only its own sender.
+
+    The caller sets `Request.windowed`, and the server confirms with an empty `Credit`. The reader then acknowledges
+    each item that it consumes. Nodes before 0.4.0 ignore the flag, and must not be sent a `Credit`.
+    """
+
+    def __init__(self, *, is_enforced: bool) -> None:
+        self._is_enforced, self._unacknowledged = is_enforced, 0
+        self._changed = asyncio.Event()
+
+    async def reserve(self, size: int) -> None:
+        """Wait until the window has room, then count an item, which may be larger than the window."""
+        while self._is_enforced and self._unacknowledged >= CALL_WINDOW_BYTES:
+            self._changed.clear()
+            await self._changed.wait()
+        self._unacknowledged += size
+
+    def acknowledge(self, size: int) -> None:
+        """Handle a `Credit`, which also shows that the peer supports flow control."""
+        self._is_enforced = True
+        self._unacknowledged -= size
+        self._changed.set()
+
+    def release(self) -> None:
+        """Stop blocking the sender, because the call has ended."""
+        self._is_enforced = False
+        self._changed.set()

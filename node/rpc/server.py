@@ -11,7 +11,6 @@ from functools import partial
 from typing import Any
 
 from node.errors import BadRequest, Busy, NodeError, TimedOut, to_wire
-from node.rpc.call_window import CallWindow
 from node.rpc.connection import FrameConnection
 from node.rpc.frames import (
     REQUEST_BYTES_MAX,
@@ -26,6 +25,7 @@ from node.rpc.frames import (
     Request,
     Response,
 )
+from node.rpc.pacing import CallWindow
 from node.rpc.subscription_queue import SubscriptionQueue
 from node.tasks import Tasks
 from node.tls.contexts import Peer

@@ -53,6 +53,7 @@ from node.replication.links import Links
 from node.replication.sealing import Sealing
 from node.replication.service import Replication
 from node.server.acl_writes import AclWrites
+from node.server.agent_reports import TokenRequirement
 from node.server.backend import ServerBackend
 from node.server.external_checks import ExternalChecks
 from node.server.feature_level import FeatureLevel
@@ -64,7 +65,6 @@ from node.server.mesh_traffic import MeshTraffic
 from node.server.node_certificates import NodeCertificates
 from node.server.operator_handlers import OperatorHandlers
 from node.server.peers import PeerConnections
-from node.server.token_requirement import TokenRequirement
 from node.server.token_secrets import TokenSecrets
 from raftstate.replica.replica import Replica
 from raftstate.state.commands import Command

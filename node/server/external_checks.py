@@ -50,7 +50,7 @@ log = logging.getLogger("lictor.external")
 ESM_SERVICE = "consul-esm"
 """While a service with this name or this ``external-source`` is healthy, it runs the checks instead of the agents."""
 PAUSE_FACTOR, PAUSE_S_MAX = 200, 3.0
-"""Throttling of catalog reads, as in `node.server.monitored_nodes.MonitoredNodes`."""
+"""Throttling of catalog reads, as in `node.server.liveness.MonitoredNodes`."""
 NO_PING_REASON = "no agent may send ICMP: allow it with the sysctl net.ipv4.ping_group_range"
 NOT_RUNNABLE_REASON = "it defines no HTTP, TCP, UDP, GRPC or H2PING check that an agent could run"
 

@@ -20,8 +20,7 @@ from node.protocol.wire import ApplyReply, ApplyRequest, decode
 from node.server.autopilot import DEFAULTS, removable
 from node.server.backend import ServerBackend
 from node.server.known_nodes import server_names_in
-from node.server.liveness import ALIVE_OUTPUT, DEAD_OUTPUT, Deadlines, GracePeriod
-from node.server.monitored_nodes import MonitoredNodes
+from node.server.liveness import ALIVE_OUTPUT, DEAD_OUTPUT, Deadlines, GracePeriod, MonitoredNodes
 from node.tasks import Tasks
 from raftstate.clock import utc_now
 from raftstate.errors import RaftError

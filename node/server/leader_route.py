@@ -9,11 +9,12 @@ import asyncio
 from collections.abc import Awaitable, Callable, Collection
 from typing import TypeVar
 
+from node import errors as node
 from node.errors import Busy, NodeError, NoLeader, Stopped, TimedOut, UnknownOutcome, Unreachable
 from node.rpc.client import ClientConnection
 from node.server.peers import PeerConnections
-from node.server.raft_errors import translate
 from node.tasks import wait_for_event
+from raftstate import errors as raft
 from raftstate.backoff import Backoff
 from raftstate.errors import RaftError
 from raftstate.replica.replica import Replica
@@ -151,3 +152,27 @@ class LeaderRoute:
         if leader == self._replica.id or address is None:
             raise NoLeader("leadership is changing: try again", leader=leader)
         return await self._peers.get(leader, address)
+
+
+def translate(error: raft.RaftError) -> node.NodeError:
+    """Return the NodeError for an error of `raftstate`."""
+    match error:
+        case raft.NotLeader():
+            return node.NoLeader(str(error), leader=error.leader)
+        case raft.NoQuorum():
+            return node.NoLeader(str(error))
+        case raft.UnknownOutcome():
+            return node.UnknownOutcome(str(error))
+        case raft.TooBusy():
+            return node.Busy(str(error))
+        case raft.CommandTooLarge():
+            return node.Refused(str(error), reason="too-large", http_status=413)
+        case raft.Stopped():
+            return node.Stopped(str(error))
+        case raft.MembershipRefused():
+            return node.Refused(str(error), reason="membership", http_status=409)
+        case raft.TransferFailed():
+            return node.Refused(str(error), reason="transfer", http_status=500)
+        case raft.SnapshotDamaged():
+            return node.Refused(str(error), reason="snapshot", http_status=400)
+    return node.NodeError(str(error))

@@ -1,4 +1,4 @@
-"""Node failure detection: finds agents that missed their deadline. Pure: times are passed in.
+"""Node failure detection: finds agents that missed their deadline. The current time is passed in.
 
 An agent sends a heartbeat to any server, which forwards it to the leader; only the leader keeps deadlines. A new
 leader gives every agent a full deadline once, so that an election does not mark nodes as failed.
@@ -7,7 +7,11 @@ leader gives every agent a full deadline once, so that an election does not mark
 from __future__ import annotations
 
 import heapq
+import time
 from collections.abc import Iterable
+
+from raftstate.model.catalog import CRITICAL, SERF_HEALTH
+from raftstate.state.store import Store
 
 ALIVE_OUTPUT = "Agent alive and reachable"
 DEAD_OUTPUT = "Agent not live or unreachable"
@@ -16,6 +20,8 @@ HEARTBEATS_PER_S = 1000.0
 """Heartbeats per second that one server handles; with more agents, each sends them less often."""
 HEARTBEATS_PER_TTL = 2.5
 """The minimum number of heartbeats per TTL, so that one can be lost."""
+PAUSE_FACTOR, PAUSE_S_MAX = 200, 1.0
+"""The pause between reads: a multiple of the last read's duration (so reads use 0.5% of a core), and its maximum."""
 
 
 def heartbeat_interval_s(agents: int, servers: int, ttl_s: float) -> float:
@@ -101,3 +107,40 @@ class Deadlines:
                 del self._due[name]
                 expired.append(name)
         return expired
+
+
+class MonitoredNodes:
+    """The nodes monitored by heartbeats, grouped by check status.
+
+    Reading thousands of nodes takes milliseconds, so the pause between reads grows with the duration of the last
+    read.
+    """
+
+    def __init__(self) -> None:
+        self.alive: set[str] = set()
+        self.critical: set[str] = set()
+        self._catalog_version: tuple[Store, int, int] | None = None
+        self._next_read_at = 0.0
+
+    def invalidate(self) -> None:
+        """Force the next `refresh` to read the catalog."""
+        self._catalog_version, self._next_read_at = None, 0.0
+
+    def refresh(self, store: Store, now: float) -> bool:
+        """Read the catalog if it has changed and the last read is old enough; return whether it was read."""
+        catalog_version = (store, store.changed_at(("nodes",)), store.changed_at(("checks",)))
+        if now < self._next_read_at or (
+            self._catalog_version is not None
+            and self._catalog_version[0] is store
+            and self._catalog_version == catalog_version
+        ):
+            return False
+        started_at = time.perf_counter()
+        self._catalog_version = catalog_version
+        checks = store.checks.rows
+        self.alive, self.critical = set(), set()
+        for node in store.nodes.rows:
+            if (check := checks.get((node, SERF_HEALTH))) is not None:
+                (self.critical if check.status == CRITICAL else self.alive).add(node)
+        self._next_read_at = now + min(PAUSE_S_MAX, PAUSE_FACTOR * (time.perf_counter() - started_at))
+        return True

@@ -30,7 +30,7 @@ from node.replication.sealing import Sealing
 from node.rpc.listener import JoinEndpoint, LinkEndpoint, Listener
 from node.rpc.simulated_partitions import FaultFilter
 from node.server import components, periodic
-from node.server.agent_reports import REPORT_INTERVAL_S, AgentReports
+from node.server.agent_reports import REPORT_INTERVAL_S, AgentReports, TokenRequirement
 from node.server.backend import ServerBackend
 from node.server.batch_writes import BatchWrites
 from node.server.bootstrap import GetBootstrapStatus
@@ -52,7 +52,6 @@ from node.server.raft_names import local_raft_id, stored_members, with_raft_ids
 from node.server.rejoin import RejoinMarker
 from node.server.rpc_methods import ServerRpc
 from node.server.startup import RaftStartup
-from node.server.token_requirement import TokenRequirement
 from node.server.token_secrets import TokenSecrets
 from node.server.wan_port import WanPort
 from node.tasks import Tasks

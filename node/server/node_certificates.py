@@ -17,6 +17,7 @@ from typing import Any
 
 from node.ca.sealing import SealError
 from node.config.settings import CLIENT, ROLES, SERVER, ClusterConfig
+from node.config.toml_text import toml_of
 from node.errors import BadRequest, PkiError, Refused
 from node.host.files import write_private
 from node.protocol.operator_rpcs import (
@@ -30,12 +31,12 @@ from node.protocol.operator_rpcs import (
 from node.protocol.wire import CertificateReply, CertificateRequest, JoinHello, JoinReply, JoinRequest, decode, encode
 from node.rpc.server import Call, Methods
 from node.server.agent_reports import LaggingNodes
-from node.server.join_settings import join_settings
 from node.tls.contexts import TlsFiles
 from node.tls.expiry import read_certificates
 from node.tls.join_tokens import DATACENTER, TOKEN_ROLES, JoinToken, create_token, derive_token
 from node.tls.node_ca import NodeCa
 from raftstate.clock import utc_now
+from raftstate.model.durations import format_duration
 from raftstate.model.kv import INTERNAL_PREFIX, KVEntry
 from raftstate.state.commands import KVCas
 from raftstate.state.levels import level_of
@@ -280,3 +281,42 @@ class NodeCertificates:
             for name in outdated:
                 advice = "use a new peering token" if name.startswith("peer ") else "run `lictor join -wan` there"
                 log.warning("node CA: %s did not get the new CA within a week: %s", name, advice)
+
+
+def join_settings(config: ClusterConfig, level: int, *, is_server: bool) -> str:
+    """Return the part of ``cluster.toml`` that a joining host gets. It rejects keys of later feature levels."""
+    cluster = {
+        "datacenter": config.datacenter,
+        "dns_domain": config.dns_domain,
+        "default_intention_policy": config.default_intention_policy,
+        "acl_enabled": config.acl_enabled,
+        "acl_default_policy": config.acl_default_policy,
+        "leaf_ttl": format_duration(config.leaf_ttl_s),
+    }
+    if level >= 2 and is_server and config.acl_key_list_policy:  # the servers enforce it for client agents
+        cluster["acl_key_list_policy"] = True
+    if level >= 2 and not config.peering_enabled:
+        cluster["peering_enabled"] = False
+    if level >= 2 and is_server and config.primary_datacenter:
+        cluster["primary_datacenter"] = config.primary_datacenter
+    liveness = {
+        "heartbeat": format_duration(config.liveness.heartbeat_s),
+        "node_ttl": format_duration(config.liveness.node_ttl_s),
+    }
+    raft = {
+        "heartbeat": format_duration(config.raft.heartbeat_s),
+        "election_timeout_min": format_duration(config.raft.election_timeout_min_s),
+        "election_timeout_max": format_duration(config.raft.election_timeout_max_s),
+    }
+    nodes = {
+        server.name: {
+            "role": server.role,
+            "advertise_address": server.advertise_address,
+            "rpc_port": server.rpc_port,
+            "http_port": server.http_port,
+            "dns_port": server.dns_port,
+        }
+        for server in config.servers()
+    }
+    federation = {"federation": {"dialable": False}} if level >= 2 and not config.federation.dialable else {}
+    return toml_of({"cluster": cluster, "raft": raft, "liveness": liveness, **federation, "nodes": nodes})

@@ -16,8 +16,7 @@ from node.protocol.wire import OperatorRequest, RestoreRequest, encode
 from node.rpc import transfer
 from node.rpc.client import ClientConnection
 from node.rpc.simulated_partitions import FaultFilter
-from node.server.leader_route import LeaderRoute
-from node.server.raft_errors import translate
+from node.server.leader_route import LeaderRoute, translate
 from node.server.raft_servers import raft_servers
 from raftstate.errors import RaftError
 from raftstate.model.wire import to_msgpack

@@ -11,12 +11,11 @@ from collections.abc import Callable
 from node.errors import NodeError
 from node.federation.server import Federation
 from node.peering.server import PeeringService
-from node.server.agent_reports import REPORT_INTERVAL_S, AgentReports
+from node.server.agent_reports import REPORT_INTERVAL_S, AgentReports, TokenRequirement
 from node.server.known_nodes import KnownNodes
 from node.server.leader_duties import LeaderDuties
 from node.server.node_certificates import NodeCertificates
 from node.server.peers import PeerConnections
-from node.server.token_requirement import TokenRequirement
 from node.tls.renewal import CertificateRenewal
 from raftstate.errors import RaftError
 from raftstate.replica.replica import Replica

@@ -40,11 +40,11 @@ from node.rpc.server import Call, Feed, Methods, Reply
 from node.server.agent_reports import AgentReports, parse_heartbeat
 from node.server.backend import ServerBackend
 from node.server.leader_duties import LeaderDuties
+from node.server.leader_route import translate
 from node.server.liveness import heartbeat_interval_s
 from node.server.operator_handlers import OperatorHandlers
-from node.server.raft_errors import translate
 from node.tasks import Tasks
-from node.tls.clock import HostClock
+from node.tls.node_warnings import HostClock
 from raftstate.errors import RaftError
 from raftstate.state.envelope import any_command
 

@@ -18,8 +18,7 @@ from node.protocol import wire
 from node.protocol.wire import ApplyReply, ApplyRequest, decode, encode
 from node.reads.replies import as_applied
 from node.server.admission import Admission, needs_admission
-from node.server.leader_route import LeaderRoute
-from node.server.raft_errors import translate
+from node.server.leader_route import LeaderRoute, translate
 from node.tasks import Tasks
 from raftstate.clock import utc_now
 from raftstate.errors import RaftError

@@ -1,10 +1,41 @@
-"""A node's operator warnings: certificate expiry and clock skew."""
+"""A node's operator warnings: certificate expiry, and clock skew, which can make certificates invalid."""
 
 from __future__ import annotations
 
-from node.tls.clock import HostClock
+import logging
+
 from node.tls.renewal import CertificateRenewal
 from node.tls.wrong_datacenter import WrongDatacenter
+
+log = logging.getLogger("lictor.node")
+
+OFFSET_S_MAX = 300.0
+"""Certificates are backdated by this much (`node.ca.signing.SKEW`)."""
+
+
+class HostClock:
+    """The clock of one host. Times in seconds since the epoch."""
+
+    def __init__(self, node: str = "") -> None:
+        self.node = node
+        self.offset_s = 0.0
+        """Positive: this host's clock is ahead."""
+        self.warning = ""
+
+    def compare(self, server_s: float, sent_s: float, received_s: float) -> None:
+        """Record a server's time, from a call that started and finished at these local times."""
+        self.offset_s = (sent_s + received_s) / 2 - server_s
+        skewed = abs(self.offset_s) > OFFSET_S_MAX
+        if skewed and not self.warning:
+            direction = "ahead of" if self.offset_s > 0 else "behind"
+            self.warning = (
+                f"the clock of {self.node} is {abs(self.offset_s):.0f} s {direction} the servers': other hosts will "
+                "reject the certificates of its services, and it will reject theirs; synchronize its clock with NTP"
+            )
+            log.warning("%s", self.warning)
+        elif not skewed and self.warning:
+            self.warning = ""
+            log.info("the clock of %s agrees with the servers' again", self.node)
 
 
 class NodeWarnings:

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from node.errors import NodeError
 from node.rpc.join import join
-from node.server.join_settings import join_settings
+from node.server.node_certificates import join_settings
 from node.tls.join_tokens import create_token
 from tests.support.discovery_across_datacenters import (
     Agent,

@@ -271,7 +271,7 @@ async def test_a_server_from_a_restored_snapshot_is_not_counted_as_a_peer(tmp_pa
 async def test_both_ends_report_a_link_that_works_in_one_direction(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.federation.one_way.CONFIRM_S", 0.5)
+    monkeypatch.setattr("node.federation.link.CONFIRM_S", 0.5)
     async with federation(tmp_path, datacenters=1) as fed:
         dc1, dc2 = fed["dc1"], fed.add("dc2", join="dc1")
         unreachable = replace(dc2.config.node("server-1"), advertise_address_wan="127.0.0.2")

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from node.errors import Refused
 from node.protocol.wire import decode, encode
-from node.replication import handover, promotion
+from node.replication import promotion
 from node.replication.messages import ANNOUNCE, CHANGES, Announcement
 from node.replication.progress import timestamp
 from node.replication.promotion import Promotions
@@ -32,7 +32,7 @@ ENTRIES = "/v1/config/service-defaults"
 def short_timeouts(monkeypatch):
     monkeypatch.setattr(promotion, "ANNOUNCE_TIMEOUT_S", 0.2)
     monkeypatch.setattr(promotion, "REQUEST_WAIT_S", 0.3)
-    monkeypatch.setattr(handover, "FAILING_S", 0.3)
+    monkeypatch.setattr(promotion, "FAILING_S", 0.3)
 
 
 def hold_responses(monkeypatch, owner, method):

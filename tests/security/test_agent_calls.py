@@ -14,8 +14,7 @@ from node.access.tokens import using_token
 from node.backend import Backend
 from node.errors import NodeError, Refused
 from node.protocol.wire import APPLY, HEARTBEAT, QUERY, SUBSCRIBE, SubscribeRequest, encode
-from node.server.agent_reports import LaggingNodes
-from node.server.token_requirement import KEY
+from node.server.agent_reports import KEY, LaggingNodes
 from raftstate.model.catalog import Check, Node, ServiceInstance
 from raftstate.model.intention import Intention
 from raftstate.model.kv import KVEntry, Session

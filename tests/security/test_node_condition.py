@@ -15,7 +15,7 @@ import pytest
 
 from node.startup.host_services import HostServices
 from node.tls import certificates as pki
-from node.tls.clock import OFFSET_S_MAX, HostClock
+from node.tls.node_warnings import OFFSET_S_MAX, HostClock
 from tests.support.cluster import cluster
 from tests.support.ports import free_ports
 from tests.support.rpc import eventually

@@ -18,9 +18,8 @@ from node.errors import BadRequest, Refused, Unreachable
 from node.federation.messages import UPDATE
 from node.links.messages import RemoteRequest
 from node.peering import establishing, messages
-from node.peering.connections import ImportConnection
-from node.peering.dialing import dial_peer
-from node.peering.imported import import_reply
+from node.peering.connections import ImportConnection, dial_peer
+from node.peering.importing import import_reply
 from node.peering.messages import PeerRequest
 from node.peering.own_cluster import OwnCluster
 from node.peering.upkeep import UPDATES_BURST

@@ -19,7 +19,7 @@ from node.config.settings import ClusterConfig
 from node.host.x509 import LONG_SKEW
 from node.startup import host_services
 from node.tls import certificates as pki
-from node.tls.clock import HostClock
+from node.tls.node_warnings import HostClock
 from raftstate.model.catalog import NODE_WARNING
 from tests.support.ports import free_ports
 

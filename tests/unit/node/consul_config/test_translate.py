@@ -17,7 +17,7 @@ from node.consul_config.host import Interface
 from node.consul_config.merge import merge
 from node.consul_config.translate import DEV, Host, translate
 from node.errors import ConfigErrors
-from node.server.join_settings import join_settings
+from node.server.node_certificates import join_settings
 
 HOST = Host(
     "web-1", [Interface("lo", ("127.0.0.1/8", "::1/128")), Interface("eth0", ("10.0.0.5/16",))], directory="/srv"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from node.federation.one_way import OneWayDetector
+from node.federation.link import OneWayDetector
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from node.peering.imported import SPLITS_MAX, import_reply
+from node.peering.importing import SPLITS_MAX, import_reply
 from node.protocol.wire import QueryReply, QueryRequest, encode
 from node.proxycfg.peer_plans import with_exports
 from raftstate.chain.compiler import compile_plan

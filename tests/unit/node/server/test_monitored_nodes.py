@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from node.server import monitored_nodes as module
-from node.server.monitored_nodes import MonitoredNodes
+from node.server import liveness as module
+from node.server.liveness import MonitoredNodes
 from raftstate.model.catalog import CRITICAL, PASSING, SERF_HEALTH, Check, Node
 from raftstate.state import commands as c
 from tests.support.state_log import Log
