@@ -35,8 +35,9 @@ from cli.flags import Args, Flag, duration
 from cli.output import note
 from node.consul_fallback import FORWARDED_HEADER
 from raftstate.backoff import Backoff
+from raftstate.model import reason_codes as reasons
 from raftstate.model.input_warnings import WARNING_HEADER, warn
-from raftstate.model.reason_codes import REASON_HEADER, RETRY_UNSAFE, reason_code
+from raftstate.model.reason_codes import REASON_HEADER
 
 DEFAULT_WAIT_S = 10.0
 TIMED_OUT = "timed out"
@@ -48,7 +49,6 @@ GRACE_S = 2.0
 """Extra time beyond our own deadline. The agent waits for a leader too, and its error is more useful than a timeout.
 """
 PROBE_TIMEOUT_S = 1.0
-SERVERS_DOWN = "servers are down"
 """Part of the error that a server returns when there is no quorum."""
 REQUEST_ID_HEADER = "X-Lictor-Request-Id"
 
@@ -257,7 +257,7 @@ class Api:
                 if idle_timeout_s is None and connection.sock is not None:
                     connection.sock.settimeout(None)
                 if response.status != 200:
-                    raise error_for(response.status, response.read())
+                    raise error_for(response.status, response.read(), response.getheader(REASON_HEADER))
                 while chunk := response.read1(65536):
                     yield chunk
         except _ConnectionLost as error:
@@ -305,11 +305,11 @@ class Api:
             else:
                 if response.status in accepted:
                     return Response(response.status, response.headers, content)
-                reason = response.getheader(REASON_HEADER)
-                problem, once = error_for(response.status, content, reason), once or reason == RETRY_UNSAFE
+                problem = error_for(response.status, content, response.getheader(REASON_HEADER))
+                once = once or problem.reason == reasons.RETRY_UNSAFE
                 if isinstance(problem, Rejected):
                     problem.address = self.address
-                if unconfirmed is not None and str(problem).startswith("No path to"):
+                if unconfirmed is not None and problem.reason in reasons.NO_PATH:
                     raise unconfirmed
                 if isinstance(problem, _TimedOut) and is_write:
                     problem = OutcomeUnknown(f"{problem}; the write may or may not have been applied")
@@ -317,7 +317,7 @@ class Api:
                     raise problem
                 if isinstance(problem, _Busy):  # a shorter retry would turn this error into a timeout
                     attempt_s_min = max(attempt_s_min, time.monotonic() - started_at)
-                if not has_warned and SERVERS_DOWN in str(problem):
+                if not has_warned and problem.reason == reasons.LOST_QUORUM:
                     has_warned = True
                     note(f"{problem}. Retrying until -wait expires")
                 maybe_applied = maybe_applied or isinstance(problem, OutcomeUnknown)
@@ -499,34 +499,40 @@ def _describe(error: BaseException) -> str:
     return str(error) or type(error).__name__
 
 
-def error_for(status: int, body: bytes, reason: str | None = None) -> CliError:
-    """Convert an error response. Consul's API uses status 500 for many errors, so the text has to identify them."""
+def error_for(status: int, body: bytes, reason: str | None) -> CliError:
+    """Convert an error response. ``reason`` is the value of its `REASON_HEADER`."""
     text = body.decode("utf-8", "replace").strip() or http.client.responses.get(status, str(status))
-    lower_text = text.lower()
-    if reason == RETRY_UNSAFE:
+    reason = reasons.reason_code(reason, status, text)
+    error = _error(status, reason, text)
+    error.reason = reason
+    return error
+
+
+def _error(status: int, reason: str, text: str) -> CliError:
+    if reason == reasons.RETRY_UNSAFE:
         return OutcomeUnknown(text)
-    if SERVERS_DOWN in lower_text:
+    if reason == reasons.LOST_QUORUM:
         return NoLeader(f"{text}. Start one of them; if their disks are lost: docs/tasks/operations.md, Lost quorum")
-    if "no cluster leader" in lower_text:
+    if reason == reasons.NO_LEADER:
         return NoLeader(f"{text}: the election did not finish in time. See: lictor members; lictor cluster status")
-    if "outcome" in lower_text and "unknown" in lower_text:
+    if reason == reasons.UNKNOWN_OUTCOME:
         # The rest of the text is advice for programs that manage request ids.
         summary, _, _ = text.partition(": read the state back")
         return OutcomeUnknown(
             f"{summary}, because the servers did not confirm it in time. Check whether it was applied, then run the "
             "command again. To check the leader and any datacenter links: lictor status"
         )
-    if status == 503 and "no server" in lower_text:
+    if reason == reasons.UNREACHABLE:
         return NoLeader(text)
-    if status == 504 or "no answer within the deadline" in lower_text:
+    if status == 504 or reason == reasons.TIMEOUT:
         return _TimedOut(text)
     if status in (429, 503):
         return _Busy(text)
-    if "acl support disabled" in lower_text:
+    if reason == reasons.ACLS_DISABLED:
         text += (
             ". To enable ACLs, set acl_enabled = true in cluster.toml, then restart each agent (docs/tasks/acl.md)"
         )
-    return Rejected(text, status, reason_code(reason, text))
+    return Rejected(text, status)
 
 
 def _is_lictor_version(status: int, body: bytes) -> bool:

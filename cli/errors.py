@@ -17,6 +17,8 @@ class CliError(Exception):
     """A CLI error. Its message goes to stderr, and the command exits with ``exit_code``."""
 
     exit_code = EXIT_FAILED
+    reason = ""
+    """For an agent's error response, its code from `raftstate.model.reason_codes`."""
 
 
 class UsageError(CliError):
@@ -26,7 +28,7 @@ class UsageError(CliError):
 
 
 class Rejected(CliError):
-    """The agent rejected the request. ``status`` is the HTTP status, and ``reason`` is the reason code, if any."""
+    """The agent rejected the request. ``status`` is the HTTP status."""
 
     def __init__(self, text: str, status: int, reason: str = "") -> None:
         super().__init__(text)

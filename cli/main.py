@@ -31,6 +31,7 @@ from cli.output import called_as_consul, echo, note, warning_printer
 from cli.standard_streams import StdoutError, discard_stdout, prepare_streams
 from cli.unsupported import command_reason
 from raftstate.model.input_warnings import WarningsTo
+from raftstate.model.reason_codes import TOKEN_NOT_FOUND, UNKNOWN_KIND
 
 HELP_WORDS = (*HELP, "help")
 """Arguments that request help when given instead of a command."""
@@ -266,10 +267,10 @@ def _run_command(command: Command, args: Args) -> int:
     try:
         return command.run(args) or 0
     except Rejected as error:
-        if error.status == 500 and args.text("datacenter") and "invalid config entry kind" in str(error):
+        if error.status == 500 and args.text("datacenter") and error.reason == UNKNOWN_KIND:
             text = f"{error}: datacenter {args.text('datacenter')} runs Consul, which lacks this feature"
             raise Rejected(text, error.status, error.reason) from None
-        if error.status != 403 or not str(error).endswith("ACL not found"):
+        if error.reason != TOKEN_NOT_FOUND:
             raise
         from cli.connection import token_source
 

@@ -11,6 +11,7 @@ import socket
 import ssl
 from typing import ClassVar
 
+from raftstate.model import reason_codes as reasons
 from raftstate.model.clusters import peer_of
 
 
@@ -21,8 +22,8 @@ class NodeError(Exception):
     http_status: int = 500
     text: ClassVar[str] = ""
     """The default message."""
-    reason: str = ""
-    """A reason code for clients, if there is one."""
+    reason: str = reasons.INTERNAL
+    """What code decides by; see `raftstate.model.reason_codes`."""
 
     def __init__(self, message: str = "") -> None:
         super().__init__(message or self.text)
@@ -33,10 +34,9 @@ class Refused(NodeError):
 
     code = "refusal"
 
-    def __init__(self, message: str, *, reason: str = "refused", http_status: int = 400) -> None:
+    def __init__(self, message: str, *, reason: str = "", http_status: int = 400) -> None:
         super().__init__(message)
-        self.reason = reason
-        """The machine-readable kind, for example the state machine's rejection code."""
+        self.reason = reason or reasons.code_for_status(http_status)
         self.http_status = http_status
 
 
@@ -48,6 +48,7 @@ class NoLeader(NodeError):
     def __init__(self, message: str = "", *, leader: str | None = None, lost_quorum: bool = False) -> None:
         self.leader, self.lost_quorum = leader, lost_quorum
         """``lost_quorum`` means that too many servers are down to elect a leader."""
+        self.reason = reasons.LOST_QUORUM if lost_quorum else reasons.NO_LEADER
         super().__init__(message or "No cluster leader: retry once an election has ended")
 
 
@@ -55,6 +56,7 @@ class UnknownOutcome(NodeError):
     """The write may or may not have happened; repeating it with the same request id is safe."""
 
     code = "unknown-outcome"
+    reason = reasons.UNKNOWN_OUTCOME
     text = "the outcome of this write is unknown: read the state back, or retry with the same request id"
 
 
@@ -62,6 +64,7 @@ class Busy(NodeError):
     """A bounded queue is full; nothing was done. Try again after a short wait."""
 
     code = "too-busy"
+    reason = reasons.TOO_BUSY
     http_status = 429
     text = "this server is too busy: try again in a moment"
 
@@ -70,6 +73,7 @@ class TimedOut(NodeError):
     """The deadline passed without a response; for a write the outcome is unknown (see UnknownOutcome)."""
 
     code = "timeout"
+    reason = reasons.TIMEOUT
     http_status = 504
     text = "no answer within the deadline: retry with a longer timeout"
 
@@ -78,13 +82,27 @@ class BadRequest(NodeError):
     """The request is invalid; the message names the invalid part."""
 
     code = "bad-request"
+    reason = reasons.BAD_REQUEST
     http_status = 400
+
+
+class Unsupported(BadRequest):
+    """The server runs an older release, which does not know the operator RPC, the query or one of its parameters."""
+
+    reason = reasons.UNSUPPORTED
+
+
+class UnknownMethod(Unsupported):
+    """It does not even know the method of `node.protocol.wire`."""
+
+    reason = reasons.UNKNOWN_METHOD
 
 
 class Stopped(NodeError):
     """This process is stopping; try another server."""
 
     code = "stopped"
+    reason = reasons.STOPPED
     http_status = 503
     text = "this node is stopping: try another node"
 
@@ -93,6 +111,7 @@ class Unreachable(NodeError):
     """No server could be reached, or the connection to it broke; another server may respond."""
 
     code = "unreachable"
+    reason = reasons.UNREACHABLE
     http_status = 503
     text = "no server can be reached: check that the servers are running and that the certificates match"
 
@@ -115,7 +134,7 @@ class NoPath(NodeError):
     """Another datacenter is unknown or unreachable. The messages include Consul's wording, which clients match on."""
 
     code = "no-path"
-    UNKNOWN, UNREACHABLE = "unknown-datacenter", "datacenter-unreachable"
+    UNKNOWN, UNREACHABLE = reasons.NO_PATH
 
     def __init__(self, message: str, *, reason: str = UNREACHABLE) -> None:
         super().__init__(message)
@@ -164,29 +183,28 @@ class ConfigErrors(NodeError):
         super().__init__(f"{path}: {len(problems)} problem(s)\n" + "\n".join(f"  - {line}" for line in problems))
 
 
-LOST_QUORUM = "lost-quorum"
 _BY_CODE: dict[str, type[NodeError]] = {
     kind.code: kind for kind in (NoLeader, UnknownOutcome, Busy, TimedOut, BadRequest, Stopped, Unreachable)
 }
+_BY_REASON: dict[str, type[NodeError]] = {kind.reason: kind for kind in (Unsupported, UnknownMethod)}
 
 
 def to_wire(error: NodeError) -> tuple[str, str, str, int]:
     """Return (code, text, reason, http status): what an RPC error reply carries."""
-    reason = error.reason if isinstance(error, Refused | NoPath) else ""
-    if isinstance(error, NoLeader) and error.lost_quorum:
-        reason = LOST_QUORUM
-    return error.code, str(error), reason, error.http_status
+    return error.code, str(error), error.reason, error.http_status
 
 
 def from_wire(code: str, text: str, reason: str, http_status: int) -> NodeError:
     """Rebuild an error from an RPC reply; an unknown code becomes a plain NodeError with the same message."""
+    if reason in ("", "refused"):  # from 0.4.0 or older
+        reason = reasons.reason_code(None, http_status, text)
     if code == Refused.code:
         return Refused(text, reason=reason, http_status=http_status)
     if code == NoPath.code:
         return NoPath(text, reason=reason)
-    if code == NoLeader.code and reason == LOST_QUORUM:
+    if code == NoLeader.code and reason == reasons.LOST_QUORUM:
         return NoLeader(text, lost_quorum=True)
-    kind = _BY_CODE.get(code)
+    kind = _BY_REASON.get(reason) or _BY_CODE.get(code)
     error = kind(text) if kind is not None else NodeError(text or f"the server failed with {code!r}: see its log")
     error.http_status = http_status
     return error

@@ -30,6 +30,7 @@ from cli.errors import CliError, Rejected
 from cli.output import note
 from raftstate.chain import INTENTIONS, stored_kinds
 from raftstate.chain.key_material import sanitized, without_private_keys
+from raftstate.model.reason_codes import UNKNOWN_KIND
 
 
 def current_rows(api: Api, desired: DesiredState, *, prune: bool) -> list[Row]:
@@ -88,7 +89,7 @@ def _entries_of_kind(api: Api, kind: str) -> Iterator[Row]:
     try:
         stored_entries = api.rows(f"/v1/config/{kind}")
     except Rejected as error:
-        if error.status == 400 and "invalid config entry kind" in str(error):
+        if error.status == 400 and error.reason == UNKNOWN_KIND:
             return
         raise
     for entry in stored_entries:

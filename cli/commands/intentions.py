@@ -16,12 +16,11 @@ from cli.commands.rows import print_if_json
 from cli.errors import EXIT_USAGE, CliError, Rejected, UsageError
 from cli.flags import Args, Commands, Flag
 from cli.output import Styled, called_as_consul, echo, note, print_table
+from raftstate.model import reason_codes as reasons
 
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
 INTENTIONS = "/v1/connect/intentions"
 EXACT = f"{INTENTIONS}/exact"
-_NO_EXACT = "UUID must be 36 characters"
-"""How Consul before 1.9, reached through ``consul_fallback``, responds: it takes ``exact`` for an ID."""
 
 _SOURCE_DESTINATION_FLAGS = (
     Flag(
@@ -136,7 +135,7 @@ def _create(api: Api, source: str, destination: str, body: dict[str, Any], *, re
         try:
             api.write("POST", INTENTIONS, {**body, "SourceName": source, "DestinationName": destination})
         except Rejected as error:
-            if "already" in str(error) or "duplicate" in str(error).lower():
+            if error.reason == reasons.CONFLICT:
                 scope = f" -datacenter {api.datacenter}" if api.datacenter else ""
                 raise CliError(
                     f"an intention {source} => {destination} already exists; -replace overwrites it, and lictor "
@@ -159,7 +158,11 @@ def _replace(api: Api, source: str, destination: str, body: dict[str, Any]) -> N
 
 
 def _lacks_exact(api: Api, source: str, destination: str) -> bool:
-    return _NO_EXACT in api.get(EXACT, _pair(source, destination), accepted=(400, 403, 404, 500)).text
+    try:
+        api.get(EXACT, _pair(source, destination), allow_404=True)
+    except Rejected as error:
+        return error.reason == reasons.UNSUPPORTED
+    return False
 
 
 def _find(api: Api, source: str, destination: str) -> dict[str, Any] | None:
@@ -167,7 +170,7 @@ def _find(api: Api, source: str, destination: str) -> dict[str, Any] | None:
     try:
         response = api.get(EXACT, _pair(source, destination), allow_404=True)
     except Rejected as error:
-        if _NO_EXACT not in str(error):
+        if error.reason != reasons.UNSUPPORTED:
             raise
         by_pair = {(row["SourceName"], row["DestinationName"]): row for row in api.rows(INTENTIONS)}
         return by_pair.get((source, destination))

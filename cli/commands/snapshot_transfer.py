@@ -20,7 +20,7 @@ from cli.client import Api, Response, error_for
 from cli.errors import CliError, NoAgent, NoLeader, OutcomeUnknown
 from cli.output import note
 from cli.progress import Progress
-from raftstate.model.reason_codes import OUTCOME_HEADER, REASON_HEADER
+from raftstate.model.reason_codes import NO_PATH, OUTCOME_HEADER, REASON_HEADER
 from raftstate.model.transfer_limit import TRANSFER_LIMIT_S
 
 STALL_S = 15.0
@@ -119,10 +119,10 @@ def upload(api: Api, progress: Progress, file: BinaryIO, *, foreign: bool) -> No
 
 def _restore_error(response: Response, *, is_sent: bool) -> CliError:
     """Convert an error response. It has no outcome if it is from an older agent, or precedes the handler."""
-    outcome, reason = response.headers.get(OUTCOME_HEADER), response.headers.get(REASON_HEADER)
-    error = error_for(response.status, response.body, reason)
+    outcome = response.headers.get(OUTCOME_HEADER)
+    error = error_for(response.status, response.body, response.headers.get(REASON_HEADER))
     text = _REQUEST_ID_ADVICE.sub("", response.text)
-    is_rejected = response.status < 500 or bool(reason) or type(error) is NoLeader or text.startswith("No path to")
+    is_rejected = response.status < 500 or type(error) is NoLeader or error.reason in NO_PATH
     if is_sent and (outcome == "unknown" or not (outcome or is_rejected)):
         return OutcomeUnknown(f"{text}. {MAYBE_RESTORED}")
     return CliError(text) if isinstance(error, OutcomeUnknown) else error

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
@@ -19,7 +18,7 @@ from cli.commands.apply_rows import (
     role_from_api,
 )
 from cli.errors import Rejected
-from cli.from_consul.hidden import ACLS_DISABLED, HIDDEN_REASON, Visibility
+from cli.from_consul.hidden import HIDDEN_REASON, Visibility
 from cli.from_consul.rows import (
     COPY_META,
     METHOD,
@@ -41,12 +40,11 @@ from cli.from_consul.rows import (
 )
 from raftstate.chain import stored_kinds
 from raftstate.chain.kinds import UNSUPPORTED_KINDS
+from raftstate.model import reason_codes as reasons
 
 _UNSUPPORTED_STATUSES = (400, 404, 405, 501)
 """The statuses that a cluster returns for an unknown endpoint or entry kind."""
-_UNSUPPORTED_ERROR = re.compile(
-    r"invalid config entry kind|must be enabled|can't find (method|service)|token replication is required", re.I
-)
+_UNSUPPORTED_REASONS = (reasons.ACLS_DISABLED, reasons.UNKNOWN_KIND, reasons.UNSUPPORTED)
 """Consul also reports an unknown or disabled feature with status 500. Any other such response is a failure."""
 
 Source = Api | Mapping[str, Any]
@@ -112,7 +110,7 @@ class _Reader:
         try:
             response = self._source.get(path, {query: ""} if query else {}, accepted=_UNSUPPORTED_STATUSES)
         except Rejected as error:
-            if error.status != ACLS_DISABLED and not _UNSUPPORTED_ERROR.search(str(error)):
+            if error.reason not in _UNSUPPORTED_REASONS:
                 self._content.add_unreadable(kind, name, f"not readable: {error}")
             return None
         if response.status == 404 and kind == KEY:

@@ -43,7 +43,7 @@ from raftstate.acl import (
 )
 from raftstate.metrics import timing
 from raftstate.model.acl import ANONYMOUS_ID, MANAGEMENT_ID, Grants, Token
-from raftstate.model.reason_codes import TOKEN_UNVERIFIED
+from raftstate.model.reason_codes import TOKEN_NOT_FOUND, TOKEN_UNVERIFIED
 
 log = logging.getLogger("lictor.acl")
 
@@ -175,7 +175,7 @@ class TokenResolver:
     async def resolve(self, secret: str) -> Principal:
         """Return the principal of a secret; the anonymous principal for an empty one. Raises Refused (403)."""
         if len(secret) > SECRET_CHARS_MAX:
-            raise Refused(NOT_FOUND, http_status=403)
+            raise Refused(NOT_FOUND, reason=TOKEN_NOT_FOUND, http_status=403)
         with _RESOLVE.labels().measure():
             return await self.resolve_hash(lookup_key(secret))
 
@@ -187,7 +187,7 @@ class TokenResolver:
             raise Refused(UNVERIFIED, reason=TOKEN_UNVERIFIED, http_status=403)
         principal = await self._look_up(secret_hash)
         if principal is None or self._has_expired(principal):
-            raise Refused(NOT_FOUND, http_status=403)
+            raise Refused(NOT_FOUND, reason=TOKEN_NOT_FOUND, http_status=403)
         return principal
 
     def resolve_nowait(self, secret_hash: str) -> Principal | None:
@@ -476,7 +476,7 @@ class AccessControl:
         Raises Refused (403).
         """
         if len(secret) > SECRET_CHARS_MAX:
-            raise Refused(NOT_FOUND, http_status=403)
+            raise Refused(NOT_FOUND, reason=TOKEN_NOT_FOUND, http_status=403)
         return await self.tokens.resolve_hash(self.hash_for(secret, kind))
 
     async def own_tokens_warning(self) -> str:

@@ -29,7 +29,18 @@ from node.backend import (
 from node.client.query_cache import CachedQuery, QueryCache
 from node.client.server_link import ServerLink
 from node.client.subscriptions import Subscriptions
-from node.errors import BadRequest, Busy, NodeError, NoLeader, Refused, Stopped, TimedOut, UnknownOutcome, Unreachable
+from node.errors import (
+    BadRequest,
+    Busy,
+    NodeError,
+    NoLeader,
+    Refused,
+    Stopped,
+    TimedOut,
+    UnknownOutcome,
+    Unreachable,
+    Unsupported,
+)
 from node.protocol import wire
 from node.protocol.declarations import Retry, call_operator, decode_rpc, spec_of, with_request_id
 from node.protocol.levels import check_leader, level_error, needed_by_encoded
@@ -55,6 +66,7 @@ from node.rpc.client import ClientConnection
 from node.rpc.simulated_partitions import FaultFilter
 from raftstate.backoff import Backoff
 from raftstate.model.levels import RequiredLevel
+from raftstate.model.reason_codes import PERMISSION_DENIED
 from raftstate.model.wire import to_msgpack
 from raftstate.state.levels import required_level
 
@@ -154,7 +166,7 @@ class RpcBackend:
                 ):
                     break  # until then, keep retrying: only this server may be partitioned
             except Refused as error:
-                if str(error).startswith("Permission denied") and (note := self.denial_note()):
+                if error.reason == PERMISSION_DENIED and (note := self.denial_note()):
                     text = f"{str(error).removesuffix('.')}. {note}"
                     raise Refused(text, reason=error.reason, http_status=error.http_status) from None
                 raise
@@ -191,7 +203,7 @@ class RpcBackend:
         if needed.level:
             try:
                 check_leader(needed, await call_operator(self, RaiseFeatureLevel(needed.level, needed.feature)))
-            except BadRequest:
+            except Unsupported:
                 raise level_error(needed.feature, {f"{self.link.server} or the leader": 0}) from None
 
     async def query(

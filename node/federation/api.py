@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from node.backend import Reads
-from node.errors import BadRequest
+from node.errors import Unsupported
 from node.protocol.declarations import call_operator
 from node.protocol.operator_rpcs import GetFederation, LinkStatus
 
@@ -15,7 +15,7 @@ async def links(backend: Reads) -> list[LinkStatus]:
     """Return the links as this node's server sees them: the nearest first, those that are down last."""
     try:
         return (await call_operator(backend, GetFederation()))["Links"]
-    except BadRequest:
+    except Unsupported:
         return []  # a server of an older release has no links
 
 
@@ -23,7 +23,7 @@ async def is_dialable(backend: Reads) -> bool:
     """Return the servers' ``federation.dialable`` setting, which changes only when they restart."""
     try:
         return (await call_operator(backend, GetFederation())).get("Dialable", True)
-    except BadRequest:
+    except Unsupported:
         return True
 
 

@@ -20,8 +20,8 @@ from node.config.settings import is_loopback
 from node.errors import NodeError, PkiError, Refused, TimedOut, Unreachable
 from node.federation import rejoin
 from node.federation.links import Links
-from node.federation.membership import after_join, removed_error
-from node.federation.messages import SAME_CLUSTER, JoinChoices, JoinOffer, JoinSide, LinkJoin, Membership
+from node.federation.membership import after_join
+from node.federation.messages import REMOVED, SAME_CLUSTER, JoinChoices, JoinOffer, JoinSide, LinkJoin, Membership
 from node.join_port.port import split_address
 from node.join_port.secret import PUBLIC_JOIN_KEY, SharedSecret
 from node.links.local_cluster import LocalCluster, PrimaryRole
@@ -82,7 +82,7 @@ class WanJoin:
 
     def __init__(self, local: LocalCluster, links: Links, role: PrimaryRole) -> None:
         self._local, self._links, self._role, self._key = local, links, role, shared_key(local)
-        self._retry_error, self._has_joined = "", False
+        self._retry_error, self._has_joined, self._was_removed = "", False, False
         self._had_links, self._retry_now = local.has_links(), asyncio.Event()
 
     def _require_enabled(self) -> None:
@@ -241,7 +241,7 @@ class WanJoin:
             return "" if self._has_joined else self._retry_error
         state = replication_state(local.store())
         is_promoted = state is not None and state.primary.epoch > 0 and state.primary.datacenter == name.lower()
-        has_removed_others = bool(local.rows()) and str(removed_error(name)) not in self._retry_error
+        has_removed_others = bool(local.rows()) and not self._was_removed
         return "" if is_promoted or has_removed_others else self._retry_error
 
     async def retry_join(self, all_links_up: Callable[[], bool]) -> None:
@@ -273,15 +273,18 @@ class WanJoin:
     async def _join_all(self, addresses: Sequence[str]) -> tuple[bool, str]:
         """Return whether any address was joined, and the errors of the others."""
 
-        async def attempt(address: str) -> str | None:
+        async def attempt(address: str) -> NodeError | None:
             try:
                 await self.join(address)
             except NodeError as error:
-                return "" if error.reason == SAME_CLUSTER else f"{address}: {error}"
+                return error
             return None
 
         outcomes = await asyncio.gather(*map(attempt, addresses))
-        return None in outcomes, "; ".join(filter(None, outcomes))
+        errors = {address: error for address, error in zip(addresses, outcomes, strict=True) if error is not None}
+        self._was_removed = any(error.reason == REMOVED for error in errors.values())
+        problems = (f"{address}: {error}" for address, error in errors.items() if error.reason != SAME_CLUSTER)
+        return None in outcomes, "; ".join(problems)
 
 
 def _names_only(side: JoinSide) -> JoinSide:

@@ -15,7 +15,7 @@ from node.http.errors import HttpError, OtherDatacenter, require_datacenter
 from node.http.middleware import cross_site_error, plain_text
 from node.http.options import read_options
 from node.http.writing import read_body
-from raftstate.model.reason_codes import OUTCOME_HEADER, REASON_HEADER, RETRY_UNSAFE
+from raftstate.model.reason_codes import OUTCOME_HEADER, RETRY_UNSAFE
 
 TIMEOUT_S = 30.0
 """In addition to a blocking query's wait time."""
@@ -76,7 +76,7 @@ async def forward(ctx: Context, fallback: ConsulFallback, request: web.Request, 
 
 def _unconfirmed_write(cause: str) -> web.Response:
     text = f"{cause}. Consul ignores request ids, so check whether the write was applied before you repeat it"
-    return plain_text(500, text, {OUTCOME_HEADER: "unknown", REASON_HEADER: RETRY_UNSAFE})
+    return plain_text(500, text, {OUTCOME_HEADER: "unknown"}, reason=RETRY_UNSAFE)
 
 
 def _require_forwardable(request: web.Request, datacenter: str) -> None:

@@ -13,7 +13,7 @@ import msgspec
 from aiohttp import web
 
 from node.access.tokens import AccessControl, AgentTokens, TokenResolver
-from node.errors import BadRequest, NodeError, NoPath, Refused
+from node.errors import NodeError, NoPath, Refused, Unsupported
 from node.http.acl.middleware import create_acl_middleware
 from node.http.consul_fallback import forward
 from node.http.context import REQUEST_CONTEXT, Context, Route
@@ -90,7 +90,7 @@ class OtherDatacenters:
             result = backend.query_now("federation.link", params) or await backend.query(
                 "federation.link", params, mode="stale"
             )
-        except BadRequest:
+        except Unsupported:
             return None  # the servers run a release without federation
         if result.raw is None:  # the link may be new, and not known on this node yet
             with suppress(NodeError, TimeoutError):

@@ -6,11 +6,12 @@ UNKNOWN_PATH = "Invalid URL path: not a recognized HTTP API endpoint"
 
 
 class HttpError(Exception):
-    """An error response with this status and text. ``headers`` are added to it."""
+    """An error response with this status and text. ``headers`` are added to it. ``reason`` is its code, if
+    the status does not imply it."""
 
-    def __init__(self, status: int, text: str, headers: dict[str, str] | None = None) -> None:
+    def __init__(self, status: int, text: str, headers: dict[str, str] | None = None, *, reason: str = "") -> None:
         super().__init__(text)
-        self.status, self.text, self.headers = status, text, headers or {}
+        self.status, self.text, self.headers, self.reason = status, text, headers or {}, reason
 
 
 class BadRequest(HttpError):

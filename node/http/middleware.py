@@ -32,7 +32,7 @@ from node.http.response_formats import apply_format
 from node.http.writing import REQUEST_ID_HEADER
 from raftstate.model.filter import load_parser
 from raftstate.model.input_warnings import WARNING_HEADER, WarningsTo
-from raftstate.model.reason_codes import CODES, OUTCOME_HEADER, REASON_HEADER
+from raftstate.model.reason_codes import INTERNAL, OUTCOME_HEADER, REASON_HEADER, code_for_status
 
 log = logging.getLogger("lictor.http")
 
@@ -43,15 +43,16 @@ METHODS = ("GET", "PUT", "POST", "DELETE")
 """In the order of Consul's ``Allow`` header."""
 WARNINGS_MAX, WARNING_CHARS_MAX = 8, 400
 """Per response. Proxies commonly limit response headers to 4 KiB."""
+NO_LEADER_TEXT = "No cluster leader"
+"""Consul's clients recognize this beginning."""
 _LOOPBACK_NAMES = frozenset({"localhost", "localhost.localdomain", "ip6-localhost"})
 
 
-def plain_text(status: int, text: str, headers: dict[str, str] | None = None) -> web.Response:
-    """Return a plain-text error response, without any private key that the text quotes."""
+def plain_text(status: int, text: str, headers: dict[str, str] | None = None, *, reason: str = "") -> web.Response:
+    """Return a plain-text error response with its reason code, without any private key that the text quotes."""
+    fields = CIMultiDict({**(headers or {}), REASON_HEADER: reason or code_for_status(status)})
     text = without_private_keys(text)
-    return web.Response(
-        text=text, status=status, headers=CIMultiDict(headers or {}), content_type="text/plain", charset="utf-8"
-    )
+    return web.Response(text=text, status=status, headers=fields, content_type="text/plain", charset="utf-8")
 
 
 @web.middleware
@@ -98,7 +99,7 @@ async def _handle(request: web.Request, handler: Next) -> web.StreamResponse:
             else cross_site_error(request.method, request.headers, ctx.options.allowed_hosts)
         )
         if rejection:
-            return plain_text(403, rejection)
+            return plain_text(403, rejection, reason="cross-site")
         if _CONTROLS.search(request.path):
             return plain_text(400, "the path contains a control character")
         if request.query:
@@ -111,7 +112,7 @@ async def _handle(request: web.Request, handler: Next) -> web.StreamResponse:
     except Parked:
         raise
     except HttpError as error:
-        return plain_text(error.status, error.text, error.headers)
+        return plain_text(error.status, error.text, error.headers, reason=error.reason)
     except web.HTTPException as error:
         if isinstance(error, web.HTTPMethodNotAllowed):
             allowed = {
@@ -132,11 +133,13 @@ async def _handle(request: web.Request, handler: Next) -> web.StreamResponse:
         log.exception(
             "%s %s: a query result has an unexpected type", request.method, without_private_keys(request.path)
         )
-        return plain_text(500, f"a query result has an unexpected type: {error}; please report this bug")
+        return plain_text(
+            500, f"a query result has an unexpected type: {error}; please report this bug", reason=INTERNAL
+        )
     except Exception:
         # Any other exception is a bug: the client gets a short text, the log the traceback.
         log.exception("%s %s failed", request.method, without_private_keys(request.path))
-        return plain_text(500, "internal error: see the agent's log")
+        return plain_text(500, "internal error: see the agent's log", reason=INTERNAL)
 
 
 async def _in_datacenter(ctx: Context, request: web.Request, handler: Next) -> web.StreamResponse:
@@ -164,17 +167,17 @@ async def _load_filter_parser() -> None:
 
 def node_error(error: NodeError) -> web.Response:
     """Return the response for a backend error."""
-    text = str(error)
-    if isinstance(error, UnknownOutcome) or error.reason == UnknownOutcome.code:
-        advice = f"A retry with the same {REQUEST_ID_HEADER} header is safe"
-        return plain_text(500, f"{text}. {advice}", {OUTCOME_HEADER: "unknown"})
-    if isinstance(error, NoLeader):
-        return plain_text(500, text if text.startswith("No cluster leader") else f"No cluster leader: {text}")
-    if isinstance(error, Busy):
-        return plain_text(429, text, {"Retry-After": "1"})
-    if isinstance(error, TimedOut):
-        return plain_text(500, text)
-    return plain_text(error.http_status, text, {REASON_HEADER: error.reason} if error.reason in CODES else None)
+    status, text, headers = error.http_status, str(error), {}
+    if error.reason == UnknownOutcome.reason:
+        text += f". A retry with the same {REQUEST_ID_HEADER} header is safe"
+        status, headers = 500, {OUTCOME_HEADER: "unknown"}
+    elif isinstance(error, NoLeader):
+        text = text if text.startswith(NO_LEADER_TEXT) else f"{NO_LEADER_TEXT}: {text}"
+    elif isinstance(error, Busy):
+        headers = {"Retry-After": "1"}
+    elif isinstance(error, TimedOut):
+        status = 500
+    return plain_text(status, text, headers, reason=error.reason)
 
 
 def cross_site_error(method: str, headers: Mapping[str, str], allowed: frozenset[str]) -> str:

@@ -30,7 +30,17 @@ from node.backend import (
     ReadMode,
     ViewEvent,
 )
-from node.errors import BadRequest, NodeError, NoPath, Refused, Stopped, TimedOut, UnknownOutcome, Unreachable
+from node.errors import (
+    BadRequest,
+    NodeError,
+    NoPath,
+    Refused,
+    Stopped,
+    TimedOut,
+    UnknownMethod,
+    UnknownOutcome,
+    Unreachable,
+)
 from node.links.messages import RemoteRequest, RemoteResult, hops
 from node.links.watches import RemoteConnection, Watches
 from node.protocol import wire
@@ -158,10 +168,8 @@ class RemoteBackend:
                 remaining_s = max(deadline - loop.time(), RETRY_S)
                 body = self._wrap(method, request, remaining_s)
                 return await connection.call(wire.REMOTE, body, remaining_s + self._route.relay_s)
-            except BadRequest as error:
-                if str(error).startswith(f"unknown method {wire.REMOTE!r}"):
-                    raise NoPath.unknown(self.datacenter, "the servers run a release without federation") from None
-                raise
+            except UnknownMethod:
+                raise NoPath.unknown(self.datacenter, "the servers run a release without federation") from None
             except (Unreachable, Stopped, TimedOut, UnknownOutcome) as error:
                 maybe_received = maybe_received or was_sent
                 if not (once and maybe_received) and deadline - loop.time() > 2 * RETRY_S:
@@ -171,7 +179,7 @@ class RemoteBackend:
                     raise self._unknown_outcome(error) from None
                 no_path = NoPath.unreachable if was_sent else NoPath.without_servers
                 raise no_path(self.datacenter, str(error)) from None
-            except Refused:
+            except (BadRequest, Refused):
                 raise
             except NodeError as error:
                 if write and maybe_received:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NotRequired, TypedDict
 
 from node.backend import Reads
-from node.errors import BadRequest
+from node.errors import Unsupported
 from node.protocol.declarations import (
     SLOW_S,
     Callers,
@@ -90,7 +90,7 @@ async def peer_links(backend: Reads) -> dict[str, PeerLinkStatus]:
     """Return the links as this node's server sees them, by the ID of their peering."""
     try:
         return await call_operator(backend, GetPeerLinks())
-    except BadRequest:
+    except Unsupported:
         return {}  # a server of an older release has no peerings
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final, TypedDict
 
 from node.backend import Reads
-from node.errors import BadRequest
+from node.errors import Unsupported
 from node.protocol.declarations import (
     OPERATOR_WRITE,
     SLOW_S,
@@ -97,5 +97,5 @@ async def replication_status(backend: Reads) -> ReplicationStatus | None:
     """Return the status of replication; None from a server of an older release, which does not replicate."""
     try:
         return await call_operator(backend, GetReplicationStatus())
-    except BadRequest:
+    except Unsupported:
         return None

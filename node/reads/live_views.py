@@ -17,7 +17,7 @@ import msgspec
 from node.access.queries import query_spec
 from node.access.tokens import using_token
 from node.backend import Backend, ViewEvent, backend_of
-from node.errors import BadRequest, NodeError, NoPath
+from node.errors import NodeError, NoPath, Unsupported
 from node.protocol.declarations import A, OperatorRpc, call_operator
 from node.reads.observable import Observable
 from node.reads.views import Rows, canonical, merge
@@ -271,7 +271,7 @@ class Views:
     async def _subscribe_with_fallback(self, view: View) -> None:
         try:
             await self._subscribe(view, view.name)
-        except BadRequest:
+        except Unsupported:
             spec = query_spec(view.name)
             if spec.optional:
                 if not view.is_loaded:

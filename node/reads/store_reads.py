@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from node.access.queries import check_declared, query_spec
 from node.backend import WAIT_S_MAX, Applied, Rejection, ViewEvent
-from node.errors import BadRequest
+from node.errors import BadRequest, Unsupported
 from node.protocol.declarations import Callers
 from node.reads.view_hub import ViewHub
 from raftstate.state.catalog_queries import ChangedInstances, changed_instances
@@ -55,11 +55,11 @@ class StoreReads:
         return changed_instances(self._machine.store, name, params, mark)
 
     def run_any_query(self, name: str, params: Mapping[str, Any]) -> ReadResult:
-        """Run any query. Raises BadRequest for an unknown name or a bad parameter."""
+        """Run any query. Raises Unsupported if its name or parameters are not those of this release."""
         try:
             return run_query(self._machine.store, name, params)
         except BadQuery as error:
-            raise BadRequest(str(error)) from None
+            raise Unsupported(str(error)) from None
         except (TypeError, ValueError, AttributeError) as error:
             raise BadRequest(f"query {name}: a parameter has the wrong type ({error})") from error
 

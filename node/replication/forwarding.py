@@ -90,7 +90,7 @@ class WriteForwarder:
             raise Refused(
                 f"the primary datacenter {primary} did not confirm this write ({error}), so its outcome is unknown: "
                 "read the object back, or retry with the same request id",
-                reason=UnknownOutcome.code,
+                reason=UnknownOutcome.reason,
                 http_status=UnknownOutcome.http_status,
             ) from None
 

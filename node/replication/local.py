@@ -7,7 +7,7 @@ from typing import Protocol
 
 from node.backend import Backend
 from node.config.settings import ClusterConfig
-from node.errors import BadRequest, Refused
+from node.errors import Refused, Unsupported
 from node.reads.store_reads import StoreReads
 from node.replication import roles
 from raftstate.model.replication import Primary, ReplicationState
@@ -62,7 +62,7 @@ class LocalDatacenter:
         """Wait until this server has applied all that the leader has. Raises NodeError."""
         try:
             result = await self.backend.query("replication.state")
-        except BadRequest:
+        except Unsupported:
             raise Refused(
                 f"the leader of {self.name} runs a release without replication: upgrade all servers", http_status=503
             ) from None

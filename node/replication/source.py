@@ -19,6 +19,7 @@ from node.replication.local import LocalDatacenter
 from node.replication.messages import ChangesRequest, Page, WriteReply, WriteRequest
 from node.replication.sealing import Sealing
 from raftstate.acl import WRITE
+from raftstate.model.reason_codes import TOKEN_NOT_FOUND
 from raftstate.model.replication import ObjectChange, ObjectKey
 from raftstate.state import commands as c
 from raftstate.state import global_objects
@@ -137,7 +138,7 @@ class Source:
         except Refused as error:
             raise Refused(
                 f"{error}: the primary datacenter {name} stores this object, so writing it requires a global token",
-                reason=error.reason,
+                reason="" if error.reason == TOKEN_NOT_FOUND else error.reason,  # it is valid in its own datacenter
                 http_status=error.http_status,
             ) from None
         is_acl_write = isinstance(command, global_writes.AclWrite)

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from node.errors import BadRequest, Busy, NodeError, TimedOut, to_wire
+from node.errors import BadRequest, Busy, NodeError, TimedOut, UnknownMethod, to_wire
 from node.rpc.connection import FrameConnection
 from node.rpc.frames import (
     REQUEST_BYTES_MAX,
@@ -306,7 +306,7 @@ class ServerConnection(FrameConnection):
             work = partial(self._windowed_stream if request.windowed else self._stream, request.call, streaming, call)
         else:
             self._uploads.pop(request.call, None)
-            self._fail(request.call, BadRequest(f"unknown method {request.method!r}: upgrade this server"))
+            self._fail(request.call, UnknownMethod(f"unknown method {request.method!r}: upgrade this server"))
             return
         self._calls[request.call] = self._tasks.spawn(self._guard(request.call, work))
 

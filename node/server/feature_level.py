@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from node.errors import BadRequest, NodeError, Refused
+from node.errors import NodeError, Refused, Unsupported
 from node.protocol.levels import LEVEL_UNSUPPORTED, ServerLevels, check_leader, level_error, needed_by_encoded
 from node.protocol.operator_rpcs import GetFeatureLevel, RaiseFeatureLevel
 from node.protocol.wire import OPERATOR, OperatorRequest, encode
@@ -73,7 +73,7 @@ class FeatureLevel:
                 needed,
                 await self._operator(RaiseFeatureLevel.spec.name, {"level": needed.level, "by": needed.feature}),
             )
-        except BadRequest:  # the leader is older and does not know this RPC
+        except Unsupported:  # the leader is older and does not know this RPC
             raise level_error(needed.feature, _servers_below(await self._query_levels(), needed.level)) from None
 
     # -- older servers ---------------------------------------------------------------------------------------------
@@ -171,7 +171,7 @@ class FeatureLevel:
                 OPERATOR, encode(OperatorRequest(GetFeatureLevel.spec.name)), QUERY_TIMEOUT_S
             )
             return msgspec.msgpack.decode(response, type=int)
-        except BadRequest:
+        except Unsupported:
             return 0
         except NodeError:
             return None

@@ -33,6 +33,7 @@ from node.server.token_secrets import TokenSecrets, auth_method_secret_name
 from raftstate.clock import utc_now
 from raftstate.model.acl import Policy, Role, Token
 from raftstate.model.auth_method import GLOBAL, JWT, KUBERNETES, OIDC, AuthMethod, BindingRule
+from raftstate.model.reason_codes import TOKEN_NOT_FOUND
 from raftstate.state import commands as c
 
 log = logging.getLogger("lictor.acl")
@@ -138,7 +139,7 @@ class Logins:
         secret = request.token
         result = await self._backend.query("acl.token", {"secret_hash": hash_secret(secret)})
         if not secret or result.raw is None:
-            raise Refused(NOT_FOUND, http_status=403)
+            raise Refused(NOT_FOUND, reason=TOKEN_NOT_FOUND, http_status=403)
         row = result.decode(Token)
         if not row.auth_method:
             raise Refused("Permission denied: token wasn't created via login", http_status=403)

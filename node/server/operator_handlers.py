@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from node.ca.sealing import SealError
-from node.errors import BadRequest, NoLeader, Refused, TimedOut, UnknownOutcome, Unreachable
+from node.errors import BadRequest, NoLeader, Refused, TimedOut, UnknownOutcome, Unreachable, Unsupported
 from node.protocol import operator_rpcs as rpcs
 from node.protocol import wire
 from node.protocol.declarations import Params, Retry, V, decode_rpc, spec_of, with_request_id
@@ -77,10 +77,12 @@ class OperatorHandlers:
         self._handlers[kind.spec.name] = lambda params: run(decode_rpc(kind, params))
 
     async def run(self, request: OperatorRequest) -> bytes:
-        """Run an RPC; return its value as MessagePack. Raises BadRequest for an unknown one."""
+        """Run an RPC; return its value as MessagePack. Raises Unsupported for an unknown one."""
         handler = self._handlers.get(request.rpc_name)
         if handler is None:
-            raise BadRequest(f"unknown operator RPC {request.rpc_name!r}; known: {', '.join(sorted(self._handlers))}")
+            raise Unsupported(
+                f"unknown operator RPC {request.rpc_name!r}; known: {', '.join(sorted(self._handlers))}"
+            )
         spec = spec_of(request.rpc_name, request.params)
         if not spec.on_leader:
             try:

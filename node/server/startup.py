@@ -10,7 +10,7 @@ from collections.abc import Callable
 import msgspec
 
 from node.config.settings import ClusterConfig, NodeConfig
-from node.errors import BadRequest, NodeError
+from node.errors import NodeError, Unsupported
 from node.protocol.operator_rpcs import GetRaftStatus
 from node.protocol.wire import OPERATOR, OperatorRequest, decode, encode
 from node.server.bootstrap import (
@@ -171,7 +171,7 @@ class RaftStartup:
                 ),
                 BootstrapStatus,
             )
-        except BadRequest:
+        except Unsupported:
             # Version 0.1.0 does not know this RPC. Such a server always has cluster state.
             body = await connection.call(OPERATOR, encode(OperatorRequest(GetRaftStatus.spec.name)), QUERY_TIMEOUT_S)
             rows = msgspec.msgpack.decode(body)["members"]

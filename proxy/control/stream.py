@@ -22,7 +22,7 @@ from proxy.control.upstream_requests import UpstreamRequests
 from proxy.errors import ProxyError
 from proxy.net.light_aiohttp import aiohttp
 from raftstate.backoff import Backoff
-from raftstate.model.reason_codes import REASON_HEADER, STREAM_IN_USE, TOKEN_UNVERIFIED, reason_code
+from raftstate.model.reason_codes import LEADERLESS, REASON_HEADER, STREAM_IN_USE, TOKEN_UNVERIFIED, reason_code
 from raftstate.model.sidecar import SidecarAck, SidecarUpdate
 from raftstate.model.sidecar_changes import DeltaDecoder
 from raftstate.model.transparent import DnsMessage
@@ -323,10 +323,10 @@ class UpdateStream:
             if response.status == 200:
                 return response
             text = (await response.text()).strip()
-            reason = reason_code(response.headers.get(REASON_HEADER), text)
+            reason = reason_code(response.headers.get(REASON_HEADER), response.status, text)
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             raise StreamError(str(error) or type(error).__name__) from None
-        if "no cluster leader" in text.lower() or response.status in (429, 503):
+        if reason in LEADERLESS or response.status in (429, 503):
             raise AgentNotReady(text)
         raise StreamRejected(text or f"the agent returned status {response.status}", response.status, reason)
 

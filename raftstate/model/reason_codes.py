@@ -1,25 +1,77 @@
-"""Reason codes of the HTTP API's error responses, for clients that act on the cause and must not parse the text."""
+"""Reason codes of errors. Code that acts on an error uses its code, and never its message, which quotes users' names.
+
+Every HTTP error response and every RPC error carries one. ``docs/reference/http-api.md`` describes them.
+"""
 
 from __future__ import annotations
+
+import re
 
 REASON_HEADER = "X-Lictor-Reason"
 OUTCOME_HEADER = "X-Lictor-Outcome"
 """Whether a failed write was applied: ``unknown`` or, for a restore, ``not-applied``."""
 
+BAD_REQUEST = "bad-request"
+NOT_FOUND = "not-found"
+REJECTED = "rejected"
+CONFLICT = "conflict"
+INTERNAL = "internal"
+UNSUPPORTED = "unsupported"
+UNKNOWN_METHOD = "unknown-method"
+UNKNOWN_KIND = "unknown-kind"
+ACLS_DISABLED = "acls-disabled"
+PERMISSION_DENIED = "permission-denied"
+TOKEN_NOT_FOUND = "token-not-found"  # noqa: S105 - not a secret
 TOKEN_UNVERIFIED = "token-unverified"  # noqa: S105 - not a secret
-"""403: no server is reachable to verify the ACL token, which may well be valid."""
-STREAM_IN_USE = "stream-held"
-"""409: another process holds the configuration stream of this sidecar or its instance."""
-PROMOTION_PENDING = "promotion-pending"
-"""409: the promotion is still running; the same request waits for it again."""
+NO_LEADER = "no-leader"
+LOST_QUORUM = "lost-quorum"
+UNREACHABLE = "unreachable"
+STOPPED = "stopped"
+TOO_BUSY = "too-busy"
+TIMEOUT = "timeout"
+UNKNOWN_OUTCOME = "unknown-outcome"
 RETRY_UNSAFE = "retry-unsafe"
-"""500: the outcome of a write that was forwarded to Consul is unknown, and a retry could apply it twice."""
-CODES = frozenset({TOKEN_UNVERIFIED, STREAM_IN_USE, PROMOTION_PENDING, RETRY_UNSAFE})
+UNKNOWN_DATACENTER = "unknown-datacenter"
+DATACENTER_UNREACHABLE = "datacenter-unreachable"
+STREAM_IN_USE = "stream-held"
+PROMOTION_PENDING = "promotion-pending"
 
-_OLDER_TEXTS = {TOKEN_UNVERIFIED: "the token cannot be checked now", STREAM_IN_USE: "stop that process"}
-"""Agents before 0.4.0 send no codes, so their errors are recognized by these texts, which no longer change."""
+LEADERLESS = (NO_LEADER, LOST_QUORUM)
+NO_PATH = (UNKNOWN_DATACENTER, DATACENTER_UNREACHABLE)
+
+_BY_STATUS = {400: BAD_REQUEST, 401: ACLS_DISABLED, 403: PERMISSION_DENIED, 404: NOT_FOUND, 429: TOO_BUSY,
+              501: UNSUPPORTED, 504: TIMEOUT}  # fmt: skip
+_OLDER_MESSAGES = (
+    (DATACENTER_UNREACHABLE, (500,), r"^No path to"),
+    (LOST_QUORUM, (500, 503), r"\d+ servers are down"),
+    (NO_LEADER, (500, 503), r"No cluster leader"),
+    (UNKNOWN_OUTCOME, (500,), r"\boutcome (of .* )?is unknown"),
+    (TIMEOUT, (500,), r"no answer within the deadline"),
+    (UNREACHABLE, (503,), r"no server"),
+    (TOKEN_UNVERIFIED, (403,), r"the token cannot be checked now"),
+    (TOKEN_NOT_FOUND, (403,), r"ACL not found$"),
+    (ACLS_DISABLED, (500,), r"ACL support disabled"),
+    (STREAM_IN_USE, (409,), r"stop that process"),
+    (CONFLICT, (409, 500), r"duplicate intention|intention .*already exists"),
+    (UNKNOWN_KIND, (400, 500), r"invalid config entry kind"),
+    (UNKNOWN_METHOD, (400,), r"^unknown method "),
+    (UNSUPPORTED, (400,), r"^(unknown operator |there is no query |query \S+ has no parameter )"),
+    (UNSUPPORTED, (400, 403, 500), r"UUID must be 36 characters"),  # Consul before 1.9 takes "exact" for an ID
+    (UNSUPPORTED, (400, 500), r"must be enabled|can't find (method|service)|token replication is required"),
+)
+"""Consul and Lictor up to 0.4.0 send few codes or none. Their statuses and messages no longer change."""
 
 
-def reason_code(header: str | None, text: str) -> str:
-    """Return the code of an error response with this header and text; empty if it has none."""
-    return header or next((code for code, words in _OLDER_TEXTS.items() if words in text), "")
+def code_for_status(status: int) -> str:
+    """Return the code of an error that has no more specific one."""
+    return _BY_STATUS.get(status, REJECTED)
+
+
+def reason_code(sent: str | None, status: int, text: str) -> str:
+    """Return the code of a received error: the one that was sent, or else the one that its message stands for."""
+    if sent:
+        return sent
+    for code, statuses, pattern in _OLDER_MESSAGES:
+        if status in statuses and re.search(pattern, text, re.IGNORECASE):
+            return code
+    return code_for_status(status)

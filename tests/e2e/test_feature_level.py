@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from node.errors import BadRequest, Refused
+from node.errors import Refused, Unsupported
 from node.server.feature_level import FeatureLevel
 from raftstate.model.levels import LEVEL
 from raftstate.state import commands as c
@@ -35,7 +35,7 @@ class Older:
 
         async def answer(level: FeatureLevel, params: dict[str, Any]) -> int:
             if level._replica.id in self.names:
-                raise BadRequest("unknown operator verb 'level.known'")
+                raise Unsupported("unknown operator verb 'level.known'")
             return await known(level, params)
 
         monkeypatch.setattr(FeatureLevel, "supported_level", answer)

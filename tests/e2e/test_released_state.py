@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from node.errors import BadRequest
+from node.errors import Unsupported
 from node.server.startup import RaftStartup
 from raftstate.state.commands import KVSet
 from tests.support import archives
@@ -42,7 +42,7 @@ async def test_state_of_version_0_1_0_loads_completely_and_the_cluster_gets_an_i
 
     async def answer_by_version(startup: RaftStartup, params: dict[str, Any]) -> Any:
         if not upgraded:
-            raise BadRequest("unknown operator verb 'raft.standing'")
+            raise Unsupported("unknown operator verb 'raft.standing'")
         return await answer(startup, params)
 
     monkeypatch.setattr(RaftStartup, "bootstrap_status", answer_by_version)

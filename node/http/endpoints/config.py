@@ -33,6 +33,7 @@ from raftstate.model.certificates import CARoots
 from raftstate.model.durations import format_duration
 from raftstate.model.mesh_gateway import GATEWAY_MODES
 from raftstate.model.plan import HTTP_PROTOCOLS, Plan
+from raftstate.model.reason_codes import UNKNOWN_KIND
 from raftstate.model.wire import Wire
 from raftstate.state import commands
 
@@ -62,7 +63,9 @@ def checked_entry(body: dict[str, Any]) -> tuple[str, str, dict[str, Any]]:
 def _validated_kind(request: web.Request) -> str:
     kind = request.match_info["kind"]
     if kind not in KINDS and kind not in UNSUPPORTED_KINDS:  # clients also list kinds that only Consul has
-        raise BadRequest(f"invalid config entry kind: {kind[:80]} (known: {', '.join(sorted(KINDS))})")
+        raise HttpError(
+            400, f"invalid config entry kind: {kind[:80]} (known: {', '.join(sorted(KINDS))})", reason=UNKNOWN_KIND
+        )
     return kind
 
 

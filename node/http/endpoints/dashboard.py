@@ -7,7 +7,7 @@ import contextlib
 from aiohttp import web
 
 from node.diagnosis.gateway_view import GatewayViews
-from node.errors import BadRequest, NoLeader, Refused
+from node.errors import NoLeader, Refused, Unsupported
 from node.http.context import Context
 from node.http.endpoints.mesh_status import RESTRICTED, report_of
 from node.http.errors import HttpError
@@ -25,8 +25,8 @@ from raftstate.model.catalog import ALL_GATEWAYS, KIND_TERMINATING_GATEWAY
 from raftstate.model.external import GatewayLink
 
 EXTERNAL = "external"
-_UNKNOWN_RPC = (BadRequest, Refused)
-"""What an older server returns for an unknown RPC: BadRequest if ACLs are disabled, and Refused otherwise."""
+_UNKNOWN_RPC = (Unsupported, Refused)
+"""What an older server returns for an unknown RPC: Unsupported if ACLs are disabled, and Refused otherwise."""
 
 
 async def history(ctx: Context, request: web.Request) -> web.StreamResponse:

@@ -84,7 +84,7 @@ def _restore_error(error: NodeError, datacenter: str, *, is_sent: bool) -> web.R
     is_inconclusive = isinstance(error, (UnknownOutcome, *_INTERRUPTIONS)) or type(error) is NodeError
     if is_sent and is_inconclusive:
         text = f"the outcome of the restore in datacenter {datacenter} is unknown: {error}"
-        return plain_text(500, text, {OUTCOME_HEADER: "unknown"})
+        return plain_text(500, text, {OUTCOME_HEADER: "unknown"}, reason=UnknownOutcome.reason)
     if isinstance(error, _INTERRUPTIONS):
         error = type(error)(f"the snapshot transfer to datacenter {datacenter} failed: {error}")
     response = node_error(error)

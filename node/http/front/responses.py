@@ -8,6 +8,8 @@ from aiohttp import web
 from aiohttp.helpers import rfc822_formatted_time
 from aiohttp.http import SERVER_SOFTWARE
 
+from raftstate.model.reason_codes import INTERNAL, REASON_HEADER, TIMEOUT
+
 _BODILESS = frozenset({204, 304})
 
 
@@ -69,4 +71,7 @@ def closing_response(status: int, reason: str, text: str) -> bytes:
 def failure(status: int) -> web.Response:
     """Return the response to a request whose handler failed."""
     reason = "504 Gateway Timeout" if status == 504 else "500 Internal Server Error"
-    return web.Response(status=status, text=f"{reason}: see the agent's log", content_type="text/plain")
+    headers = {REASON_HEADER: TIMEOUT if status == 504 else INTERNAL}
+    return web.Response(
+        status=status, text=f"{reason}: see the agent's log", headers=headers, content_type="text/plain"
+    )

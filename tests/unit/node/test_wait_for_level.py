@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from node.errors import BadRequest, NoLeader, Refused, from_wire, to_wire
+from node.errors import NoLeader, Refused, Unsupported, from_wire, to_wire
 from node.protocol.levels import level_error, wait_for_level
 from raftstate.model.levels import RequiredLevel
 
@@ -31,7 +31,7 @@ class Servers:
         ([level_error("it", {"server-2": 1, "server-3": None})], 1),
         ([level_error("an entry that runs an older release", {"server-3": None})], 2),
         ([Refused("server-3 does not answer", reason="level", http_status=409)], 1),  # from a 0.3.0 leader
-        ([BadRequest("unknown RPC")], 1),
+        ([Unsupported("unknown RPC")], 1),
     ],
 )
 async def test_it_waits_only_while_the_level_may_still_be_raised(errors, calls, monkeypatch) -> None:

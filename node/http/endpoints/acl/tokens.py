@@ -45,6 +45,7 @@ from raftstate.clock import utc_now
 from raftstate.model.acl import ANONYMOUS_ID, MANAGEMENT_ID, Bootstrap, Grants, Policy, Role, Token, expired
 from raftstate.model.durations import input_duration_s
 from raftstate.model.input_warnings import warn
+from raftstate.model.reason_codes import TOKEN_NOT_FOUND
 from raftstate.model.wire import Wire
 from raftstate.state import commands as c
 
@@ -170,7 +171,7 @@ async def _token(ctx: Context, accessor_id: str) -> Token:
 def _require_unexpired(row: Token | None, headers: dict[str, str] | None = None) -> Token:
     """Return the token if it exists and has not expired. Otherwise raise HttpError with these headers."""
     if row is None or (row.expiration_time and expired(row.expiration_time, utc_now())):
-        raise HttpError(403, NOT_FOUND, headers)  # Consul's status and text
+        raise HttpError(403, NOT_FOUND, headers, reason=TOKEN_NOT_FOUND)  # Consul's status and text
     return row
 
 

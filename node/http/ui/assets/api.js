@@ -19,9 +19,10 @@ const LARGE_INTEGER = /[:,[]\s*\d{16}/;
 
 /** An error response from the API. `status` is 0 if there was no response. */
 export class ApiError extends Error {
-  constructor(status, text) {
+  constructor(status, text, reason = "") {
     super(text);
     this.status = status;
+    this.reason = reason;
   }
 }
 
@@ -104,7 +105,7 @@ export function setQuorumLost(lost) {
 
 /** Whether an error means that there is no leader. If so, record it, unless the status has already given a reason. */
 function recordIfLeaderless(error) {
-  const isLeaderless = error.status >= 500 && NO_LEADER.test(error.message);
+  const isLeaderless = ["no-leader", "lost-quorum"].includes(error.reason);
   if (isLeaderless && !quorum.lost) setQuorumLost(error.message.replace(NO_LEADER, "the servers have no leader: "));
   return isLeaderless;
 }
@@ -144,18 +145,18 @@ async function fetchWithToken(method, url, { signal, body, quiet, missing }) {
     if (!outdated) recordAclHeaders(response);
     if (response.ok || (missing && response.status === 404)) return response;
     const text = (await response.text()).trim() || response.statusText || `Status ${response.status}`;
+    const reason = response.headers.get("X-Lictor-Reason") ?? "";
     if (response.status === 403 && !quiet) {
       if (secret !== token.get()) continue; // the token has changed since
-      // A valid local token is unknown to the primary datacenter, which rejects its writes to shared objects.
-      const isRevoked = secret && text.includes("ACL not found") && !text.includes("requires a global token");
+      const isRevoked = secret && reason === "token-not-found";
       if (isRevoked && !selected) token.set(""); // a token that another datacenter rejects may be valid in this one
-      if (isRevoked || (!secret && /permission|token|acl/i.test(text))) {
+      if (isRevoked || (!secret && reason !== "cross-site")) {
         const rejection = selected ? `Your token is not valid in datacenter ${selected}. Use a global token, or one of that datacenter.` : "Your token has expired or was deleted.";
         pendingPrompt ??= promptForToken(isRevoked ? rejection : `API error: ${text}`, method !== "GET").finally(() => (pendingPrompt = null));
         if (await pendingPrompt) continue;
       }
     }
-    throw new ApiError(response.status, text);
+    throw new ApiError(response.status, text, reason);
   }
 }
 
@@ -204,7 +205,7 @@ export async function follow(url, onData, signal, { everyS = 3, block = true, mi
       if (signal.aborted) return;
       if (attempt.signal.aborted) continue;
       const next = block ? Number(response.headers.get("X-Consul-Index") ?? 0) : 0;
-      setConnectionError(url, "");
+      setConnectionError(url, null);
       if (!index || next !== index) onData(data);
       index = next < index ? 0 : next;
       backoffMs = DELAY_MS;
@@ -215,7 +216,7 @@ export async function follow(url, onData, signal, { everyS = 3, block = true, mi
       if (attempt.signal.aborted && !timedOut) continue;
       if (!(error instanceof ApiError)) throw error;
       if (error.status >= 400 && error.status < 500 && error.status !== 429) throw error;
-      setConnectionError(url, recordIfLeaderless(error) ? "" : error.message);
+      setConnectionError(url, recordIfLeaderless(error) ? null : error);
       index = 0;
       await sleep(backoffMs, signal);
       backoffMs = Math.min(backoffMs * 2, BACKOFF_MS_MAX);
@@ -225,17 +226,17 @@ export async function follow(url, onData, signal, { everyS = 3, block = true, mi
       events.removeEventListener("token", restart);
       events.removeEventListener("quorum", readStale);
       document.removeEventListener("visibilitychange", stopIfHidden);
-      if (signal.aborted) setConnectionError(url, "");
+      if (signal.aborted) setConnectionError(url, null);
     }
   }
 }
 
 const connectionErrors = new Map();
 function setConnectionError(url, problem) {
-  if ((connectionErrors.get(url) ?? "") === problem) return;
+  if (connectionErrors.get(url)?.message === problem?.message) return;
   if (problem) connectionErrors.set(url, problem);
   else connectionErrors.delete(url);
-  events.dispatchEvent(new CustomEvent("state", { detail: [...connectionErrors.values()][0] ?? "" }));
+  events.dispatchEvent(new CustomEvent("state", { detail: [...connectionErrors.values()][0] ?? null }));
 }
 
 function whenVisible(signal) {

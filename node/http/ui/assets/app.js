@@ -181,8 +181,9 @@ setTheme(localStorage.getItem("lictor-theme") in THEMES ? localStorage.getItem("
 // Connection and access
 
 let isUnreachable = false;
-events.addEventListener("state", ({ detail }) => {
-  isUnreachable = detail.startsWith("No path to datacenter");
+events.addEventListener("state", ({ detail: error }) => {
+  const detail = error?.message ?? "";
+  isUnreachable = ["unknown-datacenter", "datacenter-unreachable"].includes(error?.reason) && Boolean(selected);
   const [heading, text] = isUnreachable
     ? [`Datacenter ${selected} is unreachable. `, `Changes will fail, and any data shown is stale. ${detail}.`]
     : ["Not connected. ", detail];

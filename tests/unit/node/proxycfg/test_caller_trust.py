@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from node.backend import ViewEvent
-from node.errors import BadRequest
+from node.errors import Unsupported
 from node.reads import live_views
 from proxy.config.configuration import Configuration
 from proxy.config.external import ExternalServiceConfiguration
@@ -178,7 +178,7 @@ async def test_sidecars_work_without_trust_until_the_servers_are_upgraded(
 
         def older(name: str, params: Mapping[str, Any] | None = None) -> AsyncIterator[ViewEvent]:
             if name == "gateway.trust":
-                raise BadRequest(f"unknown query {name!r}")
+                raise Unsupported(f"unknown query {name!r}")
             return subscribe(name, params)
 
         monkeypatch.setattr(node.backend, "subscribe", older)

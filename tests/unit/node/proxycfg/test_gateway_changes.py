@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from node.backend import ViewEvent
-from node.errors import BadRequest
+from node.errors import Unsupported
 from node.http.certificate_keys import with_sealed_keys
 from node.proxycfg.cache.files import CacheFiles
 from node.reads import live_views
@@ -211,7 +211,7 @@ async def test_an_agent_follows_servers_of_the_last_release_until_they_are_upgra
 
         def older(name: str, params: Mapping[str, Any] | None = None) -> AsyncIterator[ViewEvent]:
             if name == "gateway.plan":
-                raise BadRequest(f"unknown query {name!r}")
+                raise Unsupported(f"unknown query {name!r}")
             return subscribe(name, params)
 
         async with streaming(node, "api-gateway") as stream:
