@@ -8,7 +8,6 @@ from contextlib import AbstractAsyncContextManager, aclosing
 from functools import cached_property
 from typing import TYPE_CHECKING
 
-from node.backend import Backend
 from node.errors import NoPath, PkiError
 from node.links.local_cluster import LocalCluster, PrimaryRole
 from node.protocol import wire
@@ -51,12 +50,9 @@ class _ServerRoute:
 class Federation:
     """Federation on one server."""
 
-    role: PrimaryRole
-    """Set before `start`. Replication is built on the links, so it is created later."""
-
-    def __init__(self, local: LocalCluster, joining: Methods, to_peer: PeerRoute) -> None:
+    def __init__(self, local: LocalCluster, joining: Methods, to_peer: PeerRoute, role: PrimaryRole) -> None:
         """``joining``: the methods for callers without a certificate."""
-        self.local, self._route = local, _ServerRoute(lambda: self._links, to_peer)
+        self.local, self._role, self._route = local, role, _ServerRoute(lambda: self._links, to_peer)
         self._link_methods, self._tasks = Methods(), Tasks("federation")
         self._started_links: Links | None = None
         self._on_linked: list[Callable[[], None]] = []
@@ -86,8 +82,8 @@ class Federation:
         self._is_stopped = True
         self._unsubscribe()
         await self._tasks.close()
-        if "_backends" in vars(self):
-            await self._backends.close()
+        if "backends" in vars(self):
+            await self.backends.close()
         if self._started_links is not None:
             await self._started_links.close()
 
@@ -114,7 +110,8 @@ class Federation:
         return self._started_links
 
     @cached_property
-    def _backends(self) -> RemoteBackends:
+    def backends(self) -> RemoteBackends:
+        """The backends of other datacenters and of peers."""
         from node.links.backend import RemoteBackends
 
         return RemoteBackends(self._route, self.local.backend.at)
@@ -123,13 +120,13 @@ class Federation:
     def _relay(self) -> Relay:
         from node.links.relay import Relay
 
-        return Relay(self._route, self._backends)
+        return Relay(self._route, self.backends)
 
     @cached_property
     def _joins(self) -> WanJoin:
         from node.federation.wan_join import WanJoin
 
-        return WanJoin(self.local, self._links, self.role)
+        return WanJoin(self.local, self._links, self._role)
 
     async def _hello(self, call: Call) -> bytes:
         return await self._joins.hello(call)
@@ -146,14 +143,6 @@ class Federation:
                 yield item
 
     # -- for the rest of the server ----------------------------------------------------------------------------------
-
-    def backend(self, datacenter: str) -> Backend:
-        """Return the backend of another datacenter."""
-        return self._backends.get(datacenter)
-
-    def peer_backend(self, name: str) -> Backend:
-        """Return the backend of a peer, which shares the machinery of remote calls."""
-        return self._backends.peer(name)
 
     def add_method(self, name: str, method: Unary) -> None:
         """Add a method that only the servers of federated datacenters can call. No ACL token is checked."""

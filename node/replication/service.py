@@ -20,7 +20,7 @@ from node.protocol.declarations import call_operator
 from node.protocol.wire import ApplyReply
 from node.replication import messages
 from node.replication.links import Links
-from node.replication.local import LocalDatacenter, ServerBackend
+from node.replication.local import LocalDatacenter
 from node.replication.progress import POLL_WAIT_S, Progress
 from node.replication.sealing import Sealing
 from node.tasks import Tasks, wait_for_event
@@ -53,13 +53,13 @@ class Replication:
     def __init__(
         self,
         config: ClusterConfig,
-        backend: ServerBackend,
+        local: LocalDatacenter,
         links: Links,
         sealing: Sealing,
         tokens: TokenResolver | None,
         write_as_leader: Callable[[Command], Awaitable[ApplyReply]],
     ) -> None:
-        self.local = LocalDatacenter(config, backend)
+        self.local, replica = local, local.backend.replica
         self._links, self._sealing, self._tokens, self._write_as_leader = links, sealing, tokens, write_as_leader
         self._command_bytes_max = config.limits.command_bytes_max
         self._progress = Progress()
@@ -70,8 +70,8 @@ class Replication:
         """The primary's rank and the store that the leader's tasks were started for. A restore replaces the store."""
         self._tasks = Tasks("replication")
         self._wake = asyncio.Event()
-        backend.replica.on_leader(lambda leader: self._wake.set())
-        backend.replica.watches.listen((STATE,), self._wake.set)
+        replica.on_leader(lambda leader: self._wake.set())
+        replica.watches.listen((STATE,), self._wake.set)
         links.serve(messages.CHANGES, self._serve_changes)
         links.serve(messages.WRITE, self._serve_write)
         links.serve(messages.ANNOUNCE, self._on_announcement)

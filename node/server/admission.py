@@ -44,13 +44,11 @@ def needs_admission(name: str) -> bool:
 class Admission:
     """Validates writes on the leader, one at a time."""
 
-    def __init__(self, store: Callable[[], Store]) -> None:
-        self._store = store
+    def __init__(self, store: Callable[[], Store], keys: KeyAdmission) -> None:
+        self._store, self._keys = store, keys
         self._entry_write_lock = asyncio.Lock()
         self._compiler = ListenerCompiler()
         """Used only in the validation thread. The store's own compiler belongs to the event loop."""
-        self.keys: KeyAdmission | None = None
-        """Set once the server has its cluster key, which is before it accepts any write."""
 
     def lock_for(self, command: msgspec.Raw) -> AbstractAsyncContextManager[Any]:
         """Return the lock to hold from a command's admission until it is applied. Entries are checked against the
@@ -65,7 +63,7 @@ class Admission:
             return encoded  # the state machine reports what is malformed
         if (check := _LimitCheck(self._store(), command, self._compiler)).is_needed:
             await VALIDATION.run(check.run)
-        admitted = command if self.keys is None else await self.keys.admit(command)
+        admitted = await self._keys.admit(command)
         return encoded if admitted == command else msgspec.Raw(to_msgpack(admitted))
 
 

@@ -31,6 +31,7 @@ from raftstate.errors import RaftError
 
 if TYPE_CHECKING:
     from node.ca.authority import MeshCa
+    from node.links.backend import RemoteBackends
     from node.server.operator_handlers import OperatorHandlers
     from raftstate.replica.replica import Replica
     from raftstate.state.commands import Command
@@ -42,16 +43,23 @@ CATCH_UP_TIMEOUT_S = 2.0
 class ServerBackend:
     """Backend of a server. Reads on this node are monotonic, and reflect its own earlier writes."""
 
-    def __init__(self, replica: Replica, route: LeaderRoute, *, node: str, datacenter: str) -> None:
+    def __init__(
+        self,
+        replica: Replica,
+        route: LeaderRoute,
+        reads: StoreReads,
+        writes: ServerWrites,
+        authority: MeshCa,
+        handlers: OperatorHandlers,
+        *,
+        remote: Callable[[], RemoteBackends],
+        node: str,
+        datacenter: str,
+    ) -> None:
+        """``remote`` returns the backends of other clusters, which are loaded on first use."""
+        self.replica, self.route, self.reads, self.writes, self.node = replica, route, reads, writes, node
+        self.authority, self.handlers, self._remote = authority, handlers, remote
         self._datacenter = datacenter.lower()
-        self.remote_peer: Callable[[str], Backend] | None = None
-        self.remote: Callable[[str], Backend] | None = None
-        """Returns the backend of another datacenter."""
-        self.replica, self.route, self.node = replica, route, node
-        self.reads = StoreReads(replica.machine, replica.watches, lambda: replica.applied_index)
-        self.authority: MeshCa | None = None
-        self.handlers: OperatorHandlers | None = None
-        self.writes = ServerWrites(replica, route)
         self._read_index = 0
         """The highest index that other servers have returned for this server's reads."""
 
@@ -62,13 +70,11 @@ class ServerBackend:
 
     def at(self, datacenter: str) -> Backend:
         """See Backend.at."""
-        assert self.remote is not None, "federation is set when the server starts"
-        return self if datacenter.lower() in ("", self._datacenter) else self.remote(datacenter)
+        return self if datacenter.lower() in ("", self._datacenter) else self._remote().get(datacenter)
 
     def peer(self, name: str) -> Backend:
         """See Backend.peer."""
-        assert self.remote_peer is not None, "peering is set when the server starts"
-        return self.remote_peer(name)
+        return self._remote().peer(name)
 
     def _min_read_index(self, query: str) -> int:
         """Return the index that this server must have applied, so that stale reads never go back in time."""
@@ -197,7 +203,6 @@ class ServerBackend:
         async def run_locally(remaining_s: float) -> bytes:
             await self.replica.reads.barrier("default", remaining_s)
             await self._await_registration(request)
-            assert self.authority is not None, "the CA is set when the server starts"
             chain = self.authority.sign(
                 request.csr_pem, service=request.service, instance=request.instance, node=request.node
             )
@@ -223,17 +228,14 @@ class ServerBackend:
 
     async def operator(self, rpc_name: str, params: Mapping[str, Any] | None = None) -> Any:
         """See Backend.operator."""
-        assert self.handlers is not None, "the handlers are set when the server starts"
         body = await self.handlers.run(OperatorRequest(rpc_name, dict(params or {})))
         return msgspec.msgpack.decode(body)
 
     async def snapshot_save(self) -> AsyncIterator[bytes]:
         """See Backend.snapshot_save."""
-        assert self.handlers is not None, "the handlers are set when the server starts"
         async for chunk in self.handlers.snapshot_save(forwarded=False):
             yield chunk
 
     async def snapshot_restore(self, chunks: AsyncIterator[bytes], *, foreign: bool = False) -> None:
         """See Backend.snapshot_restore."""
-        assert self.handlers is not None, "the handlers are set when the server starts"
         await self.handlers.snapshot_restore(chunks, forwarded=False, foreign=foreign)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -20,7 +19,6 @@ from node.peering.server import PeeringService
 from node.protocol.external_rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
 from node.protocol.operator_rpcs import (
     CreateJoinToken,
-    GetFeatureLevel,
     GetFederation,
     GetRotationStatus,
     JoinWan,
@@ -29,7 +27,6 @@ from node.protocol.operator_rpcs import (
     LoginUrl,
     Logout,
     OpenSecrets,
-    RaiseFeatureLevel,
     RemoveDatacenter,
     RotateNodeCa,
     WriteAcl,
@@ -50,13 +47,13 @@ from node.protocol.reports import (
 )
 from node.protocol.wire import OPERATOR
 from node.replication.links import Links
+from node.replication.local import LocalDatacenter
 from node.replication.sealing import Sealing
 from node.replication.service import Replication
 from node.server.acl_writes import AclWrites
 from node.server.agent_reports import TokenRequirement
 from node.server.backend import ServerBackend
 from node.server.external_checks import ExternalChecks
-from node.server.feature_level import FeatureLevel
 from node.server.gateway_keys import GatewayKeys
 from node.server.known_nodes import KnownNodes
 from node.server.leader_duties import LeaderDuties
@@ -81,6 +78,11 @@ class ServerCore:
     nodes: KnownNodes
     backend: ServerBackend
     handlers: OperatorHandlers
+    datacenter: LocalDatacenter
+
+    def is_secondary(self) -> bool:
+        """Whether this datacenter replicates global objects from another one."""
+        return self.datacenter.state.is_secondary
 
     async def apply_acl_write(self, command: Command, *, request_id: str | None = None) -> Applied:
         """Apply a write that may change ACLs; see `node.server.lockout`."""
@@ -90,16 +92,6 @@ class ServerCore:
         """Read this server's state, as builtins, without waiting."""
         result = self.backend.reads.query(query, params)
         return msgspec.to_builtins(result.value, builtin_types=(bytes,))
-
-
-def make_feature_level(core: ServerCore) -> FeatureLevel:
-    """Return the feature level, and make writes and restores check it."""
-    level = core.handlers.level = core.backend.writes.level = FeatureLevel(
-        core.replica, core.peers, core.backend.apply, core.backend.operator
-    )
-    core.handlers.add(GetFeatureLevel, level.supported_level)
-    core.handlers.add(RaiseFeatureLevel, level.reach)
-    return level
 
 
 def make_mesh(core: ServerCore) -> MeshTraffic:
@@ -137,13 +129,13 @@ def make_external_checks(core: ServerCore) -> ExternalChecks:
 
 
 def make_access(
-    core: ServerCore, secrets: TokenSecrets, tokens: TokenResolver, is_secondary: Callable[[], bool]
+    core: ServerCore, secrets: TokenSecrets, tokens: TokenResolver
 ) -> tuple[RpcAuthorizer, TokenRequirement]:
     """Add the RPCs for ACL writes and logins. Return the authorizer for agents' calls, and its token requirement."""
     from node.server.logins import Logins  # imported late: JWT verification takes 1 MiB
 
     config, apply = core.config, core.backend.apply
-    logins = Logins(core.backend, secrets, config.datacenter, is_secondary)
+    logins = Logins(core.backend, secrets, config.datacenter, core.is_secondary)
     writes = AclWrites(core.apply_acl_write, tokens, secrets, core.node.data_dir, core.query_locally, logins.check)
     core.handlers.add(WriteAcl, writes.run)
     core.handlers.add(OpenSecrets, writes.secrets)
@@ -210,9 +202,8 @@ def make_peering(core: ServerCore, local: LocalCluster, certificates: NodeCertif
 def make_federation(
     core: ServerCore, local: LocalCluster, certificates: NodeCertificates, peering: PeeringService
 ) -> Federation:
-    """Return the WAN federation, and route the backend's remote calls through it."""
-    federation = Federation(local, certificates.joining, peering.connection)
-    core.backend.remote, core.backend.remote_peer = federation.backend, federation.peer_backend
+    """Return the WAN federation."""
+    federation = Federation(local, certificates.joining, peering.connection, core.datacenter)
     core.handlers.add(GetFederation, federation.status)
     core.handlers.add(JoinWan, federation.join)
     core.handlers.add(RemoveDatacenter, federation.remove)
@@ -222,11 +213,8 @@ def make_federation(
 def make_replication(
     core: ServerCore, federation: Federation, duties: LeaderDuties, sealing: Sealing, tokens: TokenResolver | None
 ) -> Replication:
-    """Return the replication from the primary datacenter, and forward writes to it."""
-    links = Links(federation)
-    replication = Replication(core.config, core.backend, links, sealing, tokens, duties.write)
-    federation.role = replication.local
-    core.backend.writes.forwarder_for = replication.forwarder_for
+    """Return the replication from the primary datacenter."""
+    replication = Replication(core.config, core.datacenter, Links(federation), sealing, tokens, duties.write)
     core.handlers.add(GetReplicationStatus, replication.get_status)
     core.handlers.add(GetLeaderReplicationStatus, replication.get_leader_status)
     core.handlers.add(StartReplication, replication.start)

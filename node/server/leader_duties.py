@@ -63,9 +63,14 @@ class LeaderDuties:
         liveness: Liveness,
         *,
         require_agreed_clock: Callable[[], Awaitable[None]],
+        is_secondary: Callable[[], bool],
         first_token: Token | None = None,
     ) -> None:
-        """``first_token``: the token to create if there is no ACL token yet."""
+        """``first_token``: the token to create if there is no ACL token yet.
+
+        ``is_secondary``: whether another datacenter creates and deletes the global tokens.
+        """
+        self._is_secondary = is_secondary
         self._backend, self._replica, self._authority, self._liveness = backend, replica, authority, liveness
         self._first_token, self._require_agreed_clock = first_token, require_agreed_clock
         self.node_ttl_s = liveness.node_ttl_s
@@ -81,11 +86,8 @@ class LeaderDuties:
         self._wake = asyncio.Event()
         self._status_pending: set[str] = set()
         self.leading = False
-        self.is_secondary: Callable[[], bool] = lambda: False
-        """Whether global tokens are replicated from another datacenter, which then creates and deletes them."""
         self._ticked_at = 0.0
         replica.on_leader(lambda leader: self._wake.set())
-        backend.writes.on_session_renewed = self._session_renewed
 
     def start(self) -> None:
         """Start waiting for leadership."""
@@ -168,7 +170,7 @@ class LeaderDuties:
     async def _establish_leadership(self) -> None:
         await self._replica.reads.barrier("consistent", PROPOSE_TIMEOUT_S)
         await self._authority.ensure_root()
-        if self._first_token is not None and not self._store.acl_bootstrap.rows and not self.is_secondary():
+        if self._first_token is not None and not self._store.acl_bootstrap.rows and not self._is_secondary():
             await self._propose(BootstrapACL(self._first_token))
         now = asyncio.get_running_loop().time()
         self._monitored.invalidate()
@@ -239,7 +241,8 @@ class LeaderDuties:
 
     # -- sessions ----------------------------------------------------------------------------------------------------
 
-    def _session_renewed(self, session: Any) -> None:
+    def session_renewed(self, session: Any) -> None:
+        """Restart the deadline of a session that a write has renewed."""
         if not self.leading or session is None:
             return
         row = self._store.sessions.rows.get(session["ID"] if isinstance(session, dict) else session)
@@ -271,7 +274,7 @@ class LeaderDuties:
 
     async def _delete_expired_tokens(self) -> None:
         """Delete expired tokens. Each node already rejects them after their expiry, using its own clock."""
-        now, is_secondary = utc_now(), self.is_secondary()
+        now, is_secondary = utc_now(), self._is_secondary()
         rows = [row for row in self._store.tokens.rows.values() if row.local or not is_secondary]
         for row in [item for item in rows if item.expiration_time and expired(item.expiration_time, now)]:
             log.info("acl: deleting token %s, which expired at %s", row.accessor_id, row.expiration_time)

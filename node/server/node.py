@@ -1,11 +1,14 @@
 """Assembles a server, in startup order: disk, replica, RPC port, backend, leader duties."""
 
+# A lambda defers the lookup of a part that is created later.
+# ruff: noqa: PLW0108
+
 from __future__ import annotations
 
 import asyncio
 import hashlib
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any
 
@@ -19,23 +22,29 @@ from node.links.local_cluster import LocalCluster
 from node.protocol.access_settings import access_defaults
 from node.protocol.operator_rpcs import (
     ExecuteQuery,
+    GetFeatureLevel,
     OpenKeys,
+    RaiseFeatureLevel,
     RenewAcmeCertificate,
     SealKey,
     ShareLimits,
     WriteBatch,
 )
 from node.protocol.wire import CERTIFICATE, CertificateReply, Heartbeat
+from node.reads.store_reads import StoreReads
+from node.replication.local import LocalDatacenter
 from node.replication.sealing import Sealing
 from node.rpc.listener import JoinEndpoint, LinkEndpoint, Listener
 from node.rpc.simulated_partitions import FaultFilter
 from node.server import components, periodic
+from node.server.admission import Admission
 from node.server.agent_reports import REPORT_INTERVAL_S, AgentReports, TokenRequirement
 from node.server.backend import ServerBackend
 from node.server.batch_writes import BatchWrites
 from node.server.bootstrap import GetBootstrapStatus
 from node.server.clock_check import require_agreed_clock
 from node.server.cluster_metadata import assign_cluster_id, keep_address_current
+from node.server.feature_level import FeatureLevel
 from node.server.forced_recovery import read_recovery
 from node.server.gateway_keys import GatewayKeys
 from node.server.key_admission import KeyAdmission
@@ -54,6 +63,7 @@ from node.server.rpc_methods import ServerRpc
 from node.server.startup import RaftStartup
 from node.server.token_secrets import TokenSecrets
 from node.server.wan_port import WanPort
+from node.server.writes import ServerWrites
 from node.tasks import Tasks
 from node.tls.contexts import (
     ALPN_RPC,
@@ -68,7 +78,7 @@ from node.tls.contexts import (
     server_context,
 )
 from node.tls.expiry import read_certificates
-from node.tls.node_warnings import NodeWarnings
+from node.tls.node_warnings import HostClock, NodeWarnings
 from node.tls.renewal import CertificateRenewal
 from raftstate.errors import RaftError
 from raftstate.model.levels import RAFT_PROTOCOLS, negotiated_level
@@ -87,6 +97,7 @@ log = logging.getLogger("lictor.server")
 
 QUIET_TTLS = 3
 """If no older agent sends a heartbeat for this many ``node_ttl`` periods, all count as upgraded."""
+Job = Callable[[], Coroutine[Any, Any, None]]
 
 
 class ServerNode:
@@ -143,74 +154,8 @@ class ServerNode:
         )
         self.nodes = KnownNodes(self.replica, config.liveness)
         startup = RaftStartup(cluster, member, self.replica, self.peers, marker=rejoin, on_failure=self._on_failure)
-        route = LeaderRoute(self.replica, self.peers, unreachable=self.transport.unreachable)
-        self.backend = ServerBackend(self.replica, route, node=node.name, datacenter=config.datacenter)
-        self.backend.authority = authority = self._make_ca(cluster_key)
-        self._trust_follower = TrustFollower(self.replica, self.backend, self.config.datacenter)
-        self.backend.handlers = handlers = OperatorHandlers(
-            self.replica,
-            route,
-            authority,
-            self.faults,
-            health=lambda: self.nodes.health(self.duties.stable_since()),
-            autopilot=self.nodes.autopilot_settings,
-            names=self.nodes.server_names,
-        )
-        handlers.add(GetBootstrapStatus, startup.bootstrap_status)
-        core = components.ServerCore(config, node, self.replica, self.peers, self.nodes, self.backend, handlers)
-        self.level = components.make_feature_level(core)
-        self.mesh = components.make_mesh(core)
-        secrets = TokenSecrets(cluster_key)
-        tokens = create_token_resolver(config, self.backend) if config.acl_enabled else None
-        handlers.add(WriteBatch, BatchWrites(core.apply_acl_write, tokens, core.query_locally).run)
-        self._queries = QueryExecutor(config, self.backend, tokens, secrets)
-        handlers.add(ExecuteQuery, self._queries.execute)
-        access = None
-        if tokens is not None:
-            access, self.tokens_required = components.make_access(core, secrets, tokens, self._is_secondary)
-        keys = GatewayKeys(lambda: self.nodes.store, secrets)
-        self.backend.writes.admission.keys = KeyAdmission(lambda: self.nodes.store, keys)
-        handlers.add(SealKey, keys.seal)
-        handlers.add(OpenKeys, keys.open)
-        handlers.add(ShareLimits, SharedLimits().run)
-        self.duties = LeaderDuties(
-            self.backend,
-            self.replica,
-            authority,
-            config.liveness,
-            require_agreed_clock=partial(require_agreed_clock, self.replica, self.peers),
-            first_token=initial_management_token(config, secrets.seal),
-        )
-        orders = components.make_acme_orders(core, self.duties, secrets, keys)
-        handlers.add(RenewAcmeCertificate, orders.renew)
-        self.certificates = components.make_certificates(core, cluster_key, self._shared_key)
-        self.renewal = CertificateRenewal(
-            files,
-            id,
-            self._renew,
-            self._use_renewed_certificate,
-            datacenter=config.datacenter,
-            spread_s=config.liveness.node_ttl_s,
-        )
-        self.reports = AgentReports(
-            QUIET_TTLS * max(config.liveness.node_ttl_s, REPORT_INTERVAL_S), self.certificates.trust
-        )
-        self.rpc = ServerRpc(self.backend, handlers, self.duties, self.reports, access)
-        self.rpc.methods.add(CERTIFICATE, self.certificates.renew)
-        self.external = components.make_external_checks(core)
-        self.rpc.external = self.external.version
-        self.rpc.access_defaults = access_defaults(config, is_server=True)
-        self.rpc.clock.node = node.name
-        self.node_warnings = NodeWarnings(self.renewal, self.rpc.clock)
-        local = self._make_local_cluster(cluster_key, tokens)
-        self.peering = components.make_peering(core, local, self.certificates)
-        self.federation = components.make_federation(core, local, self.certificates, self.peering)
-        self.replication = components.make_replication(
-            core, self.federation, self.duties, Sealing(secrets, keys), tokens
-        )
-        self.duties.is_secondary = self._is_secondary
+        jobs = self._make_services(startup, cluster_key)
         self.listener = self._make_listener()
-        self.rpc.is_overloaded = lambda: self.listener.is_overloaded
         try:
             await self.listener.start(node.bind_address, node.rpc_port, node.second_bind_address)
         except OSError:
@@ -233,7 +178,6 @@ class ServerNode:
             periodic.send_heartbeats(partial(self._record_own_heartbeat, own_id), config.liveness.heartbeat_s),
             periodic.keep_peers_connected(self.peers, self.nodes),
             periodic.collect_garbage(self.replica),
-            apply_leaf_ttl(authority, config.leaf_ttl_s, node.data_dir),
             periodic.track_rollouts(
                 self.replica,
                 self.duties,
@@ -246,12 +190,10 @@ class ServerNode:
             ),
             self.renewal.run(),
             startup.complete(),
-            keep_address_current(member, self.replica, handlers),
             assign_cluster_id(self.replica, self.peers),
             self.level.keep_current(self.transport.drop_rejected),
-            orders.run(),
             self.replication.run(),
-            KeyRepair(lambda: self.nodes.store, self.backend.apply, keys).run(self._has_caught_up),
+            *(job() for job in jobs),
         ):
             self._tasks.spawn(work)
         self._running = True
@@ -297,27 +239,139 @@ class ServerNode:
         replica.announcements.on_cluster_id = self._use_cluster_id
         return replica
 
-    def _make_ca(self, cluster_key: bytes) -> MeshCa:
-        return MeshCa(
-            datacenter=self.config.datacenter,
-            trust_domain=self.config.trust_domain,
-            cluster_key=cluster_key,
-            leaf_ttl_s=self.config.leaf_ttl_s,
-            run_query=self.backend.reads.run_any_query,
-            instance_of=lambda host, instance: self.nodes.store.services.rows.get((host, instance)),
-            apply=self.backend.apply,
-            require_agreed_clock=partial(require_agreed_clock, self.replica, self.peers),
-            domains=(self.config.dns_domain, self.config.dns.alt_domain),
+    def _make_core(self, cluster_key: bytes, keys: GatewayKeys) -> components.ServerCore:
+        """Create the backend and its parts. The lambdas are calls back up, to what is built on them."""
+        config, replica = self.config, self.replica
+        route = LeaderRoute(replica, self.peers, unreachable=self.transport.unreachable)
+        reads = StoreReads(replica.machine, replica.watches, lambda: replica.applied_index)
+        self.level = FeatureLevel(
+            replica,
+            self.peers,
+            lambda command: self.backend.apply(command),
+            lambda name, params: self.backend.operator(name, params),
         )
+        writes = ServerWrites(
+            replica,
+            route,
+            self.level,
+            Admission(lambda: self.nodes.store, KeyAdmission(lambda: self.nodes.store, keys)),
+            forwarder_for=lambda command_name: self.replication.forwarder_for(command_name),
+            on_session_renewed=lambda session: self.duties.session_renewed(session),
+        )
+        authority = MeshCa(
+            datacenter=config.datacenter,
+            trust_domain=config.trust_domain,
+            cluster_key=cluster_key,
+            leaf_ttl_s=config.leaf_ttl_s,
+            run_query=reads.run_any_query,
+            instance_of=lambda host, instance: self.nodes.store.services.rows.get((host, instance)),
+            apply=writes.apply,
+            require_agreed_clock=partial(require_agreed_clock, replica, self.peers),
+            domains=(config.dns_domain, config.dns.alt_domain),
+        )
+        handlers = OperatorHandlers(
+            replica,
+            route,
+            authority,
+            self.faults,
+            self.level,
+            health=lambda: self.nodes.health(self.duties.stable_since()),
+            autopilot=self.nodes.autopilot_settings,
+            names=self.nodes.server_names,
+        )
+        handlers.add(GetFeatureLevel, self.level.supported_level)
+        handlers.add(RaiseFeatureLevel, self.level.reach)
+        self.backend = ServerBackend(
+            replica,
+            route,
+            reads,
+            writes,
+            authority,
+            handlers,
+            remote=lambda: self.federation.backends,
+            node=self.node.name,
+            datacenter=config.datacenter,
+        )
+        datacenter = LocalDatacenter(config, self.backend)
+        return components.ServerCore(
+            config, self.node, replica, self.peers, self.nodes, self.backend, handlers, datacenter
+        )
+
+    def _make_services(self, startup: RaftStartup, cluster_key: bytes) -> list[Job]:
+        """Create everything above the replica, each after its dependencies; return work to start with the server."""
+        config, node, secrets = self.config, self.node, TokenSecrets(cluster_key)
+        keys = GatewayKeys(lambda: self.nodes.store, secrets)
+        core = self._make_core(cluster_key, keys)
+        handlers, authority = core.handlers, self.backend.authority
+        handlers.add(GetBootstrapStatus, startup.bootstrap_status)
+        handlers.add(SealKey, keys.seal)
+        handlers.add(OpenKeys, keys.open)
+        handlers.add(ShareLimits, SharedLimits().run)
+        self._trust_follower = TrustFollower(self.replica, self.backend, config.datacenter)
+        self.mesh = components.make_mesh(core)
+        self.external = components.make_external_checks(core)
+        tokens = create_token_resolver(config, self.backend) if config.acl_enabled else None
+        handlers.add(WriteBatch, BatchWrites(core.apply_acl_write, tokens, core.query_locally).run)
+        self._queries = QueryExecutor(config, self.backend, tokens, secrets)
+        handlers.add(ExecuteQuery, self._queries.execute)
+        access = None
+        if tokens is not None:
+            access, self.tokens_required = components.make_access(core, secrets, tokens)
+        self.duties = LeaderDuties(
+            self.backend,
+            self.replica,
+            authority,
+            config.liveness,
+            require_agreed_clock=partial(require_agreed_clock, self.replica, self.peers),
+            is_secondary=core.is_secondary,
+            first_token=initial_management_token(config, secrets.seal),
+        )
+        orders = components.make_acme_orders(core, self.duties, secrets, keys)
+        handlers.add(RenewAcmeCertificate, orders.renew)
+        self.certificates = components.make_certificates(core, cluster_key, self._shared_key)
+        self.renewal = CertificateRenewal(
+            self._files,
+            self._member.name,
+            self._renew,
+            self._use_renewed_certificate,
+            datacenter=config.datacenter,
+            spread_s=config.liveness.node_ttl_s,
+        )
+        self.reports = AgentReports(
+            QUIET_TTLS * max(config.liveness.node_ttl_s, REPORT_INTERVAL_S), self.certificates.trust
+        )
+        clock = HostClock(node.name)
+        self.node_warnings = NodeWarnings(self.renewal, clock)
+        self.rpc = ServerRpc(
+            self.backend,
+            handlers,
+            self.duties,
+            self.reports,
+            access,
+            clock=clock,
+            defaults=access_defaults(config, is_server=True),
+            checks_version=self.external.version,
+            is_overloaded=lambda: self.listener.is_overloaded,
+        )
+        self.rpc.methods.add(CERTIFICATE, self.certificates.renew)
+        local = self._make_local_cluster(cluster_key, tokens)
+        self.peering = components.make_peering(core, local, self.certificates)
+        self.federation = components.make_federation(core, local, self.certificates, self.peering)
+        self.replication = components.make_replication(
+            core, self.federation, self.duties, Sealing(secrets, keys), tokens
+        )
+        return [
+            partial(apply_leaf_ttl, authority, config.leaf_ttl_s, node.data_dir),
+            partial(keep_address_current, self._member, self.replica, handlers),
+            orders.run,
+            partial(KeyRepair(lambda: self.nodes.store, self.backend.apply, keys).run, self._has_caught_up),
+        ]
 
     def _record_own_heartbeat(self, own_id: str) -> None:
         # Until the catalog has this node's new name, keep it alive under the old one.
         self.rpc.record_heartbeat(self.nodes.store.nodes.name_by_id.get(own_id, self.node.name), own_id)
         self.reports.record_heartbeat(self.node.name, Heartbeat(trust=self.renewal.version))
         self.on_assigned_checks(self.external.version(self.node.name))
-
-    def _is_secondary(self) -> bool:
-        return self.replication.local.state.is_secondary
 
     def _has_caught_up(self) -> bool:
         """Whether this server knows a leader and has applied all that it knows to be committed."""

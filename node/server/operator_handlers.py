@@ -46,6 +46,7 @@ class OperatorHandlers:
         route: LeaderRoute,
         authority: MeshCa,
         faults: FaultFilter,
+        level: FeatureLevel,
         *,
         health: Callable[[], rpcs.AutopilotHealth],
         autopilot: Callable[[], rpcs.AutopilotSettings],
@@ -53,9 +54,7 @@ class OperatorHandlers:
     ) -> None:
         """``names`` returns the servers' node names by Raft ID."""
         self._replica, self._route, self._authority, self._faults = replica, route, authority, faults
-        self._health, self._autopilot, self._names = health, autopilot, names
-        self.level: FeatureLevel | None = None
-        """The cluster's feature level."""
+        self._health, self._autopilot, self._names, self._level = health, autopilot, names, level
         self._handlers: dict[str, Callable[[Params], Awaitable[Any]]] = {}
         self.add(rpcs.GetRaftConfiguration, self._configuration)
         self.add(rpcs.AddPeer, self._add_peer)
@@ -125,8 +124,7 @@ class OperatorHandlers:
         return {"Servers": servers, "Index": self._replica.status().commit_index}
 
     async def _add_peer(self, request: rpcs.AddPeer) -> None:
-        if self.level is not None:
-            await self.level.admit(request.id, request.address)
+        await self._level.admit(request.id, request.address)
         await self._replica.membership.add(request.id, request.address, request.spec.timeout_s - RESPONSE_S)
 
     async def _remove_peer(self, request: rpcs.RemovePeer) -> None:
@@ -254,11 +252,10 @@ class OperatorHandlers:
         used here, or if one of this cluster's servers is too old for its contents.
         """
         if self._replica.is_leader:
-            outdated = await self.level.prepare_restore() if self.level is not None else {}
+            outdated = await self._level.prepare_restore()
 
             def admit(restorer: Restorer) -> None:
-                if self.level is not None:
-                    self.level.admit_backup(restorer.store, outdated)
+                self._level.admit_backup(restorer.store, outdated)
                 if not foreign:
                     self._reject_foreign_snapshot(restorer.store)
                 try:

@@ -74,26 +74,24 @@ class ServerRpc:
         handlers: OperatorHandlers,
         duties: LeaderDuties,
         reports: AgentReports,
-        access: RpcAuthorizer | None = None,
+        access: RpcAuthorizer | None,
+        *,
+        clock: HostClock,
+        defaults: AccessDefaults,
+        checks_version: Callable[[str], str],
+        is_overloaded: Callable[[], bool],
     ) -> None:
-        """``access``: authorizes the calls of client agents; None if ACLs are disabled."""
-        self._backend, self._handlers, self._duties, self._reports, self._access = (
-            backend,
-            handlers,
-            duties,
-            reports,
-            access,
-        )
+        """``access``: authorizes the calls of client agents; None if ACLs are disabled.
+
+        ``checks_version`` returns the version of the external node checks assigned to an agent. ``is_overloaded``:
+        whether more agents are connecting than this server can handle.
+        """
+        self._backend, self._handlers, self._duties, self._reports = backend, handlers, duties, reports
+        self._access, self._clock, self._defaults = access, clock, defaults
+        self._checks_version, self._is_overloaded = checks_version, is_overloaded
         self._pending_heartbeats: set[str] = set()
         self._has_heartbeats = asyncio.Event()
         self._reply, self._packed_reply, self._reply_until = HeartbeatReply(False, 2**31 - 1, ()), b"", 0.0
-        self.clock = HostClock()
-        self.is_overloaded: Callable[[], bool] = lambda: False
-        """Whether more agents are connecting than this server can handle."""
-        self.external: Callable[[str], str] = lambda node: ""
-        """Returns the version of the external node checks assigned to an agent; see `ExternalChecks`."""
-        self.access_defaults = AccessDefaults(True, "", "")
-        """Sent to agents; see `HeartbeatReply`."""
         self._tasks = Tasks("server rpc")
         self.methods = Methods()
         for name, unary in (
@@ -282,11 +280,11 @@ class ServerRpc:
                 status.cluster_id,
                 time.time(),
                 self._reports.trust(),
-                acl_default_policy=self.access_defaults.acl_policy,
-                default_intention_policy=self.access_defaults.intention_policy,
+                acl_default_policy=self._defaults.acl_policy,
+                default_intention_policy=self._defaults.intention_policy,
             )
             self._packed_reply = encode(self._reply)
-        if external := self.external(call.peer.node):
+        if external := self._checks_version(call.peer.node):
             return encode(msgspec.structs.replace(self._reply, external=external))
         return self._packed_reply
 
@@ -329,7 +327,7 @@ class ServerRpc:
             await asyncio.sleep(BATCH_INTERVAL_S)
             self._has_heartbeats.clear()
             nodes, self._pending_heartbeats = sorted(self._pending_heartbeats), set()
-            overloaded = self.is_overloaded()
+            overloaded = self._is_overloaded()
             report = self._reports.next_report(asyncio.get_running_loop().time())
             if self._backend.replica.is_leader:
                 self._duties.record_heartbeats(nodes)
@@ -343,7 +341,7 @@ class ServerRpc:
                 sent_s = time.time()
                 leader_s = msgspec.msgpack.decode(await connection.call(wire.HEARTBEATS, encode(nodes), 1.0))
                 if isinstance(leader_s, float):  # a leader of an older release responds with `true`
-                    self.clock.compare(leader_s, sent_s, time.time())
+                    self._clock.compare(leader_s, sent_s, time.time())
                 if overloaded:
                     await connection.call(wire.SERVER_OVERLOADED, encode(True), 1.0)
                 if report is not None:

@@ -33,7 +33,6 @@ if TYPE_CHECKING:
     from node.replication.forwarding import WriteForwarder
     from node.rpc.client import ClientConnection
     from node.server.feature_level import FeatureLevel
-    from raftstate.model.levels import RequiredLevel
     from raftstate.replica.replica import Replica
     from raftstate.state.commands import Command
 
@@ -90,18 +89,23 @@ async def _forward(request: ApplyRequest, leader: ClientConnection, remaining_s:
 class ServerWrites:
     """The writes that a server makes for itself and for others. Each is applied once, however often it is retried."""
 
-    def __init__(self, replica: Replica, route: LeaderRoute) -> None:
-        self._replica, self._route = replica, route
-        self.on_session_renewed: Any = lambda session: None
-        self.level: FeatureLevel | None = None
-        """The cluster's feature level."""
-        self.forwarder_for: Callable[[str], WriteForwarder | None] = lambda command_name: None
-        """Returns the forwarder of a secondary datacenter, for commands that may write global objects."""
+    def __init__(
+        self,
+        replica: Replica,
+        route: LeaderRoute,
+        level: FeatureLevel,
+        admission: Admission,
+        *,
+        forwarder_for: Callable[[str], WriteForwarder | None],
+        on_session_renewed: Callable[[Any], None],
+    ) -> None:
+        """``forwarder_for`` returns the forwarder of a secondary, for commands that may write global objects."""
+        self._replica, self._route, self._level, self._admission = replica, route, level, admission
+        self._forwarder_for, self._on_session_renewed = forwarder_for, on_session_renewed
         self.newest_index = 0
         """The highest index of this server's own writes."""
         self.newest_grant_index = 0
         """The highest index of this server's own writes that may have changed a token's permissions."""
-        self.admission = Admission(lambda: replica.machine.store)
         self._tasks = Tasks("writes")
         self._loop = asyncio.get_running_loop()
         self._tick = (-1.0, "")
@@ -113,7 +117,7 @@ class ServerWrites:
     ) -> Applied:
         """See Backend.apply."""
         await self._require_level(command)
-        if request_id and self.level is not None and self.level.current < DIGEST_LEVEL:
+        if request_id and self._level.current < DIGEST_LEVEL:
             request_id, _ = split_digest(request_id)
         return await self._apply(command, request_id or self._new_request_id(), timeout_s)
 
@@ -141,7 +145,7 @@ class ServerWrites:
 
     async def _apply_in_primary(self, request: ApplyRequest, timeout_s: float) -> ApplyReply | None:
         """Apply a command in the primary datacenter, if it belongs there and this is a secondary."""
-        if request.forwarded or (forwarder := self.forwarder_for(_name(request.command))) is None:
+        if request.forwarded or (forwarder := self._forwarder_for(_name(request.command))) is None:
             return None
         request_id, token = request.request_id or self._new_request_id(), request.token or caller_token.get()
         return await forwarder.forward(request.command, request_id, token, timeout_s)
@@ -149,9 +153,9 @@ class ServerWrites:
     def _needs_task(self, command: Command | msgspec.Raw) -> bool:
         """Whether a write must wait for something before it can be proposed."""
         name = _name(command)
-        if self._missing_level(command) or needs_admission(name):
+        if self._level.missing_level(command) or needs_admission(name):
             return True
-        return self.forwarder_for(name) is not None
+        return self._forwarder_for(name) is not None
 
     def _record_index(self, command: Command, index: int) -> None:
         if index > self.newest_index:
@@ -159,12 +163,9 @@ class ServerWrites:
         if type(command) not in _NON_ACL_COMMANDS:
             self.newest_grant_index = max(self.newest_grant_index, index)
 
-    def _missing_level(self, command: Command | msgspec.Raw) -> RequiredLevel | None:
-        return None if self.level is None else self.level.missing_level(command)
-
     async def _require_level(self, command: Command | msgspec.Raw) -> None:
-        if self.level is not None and (unmet := self.level.missing_level(command)) is not None:
-            await self.level.require(unmet)
+        if (unmet := self._level.missing_level(command)) is not None:
+            await self._level.require(unmet)
 
     def submit(self, command: Command, on_applied: OnApplied) -> bool:
         """See Submitting.submit. A failed first attempt is retried as in `apply`, with the same request ID."""
@@ -285,9 +286,9 @@ class ServerWrites:
         if not needs_admission(_name(request.command)):
             return await self._replicate(request, remaining_s)
         deadline = self._loop.time() + remaining_s
-        async with self.admission.lock_for(request.command):
+        async with self._admission.lock_for(request.command):
             try:
-                admitted = await self.admission.admit(request.command)
+                admitted = await self._admission.admit(request.command)
             except Refused as error:
                 refusal = error.refusal
                 return ApplyReply(0, None, (refusal.code, refusal.message, refusal.http_status))
@@ -311,7 +312,7 @@ class ServerWrites:
         if refusal is not None:
             return ApplyReply(applied.index, applied.value, (refusal.code, refusal.message, refusal.http_status))
         if name == "SessionRenew":
-            self.on_session_renewed(applied.value)
+            self._on_session_renewed(applied.value)
         return ApplyReply(applied.index, applied.value)
 
     def _now(self) -> str:

@@ -21,13 +21,13 @@ from node.protocol.declarations import spec_of
 from node.protocol.reports import TapRequest
 from node.protocol.wire import OperatorRequest, QueryRequest, SubscribeRequest, encode
 from node.rpc.server import Call
-from node.server.rpc_methods import ServerRpc
 from node.tls.contexts import Peer
 from raftstate.acl import ALLOW_ALL, DENY
 from raftstate.model.acl import Grants
 from raftstate.model.traffic import Tap
 from raftstate.model.wire import to_msgpack
 from raftstate.state.families import find_query, queries
+from tests.support.server_parts import server_rpc
 from tests.support.wire.formats import formats
 
 RECORD = Path(__file__).parents[1] / "data" / "access-decisions.txt"
@@ -96,7 +96,7 @@ async def no_rows(name: str, params: dict[str, Any]) -> None:
 
 def server(token: str) -> Any:
     access = RpcAuthorizer(Tokens(), no_rows, tokens_required=lambda: token != OLDER_AGENT)
-    return ServerRpc(Behind(), Behind(), None, None, None if token == NO_ACLS else access)
+    return server_rpc(Behind(), Behind(), None, None, None if token == NO_ACLS else access)
 
 
 def remote_access(token: str, behind: Behind) -> RemoteAccess:

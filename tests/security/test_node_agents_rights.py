@@ -12,12 +12,12 @@ from node.access.agent_calls import RpcAuthorizer
 from node.errors import NodeError, Refused
 from node.protocol.wire import ApplyRequest, OperatorRequest, QueryRequest, SubscribeRequest, encode
 from node.rpc.server import Call
-from node.server.rpc_methods import ServerRpc
 from node.tls.contexts import Peer
 from raftstate.model.acl import Token
 from raftstate.model.certificates import CARoot
 from raftstate.model.wire import to_msgpack
 from raftstate.state import commands as c
+from tests.support.server_parts import server_rpc
 
 AGENT, SERVER = Peer("client-1", "client", "dc1"), Peer("server-2", "server", "dc1")
 
@@ -36,7 +36,7 @@ class Anything:
 async def ask(method: str, body: object, peer: Peer) -> None:
     """Put one request before a server as ``peer``. Raises Refused, or Reached."""
     anything = cast(Any, Anything())
-    rpc = ServerRpc(anything, anything, anything, anything)
+    rpc = server_rpc(anything, anything, anything, anything, None)
     call = Call(peer, encode(body), asyncio.get_running_loop().time() + 5)
     if method == "feed":
         rpc.feed(call, cast(Any, None))
@@ -105,7 +105,7 @@ async def test_an_agent_reports_on_external_nodes_only_as_itself_and_needs_no_to
 
     anything = cast(Any, Anything())
     access = RpcAuthorizer(anything, no_state, tokens_required=lambda: True)
-    rpc = ServerRpc(anything, cast(Any, Handlers()), anything, anything, access)
+    rpc = server_rpc(anything, cast(Any, Handlers()), anything, anything, access)
     body = OperatorRequest(rpc_name, {"by": "client-2"}, token="")
     await rpc.operator(Call(AGENT, encode(body), asyncio.get_running_loop().time() + 5))
     assert asked == [{"by": "client-1"}]

@@ -15,6 +15,7 @@ from node.protocol.operator_rpcs import SealKey
 from node.queries.gateways import entries_of
 from node.server.batch_writes import write_batch
 from node.server.gateway_keys import GatewayKeys
+from node.server.key_admission import KeyAdmission
 from node.server.key_repair import KeyRepair
 from node.server.token_secrets import TokenSecrets
 from node.tls.served_certificates import key_problem
@@ -25,6 +26,7 @@ from tests.support.cluster import cluster
 from tests.support.key_pairs import Pair
 from tests.support.local_backend import LocalBackend
 from tests.support.rpc import eventually
+from tests.support.server_parts import unchanged
 
 INLINE = "inline-certificate"
 HMAC = "c2VjcmV0LW9mLXRoZS1hY2NvdW50"
@@ -73,11 +75,10 @@ async def test_running_servers_repair_an_entry_once(tmp_path: Path) -> None:
     pair = Pair()
     async with cluster(tmp_path, servers=3) as running:
         leader = await running.leader()
-        admission = leader.backend.writes.admission
-        keys, admission.keys = admission.keys, None  # as on an older leader
         entry = {"Certificate": pair.combined, "PrivateKey": pair.key}
-        (await leader.backend.apply(c.SetConfigEntry(INLINE, "site", entry))).unwrap()
-        admission.keys = keys
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(KeyAdmission, "admit", staticmethod(unchanged))  # as on an older leader
+            (await leader.backend.apply(c.SetConfigEntry(INLINE, "site", entry))).unwrap()
         await eventually(lambda: not leader.nodes.store.config_entries.sanitized)
         assert pair.secret not in str(leader.nodes.store.config_entries.rows)
         assert len((await leader.backend.query("config.exposed_keys")).value) == 1

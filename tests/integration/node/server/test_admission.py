@@ -9,14 +9,13 @@ import sys
 import threading
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 import msgspec
 import pytest
 
 from cli.main import main
 from node.protocol.wire import ApplyReply, ApplyRequest, decode
-from node.server.writes import ServerWrites
 from raftstate.chain import KINDS, BadEntry, entry_limits
 from raftstate.chain.kinds.ingress_gateway import IngressListener, IngressService
 from raftstate.model.intention import HeaderMatch, HTTPMatch, Intention, Permission
@@ -38,6 +37,7 @@ from tests.support.large_entries import (
     route,
     splitter,
 )
+from tests.support.server_parts import server_writes
 from tests.support.state_log import Log
 
 ALL_SHAPES = [(kind, name) for kind, shapes in SHAPES.items() for name in shapes]
@@ -52,7 +52,7 @@ class Leader:
     def __init__(self) -> None:
         self.log = Log()
         self.machine = self.log.machine
-        self.writes = ServerWrites(cast(Any, self), cast(Any, self))
+        self.writes = server_writes(self, self)
 
     async def run(self, here: Callable[[float], Awaitable[Any]], *_: Any, **__: Any) -> Any:
         return await here(5.0)

@@ -6,11 +6,13 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from node.backend import Applied
+from node.reads.store_reads import StoreReads
 from node.server.backend import ServerBackend
 from raftstate.replica.types import ReadStamp
 from raftstate.replica.watch import Watches
 from raftstate.state import commands as c
 from raftstate.state.machine import StateMachine
+from tests.support.server_parts import server_writes
 
 
 class FarAhead:
@@ -23,7 +25,12 @@ class FarAhead:
 async def test_only_writes_that_may_change_permissions_delay_a_token_check() -> None:
     reads = SimpleNamespace(stale_stamp=lambda: ReadStamp(replica.applied_index, True, 0))
     replica = SimpleNamespace(machine=StateMachine(), watches=Watches(), applied_index=5, reads=reads)
-    backend = ServerBackend(cast(Any, replica), cast(Any, FarAhead()), node="s1", datacenter="dc1")
+    route, unused = cast(Any, FarAhead()), cast(Any, None)
+    store_reads = StoreReads(replica.machine, replica.watches, lambda: replica.applied_index)
+    writes = server_writes(replica, route)
+    backend = ServerBackend(
+        cast(Any, replica), route, store_reads, writes, unused, unused, remote=unused, node="s1", datacenter="dc1"
+    )
     await backend.apply(c.KVSet("a", b""))
     assert backend.query_now("kv.get", {"key": "a"}) is None, "older than the key that was written here"
     assert backend.query_now("acl.resolve", {}) is not None

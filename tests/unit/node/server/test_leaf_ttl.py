@@ -19,7 +19,6 @@ async def lifetime_s(made: Cluster, file_s: float, *, by_api_s: float = 0.0) -> 
         await made.leader()
         known = server.node.data_dir / "leaf-ttl"
         await eventually(lambda: known.exists() and known.read_text() == format_duration(file_s))
-        assert server.backend.authority is not None
         if by_api_s:
             await server.backend.authority.set_leaf_ttl(by_api_s)
         return server.backend.authority.leaf_ttl_s()

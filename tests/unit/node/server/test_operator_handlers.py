@@ -73,7 +73,7 @@ def handlers(then: str, error: NodeError) -> tuple[OperatorHandlers, Replica, Le
     peers.leader = Leader(replica, then, error)
     route = LeaderRoute(cast(Any, replica), cast(Any, peers))
     made = OperatorHandlers(
-        cast(Any, replica), route, cast(Any, authority), cast(Any, None), health=dict, autopilot=dict
+        cast(Any, replica), route, cast(Any, authority), cast(Any, None), cast(Any, None), health=dict, autopilot=dict
     )
     return made, replica, peers.leader, authority
 
