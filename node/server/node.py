@@ -43,7 +43,6 @@ from node.server.backend import ServerBackend
 from node.server.batch_writes import BatchWrites
 from node.server.bootstrap import GetBootstrapStatus
 from node.server.clock_check import require_agreed_clock
-from node.server.cluster_metadata import assign_cluster_id, keep_address_current
 from node.server.feature_level import FeatureLevel
 from node.server.forced_recovery import read_recovery
 from node.server.gateway_keys import GatewayKeys
@@ -190,7 +189,7 @@ class ServerNode:
             ),
             self.renewal.run(),
             startup.complete(),
-            assign_cluster_id(self.replica, self.peers),
+            periodic.assign_cluster_id(self.replica, self.peers),
             self.level.keep_current(self.transport.drop_rejected),
             self.replication.run(),
             *(job() for job in jobs),
@@ -362,7 +361,7 @@ class ServerNode:
         )
         return [
             partial(apply_leaf_ttl, authority, config.leaf_ttl_s, node.data_dir),
-            partial(keep_address_current, self._member, self.replica, handlers),
+            partial(periodic.keep_address_current, self._member, self.replica, handlers),
             orders.run,
             partial(KeyRepair(lambda: self.nodes.store, self.backend.apply, keys).run, self._has_caught_up),
         ]

@@ -1,4 +1,4 @@
-"""The periodic tasks that every server runs until it stops."""
+"""The periodic tasks that every server runs."""
 
 from __future__ import annotations
 
@@ -6,16 +6,22 @@ import asyncio
 import gc
 import logging
 import random
+import uuid
 from collections.abc import Callable
 
+from node.config.settings import NodeConfig
 from node.errors import NodeError
 from node.federation.server import Federation
 from node.peering.server import PeeringService
+from node.protocol.wire import OPERATOR, OperatorRequest, encode
 from node.server.agent_reports import REPORT_INTERVAL_S, AgentReports, TokenRequirement
+from node.server.bootstrap import GetBootstrapStatus
 from node.server.known_nodes import KnownNodes
 from node.server.leader_duties import LeaderDuties
 from node.server.node_certificates import NodeCertificates
+from node.server.operator_handlers import OperatorHandlers
 from node.server.peers import PeerConnections
+from node.server.startup import QUERY_TIMEOUT_S
 from node.tls.renewal import CertificateRenewal
 from raftstate.errors import RaftError
 from raftstate.replica.replica import Replica
@@ -24,6 +30,7 @@ log = logging.getLogger("lictor.server")
 
 PRECONNECT_INTERVAL_S = 1.0
 GC_INTERVAL_S = 1800.0
+CHECK_INTERVAL_S = 1.0
 
 
 async def send_heartbeats(record: Callable[[], None], interval_s: float) -> None:
@@ -74,3 +81,40 @@ async def collect_garbage(replica: Replica) -> None:
         await asyncio.sleep(GC_INTERVAL_S * random.uniform(0.8, 1.2))
         if not replica.is_leader:
             gc.collect()
+
+
+async def keep_address_current(node: NodeConfig, replica: Replica, handlers: OperatorHandlers) -> None:
+    """Keep this server's address in the membership current, in case an operator changes it. Runs forever."""
+    while True:
+        await asyncio.sleep(CHECK_INTERVAL_S * random.uniform(0.5, 1.5))
+        try:
+            member = next((item for item in replica.members() if item.id == node.name), None)
+            if replica.leader is None or member is None or member.address == node.rpc_endpoint:
+                continue
+            log.info("server: %s has moved from %s to %s", node.name, member.address, node.rpc_endpoint)
+            await handlers.run(OperatorRequest("raft.add_peer", {"id": node.name, "address": node.rpc_endpoint}))
+        except (NodeError, RaftError) as error:
+            log.debug("server: cannot update the address of %s yet: %s", node.name, error)
+
+
+async def assign_cluster_id(replica: Replica, peers: PeerConnections) -> None:
+    """Assign an ID to a cluster created by 0.1.0, once all its servers are upgraded. Return when it has one.
+
+    An older server would drop the ID's entry when it compacts its log.
+    """
+    while not replica.cluster_id:
+        await asyncio.sleep(CHECK_INTERVAL_S * random.uniform(0.5, 1.5))
+        if replica.cluster_id or not replica.is_leader:  # the ID from the bootstrap may have arrived meanwhile
+            continue
+        try:
+            for member in replica.members():
+                if member.id != replica.id:
+                    connection = await peers.get(member.id, member.address)
+                    await connection.call(
+                        OPERATOR, encode(OperatorRequest(GetBootstrapStatus.spec.name)), QUERY_TIMEOUT_S
+                    )
+            cluster_id = str(uuid.uuid4())
+            await replica.set_cluster_id(cluster_id)
+            log.info("server: assigned the cluster id %s", cluster_id)
+        except (NodeError, RaftError) as error:
+            log.debug("server: the cluster will get its id when all servers run this version: %s", error)
