@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import patch
 
 from node.access.agent_calls import RpcAuthorizer
 from node.access.reading import FilteredBackend, Reader
@@ -86,7 +87,7 @@ class Behind:
         self.result = QueryResult(1, True, 0, [] if is_list else None)
         return self.result
 
-    def encode_reply(self, result: QueryResult) -> str:
+    def describe(self, result: QueryResult) -> str:
         return "" if result is self.result else "filtered"
 
 
@@ -94,14 +95,14 @@ async def no_rows(name: str, params: dict[str, Any]) -> None:
     return None
 
 
-def server(token: str) -> Any:
+def server(token: str, behind: Behind | None = None) -> Any:
     access = RpcAuthorizer(Tokens(), no_rows, tokens_required=lambda: token != OLDER_AGENT)
-    return server_rpc(Behind(), Behind(), None, None, None if token == NO_ACLS else access)
+    return server_rpc(behind or Behind(), Behind(), None, None, None if token == NO_ACLS else access)
 
 
 def remote_access(token: str, behind: Behind) -> RemoteAccess:
     tokens, config = None if token == NO_ACLS else Tokens(), SimpleNamespace(acl_key_list_policy=False)
-    return RemoteAccess(SimpleNamespace(backend=behind, tokens=tokens, config=config, store=None))
+    return RemoteAccess(SimpleNamespace(backend=behind, tokens=tokens, config=config))
 
 
 def filtered(token: str, behind: Behind) -> FilteredBackend:
@@ -136,7 +137,12 @@ def query_attempts(name: str) -> dict[str, Attempt]:
     params = {parameter: "web" for parameter, is_required in find_query(name)[1].items() if is_required}
 
     def direct(peer: Peer) -> Attempt:
-        return lambda token: server(token).query(call(peer, QueryRequest(name, params, token=secret(token))))
+        async def attempt(token: str) -> str:
+            behind, request = Behind(), QueryRequest(name, params, token=secret(token))
+            with patch.multiple("node.server.rpc_methods", as_reply=behind.describe, encode=str):
+                return await server(token, behind).query(call(peer, request))
+
+        return attempt
 
     async def subscribe(token: str) -> str:
         server(token).feed(call(AGENT, SubscribeRequest(name, params, token=secret(token))), None)
@@ -144,11 +150,11 @@ def query_attempts(name: str) -> dict[str, Attempt]:
 
     async def remote(token: str) -> str:
         behind, request = Behind(), QueryRequest(name, params, token=secret(token))
-        return behind.encode_reply(await remote_access(token, behind).query(request, "default"))
+        return behind.describe(await remote_access(token, behind).query(request, "default"))
 
     async def handler(token: str) -> str:
         behind = Behind()
-        return behind.encode_reply(await filtered(token, behind).query(name, params))
+        return behind.describe(await filtered(token, behind).query(name, params))
 
     return {
         "server": direct(SERVER),
