@@ -235,7 +235,7 @@ def run(argv: Sequence[str]) -> int:
             f"lictor: unknown command {argv[0]!r}.{suggest(word, list(TOP_LEVEL_COMMANDS))} See: lictor -help"
         )
     if word in PROXIES:
-        from cli.sidecar.handover import prepare_handover
+        from cli.sidecar.reload import prepare_handover
 
         prepare_handover()
     commands = load(word)

@@ -25,7 +25,7 @@ from cli.cluster.supervisor import READY_TIMEOUT_S, Supervisor
 from cli.cluster.workloads import SERVICE, Workload, workloads_of
 from cli.errors import CliError, Rejected
 from cli.ready_line import ready_lines
-from cli.sidecar.app_check import app_check
+from cli.sidecar.app_checks import app_check
 from node.host.files import write_private
 from node.host.free_ports import is_free
 from raftstate.model.address import LOOPBACK, host_port

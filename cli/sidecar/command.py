@@ -12,13 +12,12 @@ from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, port
 from cli.output import echo, note
 from cli.sidecar import envoy, expose, proxy_command, redirect_command
-from cli.sidecar.app_check import APP_CHECK, app_check
+from cli.sidecar.app_checks import APP_CHECK, app_check, register_check
 from cli.sidecar.proxyfile import MAX_WORKERS, ProxyService, read_proxy_file, select_service
 from cli.sidecar.public_address import public_address
 from cli.sidecar.registered import as_proxy_service, fetch_registration, fetch_sidecar, preserved_fields
 from cli.sidecar.serving import SERVING_FLAGS, serving_options
 from cli.sidecar.startup import RetryingApi, fetch_startup
-from cli.sidecar.ttl_check import register_check
 from cli.sidecar.upstreams import UpstreamSpec, address_for_app, environment, merge, parse_upstreams, shell_exports
 from cli.transparent.settings import FLAGS as NAMESPACE_FLAGS
 from cli.transparent.settings import namespace_settings

@@ -11,6 +11,7 @@ from cli.client import API_FLAGS, Api, quote
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, port
 from cli.output import echo, note
+from cli.sidecar.app_checks import register_check
 from cli.sidecar.forward_proxy import FORWARD_PROXY_FLAGS, forward_proxy_from_args
 from cli.sidecar.gateway_bootstrap import read_bootstrap, render_bootstrap
 from cli.sidecar.mesh_gateway import (
@@ -24,7 +25,6 @@ from cli.sidecar.mesh_gateway import (
 from cli.sidecar.registered import fetch_registration, fetch_sidecar, preserved_fields
 from cli.sidecar.serving import SERVING_FLAGS, serving_options
 from cli.sidecar.startup import RetryingApi, fetch_startup, is_temporary, note_cached, with_short_timeout
-from cli.sidecar.ttl_check import register_check
 from proxy.logs.serving_output import serving_output
 from raftstate.model.address import is_ip
 from raftstate.model.catalog import (

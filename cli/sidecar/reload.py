@@ -14,11 +14,13 @@ import socket
 import sys
 import tempfile
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 
 from cli.errors import CliError
 from cli.output import note
-from cli.sidecar.successor import READY_TIMEOUT_S
+from cli.sidecar.successor import PREDECESSOR_VARIABLE, READY_TIMEOUT_S, get_predecessor
+from node.host.service_manager import take_ownership_of_sockets
 
 SUCCEEDED = "ok"
 START_TIMEOUT_S = 60.0
@@ -94,6 +96,23 @@ def main() -> int:
         note(f"Error: {error}")
         return 1
     return 0
+
+
+def prepare_handover() -> None:
+    """Ensure that if this process exits during startup, its sockets are closed and a pending reload fails.
+
+    This is the first step of a proxy process. It runs before anything can fail, even flag parsing.
+    """
+    take_ownership_of_sockets()
+    if PREDECESSOR_VARIABLE in os.environ:
+        reload_report()
+        get_predecessor()  # sends our PID, so that the old process can stop us even while we wait for the agent
+
+
+@cache
+def reload_report() -> ReloadReport:
+    """Return the connection on which this process reports the result of the reload that started it."""
+    return ReloadReport()
 
 
 if __name__ == "__main__":

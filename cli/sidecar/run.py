@@ -17,14 +17,13 @@ from typing import TYPE_CHECKING, Any
 from cli.client import Api, quote
 from cli.errors import CliError, Rejected
 from cli.sidecar.agent_stream import agent_endpoint, open_stream, run_check
-from cli.sidecar.handover import reload_report
+from cli.sidecar.app_checks import keep_passing
 from cli.sidecar.plan import SidecarPlan
 from cli.sidecar.ports import AutoPortSockets
-from cli.sidecar.reload import SUCCEEDED, ReloadReport
+from cli.sidecar.reload import SUCCEEDED, ReloadReport, reload_report
 from cli.sidecar.status_lines import StatusLines, log_status
 from cli.sidecar.successor import Predecessor, get_predecessor, start_successor
 from cli.sidecar.takeover import CONFIGURATION_TIMEOUT_S, unusable_files
-from cli.sidecar.ttl_check import keep_passing
 from cli.sidecar.upstreams import address_for_app, environment
 from cli.transparent.app_namespace import CONTROL_SOCKET, AppNamespace
 from cli.wrapped.relay import (

@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 
+from node.access.tokens import AccessControl, lookup_key
 from node.agent.checks.manager import CheckManager
 from node.agent.checks.ttl_states import TtlStates
 from node.agent.definitions import CheckDefinition, ServiceDefinition
@@ -26,6 +27,7 @@ from node.errors import NodeError
 from node.host.data_dir import node_id
 from node.protocol.declarations import call_operator
 from node.protocol.operator_rpcs import GetAutopilotHealth, RemovePeer, TransferLeader
+from node.protocol.reports import TokenUser
 from node.proxycfg.cache.files import CacheFiles
 from node.proxycfg.cache.sidecars import SidecarCache
 from node.proxycfg.cache.tokens import SidecarTokens
@@ -261,3 +263,20 @@ async def leave_raft(server: str, backend: Backend, deregister: Callable[[], Awa
         await call_operator(backend, TransferLeader())  # otherwise the others would wait for an election timeout
     await call_operator(backend, RemovePeer(own_id))
     return ""
+
+
+def token_users(agent: LocalAgent, access: AccessControl) -> Iterator[TokenUser]:
+    """Yield what depends on which ACL token on this host, so that a restore can name what it cuts off.
+
+    The accessor ID is empty if this process has not resolved the token.
+    """
+    services = agent.local.services
+    for kind, secret_hash in access.agent_tokens.in_use().items():
+        yield TokenUser("agent", kind, access.tokens.accessor_of(secret_hash))
+    for service_id, service in services.items():
+        if (proxy := service.row.proxy) is not None and (accessor_id := agent.sidecar_tokens.accessor_of(service_id)):
+            app = services.get(instance := proxy.destination_service_id)
+            is_gateway = app is not None and app.row.kind in ALL_GATEWAYS
+            yield TokenUser("gateway" if is_gateway else "sidecar", instance or service_id, accessor_id)
+        elif service.token:
+            yield TokenUser("registration", service_id, access.tokens.accessor_of(lookup_key(service.token)))

@@ -1,4 +1,4 @@
-"""The configuration stream of one sidecar: when its sections (`node.proxycfg.sections`) are sent.
+"""The configuration stream of one sidecar: when its sections (`node.proxycfg.builder`) are sent.
 
 A change in a view is sent in the next event loop iteration. A section is sent when it differs from the version sent
 last. A section is omitted if it is not known yet because no server was reached. The sidecar then keeps its own copy.
@@ -11,22 +11,31 @@ import asyncio
 import logging
 import time
 from collections.abc import AsyncGenerator, Callable, Iterable
+from itertools import chain
+from operator import attrgetter
 from typing import Any
 
 import msgspec
 
 from node.config.agent_options import AgentOptions
+from node.proxycfg.builder import SidecarSections
 from node.proxycfg.cache.sidecars import SidecarViews
 from node.proxycfg.key_sets import KeySets
 from node.proxycfg.leaf import LeafEntry, LeafManager
-from node.proxycfg.sections import SidecarSections
-from node.proxycfg.sent import SentConfig
 from node.tasks import wait_for_event
 from raftstate.model.catalog import ServiceInstance
 from raftstate.model.expose import Expose
+from raftstate.model.external import ExternalService
+from raftstate.model.intention import ALLOW_JWT, ENFORCE, Intention
 from raftstate.model.observations import ConfigError, Dependencies, UpstreamState
-from raftstate.model.request_limits import LimitShare
-from raftstate.model.sidecar import ProbeRequest, SidecarUpdate, Watch
+from raftstate.model.request_limits import LimitShare, RequestLimits
+from raftstate.model.request_tests import RequestTests
+from raftstate.model.sidecar import (
+    ProbeRequest,
+    SidecarUpdate,
+    SidecarUpstream,
+    Watch,
+)
 from raftstate.model.sidecar_changes import DeltaEncoder
 
 log = logging.getLogger("lictor.agent")
@@ -271,3 +280,80 @@ class SidecarFeed:
         if sections.keys() - {"watch", "probes", "shares"}:
             self._config_version = self._version
         return SidecarUpdate(version=self._version, **sections)
+
+
+class SentConfig:
+    """The last version of each section that was sent to one sidecar."""
+
+    def __init__(self) -> None:
+        self.by_name: dict[str, Any] = {}
+        """By field name of `SidecarUpdate`; empty before the first update."""
+
+    @property
+    def mode(self) -> str:
+        """The intention mode that was sent to the sidecar."""
+        return str(self.by_name.get("mode", ENFORCE))
+
+    @property
+    def plaintext_port(self) -> int:
+        """The port at which the sidecar was told to accept plaintext; 0 in strict mode."""
+        return int(self.by_name["self"].plaintext_port) if "self" in self.by_name else 0
+
+    @property
+    def external_names(self) -> list[str]:
+        """The names of the external services sent to a terminating gateway."""
+        return [service.name for service in self.by_name.get("external") or ()]
+
+    @property
+    def limits(self) -> tuple[RequestLimits, ...]:
+        """The rate limits sent to the sidecar, including those of a gateway's external services."""
+        own_limits: tuple[RequestLimits, ...] = self.by_name.get("limits", ())
+        return (*own_limits, *_collect_field(self.by_name.get("external"), "limits"))
+
+    @property
+    def tests(self) -> tuple[RequestTests, ...]:
+        """The faults and mirrors sent to the sidecar, including those of a gateway's external services."""
+        own_tests: tuple[RequestTests, ...] = self.by_name.get("tests", ())
+        return (*own_tests, *_collect_field(self.by_name.get("external"), "tests"))
+
+    @property
+    def active_rule_names(self) -> str:
+        """The names of the entries that currently limit, delay, abort or mirror requests; empty if none do."""
+        tests = [test.display_name for test in self.tests if time.time() < test.until]
+        return " and ".join([*(limit.display_name for limit in self.limits), *tests])
+
+    @property
+    def unsupported_configuration(self) -> str:
+        """The configuration that a sidecar of an older release cannot apply; empty if there is none."""
+        intentions: tuple[Intention, ...] = self.by_name.get("intentions", ())
+        requires_jwt = any(
+            ALLOW_JWT in (intention.action, *(permission.action for permission in intention.permissions))
+            for intention in intentions
+        )
+        problems = (
+            self.active_rule_names and f"{self.active_rule_names}: not applied",
+            "requests that require a JWT are rejected" if requires_jwt else "",
+        )
+        return "; ".join(filter(None, problems))
+
+    def listeners(self) -> dict[str, SidecarUpstream]:
+        """Return a gateway's listeners as they were last sent, by name."""
+        upstreams = self.by_name.get("upstreams", ())
+        return {upstream.name: upstream for upstream in upstreams if upstream.listener is not None}
+
+    def upstreams(self) -> tuple[SidecarUpstream, ...]:
+        """Return the upstreams as they were last sent."""
+        return tuple(self.by_name.get("upstreams", ()))
+
+    def upstream(self, name: str) -> SidecarUpstream | None:
+        """Return an upstream as it was last sent."""
+        return next((item for item in self.by_name.get("upstreams", ()) if item.name == name), None)
+
+    def describe_tests(self, now: float) -> str:
+        """Describe the service's active faults and mirrors. ``now`` is in seconds since the epoch."""
+        return "; ".join(filter(None, (test.description(now) for test in self.tests)))
+
+
+def _collect_field(services: Iterable[ExternalService] | None, field: str) -> Iterable[Any]:
+    """Return the items in a field of all external services."""
+    return chain.from_iterable(map(attrgetter(field), services or ()))

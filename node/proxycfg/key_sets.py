@@ -9,9 +9,11 @@ from __future__ import annotations
 import asyncio
 import logging
 import ssl
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import msgspec
 from yarl import URL
@@ -19,7 +21,6 @@ from yarl import URL
 from node.errors import Refused
 from node.host.files import file_name, write_public
 from node.login.fetch import TIMEOUT_S, RefetchLimiter, checked_url, fetch_json, tls_context_for
-from node.proxycfg.oidc_discovery import jwks_url
 from node.reads.observable import Observable
 from node.tasks import Tasks
 from proxy.authz.jwks import NoSigningKey, read_key_set
@@ -249,3 +250,17 @@ class KeySets:
         """Stop watching all key sets."""
         self._sets.clear()
         await self._tasks.close()
+
+
+async def jwks_url(issuer: str, fetch: Callable[[URL], Awaitable[dict[str, Any]]]) -> URL:
+    """Return the URL at which an issuer publishes its keys (OpenID Connect Discovery, section 4). Raises Refused."""
+    url = checked_url(f"{issuer.removesuffix('/')}/.well-known/openid-configuration", "Issuer")
+    document = await fetch(url)
+    if (document_issuer := document.get("issuer")) != issuer:
+        raise Refused(
+            f"{url} is for the issuer {str(document_issuer)[:200]!r}, not {issuer!r}: correct the provider's Issuer"
+        )
+    keys_url = checked_url(str(document.get("jwks_uri") or ""), f"jwks_uri in {url}")
+    if url.scheme == "https" and keys_url.scheme != "https":
+        raise Refused(f"jwks_uri in {url} is not an https:// URL: to use it anyway, set JSONWebKeySet.Remote.URI")
+    return keys_url

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from ipaddress import ip_address
 from typing import Any
 
@@ -12,12 +12,16 @@ from msgspec.structs import replace
 from node.config.agent_options import AgentOptions
 from node.proxycfg.upstream_feed import UpstreamFeed
 from node.reads.live_views import View, ViewSet
+from proxy.authz import compile_policy
 from raftstate.acl import ALLOW_ALL, READ, Authorizer
 from raftstate.chain.kinds.mesh import is_mesh_only
+from raftstate.chain.kinds.service_resolver import SERVICE_RESOLVER
 from raftstate.chain.transparent import transparent_proxy_of
 from raftstate.model.address import LOOPBACK, host_port, is_ip
 from raftstate.model.catalog import ServiceProxy, Upstream
-from raftstate.model.clusters import federated_datacenter, peer_of, split_qualified_name
+from raftstate.model.clusters import cluster_of, federated_datacenter, peer_of, qualified_name, split_qualified_name
+from raftstate.model.identity import Identity
+from raftstate.model.intention import DENY, Intention
 from raftstate.model.sidecar import Endpoint, SidecarUpstream, settings_of
 from raftstate.model.transparent import (
     AMBIGUOUS,
@@ -31,6 +35,7 @@ from raftstate.model.transparent import (
     instance_on_node,
     parse_upstream_name,
     restriction,
+    upstream_name,
 )
 from raftstate.model.wording import join_names
 
@@ -276,3 +281,85 @@ def _on_demand(upstream: SidecarUpstream) -> SidecarUpstream:
         endpoints=selected(upstream.endpoints),
         targets={id: selected(endpoints) for id, endpoints in upstream.targets.items()},
     )
+
+
+def remote_aliases(resolvers: Iterable[Mapping[str, Any]], services: Iterable[MeshService]) -> frozenset[str]:
+    """Return the services that stand for one in another cluster: by a redirect, or by failover without instances."""
+    local = {service.name for service in services if service.had_sidecars}
+    names = set()
+    for entry in resolvers:
+        failovers = () if entry["Name"] in local else (entry.get("Failover") or {}).values()
+        targets = [entry.get("Redirect") or {}, *failovers]
+        targets += [target for failover in failovers for target in failover.get("Targets") or ()]
+        if any(item.get("Peer") or item.get("Datacenter") or item.get("Datacenters") for item in targets):
+            names.add(entry["Name"])
+    return frozenset(names)
+
+
+def intended_upstreams(
+    proxy: ServiceProxy,
+    services: Iterable[MeshService],
+    intentions: Sequence[Intention],
+    default_allow: bool,
+    aliases: Collection[str] = (),
+) -> Iterator[str]:
+    """Yield the names of a proxy's upstreams. ``aliases``: see `remote_aliases`. Pure.
+
+    Those of explicitly named services come first, and the remaining imported ones last, so that a peer's exports
+    cannot displace others at the limit.
+    """
+    source = Identity(proxy.destination_service_name, proxy.destination_service_id)
+    policy = compile_policy(intentions, default_allow)
+    declared = {qualified_name(up.destination_name, cluster_of(peer=up.destination_peer)) for up in proxy.upstreams}
+    wanted = declared | {row.destination_service for row in intentions if row.action != DENY}
+    named = wanted | {row.destination_name for row in intentions}
+    for service in sorted(services, key=lambda item: (item.name not in named, item.imported, item.name)):
+        name = service.name
+        if service.imported or name in aliases or name in wanted or policy.decide(source, name, "").allowed:
+            yield upstream_name(name)
+            yield from (upstream_name(name, instance.id) for instance in service.instances)
+
+
+class IntendedUpstreamsFeed(TransparentFeed):
+    """Derives an Envoy's upstreams from intentions, because it cannot ask for them on demand.
+
+    As in Consul, it gets one for each service that intentions allow it to call, and for each that it declares. It
+    also gets one for each service in another cluster, because the intentions that decide are in that cluster.
+    """
+
+    _views: tuple[View, View] | None = None
+    """The intentions and the resolvers."""
+    _inputs: tuple[object, ...] = ()
+    _is_known = False
+    """Whether ``wanted`` reflects the intentions."""
+
+    def config(
+        self, proxy: ServiceProxy, defaults: Entry, proxy_defaults: Entry, mesh: Entry
+    ) -> TransparentConfig | None:
+        """Return the section, and select the upstreams for it."""
+        config = super().config(proxy, defaults, proxy_defaults, mesh)
+        self._is_known = config is not None
+        if config is None or not config.outbound_port:
+            return config
+        if self._views is None:
+            match = {"by": "source", "name": proxy.destination_service_name, "instance": proxy.destination_service_id}
+            acquire = self._view_set.acquire
+            self._views = acquire("intentions.match", match), acquire("config.list", {"kind": SERVICE_RESOLVER.name})
+        intentions, resolvers = self._views
+        if not (intentions.is_loaded and resolvers.is_loaded):
+            self._is_known = False
+            return None
+        entries = resolvers.memo("entries", lambda: tuple(resolvers.rows.values()))
+        inputs = proxy, config.services, intentions.typed(Intention), self._options.default_allow
+        if (inputs, entries) != self._inputs:
+            self._inputs = inputs, entries
+            self.want(intended_upstreams(*inputs, remote_aliases(entries, config.services)))
+        return config
+
+    def upstreams(
+        self, proxy: ServiceProxy, configure: Configure, inputs: object = None
+    ) -> Sequence[SidecarUpstream | None]:
+        """Return the upstreams, or None unless all are known: Envoy would close an omitted one's connections."""
+        known = super().upstreams(proxy, configure, inputs)
+        expected = len(self.wanted) if self._addresses is not None else 0
+        return known if self._is_known and len(known) == expected else [None]

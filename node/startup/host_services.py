@@ -19,10 +19,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from node.access.tokens import AccessControl, AgentTokens, TokenResolver, create_token_resolver
-from node.agent.agent import LocalAgent
+from node.agent.agent import LocalAgent, token_users
 from node.agent.renaming import Certificate
 from node.agent.sync import denied_services_warning
-from node.agent.token_users import token_users
 from node.backend import Backend
 from node.client.access_settings import AccessSettings
 from node.config.agent_options import AgentOptions

@@ -9,6 +9,7 @@ import importlib
 import json
 import pkgutil
 import re
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import lru_cache
 from typing import Any
@@ -74,6 +75,8 @@ DeltaRequest = discovery_pb2.DeltaDiscoveryRequest
 DeltaResponse = discovery_pb2.DeltaDiscoveryResponse
 LogMessage = als_pb2.StreamAccessLogsMessage
 LogResponse = als_pb2.StreamAccessLogsResponse
+Versions = Mapping[str, Mapping[str, str]]
+"""By type URL and name."""
 
 
 class BadResource(Exception):
@@ -192,3 +195,26 @@ def node_metadata(request: Any) -> dict[str, Any]:
     """Return the node's metadata as builtins."""
     metadata: dict[str, Any] = json_format.MessageToDict(request.node.metadata)
     return metadata
+
+
+class EncodedResources:
+    """One Envoy's resources, encoded in advance so that the event loop only has to send them."""
+
+    def __init__(self) -> None:
+        self._encoded: dict[tuple[str, str, str], Any] = {}
+        """By type URL, name and version."""
+
+    def replace(self, resources: Mapping[str, Mapping[str, types.EnvoyConfig]], versions: Versions) -> None:
+        """Keep exactly these resources, and encode those that have changed."""
+        before, self._encoded = self._encoded, {}
+        for url, rows in resources.items():
+            for name, resource in rows.items():
+                key = url, name, versions[url][name]
+                try:
+                    self._encoded[key] = before[key] if key in before else encode(url, resource)
+                except BadResource:
+                    self._encoded[key] = None  # reported when it is due to be sent
+
+    def get(self, url: str, name: str, version: str) -> Any:
+        """Return an encoded resource; None if it was not encoded in advance."""
+        return self._encoded.get((url, name, version))

@@ -23,8 +23,8 @@ from node.access.permissions import denial_message, first_missing
 from node.access.tokens import AccessControl, caller_token
 from node.agent.agent import LocalAgent
 from node.agent.definitions import BadDefinition, ServiceDefinition
+from node.agent.streams.connected import ENVOY_PID
 from node.agent.streams.manager import StreamInUse
-from node.agent.streams.owner import ENVOY_PID
 from node.agent.streams.registration import UnknownTarget
 from node.errors import NodeError, Refused
 from node.http.acl.registration_permissions import registration_permissions

@@ -11,12 +11,11 @@ from typing import Any
 from node.xds import messages, outbound, types
 from node.xds.callers import CallerAccess, FilterChains
 from node.xds.delta import Push, Subscriber
-from node.xds.early_denials import EarlyDenials
-from node.xds.encoded_resources import EncodedResources
 from node.xds.envoy_health_checks import HealthChecks
 from node.xds.failures import CompileFailures
-from node.xds.filter_updates import FilterUpdates
+from node.xds.filter_updates import EarlyDenials, FilterUpdates
 from node.xds.hostnames import Lookup, Lookups
+from node.xds.messages import EncodedResources
 from node.xds.rejections import SUMMARY_CHARS_MAX, Rejections
 from node.xds.remote_callers import RemoteCallers
 from node.xds.resources import Resources, resources, version_of
@@ -381,7 +380,7 @@ class Session:
         return responses
 
     def early_denials(self) -> list[Any]:
-        """Return the responses that push temporary deny filters (:mod:`node.xds.early_denials`) before the rest."""
+        """Return the responses that push temporary deny filters (:mod:`node.xds.filter_updates`) before the rest."""
         if self._snapshot is None or not (filters := self._early_denials.filters(self._snapshot)):
             return []
         url = types.EXTENSION

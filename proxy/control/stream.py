@@ -16,9 +16,9 @@ from urllib.parse import quote
 import msgspec
 
 from proxy.control.former_instances import FormerInstances
+from proxy.control.on_demand import UpstreamRequests
 from proxy.control.probes import Prober
 from proxy.control.traffic_reports import TrafficReports
-from proxy.control.upstream_requests import UpstreamRequests
 from proxy.errors import ProxyError
 from proxy.net.light_aiohttp import aiohttp
 from raftstate.backoff import Backoff

@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import NameOID
 
-from node.proxycfg.gateway_listeners import ingress_listener
+from node.proxycfg.ingress_gateway import ingress_listener
 from raftstate.chain import check_entry
 from raftstate.chain.checks import read_entry
 from raftstate.chain.listener_plan import ListenerCompiler

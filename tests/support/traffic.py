@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from node.proxycfg.departures import Departures
+from node.proxycfg.plan_instances import Departures
 from raftstate.chain import check_entry, compile_plan
 from raftstate.model.filter import compile_filter
 from raftstate.model.sidecar import Endpoint, by_key

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from node.agent.definitions import ServiceDefinition
-from node.agent.streams.owner import StreamOwner
 from node.proxycfg.feed import SidecarFeed
 from node.traffic.route_traffic import RouteWindow
 from raftstate.model.external import ExternalState
@@ -16,6 +16,27 @@ from raftstate.model.permissive import PlaintextReport
 from raftstate.model.request_limits import Demand
 from raftstate.model.request_tests import MirrorCounts
 from raftstate.model.traffic import EjectedInstance
+
+ENVOY_PID = "of Envoy"
+"""A placeholder for an Envoy's unknown process ID. Messages then read "pid of Envoy"."""
+
+
+@dataclass(frozen=True, slots=True)
+class StreamOwner:
+    """The process that holds a sidecar's stream. It is named in the error when a second stream is rejected."""
+
+    pid: str
+    since: float
+    """Unix time."""
+
+    @property
+    def is_envoy(self) -> bool:
+        """Whether the process is an Envoy."""
+        return self.pid == ENVOY_PID
+
+    def __str__(self) -> str:
+        timestamp = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(self.since))
+        return f"pid {self.pid or 'unknown'}, since {timestamp}"
 
 
 @dataclass(slots=True)

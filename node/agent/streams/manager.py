@@ -11,11 +11,10 @@ from msgspec.structs import replace
 
 from node.agent.definitions import ServiceDefinition
 from node.agent.local import LocalState, SidecarOrigin
-from node.agent.streams.connected import ConnectedSidecar, for_instance
+from node.agent.streams.connected import ConnectedSidecar, StreamOwner, for_instance
 from node.agent.streams.exposed_checks import ExposedChecks
 from node.agent.streams.health import StreamHealth
 from node.agent.streams.limit_shares import LimitShares
-from node.agent.streams.owner import StreamOwner
 from node.agent.streams.probes import SidecarProbes
 from node.agent.streams.proxy_logs import ProxyLogs
 from node.agent.streams.registration import SidecarDefinitions, UnknownTarget

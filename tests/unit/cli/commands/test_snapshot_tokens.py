@@ -11,7 +11,7 @@ import pytest
 from cli.client import Api
 from cli.commands.snapshot_tokens import warn_of_lost_tokens
 from cli.main import main
-from node.agent.token_users import token_users
+from node.agent.agent import token_users
 from node.http.context import CONTEXT
 from raftstate.storage.snapshot_format import SnapshotEncoder, SnapshotHeader
 from tests.support.acl import ROOT, guarded, token_with

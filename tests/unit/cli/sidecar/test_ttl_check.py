@@ -9,25 +9,25 @@ import pytest
 
 from cli.client import Api
 from cli.demo.stage import wait_until
-from cli.sidecar import ttl_check
+from cli.sidecar import app_checks
 from tests.support.http_api import serving
 from tests.support.promises import PATIENCE_S
 
 
 async def test_a_restart_makes_an_expired_check_pass_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ttl_check, "INTERVAL_S", 3600.0)
+    monkeypatch.setattr(app_checks, "INTERVAL_S", 3600.0)
     async with serving(tmp_path) as node:
         api = Api(node.url)
         await node.put("/v1/agent/service/register", {"Name": "edge"})
-        await asyncio.to_thread(ttl_check.register_check, api, "edge")
+        await asyncio.to_thread(app_checks.register_check, api, "edge")
         await node.put("/v1/agent/check/fail/service:edge")
-        await asyncio.to_thread(ttl_check.register_check, api, "edge")
+        await asyncio.to_thread(app_checks.register_check, api, "edge")
 
         def is_passing() -> bool:
             return api.get("/v1/agent/checks").json()["service:edge"]["Status"] == "passing"
 
         assert not await asyncio.to_thread(is_passing)
-        refresher = asyncio.create_task(ttl_check.keep_passing(api, "edge"))
+        refresher = asyncio.create_task(app_checks.keep_passing(api, "edge"))
         try:
             assert await asyncio.to_thread(wait_until, is_passing, PATIENCE_S)
         finally:

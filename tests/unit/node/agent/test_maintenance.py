@@ -8,8 +8,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from node.proxycfg.external_services import external_endpoints_of
-from node.proxycfg.mesh_gateway_routes import _routes_of
+from node.proxycfg.mesh_gateway import _routes_of
+from node.proxycfg.terminating_gateway import external_endpoints_of
 from node.proxycfg.traffic import endpoints_of
 from node.reads.live_views import View
 from node.xds.snapshot import without_maintenance

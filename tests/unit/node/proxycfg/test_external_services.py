@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from node.proxycfg.external_services import service_of, without_gateways
 from node.proxycfg.listed_instances import _instances
+from node.proxycfg.terminating_gateway import service_of, without_gateways
 from node.proxycfg.traffic import endpoints_of
 from node.reads.live_views import View
 from raftstate.model.catalog import InstanceHealth, Node, ServiceInstance

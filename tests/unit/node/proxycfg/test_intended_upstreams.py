@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from node.proxycfg.intended_upstreams import intended_upstreams, remote_aliases
+from node.proxycfg.transparent import intended_upstreams, remote_aliases
 from raftstate.model.catalog import ServiceProxy, Upstream
 from raftstate.model.intention import Intention
 from raftstate.model.transparent import DirectInstance, MeshService

@@ -9,7 +9,7 @@ import pytest
 from yarl import URL
 
 from node.errors import Refused
-from node.proxycfg.oidc_discovery import jwks_url
+from node.proxycfg.key_sets import jwks_url
 from raftstate.state.commands import SetConfigEntry
 from raftstate.state.levels import required_level
 from tests.support.http_api import serving

@@ -13,7 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec import to_builtins
 
-from node.proxycfg.departures import DEPARTED_SERVICES_MAX, DEREGISTERED_MAX, Departures
+from node.proxycfg.plan_instances import DEPARTED_SERVICES_MAX, DEREGISTERED_MAX, Departures
 from node.proxycfg.traffic import default_protocol, endpoints_of, sidecar_config, upstream_config, upstream_protocol
 from proxy.control.former_instances import FormerInstances
 from proxy.control.stream import UpdateStream

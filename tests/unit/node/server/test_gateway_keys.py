@@ -16,7 +16,7 @@ from node.acme.schedule import order_parameters
 from node.errors import BadRequest, Refused
 from node.http.certificate_keys import with_sealed_keys, without_key
 from node.proxycfg.gateway_certificates import GatewayCertificates
-from node.proxycfg.gateway_challenges import GatewayChallenges
+from node.proxycfg.ingress_gateway import GatewayChallenges
 from node.proxycfg.leaf import LeafEntry
 from node.reads.live_views import Views, ViewSet
 from node.server.token_secrets import TokenSecrets

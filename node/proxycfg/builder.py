@@ -11,17 +11,15 @@ import msgspec
 from node.config.agent_options import AgentOptions
 from node.proxycfg.cache.sidecars import SidecarViews
 from node.proxycfg.caller_trust import CallerTrustFeed
-from node.proxycfg.external_services import ExternalServices, without_gateways
 from node.proxycfg.gateway_certificates import GatewayCertificates
-from node.proxycfg.gateway_listeners import GatewayListeners
-from node.proxycfg.intended_upstreams import IntendedUpstreamsFeed
+from node.proxycfg.ingress_gateway import GatewayListeners
 from node.proxycfg.jwt_providers import JwtProviders, required_by_intentions, required_by_routes
 from node.proxycfg.key_sets import KeySets
 from node.proxycfg.leaf import LeafEntry, LeafManager
-from node.proxycfg.mesh_gateway_routes import MeshGatewayRoutes
-from node.proxycfg.peer_intentions import DestinationIntentions
-from node.proxycfg.remote_upstreams import remote_targets, without_remote_endpoints
+from node.proxycfg.mesh_gateway import MeshGatewayRoutes
+from node.proxycfg.older_proxies import remote_targets, without_remote_endpoints
 from node.proxycfg.request_rules import RequestRules
+from node.proxycfg.terminating_gateway import ExternalServices, without_gateways
 from node.proxycfg.traffic import (
     default_protocol,
     exposed_paths,
@@ -31,7 +29,7 @@ from node.proxycfg.traffic import (
     protocol_of,
     sidecar_config,
 )
-from node.proxycfg.transparent import TransparentFeed
+from node.proxycfg.transparent import IntendedUpstreamsFeed, TransparentFeed
 from node.proxycfg.upstream_feed import UpstreamFeed, UpstreamSet
 from node.reads.live_views import View, ViewSet
 from raftstate.chain.kinds.mesh import normalization_of
@@ -49,7 +47,7 @@ from raftstate.model.certificates import CARoots, Revocation
 from raftstate.model.clusters import LinkedTrust, describe_cluster, peer_of
 from raftstate.model.expose import Expose
 from raftstate.model.identity import Identity
-from raftstate.model.intention import Intention
+from raftstate.model.intention import Intention, by_precedence
 from raftstate.model.mesh_gateway import RegisteredModes
 from raftstate.model.sidecar import (
     Endpoint,
@@ -389,3 +387,37 @@ def _bundle(roots: CARoots) -> tuple[str, ...]:
     """Return the trusted root certificates, the active one first."""
     ordered = sorted(roots.roots, key=lambda root: (not root.active, root.id))
     return tuple(root.root_cert for root in ordered)
+
+
+class DestinationIntentions:
+    """Withdrawing an export removes the peer's intentions, so the proxy closes its calls.
+
+    The peers' intentions are a separate query, because an older agent would apply them to local services.
+    """
+
+    def __init__(self, view_set: ViewSet, service: str, instance: str | None = None) -> None:
+        self._view_set = view_set
+        self._params = {"name": service} if instance is None else {"name": service, "instance": instance}
+        self.local = view_set.acquire("intentions.match", {"by": "destination", **self._params})
+        self.of_peers: View | None = None
+        """Watched only while the cluster has a peer."""
+
+    def watch_peers(self, has_peers: bool) -> None:
+        """Start or stop watching the peers' intentions."""
+        if has_peers and self.of_peers is None:
+            self.of_peers = self._view_set.acquire("intentions.peers", self._params)
+        elif not has_peers and self.of_peers is not None:
+            self._view_set.release(self.of_peers)
+            self.of_peers = None
+
+    def current(self, *, with_peers: bool, partial: bool = False) -> tuple[Intention, ...] | None:
+        """Return the intentions in evaluation order; None while they are unknown.
+
+        With ``partial``, peers are denied while their intentions are unknown.
+        """
+        local, of_peers = self.local, self.of_peers if with_peers else None
+        if not local.is_loaded or not (of_peers is None or of_peers.is_loaded or partial):
+            return None
+        if of_peers is None or not of_peers.rows:
+            return local.memo("by precedence", lambda: by_precedence(local.typed(Intention)))
+        return by_precedence((*local.typed(Intention), *of_peers.typed(Intention)))

@@ -1,23 +1,39 @@
-"""The TTL check of an instance whose app has no port. It passes while ``lictor connect -register`` runs.
+"""The health check that Lictor adds when it registers an instance for the user.
 
-An app with a port has a TCP check. Without either check, nothing would detect that the sidecar and app were killed.
+An app with a port has a TCP check. One without has a TTL check, which passes while ``lictor connect -register`` runs.
+Without either check, nothing would detect that the sidecar and app were killed.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+from typing import Any
 
 from cli.client import Api, quote
 from cli.errors import CliError
+from raftstate.model.address import host_port
 from raftstate.model.catalog import SIDECAR_CHECK
 
 TTL = "30s"
 INTERVAL_S = 10.0
+APP_CHECK = "App listening"
+
+
+def app_check(address: str, port: int, *, supervised: bool = False) -> dict[str, Any]:
+    """Return a check that passes only while the app is listening.
+
+    A ``supervised`` app is started by Lictor, which waits for the check to pass. Any other app may start after its
+    sidecar, so its check starts as passing, and the first failure does not count.
+    """
+    check = {"Name": APP_CHECK, "TCP": host_port(address, port)}
+    if supervised:
+        return {**check, "Interval": "1s"}
+    return {**check, "Interval": "5s", "FailuresBeforeCritical": 2, "Status": "passing"}
 
 
 def register_check(api: Api, instance: str, deregister_after: str = "") -> None:
-    """Register the check with the agent. The instance is deregistered once it has been critical for
+    """Register the TTL check with the agent. The instance is deregistered once it has been critical for
     ``deregister_after``.
 
     Raises :class:`CliError`.

@@ -45,7 +45,7 @@ class ExternalServices:
         self._views: dict[str, tuple[_Views, list[Callable[[], None]]]] = {}
         """The views of each service, with the function that unsubscribes from each view."""
         self._peer_intentions: dict[str, tuple[View, Callable[[], None]]] | None = None
-        """Like ``_views``, for the intentions of peers (`node.proxycfg.peer_intentions`); None without peers."""
+        """Like ``_views``, for the intentions of peers (`node.proxycfg.builder`); None without peers."""
         self._stale: set[str] = set()
         self._proxy_defaults: Entry | None = None
         self._by_name: dict[str, ExternalService] = {}
