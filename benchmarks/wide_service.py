@@ -19,12 +19,13 @@ from unittest.mock import Mock
 
 from node.agent.agent import LocalAgent
 from node.backend import ViewEvent
+from node.proxycfg.builder import ProxyState
 from node.proxycfg.feed import SidecarFeed
 from proxy.control.stream import UpdateStream
 from proxy.roles.options import SidecarOptions
 from proxy.runtime.proxy import Proxy
 from raftstate.model.catalog import Check, Node, ServiceInstance, ServiceProxy, Upstream
-from raftstate.model.sidecar_changes import Accepts
+from raftstate.model.sidecar_headers import Capabilities
 from raftstate.model.wire import to_json
 from raftstate.state import commands as c
 from tests.support.http_api import SigningBackend, TestCa, options
@@ -96,13 +97,13 @@ async def measure(instances: int, changes: int, *, whole: bool = False) -> Costs
         agent = LocalAgent(backend, options(Path(folder)))
         await agent.leaves.start()
         views = agent.cache.views_for(me.id, me.service, "")
-        feed = SidecarFeed(agent.options, views, agent.leaves, me, key_sets=agent.key_sets)
+        state = ProxyState(me, Capabilities(changes=not whole, routes=True))
+        feed = SidecarFeed(state, agent.options, views, agent.leaves, agent.key_sets)
         updates = feed.updates()
         seen = backend.reads.subscribe(FOLLOWED, {"service": "wide"})
         follower = Follower()
         sidecar = follower.sidecar
         await sidecar.bind()
-        feed.sections.accepts = Accepts.NONE if whole else Accepts.ALL
         spent, size = [0.0, 0.0, 0.0], 0
         try:
             backend.passed.put_nowait((await anext(seen)).packed)

@@ -28,6 +28,7 @@ from node.host.data_dir import node_id
 from node.protocol.declarations import call_operator
 from node.protocol.operator_rpcs import GetAutopilotHealth, RemovePeer, TransferLeader
 from node.protocol.reports import TokenUser
+from node.proxycfg.builder import ProxyState
 from node.proxycfg.cache.files import CacheFiles
 from node.proxycfg.cache.sidecars import SidecarCache
 from node.proxycfg.cache.tokens import SidecarTokens
@@ -39,6 +40,7 @@ from node.reads.live_views import Views
 from node.tasks import Tasks
 from node.version import LICTOR_VERSION
 from raftstate.model.catalog import ALL_GATEWAYS, ENVOY_DRAIN_REASON, NODE_WARNING, VERSION_META, WARNING, Node
+from raftstate.model.sidecar_headers import Capabilities
 
 log = logging.getLogger("lictor.agent")
 
@@ -214,18 +216,17 @@ class LocalAgent:
         registered = self.local.services.get(instance)
         return registered is not None and registered.row.service == service
 
-    def _new_feed(self, sidecar: ServiceDefinition) -> SidecarFeed:
+    def _new_feed(self, sidecar: ServiceDefinition, capabilities: Capabilities, namespaced: bool) -> SidecarFeed:
         proxy = sidecar.proxy
         assert proxy is not None, "a sidecar's registration has a Proxy"
         app = self.local.services.get(proxy.destination_service_id)
         kind = app.row.kind if app is not None and app.row.kind in ALL_GATEWAYS else ""
         row = sidecar.to_row(self.options.node)
         views = self.cache.views_for(row.id, proxy.destination_service_name, kind)
-        feed = SidecarFeed(self.options, views, self.leaves, row, proxy.expose, key_sets=self.key_sets, gateway=kind)
-        feed.sections.gateway_modes = proxy.gateway_modes()
+        state = ProxyState(row, capabilities, kind, proxy.expose, proxy.gateway_modes(), namespaced)
         services, instance = self.local.services, proxy.destination_service_id
-        feed.sections.registered_port = lambda: services[instance].row.port if instance in services else 0
-        return feed
+        state.registered_port = lambda: services[instance].row.port if instance in services else 0
+        return SidecarFeed(state, self.options, views, self.leaves, self.key_sets)
 
     async def _register_sidecar(self, definition: ServiceDefinition, origin: SidecarOrigin) -> None:
         await self.registrations.register_sidecar(definition, origin)

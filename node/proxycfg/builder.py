@@ -1,25 +1,28 @@
-"""Builds the sections of one sidecar's configuration from views of the catalog."""
+"""The part of a proxy's configuration that all kinds of proxy share, built from views of the catalog.
+
+A section that is not known is None, and so is a section that would allow too much without it. The subclasses are in
+`sidecar`, `ingress_gateway`, `terminating_gateway` and `mesh_gateway`.
+"""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Mapping
-from typing import Any
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import AsyncExitStack
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
 
 import msgspec
 
 from node.config.agent_options import AgentOptions
 from node.proxycfg.cache.sidecars import SidecarViews
 from node.proxycfg.caller_trust import CallerTrustFeed
-from node.proxycfg.gateway_certificates import GatewayCertificates
-from node.proxycfg.ingress_gateway import GatewayListeners
-from node.proxycfg.jwt_providers import JwtProviders, required_by_intentions, required_by_routes
+from node.proxycfg.jwt_providers import JwtProviders, required_by_intentions
 from node.proxycfg.key_sets import KeySets
 from node.proxycfg.leaf import LeafEntry, LeafManager
-from node.proxycfg.mesh_gateway import MeshGatewayRoutes
-from node.proxycfg.older_proxies import remote_targets, without_remote_endpoints
+from node.proxycfg.older_proxies import remote_targets, without_gateways, without_remote_endpoints
 from node.proxycfg.request_rules import RequestRules
-from node.proxycfg.terminating_gateway import ExternalServices, without_gateways
 from node.proxycfg.traffic import (
     default_protocol,
     exposed_paths,
@@ -29,16 +32,14 @@ from node.proxycfg.traffic import (
     protocol_of,
     sidecar_config,
 )
-from node.proxycfg.transparent import IntendedUpstreamsFeed, TransparentFeed
+from node.proxycfg.transparent import TransparentFeed
 from node.proxycfg.upstream_feed import UpstreamFeed, UpstreamSet
 from node.reads.live_views import View, ViewSet
+from raftstate.acl import ALLOW_ALL, Authorizer
 from raftstate.chain.kinds.mesh import normalization_of
-from raftstate.chain.permissive import is_permissive
 from raftstate.model.address import listen_address
 from raftstate.model.catalog import (
     GATEWAYS,
-    KIND_MESH_GATEWAY,
-    KIND_TERMINATING_GATEWAY,
     ServiceInstance,
     ServiceProxy,
     Upstream,
@@ -48,303 +49,203 @@ from raftstate.model.clusters import LinkedTrust, describe_cluster, peer_of
 from raftstate.model.expose import Expose
 from raftstate.model.identity import Identity
 from raftstate.model.intention import Intention, by_precedence
+from raftstate.model.jwt import JwtRequirement
 from raftstate.model.mesh_gateway import RegisteredModes
 from raftstate.model.sidecar import (
     Endpoint,
     SidecarSelf,
     SidecarUpstream,
-    settings_of,
 )
 from raftstate.model.sidecar_changes import Accepts
-from raftstate.model.transparent import TRANSPARENT
+from raftstate.model.sidecar_headers import Capabilities
 
 
-class SidecarSections:
-    """The inputs of a sidecar's configuration. Its views are held from `open` until `close`."""
+@dataclass
+class ProxyState:
+    """What the agent knows about a connected proxy, apart from the cluster's state."""
 
-    def __init__(
-        self,
-        options: AgentOptions,
-        views: SidecarViews,
-        leaves: LeafManager,
-        row: ServiceInstance,
-        exposed: Expose,
-        key_sets: KeySets,
-        gateway: str,
-        on_change: Callable[[], None],
-    ) -> None:
-        """``gateway`` is the kind of gateway, or empty for a sidecar.
-
-        An API gateway's upstreams are the listeners in its entry. A terminating gateway has none.
-        """
-        if row.proxy is None:
-            raise ValueError("a sidecar's registration has a Proxy")
-        self._options, self._leaves, self._row, self._proxy = options, leaves, row, row.proxy
-        self._exposed, self._gateway, self._on_change = exposed, gateway, on_change
-        self._listeners: GatewayListeners | None = None
-        self._certificates: GatewayCertificates | None = None
-        self._external: ExternalServices | None = None
-        self._routes: MeshGatewayRoutes | None = None
-        self.gateway_modes = RegisteredModes()
-        self.namespaced = False
-        """Whether the app has its own network namespace. This implies transparent mode and ``Expose.Checks``."""
-        self.registered_port: Callable[[], int] = lambda: 0
-        """Returns the port in the app's own registration; 0 if there is none."""
-        self.supports_gateways = False
-        """Whether the sidecar supports terminating gateways. Older releases do not."""
-        self.supports_clusters = False
-        """Whether the sidecar can verify the certificates of other clusters. Older releases cannot."""
-        self._unreachable_targets: dict[str, str] = {}
-        """By upstream: a target in another cluster, if the sidecar does not support those."""
-        self.accepts = Accepts.NONE
-        """Which incremental updates the sidecar accepts instead of whole sections."""
-        self._upstreams: list[UpstreamFeed] = []
-        self._views, self._view_set = views, ViewSet(views, self._on_change)
-        self.providers = JwtProviders(key_sets, self._view_set, self._on_change)
-
-        def feed_of(upstream: Upstream, view_set: ViewSet = self._view_set) -> UpstreamFeed:
-            return UpstreamFeed(upstream, self._identity, self._proxy.local_service_port, options, view_set)
-
-        self._registered_upstreams, self._mirrors = UpstreamSet(feed_of), UpstreamSet(feed_of)
-        """The registered upstreams, and the targets of mirrored requests."""
-        self._feed_of = feed_of
-        self.transparent = TransparentFeed(options, self._view_set, feed_of, self._on_change)
-        self.transparent.want(views.on_demand)
-        self._sources: View | None = None
-        """The intentions with this sidecar as their source; watched only if an upstream is specified by port."""
-        # Views that `open` acquires:
-        self._roots: View
-        self._defaults: View
-        self._proxy_defaults: View
-        self._mesh: View
-        self._rules: RequestRules
-        self._intentions: DestinationIntentions
-        self._revocations: View
-        self._linked_trust: View
-        self._trust: CallerTrustFeed
-        self._identity = Identity(
-            service=self._proxy.destination_service_name, instance=self._proxy.destination_service_id
-        )
+    row: ServiceInstance
+    """Its registration."""
+    capabilities: Capabilities
+    gateway: str = ""
+    """The kind of gateway; empty for a sidecar."""
+    exposed: Expose = field(default_factory=Expose)
+    gateway_modes: RegisteredModes = field(default_factory=RegisteredModes)
+    namespaced: bool = False
+    """Whether the app has its own network namespace. This implies transparent mode and ``Expose.Checks``."""
+    registered_port: Callable[[], int] = int
+    """Returns the port in the app's own registration; 0 if there is none."""
+    authorizer: Callable[[], Authorizer] = lambda: ALLOW_ALL
+    """Returns the current permissions of its ACL token."""
 
     @property
-    def proxy_id(self) -> str:
-        """The ID under which the sidecar is registered."""
-        return self._row.id
+    def settings(self) -> ServiceProxy:
+        """The ``Proxy`` of its registration."""
+        assert self.row.proxy is not None, "a sidecar's registration has a Proxy"
+        return self.row.proxy
+
+
+class KindPart(NamedTuple):
+    """The part of a configuration that depends on the kind of proxy."""
+
+    upstreams: Sequence[SidecarUpstream | None]
+    """If any is None, the section is not known."""
+    sections: Mapping[str, Any]
+    jwts: Iterable[JwtRequirement] = ()
+    """JWT requirements besides those of the proxy's own intentions."""
+
+
+@dataclass(eq=False, repr=False)
+class ConfigBuilder(ABC):
+    """Builds one proxy's configuration. Its views are held from `open` until `close`."""
+
+    proxy: ProxyState
+    _options: AgentOptions
+    _views: SidecarViews
+    _leaves: LeafManager
+    _key_sets: KeySets
+    _on_change: Callable[[], None]
+
+    def __post_init__(self) -> None:
+        self._service = self.proxy.settings.destination_service_name
+        self._identity = Identity(self._service, self.proxy.settings.destination_service_id)
+        self._view_set = ViewSet(self._views, self._on_change)
+        self._resources = AsyncExitStack()
+        """What a subclass has opened besides views."""
+        self.providers = JwtProviders(self._key_sets, self._view_set, self._on_change)
+        self.transparent: TransparentFeed | None = None
+        """None for a gateway."""
+        self._upstreams: list[UpstreamFeed] = []
+        self._declared, self._mirrors = UpstreamSet(self._new_feed), UpstreamSet(self._new_feed)
+        """The registered upstreams, and the targets of mirrored requests."""
+        self._sources: View | None = None
+        """The intentions with this proxy as their source; watched only if an upstream is specified by port."""
+        self._unreachable_targets: dict[str, str] = {}
+        """By upstream: a target in another cluster, if the proxy does not support those."""
 
     @property
     def has_pending_certificates(self) -> bool:
         """Whether a gateway is still waiting for certificates of its listeners."""
-        return bool(self._certificates and self._certificates.pending)
+        return False
 
     def leaf_entry(self) -> LeafEntry:
-        """Return the entry that holds the sidecar's leaf certificate."""
-        return self._leaves.entry(self._proxy.destination_service_name, self._identity.instance)
+        """Return the entry that holds the proxy's leaf certificate."""
+        return self._leaves.entry(self._service, self._identity.instance)
 
     def exposes_checks(self, *, with_defaults: bool) -> bool:
         """Whether the registration sets ``Expose.Checks``, or, ``with_defaults``, a configuration entry does."""
-        return self._exposed.checks or (
+        return self.proxy.exposed.checks or (
             with_defaults and exposes_checks(self._defaults.row, self._proxy_defaults.row)
         )
 
     def describe_cluster_calls(self) -> str:
-        """Describe the calls that fail for a sidecar that does not support other clusters."""
+        """Describe the calls that fail for a sidecar of release 0.3.0 or older, which knows no other clusters."""
         targets = sorted(set(self._unreachable_targets.values()))
         of_peers = self._intentions.of_peers
         peers = {row.source_peer for row in of_peers.typed(Intention)} if of_peers is not None else set()
         callers = [
             describe_cluster(row.cluster)
             for row in self._linked_trust.typed(LinkedTrust)
-            if self._proxy.local_service_port and peer_of(row.cluster) in ("", *peers)
+            if self.proxy.settings.local_service_port and peer_of(row.cluster) in ("", *peers)
         ]
         problems = (("cannot call", targets), ("rejects calls from", callers))
         return "; ".join(f"{verb} {', '.join(names)}" for verb, names in problems if names)
 
-    def update(self, row: ServiceInstance, proxy: ServiceProxy, exposed: Expose) -> None:
-        """Use a changed registration."""
-        self._row, self._proxy, self._exposed = row, proxy, exposed
-
-    def derive_upstreams(self) -> None:
-        """In transparent mode, derive the upstreams from intentions instead of waiting for the proxy to ask."""
-        if not self._gateway:
-            self.transparent = IntendedUpstreamsFeed(self._options, self._view_set, self._feed_of, self._on_change)
-            self.transparent.enabled = True
-
     def add_former_endpoints(self, departed: Mapping[str, Iterable[Endpoint]]) -> None:
-        """Record the instances that the sidecar used before this stream opened, by upstream."""
-        for upstream in (*self._upstreams, *self.transparent.feeds):
+        """Record the instances that the proxy used before this stream opened, by upstream."""
+        for upstream in self._all_upstreams():
             if endpoints := departed.get(upstream.name):
                 upstream.add_former_endpoints(endpoints)
-                self.transparent.invalidate()
+                if self.transparent is not None:
+                    self.transparent.invalidate()
                 self._on_change()
 
     def open(self, leaf: LeafEntry) -> None:
         """Acquire the views."""
-        service = self._proxy.destination_service_name
-        self._roots = self._view_set.acquire("connect.roots")
-        self._defaults = self._view_set.acquire("config.get", {"kind": "service-defaults", "name": service})
-        self._proxy_defaults = self._view_set.acquire("config.get", {"kind": "proxy-defaults", "name": "global"})
-        self._mesh = self._view_set.acquire("config.get", {"kind": "mesh", "name": "mesh"})
+        service, acquire, is_ingress = self._service, self._view_set.acquire, self.proxy.gateway in GATEWAYS
+        self._leaf = leaf
+        self._roots = acquire("connect.roots")
+        self._defaults = acquire("config.get", {"kind": "service-defaults", "name": service})
+        self._proxy_defaults = acquire("config.get", {"kind": "proxy-defaults", "name": "global"})
+        self._mesh = acquire("config.get", {"kind": "mesh", "name": "mesh"})
         self._rules = RequestRules(self._view_set)
         self._intentions = DestinationIntentions(self._view_set, service, self._identity.instance)
-        self._revocations = self._view_set.acquire("connect.revocations")
-        self._linked_trust = self._view_set.acquire("connect.linked_trust")
-        is_ingress = self._gateway in GATEWAYS
+        self._revocations = acquire("connect.revocations")
+        self._linked_trust = acquire("connect.linked_trust")
         self._trust = CallerTrustFeed(service, self._options.datacenter, self._view_set, is_ingress=is_ingress)
-        if self._gateway == KIND_TERMINATING_GATEWAY:
-            self._external = ExternalServices(service, self._view_set)
-        elif self._gateway == KIND_MESH_GATEWAY:
-            self._routes = MeshGatewayRoutes(self._view_set, self._views, self._on_change)
-        elif is_ingress:
-            address = str(settings_of(self._proxy.config).get("bind_address") or "")
-            certificates = self._certificates = GatewayCertificates(
-                service,
-                self._options.node,
-                self._views.call_operator,
-                self._view_set,
-                self._on_change,
-                leaf,
-                self._views,
-            )
-            self._listeners = GatewayListeners(
-                self._identity,
-                address,
-                self._options,
-                self._view_set,
-                certificates,
-                lambda hosts: self._leaves.require_hosts(leaf, hosts),
-            )
 
     async def close(self) -> None:
         """Release the views. Also works if `open` failed."""
         self.providers.close()
-        for source in (*self._upstreams, *self.transparent.feeds, self._external):
-            if source is not None:
-                source.close()
+        for upstream in self._all_upstreams():
+            upstream.close()
         self._view_set.release_all()
-        for closing in (self._listeners, self._routes):
-            if closing is not None:
-                await closing.close()
+        await self._resources.aclose()
 
-    def build(self, leaf: LeafEntry, *, partial: bool) -> dict[str, Any]:
+    def build(self, *, partial: bool) -> dict[str, Any]:
         """Return the sections by name, with None for one that is not known yet.
 
         With ``partial``, a section leaves out what is not known, where that fails closed.
         """
-        service, rules = self._proxy.destination_service_name, self._loaded_rules
+        part = self._build_kind(partial)
+        rules, revocations, linked = self._loaded_rules, self._revocations, self._linked_trust
         bundle = next(iter(self._roots.typed(CARoots)), None)
-        revocations = self._revocations
-        self._upstreams = self._current_upstreams()
-        self._unreachable_targets.clear()
-        upstreams: list[SidecarUpstream | None] = [self._upstream(item, partial) for item in self._upstreams]
-        if self._listeners is not None and not self._listeners.is_loaded:
-            upstreams.append(None)
-        transparent = self._transparent_section()
-        inputs = self._defaults.row, self._proxy_defaults.row, self._entries_loaded, self.gateway_modes, partial
-        upstreams += self.transparent.upstreams(
-            self._proxy, lambda item: self._upstream(item, partial), inputs if self.supports_clusters else None
-        )
         self._intentions.watch_peers(self._has_peers)
-        ordered_intentions = self._intentions.current(with_peers=self.supports_clusters, partial=partial)
-        if not (self._linked_trust.is_loaded or partial):
-            ordered_intentions = None  # there may be peers, whose calls in flight would be closed
-        external = self._external_sections(partial)
-        egress_jwts = self._external.jwt_requirements() if self._external is not None else ()
-        trust = self._trust.current(external.get("external") or ())
-        return {
+        intentions = self._intentions.current(with_peers=self.proxy.capabilities.clusters, partial=partial)
+        if not (linked.is_loaded or partial):
+            intentions = None  # there may be peers, whose calls in flight would be closed
+        providers = None
+        if intentions is not None:
+            jwts = *required_by_intentions(intentions), *part.jwts
+            providers = self.providers.for_requirements(jwts, allow_unknown=partial)
+        sections = {
             "self": self._self_section(bundle) if bundle is not None and self._entries_loaded else None,
-            "leaf": leaf.leaf,
+            "leaf": self._leaf.leaf,
             "roots": _bundle(bundle) if bundle is not None and bundle.roots else None,
             # Withhold intentions until the headers to strip are known. Meanwhile the sidecar denies all calls.
-            "intentions": ordered_intentions if self._trust.is_loaded else None,
-            "jwt_providers": self.providers.for_requirements(
-                (
-                    *required_by_intentions(ordered_intentions),
-                    *egress_jwts,
-                    *(required_by_routes(upstreams) if self._listeners else ()),
-                ),
-                allow_unknown=partial,
-            )
-            if ordered_intentions is not None
-            else None,
+            "intentions": intentions if self._trust.is_loaded else None,
+            "jwt_providers": providers,
             "default_allow": self._options.default_allow,
             "mode": mode_of(self._defaults.row, self._proxy_defaults.row) if self._entries_loaded else None,
             "revocations": revocations.typed(Revocation) if revocations.is_loaded else None,
-            "limits": rules.limits(service, self._defaults.row) if rules is not None else None,
-            "tests": rules.tests(service) if rules is not None else None,
-            "upstreams": None if None in upstreams else tuple(upstreams),
+            "limits": rules.limits(self._service, self._defaults.row) if rules is not None else None,
+            "tests": rules.tests(self._service) if rules is not None else None,
+            "upstreams": None if None in part.upstreams else tuple(part.upstreams),
             "registered": True,
-            **({"trust": trust} if trust is not None else {}),
-            **external,
-            **transparent,
-            **(self._routes.sections(partial=partial) if self._routes is not None else {}),
-            **self._linked_trust_section(partial),
+            **part.sections,
         }
+        if (trust := self._trust.current(part.sections.get("external") or ())) is not None:
+            sections["trust"] = trust
+        if self.proxy.capabilities.clusters and (linked.is_loaded or not partial):
+            sections["linked_trust"] = linked.typed(LinkedTrust) if linked.is_loaded else None
+        return sections
+
+    @abstractmethod
+    def _build_kind(self, partial: bool) -> KindPart:
+        """Return the upstreams, and the sections that only this kind of proxy has."""
+
+    def _plaintext_port(self) -> int:
+        """Return the port at which the proxy accepts plaintext; 0 if it requires mTLS."""
+        return 0
 
     @property
     def _has_peers(self) -> bool:
         return any(peer_of(row.cluster) for row in self._linked_trust.typed(LinkedTrust))
 
-    def _linked_trust_section(self, partial: bool) -> dict[str, Any]:
-        view = self._linked_trust
-        if not self.supports_clusters or (partial and not view.is_loaded):
-            return {}
-        return {"linked_trust": view.typed(LinkedTrust) if view.is_loaded else None}
-
-    def _transparent_section(self) -> dict[str, Any]:
-        if self._gateway or not self.transparent.enabled:
-            return {}
-        entries = self._defaults.row, self._proxy_defaults.row, self._mesh.row
-        proxy = msgspec.structs.replace(self._proxy, mode=TRANSPARENT) if self.namespaced else self._proxy
-        return {"transparent": self.transparent.config(proxy, *entries) if self._entries_loaded else None}
+    @property
+    def _entries_loaded(self) -> bool:
+        return self._defaults.is_loaded and self._proxy_defaults.is_loaded and self._mesh.is_loaded
 
     @property
     def _loaded_rules(self) -> RequestRules | None:
         return self._rules if self._rules.is_loaded and self._entries_loaded else None
 
-    def _external_sections(self, partial: bool) -> dict[str, Any]:
-        if self._external is None:
-            return {}
-        rules = self._loaded_rules if self._linked_trust.is_loaded or partial else None
-        self._external.watch_peers(self.supports_clusters and self._has_peers)
-        defaults = self._proxy_defaults.row
-        services = self._external.services(defaults, rules, omit_unknown=partial) if rules is not None else None
-        return {"hosts": self._external.hosts(), "external": services}
-
-    def _match_params(self, side: str) -> dict[str, str]:
-        return {"by": side, "name": self._proxy.destination_service_name, "instance": self._identity.instance}
-
-    def _current_upstreams(self) -> list[UpstreamFeed]:
-        if self._listeners is not None:
-            feeds = list(self._listeners.feeds())
-            for feed in feeds:
-                feed.resolve(None)  # its plan names the mirror targets
-            return feeds + self._mirror_targets(*(target for feed in feeds for target in feed.mirror_targets))
-        if self._sources is None and any(upstream.destination_port for upstream in self._proxy.upstreams):
-            self._sources = self._view_set.acquire("intentions.match", self._match_params("source"))
-        port = self._proxy.local_service_port
-        return self._registered_upstreams.update(self._proxy.upstreams, port) + self._mirror_targets()
-
-    def _mirror_targets(self, *from_routes: str) -> list[UpstreamFeed]:
-        """Return the upstreams that receive mirrored requests, including those to a gateway's external services."""
-        services = [self._proxy.destination_service_name]
-        if self._external is not None:
-            services += filter(self._external.includes, self._rules.services_with_tests())
-        from_entries = (target for service in services for target in self._rules.mirror_targets(service, time.time()))
-        targets = sorted({*from_entries, *from_routes})
-        upstreams = [Upstream(target, upstream_name=f"copies for {target}") for target in targets]
-        return self._mirrors.update(upstreams, self._proxy.local_service_port)
-
-    @property
-    def _entries_loaded(self) -> bool:
-        return self._defaults.is_loaded and self._proxy_defaults.is_loaded and self._mesh.is_loaded
-
     def _self_section(self, bundle: CARoots) -> SidecarSelf:
-        row, proxy = self._row, self._proxy
+        row, proxy = self.proxy.row, self.proxy.settings
         defaults, proxy_defaults = self._defaults.row, self._proxy_defaults.row
         config = sidecar_config(normalize_config(proxy.config), defaults, proxy_defaults)
         if proxy_defaults and (proxy_defaults.get("AccessLogs") or {}).get("Enabled"):
             config = {**config, "access_logs": proxy_defaults["AccessLogs"]}
-        permissive = is_permissive(defaults, proxy_defaults) and proxy.local_service_port and not self._gateway
         return SidecarSelf(
             proxy_id=row.id,
             service=proxy.destination_service_name,
@@ -360,24 +261,52 @@ class SidecarSections:
             zone=row.locality.get("Zone", "") or row.locality.get("zone", "") or self._options.zone,
             config=config,
             listen_address=listen_address(config, row.address, self._options.address_for_proxies),
-            exposed=exposed_paths(self._exposed.paths, defaults, proxy_defaults),
+            exposed=exposed_paths(self.proxy.exposed.paths, defaults, proxy_defaults),
             normalization=normalization_of(self._mesh.row),
-            plaintext_port=(self.registered_port() or proxy.local_service_port) if permissive else 0,
+            plaintext_port=self._plaintext_port(),
         )
+
+    def _new_feed(self, upstream: Upstream, view_set: ViewSet | None = None) -> UpstreamFeed:
+        port = self.proxy.settings.local_service_port
+        return UpstreamFeed(upstream, self._identity, port, self._options, view_set or self._view_set)
+
+    def _all_upstreams(self) -> Iterable[UpstreamFeed]:
+        return *self._upstreams, *(self.transparent.feeds if self.transparent is not None else ())
+
+    def _declared_upstreams(self, served: Iterable[str] = ()) -> list[UpstreamFeed]:
+        """Return the registered upstreams, and the mirror targets of its own service and of those in ``served``."""
+        settings = self.proxy.settings
+        if self._sources is None and any(upstream.destination_port for upstream in settings.upstreams):
+            params = {"by": "source", "name": self._service, "instance": self._identity.instance}
+            self._sources = self._view_set.acquire("intentions.match", params)
+        return self._declared.update(settings.upstreams, settings.local_service_port) + self._mirror_upstreams(served)
+
+    def _mirror_upstreams(self, served: Iterable[str] = (), from_routes: Iterable[str] = ()) -> list[UpstreamFeed]:
+        from_entries = (self._rules.mirror_targets(service, time.time()) for service in (self._service, *served))
+        targets = sorted(set(from_routes).union(*from_entries))
+        upstreams = [Upstream(target, upstream_name=f"copies for {target}") for target in targets]
+        return self._mirrors.update(upstreams, self.proxy.settings.local_service_port)
+
+    def _configure(self, upstreams: list[UpstreamFeed], partial: bool) -> list[SidecarUpstream | None]:
+        """Make these the current upstreams, and return their configurations."""
+        self._upstreams = upstreams
+        self._unreachable_targets.clear()
+        return [self._upstream(item, partial) for item in upstreams]
 
     def _upstream(self, upstream: UpstreamFeed, partial: bool) -> SidecarUpstream | None:
         """Return an upstream's configuration; None while it is not known."""
         if not (upstream.resolve(self._sources) or partial) or not self._entries_loaded:
             return None
-        config = upstream.configuration(self._defaults.row, flat=self.accepts < Accepts.ALL, partial=partial)
-        if config is not None and not self.supports_gateways:
+        supports = self.proxy.capabilities
+        config = upstream.configuration(self._defaults.row, flat=supports.accepts < Accepts.ALL, partial=partial)
+        if config is not None and not supports.gateways:
             config = without_gateways(config)
-        if config is not None and not self.supports_clusters:
+        if config is not None and not supports.clusters:
             self._unreachable_targets.update((config.name, item.description) for item in remote_targets(config.plan))
             config = without_remote_endpoints(config)
         elif config is not None:
             entries = self._defaults.row, self._proxy_defaults.row
-            config = upstream.with_gateway_paths(config, self.gateway_modes, *entries, partial=partial)
+            config = upstream.with_gateway_paths(config, self.proxy.gateway_modes, *entries, partial=partial)
         if config is None or upstream not in self._mirrors.feeds:
             return config
         return msgspec.structs.replace(config, mirror_only=True)
@@ -390,14 +319,15 @@ def _bundle(roots: CARoots) -> tuple[str, ...]:
 
 
 class DestinationIntentions:
-    """Withdrawing an export removes the peer's intentions, so the proxy closes its calls.
+    """The intentions of one destination, including those for the peers to which it is exported.
 
-    The peers' intentions are a separate query, because an older agent would apply them to local services.
+    Withdrawing an export removes the peer's intentions, so the proxy closes its calls. They are a separate query,
+    because an agent of release 0.3.0 or older would apply them to local services.
     """
 
-    def __init__(self, view_set: ViewSet, service: str, instance: str | None = None) -> None:
+    def __init__(self, view_set: ViewSet, service: str, instance: str) -> None:
         self._view_set = view_set
-        self._params = {"name": service} if instance is None else {"name": service, "instance": instance}
+        self._params = {"name": service, "instance": instance}
         self.local = view_set.acquire("intentions.match", {"by": "destination", **self._params})
         self.of_peers: View | None = None
         """Watched only while the cluster has a peer."""

@@ -18,15 +18,21 @@ from typing import Any
 import msgspec
 
 from node.config.agent_options import AgentOptions
-from node.proxycfg.builder import SidecarSections
+from node.proxycfg.builder import ConfigBuilder, ProxyState
 from node.proxycfg.cache.sidecars import SidecarViews
+from node.proxycfg.ingress_gateway import IngressGatewayBuilder
 from node.proxycfg.key_sets import KeySets
-from node.proxycfg.leaf import LeafEntry, LeafManager
+from node.proxycfg.leaf import LeafManager
+from node.proxycfg.mesh_gateway import MeshGatewayBuilder
+from node.proxycfg.older_proxies import describe_unsupported
+from node.proxycfg.sidecar import SidecarBuilder
+from node.proxycfg.terminating_gateway import TerminatingGatewayBuilder
 from node.tasks import wait_for_event
-from raftstate.model.catalog import ServiceInstance
+from raftstate.model.catalog import GATEWAYS, KIND_MESH_GATEWAY, KIND_TERMINATING_GATEWAY, ServiceInstance
 from raftstate.model.expose import Expose
 from raftstate.model.external import ExternalService
-from raftstate.model.intention import ALLOW_JWT, ENFORCE, Intention
+from raftstate.model.intention import ENFORCE
+from raftstate.model.mesh_gateway import RegisteredModes
 from raftstate.model.observations import ConfigError, Dependencies, UpstreamState
 from raftstate.model.request_limits import LimitShare, RequestLimits
 from raftstate.model.request_tests import RequestTests
@@ -47,33 +53,26 @@ PROVIDERS_WAIT_S = 0.25
 
 DEMAND_REPORT_INTERVAL_S = 0.5
 """How often a sidecar reports its demand on shared rate limits."""
+_BUILDERS: dict[str, type[ConfigBuilder]] = {
+    "": SidecarBuilder,
+    **dict.fromkeys(GATEWAYS, IngressGatewayBuilder),
+    KIND_TERMINATING_GATEWAY: TerminatingGatewayBuilder,
+    KIND_MESH_GATEWAY: MeshGatewayBuilder,
+}
 
 
 class SidecarFeed:
     """The updates for one sidecar. ``close`` ends them, and all views are released when `updates` exits."""
 
     def __init__(
-        self,
-        options: AgentOptions,
-        views: SidecarViews,
-        leaves: LeafManager,
-        row: ServiceInstance,
-        exposed: Expose = Expose(),  # noqa: B008 - frozen
-        *,
-        key_sets: KeySets,
-        gateway: str = "",
+        self, proxy: ProxyState, options: AgentOptions, views: SidecarViews, leaves: LeafManager, key_sets: KeySets
     ) -> None:
-        """``gateway`` is the kind of gateway, or empty for a sidecar."""
-        self._options, self._views = options, views
+        self.proxy, self._options, self._views = proxy, options, views
         self._wake = asyncio.Event()
-        self.sections = SidecarSections(options, views, leaves, row, exposed, key_sets, gateway, self._wake.set)
+        self.builder = _BUILDERS[proxy.gateway](proxy, options, views, leaves, key_sets, self._wake.set)
         self.sent = SentConfig()
         self.watch: Watch | None = None
         """What the sidecar is asked to report; None if the sidecar sends no reports."""
-        self.reports_observations = False
-        """Whether the sidecar reports its own failures. Envoy and releases before 0.4.0 do not."""
-        self.is_older_release = False
-        """Whether the sidecar runs an older release."""
         self.config_errors: Callable[[], tuple[ConfigError, ...]] = tuple
         """Returns the parts of the configuration that are not in effect in an Envoy."""
         self._delta_encoder = DeltaEncoder()
@@ -99,31 +98,52 @@ class SidecarFeed:
         """Whether the process is draining after a reload. Its configuration is then not cached."""
 
     @property
-    def unsupported_clusters(self) -> str:
-        """The calls between clusters that fail because the sidecar does not support them; empty if there are none."""
-        if self.sections.supports_clusters or not self.sent.by_name:
-            return ""
-        return self.sections.describe_cluster_calls()
+    def unsupported(self) -> str:
+        """What does not work because the sidecar runs an older release; empty if everything does."""
+        supports, sent = self.proxy.capabilities, self.sent
+        problems = (
+            ""
+            if supports.gateways or supports.is_envoy
+            else describe_unsupported(sent.active_rule_names, sent.by_name.get("intentions", ())),
+            "" if supports.clusters or not sent.by_name else self.builder.describe_cluster_calls(),
+        )
+        return "; ".join(filter(None, problems))
+
+    @property
+    def is_transparent(self) -> bool:
+        """Whether the proxy is a sidecar in transparent mode."""
+        return self.builder.transparent is not None and self.builder.transparent.is_active
+
+    @property
+    def on_demand(self) -> tuple[str, ...]:
+        """The names of a sidecar's on-demand upstreams."""
+        return self.builder.transparent.wanted if self.builder.transparent is not None else ()
+
+    def want_upstreams(self, names: Iterable[str]) -> None:
+        """Replace a sidecar's on-demand upstreams."""
+        if self.builder.transparent is not None:
+            self.builder.transparent.want(names)
 
     @property
     def exposes_checks(self) -> bool:
         """Whether the registration or the defaults set ``Expose.Checks``."""
         has_entries = "self" in self.sent.by_name  # their views do not exist until the feed runs
-        return self.sections.exposes_checks(with_defaults=has_entries)
+        return self.builder.exposes_checks(with_defaults=has_entries)
 
     def dependencies(self) -> Dependencies:
         """Return the state of the upstreams, listeners and JWT providers in the sidecar's configuration."""
         upstreams = [item for item in self.sent.upstreams() if not (item.mirror_only or item.loopback_port)]
+        transparent = self.builder.transparent
         return Dependencies(
             tuple(
                 UpstreamState(upstream.name, upstream.destination, upstream.error, on_demand=upstream.on_demand)
                 for upstream in upstreams
             ),
             {item.name: item.problem for item in self.sent.by_name.get("jwt_providers", ())},
-            self.sections.providers.refresh_errors(),
-            unreadable=self.sections.transparent.unreadable(),
-            local_only=not self.sections.supports_clusters and bool(self.sent.by_name),
-            narrow_token=self.sections.transparent.has_narrow_token,
+            self.builder.providers.refresh_errors(),
+            unreadable=transparent.unreadable() if transparent is not None else (),
+            local_only=not self.proxy.capabilities.clusters and bool(self.sent.by_name),
+            narrow_token=transparent is not None and transparent.has_narrow_token,
             config_errors=self.config_errors(),
         )
 
@@ -136,11 +156,10 @@ class SidecarFeed:
         """Whether a sidecar that has applied this version has the current configuration."""
         return applied >= self._config_version
 
-    def update(self, row: ServiceInstance, exposed: Expose) -> None:
+    def update(self, row: ServiceInstance, exposed: Expose, gateway_modes: RegisteredModes) -> None:
         """Apply a changed registration. The sidecar still belongs to the same instance."""
-        if row.proxy is not None:
-            self.sections.update(row, row.proxy, exposed)
-            self._wake.set()
+        self.proxy.row, self.proxy.exposed, self.proxy.gateway_modes = row, exposed, gateway_modes
+        self._wake.set()
 
     def refresh(self) -> None:
         """Send changed sections now."""
@@ -187,30 +206,30 @@ class SidecarFeed:
 
     def refetch_keys(self, providers: Iterable[str]) -> None:
         """Refetch the JWKS of providers for which the sidecar received JWTs signed by unknown keys."""
-        self.sections.providers.request_refetch(providers)
+        self.builder.providers.request_refetch(providers)
 
     async def updates(self) -> AsyncGenerator[SidecarUpdate, None]:
         """Yield the updates: first all sections, then changed ones, and an empty update as a heartbeat."""
-        leaf = self.sections.leaf_entry()
+        leaf = self.builder.leaf_entry()
         leaf.refcount += 1
         stop_leaf = leaf.listen(self._wake.set)
         try:
-            self.sections.open(leaf)
+            self.builder.open(leaf)
             deadline = asyncio.get_running_loop().time() + FIRST_UPDATE_WAIT_S
             providers_deadline: float | None = None
             while not self._closed:
                 self._wake.clear()
                 now = asyncio.get_running_loop().time()
                 partial = now >= deadline and self._accepts_partial
-                sections = self._sections(leaf, partial=partial)
+                sections = self._sections(partial=partial)
                 missing = self._views.describe_missing() if partial else ""
                 self._log_missing(missing)
                 complete = not missing and all(value is not None for value in sections.values())
                 if complete:
                     if not self.is_replaced:
-                        self._views.complete(self.sections.transparent.wanted)
+                        self._views.complete(self.on_demand)
                     self._was_complete = True
-                if not self.sent.by_name and (not complete or self.sections.has_pending_certificates):
+                if not self.sent.by_name and (not complete or self.builder.has_pending_certificates):
                     if now < deadline:
                         await wait_for_event(self._wake, deadline - now)
                         continue
@@ -230,7 +249,9 @@ class SidecarFeed:
                 }
                 if changed_sections:
                     self.sent.by_name.update(changed_sections)
-                    yield self._delta_encoder.encode_delta(self._update(changed_sections), self.sections.accepts)
+                    yield self._delta_encoder.encode_delta(
+                        self._update(changed_sections), self.proxy.capabilities.accepts
+                    )
                     continue
                 if self._probe_requests:
                     probes, self._probe_requests = tuple(self._probe_requests), []
@@ -250,7 +271,7 @@ class SidecarFeed:
         finally:
             stop_leaf()
             leaf.refcount -= 1
-            await self.sections.close()
+            await self.builder.close()
 
     @property
     def _accepts_partial(self) -> bool:
@@ -262,14 +283,14 @@ class SidecarFeed:
             log.warning(
                 "%s is starting without a server, and the agent's cache is incomplete. Traffic that depends on the "
                 "missing data is rejected until a server is reachable. Waiting for: %s",
-                self.sections.proxy_id,
+                self.proxy.row.id,
                 missing,
             )
         self._missing = missing
 
-    def _sections(self, leaf: LeafEntry, *, partial: bool) -> dict[str, Any]:
+    def _sections(self, *, partial: bool) -> dict[str, Any]:
         return {
-            **self.sections.build(leaf, partial=partial),
+            **self.builder.build(partial=partial),
             **({"shares": self._shares} if self._shares or self.sent.by_name.get("shares") else {}),
             **({"watch": self.watch} if self.watch is not None else {}),
         }
@@ -321,20 +342,6 @@ class SentConfig:
         """The names of the entries that currently limit, delay, abort or mirror requests; empty if none do."""
         tests = [test.display_name for test in self.tests if time.time() < test.until]
         return " and ".join([*(limit.display_name for limit in self.limits), *tests])
-
-    @property
-    def unsupported_configuration(self) -> str:
-        """The configuration that a sidecar of an older release cannot apply; empty if there is none."""
-        intentions: tuple[Intention, ...] = self.by_name.get("intentions", ())
-        requires_jwt = any(
-            ALLOW_JWT in (intention.action, *(permission.action for permission in intention.permissions))
-            for intention in intentions
-        )
-        problems = (
-            self.active_rule_names and f"{self.active_rule_names}: not applied",
-            "requests that require a JWT are rejected" if requires_jwt else "",
-        )
-        return "; ".join(filter(None, problems))
 
     def listeners(self) -> dict[str, SidecarUpstream]:
         """Return a gateway's listeners as they were last sent, by name."""

@@ -1,13 +1,15 @@
-"""A gateway's ingress listeners, from its ``api-gateway`` entry. Each is represented as an upstream."""
+"""The configuration of an API or ingress gateway. Each listener in its entry is represented as an upstream."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterator
 
 import msgspec
 
-from node.config.agent_options import AgentOptions
+from node.proxycfg.builder import ConfigBuilder, KindPart
 from node.proxycfg.gateway_certificates import GatewayCertificates
+from node.proxycfg.jwt_providers import required_by_routes
+from node.proxycfg.leaf import LeafEntry
 from node.proxycfg.upstream_feed import UpstreamFeed
 from node.reads.live_views import View, ViewSet
 from raftstate.chain.ingress import CONSUL_DOMAIN, INGRESS, certificate_hosts, ingress_names, listeners_of
@@ -16,8 +18,7 @@ from raftstate.chain.kinds.api_gateway import API_GATEWAY, GatewayEntry, Listene
 from raftstate.chain.listener_name import ACME_LISTENER, listener_service
 from raftstate.model.acme import AcmeChallenge
 from raftstate.model.catalog import Upstream
-from raftstate.model.identity import Identity
-from raftstate.model.sidecar import GatewayListener, ListenerCertificate, ListenerTls
+from raftstate.model.sidecar import GatewayListener, ListenerCertificate, ListenerTls, settings_of
 from raftstate.model.sidecar_changes import certificates_of
 
 ALL_IPV4 = "0.0.0.0"
@@ -44,43 +45,48 @@ def ingress_listener(
     )
 
 
-class GatewayListeners:
-    """Watches one gateway's configuration entry."""
+class IngressGatewayBuilder(ConfigBuilder):
+    """Watches one gateway's ``api-gateway`` or ``ingress-gateway`` entry."""
 
-    def __init__(
-        self,
-        source: Identity,
-        address: str,
-        options: AgentOptions,
-        view_set: ViewSet,
-        certificates: GatewayCertificates,
-        require_hosts: Callable[[frozenset[str]], None],
-    ) -> None:
-        """``source`` is the gateway's identity. Its listeners bind to ``address``, or to all addresses if empty.
-
-        ``require_hosts`` requests a leaf certificate that also covers the given hosts.
-        """
-        self._require_hosts = require_hosts
-        self._certificates, self._challenges = certificates, GatewayChallenges(view_set)
-        self._source, self._address, self._options, self._view_set = source, address, options, view_set
-        self._entry: View = view_set.acquire("config.get", {"kind": API_GATEWAY.name, "name": source.service})
-        self._ingress_entry: View = view_set.acquire("config.get", {"kind": INGRESS, "name": source.service})
+    def open(self, leaf: LeafEntry) -> None:
+        """Acquire the views."""
+        super().open(leaf)
+        name, views, view_set = self._service, self._views, self._view_set
+        self._address = str(settings_of(self.proxy.settings.config).get("bind_address") or "")
+        """Empty if the listeners bind to all addresses."""
+        self._certificates = GatewayCertificates(
+            name, self._options.node, views.call_operator, view_set, self._on_change, leaf, views
+        )
+        self._resources.push_async_callback(self._certificates.close)
+        self._challenges = GatewayChallenges(view_set)
+        self._entry = view_set.acquire("config.get", {"kind": API_GATEWAY.name, "name": name})
+        self._ingress_entry = view_set.acquire("config.get", {"kind": INGRESS, "name": name})
         self._feeds: dict[str, tuple[Listener, UpstreamFeed]] = {}
         self._retained: GatewayEntry | None = None
 
     @property
-    def is_loaded(self) -> bool:
-        """Whether the entry has been received, or is known not to exist."""
-        return self._entry.is_loaded and self._ingress_entry.is_loaded
+    def has_pending_certificates(self) -> bool:
+        """Whether the gateway is still waiting for certificates of its listeners."""
+        return bool(self._certificates.pending)
 
-    def feeds(self) -> Iterable[UpstreamFeed]:
+    def _build_kind(self, partial: bool) -> KindPart:
+        feeds = self._listener_feeds()
+        for feed in feeds:
+            feed.resolve(None)  # its plan names the mirror targets
+        mirrors = self._mirror_upstreams(from_routes=(target for feed in feeds for target in feed.mirror_targets))
+        upstreams = self._configure(feeds + mirrors, partial)
+        if not (self._entry.is_loaded and self._ingress_entry.is_loaded):
+            upstreams.append(None)
+        return KindPart(upstreams, {}, required_by_routes(upstreams))
+
+    def _listener_feeds(self) -> list[UpstreamFeed]:
         """Return the upstream of each listener."""
         spec = self._spec()
         before, self._feeds = self._feeds, {}
         for listener in self._challenges.listeners_of(spec):
             existing = before.get(listener.name)
             if existing is None or existing[0].port != listener.port:
-                existing = listener, self._new_feed(listener)
+                existing = listener, self._new_listener_feed(listener)
             else:
                 del before[listener.name]
             certificates = self._certificates.for_listener(listener)
@@ -98,7 +104,7 @@ class GatewayListeners:
             spec, hosts = self._ingress_entry.memo("listeners", self._ingress_gateway_listeners)
         else:
             spec, hosts = self._entry.memo("listeners", self._api_gateway_listeners)
-        self._require_hosts(hosts)
+        self._leaves.require_hosts(self._leaf, hosts)
         if spec is not self._retained:
             self._retained = spec
             self._certificates.retain(spec.listeners)
@@ -109,23 +115,19 @@ class GatewayListeners:
 
     def _ingress_gateway_listeners(self) -> tuple[GatewayEntry, frozenset[str]]:
         """Return the listeners of the ``ingress-gateway``, and the hosts that its leaf certificate must cover."""
-        spec = msgspec.convert(listeners_of(self._source.service, self._ingress_entry.row), GatewayEntry)
+        spec = msgspec.convert(listeners_of(self._service, self._ingress_entry.row), GatewayEntry)
         hosts = certificate_hosts(self._ingress_entry.row)
         wildcard, _ = ingress_names(CONSUL_DOMAIN, self._options.datacenter)
         return spec, frozenset() if hosts is None else frozenset((*hosts, wildcard))
 
-    async def close(self) -> None:
-        """Stop fetching keys."""
-        await self._certificates.close()
-
-    def _new_feed(self, listener: Listener) -> UpstreamFeed:
+    def _new_listener_feed(self, listener: Listener) -> UpstreamFeed:
         upstream = Upstream(
-            destination_name=listener_service(self._source.service, listener.name),
+            destination_name=listener_service(self._service, listener.name),
             upstream_name=listener.name or f"port {listener.port}",
             local_bind_address=self._address or ALL_IPV4,
             local_bind_port=listener.port,
         )
-        return UpstreamFeed(upstream, self._source, 0, self._options, self._view_set)
+        return UpstreamFeed(upstream, self._identity, 0, self._options, self._view_set)
 
 
 class GatewayChallenges:

@@ -1,4 +1,4 @@
-"""The routing table of a mesh gateway, built from views of this cluster's catalog and of the linked clusters."""
+"""The configuration of a mesh gateway: its routing table, built from views of this and the linked clusters."""
 
 from __future__ import annotations
 
@@ -13,9 +13,10 @@ from msgspec.structs import replace
 
 from node.errors import NodeError
 from node.protocol.operator_rpcs import GetFederation
-from node.proxycfg.cache.sidecars import SidecarViews
+from node.proxycfg.builder import ConfigBuilder, KindPart
+from node.proxycfg.leaf import LeafEntry
 from node.proxycfg.listed_instances import endpoints_in
-from node.reads.live_views import View, ViewSet
+from node.reads.live_views import View
 from node.tasks import Tasks
 from raftstate.chain.kinds.service_resolver import SERVICE_RESOLVER
 from raftstate.model.certificates import Revocation
@@ -30,30 +31,30 @@ Subsets = tuple[tuple[str, bool], ...]
 """The filter and ``OnlyPassing`` of each subset of a service."""
 
 
-class MeshGatewayRoutes:
+class MeshGatewayBuilder(ConfigBuilder):
     """Watches every service that other clusters may call, and the gateways of those clusters."""
 
-    def __init__(self, view_set: ViewSet, views: SidecarViews, wake: Callable[[], None]) -> None:
-        self._view_set = view_set
+    def open(self, leaf: LeafEntry) -> None:
+        """Acquire the views."""
+        super().open(leaf)
+        view_set = self._view_set
         self._names = view_set.acquire("mesh_gateway.services")
         self._clusters = view_set.acquire("mesh_gateway.clusters")
         self._servers = view_set.acquire("mesh_gateway.server_routes")
         self._resolvers = view_set.acquire("config.list", {"kind": SERVICE_RESOLVER.name})
-        self._revocations = view_set.acquire("connect.revocations")
         self._instances: dict[str, View] = {}
         self._gateways: dict[str, View] = {}
         self._was_complete = False
         self._dialable: bool | None = None
-        self._tasks = Tasks("mesh gateway")
-        self._tasks.spawn(self._follow_dialable(views, wake))
+        tasks = Tasks("mesh gateway")
+        self._resources.push_async_callback(tasks.close)
+        tasks.spawn(self._follow_dialable())
 
-    def sections(self, *, partial: bool) -> dict[str, Any]:
-        """Return the sections of the configuration stream. ``partial``: leave out the services that are unknown."""
-        return {"gateway_routes": self._routes(partial), "gateway_clusters": self._linked_clusters(partial)}
-
-    async def close(self) -> None:
-        """Stop polling. The views are released with their set."""
-        await self._tasks.close()
+    def _build_kind(self, partial: bool) -> KindPart:
+        return KindPart(
+            self._configure(self._declared_upstreams(), partial),
+            {"gateway_routes": self._routes(partial), "gateway_clusters": self._linked_clusters(partial)},
+        )
 
     def _routes(self, allow_unknown: bool) -> dict[str, Route] | None:
         if not all(view.is_loaded for view in (self._names, self._resolvers, self._revocations, self._servers)):
@@ -102,13 +103,13 @@ class MeshGatewayRoutes:
         for name in sorted(wanted - views.keys()):
             views[name] = acquire(name)
 
-    async def _follow_dialable(self, views: SidecarViews, wake: Callable[[], None]) -> None:
+    async def _follow_dialable(self) -> None:
         while True:
             with suppress(NodeError):  # no server is reachable, so the last value stays
-                federation = await views.call_operator(GetFederation())
+                federation = await self._views.call_operator(GetFederation())
                 before, self._dialable = self._dialable, federation.get("Dialable", True)
                 if before != self._dialable:
-                    wake()
+                    self._on_change()
             await asyncio.sleep(DIALABLE_RETRY_S if self._dialable is None else DIALABLE_POLL_S)
 
 

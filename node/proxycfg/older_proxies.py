@@ -1,9 +1,17 @@
-"""Upstreams with targets in other clusters, for proxies that cannot call them. Pure."""
+"""Adapts a configuration for a proxy that lacks a capability (`raftstate.model.sidecar_headers`). Pure.
+
+Sidecars of release 0.2.0 and older lack ``changes`` and ``gateways``. Those of 0.3.0 and older also lack ``routes``,
+``clusters`` and ``transparent``. Each shim names the last release that needs it.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from itertools import chain
+
 from msgspec.structs import replace
 
+from raftstate.model.intention import ALLOW_JWT, Intention
 from raftstate.model.plan import Plan, ResolverNode, Target
 from raftstate.model.sidecar import SidecarUpstream
 
@@ -14,7 +22,7 @@ def remote_targets(plan: Plan | None) -> list[Target]:
 
 
 def without_remote_endpoints(upstream: SidecarUpstream) -> SidecarUpstream:
-    """Adapt an upstream for a proxy that knows only the local trust domain. Its local targets keep working."""
+    """Adapt an upstream for release 0.3.0, which knows only the local trust domain. Local targets keep working."""
     plan, remote = upstream.plan, remote_targets(upstream.plan)
     if plan is None or not remote:
         return upstream
@@ -26,3 +34,31 @@ def without_remote_endpoints(upstream: SidecarUpstream) -> SidecarUpstream:
         )
         return replace(upstream, error=text, plan=None, targets={})
     return replace(upstream, targets=upstream.targets | {target.id: () for target in remote})
+
+
+def without_gateways(upstream: SidecarUpstream) -> SidecarUpstream:
+    """Adapt an upstream for a proxy that cannot use terminating gateways: Envoy, or release 0.2.0.
+
+    If the upstream includes an external service, it is replaced by an error.
+    """
+    instances = chain(upstream.endpoints, *upstream.targets.values())
+    if (external := next((instance for instance in instances if instance.gateway), None)) is None:
+        return upstream
+    text = (
+        f"{external.service} is an external service, and only a current Lictor sidecar can reach it through the "
+        f"terminating gateway {external.gateway}; restart an older sidecar, or replace Envoy with a Lictor sidecar"
+    )
+    return replace(upstream, error=text, endpoints=(), plan=None, targets={})
+
+
+def describe_unsupported(rule_names: str, intentions: Iterable[Intention]) -> str:
+    """Describe the rules and intentions that release 0.2.0 cannot apply; empty if there are none."""
+    requires_jwt = any(
+        ALLOW_JWT in (intention.action, *(permission.action for permission in intention.permissions))
+        for intention in intentions
+    )
+    problems = (
+        rule_names and f"{rule_names}: not applied",
+        "requests that require a JWT are rejected" if requires_jwt else "",
+    )
+    return "; ".join(filter(None, problems))

@@ -1,4 +1,4 @@
-"""The external services of a terminating gateway, built from views of the catalog."""
+"""The configuration of a terminating gateway: its external services, built from views of the catalog."""
 
 from __future__ import annotations
 
@@ -9,7 +9,9 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from node.proxycfg.builder import ConfigBuilder, KindPart
 from node.proxycfg.jwt_providers import required_by_intentions
+from node.proxycfg.leaf import LeafEntry
 from node.proxycfg.request_rules import RequestRules
 from node.proxycfg.traffic import default_protocol, mode_of, sidecar_config
 from node.reads.live_views import View, ViewSet
@@ -20,10 +22,28 @@ from raftstate.model.intention import Intention, by_precedence
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.keyed_changes import changed_items
 from raftstate.model.plan import HTTP_PROTOCOLS
-from raftstate.model.sidecar import SidecarUpstream
 
 HTTPS_PORT = 443
 Entry = Mapping[str, Any]
+
+
+class TerminatingGatewayBuilder(ConfigBuilder):
+    """Builds the configuration of a terminating gateway."""
+
+    def open(self, leaf: LeafEntry) -> None:
+        """Acquire the views."""
+        super().open(leaf)
+        self._external = ExternalServices(self._service, self._view_set)
+        self._resources.callback(self._external.close)
+
+    def _build_kind(self, partial: bool) -> KindPart:
+        external, defaults = self._external, self._proxy_defaults.row
+        served = filter(external.includes, self._rules.services_with_tests())
+        upstreams = self._configure(self._declared_upstreams(served), partial)
+        rules = self._loaded_rules if self._linked_trust.is_loaded or partial else None
+        external.watch_peers(self.proxy.capabilities.clusters and self._has_peers)
+        services = external.services(defaults, rules, omit_unknown=partial) if rules is not None else None
+        return KindPart(upstreams, {"hosts": external.hosts(), "external": services}, external.jwt_requirements())
 
 
 class _Views(NamedTuple):
@@ -45,7 +65,7 @@ class ExternalServices:
         self._views: dict[str, tuple[_Views, list[Callable[[], None]]]] = {}
         """The views of each service, with the function that unsubscribes from each view."""
         self._peer_intentions: dict[str, tuple[View, Callable[[], None]]] | None = None
-        """Like ``_views``, for the intentions of peers (`node.proxycfg.builder`); None without peers."""
+        """Like ``_views``, for the intentions of peers (`DestinationIntentions`); None without peers."""
         self._stale: set[str] = set()
         self._proxy_defaults: Entry | None = None
         self._by_name: dict[str, ExternalService] = {}
@@ -172,21 +192,6 @@ class ExternalServices:
         self._by_name.pop(service, None)
         self._jwts.pop(service, None)
         self._services = None
-
-
-def without_gateways(upstream: SidecarUpstream) -> SidecarUpstream:
-    """Adapt an upstream for a proxy that cannot use terminating gateways: Envoy, or an older sidecar.
-
-    If the upstream includes an external service, it is replaced by an error.
-    """
-    instances = itertools.chain(upstream.endpoints, *upstream.targets.values())
-    if (external := next((instance for instance in instances if instance.gateway), None)) is None:
-        return upstream
-    text = (
-        f"{external.service} is an external service, and only a current Lictor sidecar can reach it through the "
-        f"terminating gateway {external.gateway}; restart an older sidecar, or replace Envoy with a Lictor sidecar"
-    )
-    return msgspec.structs.replace(upstream, error=text, endpoints=(), plan=None, targets={})
 
 
 def service_of(

@@ -13,7 +13,7 @@ from node.config.agent_options import AgentOptions
 from node.proxycfg.upstream_feed import UpstreamFeed
 from node.reads.live_views import View, ViewSet
 from proxy.authz import compile_policy
-from raftstate.acl import ALLOW_ALL, READ, Authorizer
+from raftstate.acl import READ, Authorizer
 from raftstate.chain.kinds.mesh import is_mesh_only
 from raftstate.chain.kinds.service_resolver import SERVICE_RESOLVER
 from raftstate.chain.transparent import transparent_proxy_of
@@ -75,12 +75,11 @@ class TransparentFeed:
         view_set: ViewSet,
         new_feed: NewFeed,
         wake: Callable[[], None],
+        authorizer: Callable[[], Authorizer],
     ) -> None:
+        """``authorizer`` returns the current permissions of the sidecar's ACL token."""
         self._options, self._view_set, self._wake = options, view_set, wake
-        self.enabled = False
-        """Whether the proxy supports transparent mode. Gateways and older sidecars do not."""
-        self.authorizer: Callable[[], Authorizer] = lambda: ALLOW_ALL
-        """Returns the current permissions of the sidecar's ACL token."""
+        self._authorizer = authorizer
         self.wanted: tuple[str, ...] = ()
         """The names of the on-demand upstreams."""
         self._new_feed = new_feed
@@ -103,7 +102,7 @@ class TransparentFeed:
         self, proxy: ServiceProxy, defaults: Entry, proxy_defaults: Entry, mesh: Entry
     ) -> TransparentConfig | None:
         """Return the section; None while the addresses are not known."""
-        port = outbound_port(proxy, defaults, proxy_defaults) if self.enabled else 0
+        port = outbound_port(proxy, defaults, proxy_defaults)
         if not port:
             if self._addresses is not None:
                 self._view_set.release(self._addresses)
@@ -133,7 +132,7 @@ class TransparentFeed:
         )
 
     def _visible_services(self, rows: tuple[MeshService, ...]) -> tuple[MeshService, ...]:
-        token = self.authorizer()
+        token = self._authorizer()
         if self._visible[0] is not rows or self._visible[1] is not token:
             visible = (row for row in rows if token.allows("service", row.service, READ))
             self._visible = rows, token, tuple(replace(row, create_index=0, modify_index=0) for row in visible)
@@ -145,7 +144,7 @@ class TransparentFeed:
     @property
     def has_narrow_token(self) -> bool:
         """Whether the proxy is in transparent mode, and its token may not read a service that no rule names."""
-        return self.is_active and not self.authorizer().allows("service", _UNNAMED_SERVICE, READ)
+        return self.is_active and not self._authorizer().allows("service", _UNNAMED_SERVICE, READ)
 
     @property
     def is_active(self) -> bool:
@@ -183,7 +182,7 @@ class TransparentFeed:
         ``inputs`` is what ``configure`` depends on besides a feed's views. While it stays equal and is not None, only
         the upstreams whose views have changed are recomputed.
         """
-        token, before, self._upstreams = self.authorizer(), self._upstreams, {}
+        token, before, self._upstreams = self._authorizer(), self._upstreams, {}
         is_unchanged = inputs is not None and (inputs, proxy, token) == self._last_inputs
         self._last_inputs = inputs, proxy, token
         result: list[SidecarUpstream | None] = []

@@ -44,6 +44,7 @@ from node.xds.withdrawn_endpoints import HealthCheckAddress
 from raftstate.model.intention import AUDIT, MODE_KEY, RECORD
 from raftstate.model.reason_codes import TOKEN_UNVERIFIED
 from raftstate.model.sidecar import SidecarAck, SidecarUpdate
+from raftstate.model.sidecar_headers import ENVOY
 from raftstate.model.transparent import DNS_PORT_KEY
 
 log = logging.getLogger("lictor.xds")
@@ -164,12 +165,10 @@ class XdsServer:
                 # For this stream's task: the servers check the token when they register and sign for the sidecar.
                 caller_token.set(self._access.secret_for(_acl_token(context)))
             resumes = bool(first.initial_resource_versions)
-            async with self._agent.streams.open(definition, ENVOY_PID, resumes=resumes) as feed:
+            async with self._agent.streams.open(definition, ENVOY, ENVOY_PID, resumes=resumes) as feed:
                 watch_token()
-                feed.sections.derive_upstreams()
                 if authorizer is not None:
-                    feed.sections.transparent.authorizer = authorizer
-                feed.sections.supports_clusters = True
+                    feed.proxy.authorizer = authorizer
                 if not resumes:
                     feed.mark_starting(takes_over=False)
                 log.info("Envoy of %s has connected", _log_id(first))

@@ -25,29 +25,17 @@ from raftstate.backoff import Backoff
 from raftstate.model.reason_codes import LEADERLESS, REASON_HEADER, STREAM_IN_USE, TOKEN_UNVERIFIED, reason_code
 from raftstate.model.sidecar import SidecarAck, SidecarUpdate
 from raftstate.model.sidecar_changes import DeltaDecoder
+from raftstate.model.sidecar_headers import (
+    CAPABILITY_HEADERS,
+    NAMESPACED_HEADER,
+    PID_HEADER,
+    REPLACED_HEADER,
+    REPLACES_HEADER,
+    STARTING_HEADER,
+)
 from raftstate.model.transparent import DnsMessage
 from raftstate.model.wire import to_json
 
-PID_HEADER = "X-Lictor-Pid"
-ACKS_HEADER = "X-Lictor-Answers"
-"""Indicates that the sidecar acknowledges updates."""
-CHANGES_HEADER = "X-Lictor-Changes"
-"""Indicates that the sidecar accepts incremental updates of instances."""
-ROUTES_HEADER = "X-Lictor-Routes"
-"""Indicates that it also accepts incremental updates of routes, certificates and external services."""
-CLUSTERS_HEADER = "X-Lictor-Clusters"
-"""Tells the agent that this sidecar can verify the certificates of other clusters."""
-GATEWAYS_HEADER = "X-Lictor-Gateways"
-"""Indicates that the sidecar can call external services through terminating gateways."""
-TRANSPARENT_HEADER = "X-Lictor-Transparent"
-"""Indicates that the sidecar supports transparent mode."""
-REPLACES_HEADER = "X-Lictor-Replaces"
-"""In a hot restart, the PID of the process that this one replaces."""
-REPLACED_HEADER = "X-Lictor-Replaced"
-"""Indicates that this process has been replaced, and is draining."""
-NAMESPACED_HEADER = "X-Lictor-Namespaced"
-STARTING_HEADER = "X-Lictor-Starting"
-"""Indicates that the sidecar has no configuration yet, so the agent may send a cached one."""
 RESERVED_WAIT_S = 10.0
 """How long the agent may keep the stream reserved for another process after that process has exited."""
 ACK_TIMEOUT_S = 5.0
@@ -414,12 +402,7 @@ class UpdateStream:
             replaces = {REPLACED_HEADER: "1"}
         return {
             PID_HEADER: str(os.getpid()),
-            ACKS_HEADER: "1",
-            CHANGES_HEADER: "1",
-            ROUTES_HEADER: "1",
-            GATEWAYS_HEADER: "1",
-            CLUSTERS_HEADER: "1",
-            TRANSPARENT_HEADER: "1",
+            **dict.fromkeys(CAPABILITY_HEADERS.values(), "1"),
             **({} if self._configured else {STARTING_HEADER: "1"}),
             **({} if self._namespace_flags is None else {NAMESPACED_HEADER: _quote(self._namespace_flags)}),
             **replaces,

@@ -80,7 +80,7 @@ class TrafficReports:
 
     @property
     def accepts_details(self) -> bool:
-        """Whether the agent accepts error details, ejections and version acks. Older releases reject them."""
+        """Whether the agent accepts error details, ejections and version acks. Release 0.2.0 rejects them."""
         return self._watch is not None and self._watch.details
 
     @property
@@ -160,7 +160,7 @@ class TrafficReports:
         if not self.accepts_details:
             return ack
         report = sidecar.status()
-        is_recent_agent = self._accepts_diagnostics  # older agents need all external service names for taps
+        is_recent_agent = self._accepts_diagnostics  # agents up to 0.3.0 need all external service names for taps
         return msgspec.structs.replace(
             ack,
             version=version,

@@ -11,6 +11,9 @@ import pytest
 from node.ca import authority as ca
 from proxy.control import stream
 from proxy.telemetry import upstream
+from raftstate.model.sidecar_headers import (
+    CAPABILITY_HEADERS,
+)
 from tests.e2e.test_federation_status import advised, lictor
 from tests.support.advice import Advice
 from tests.support.federation import federation
@@ -142,7 +145,7 @@ async def test_rotations_and_restarts_while_the_link_is_down_break_no_call(
 
 
 async def test_an_older_sidecar_fails_closed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(stream, "CLUSTERS_HEADER", "X-Unknown")
+    monkeypatch.setattr(stream, "CAPABILITY_HEADERS", CAPABILITY_HEADERS | {"clusters": "X-Unknown"})
     async with federation(tmp_path) as fed, AsyncExitStack() as stack:
         dc1, dc2 = fed["dc1"], fed["dc2"]
         await allow(dc2, "web", "api")

@@ -13,6 +13,7 @@ from node.access.tokens import AccessControl, AgentTokens, TokenResolver, hash_s
 from node.agent.definitions import ServiceDefinition
 from node.input.consul_json import loads
 from raftstate.model.acl import ServiceIdentity
+from raftstate.model.sidecar_headers import ENVOY
 from raftstate.state.commands import DeleteToken
 from tests.support.acl import ROOT, ask, guarded, token_with
 from tests.support.promises import PATIENCE_S
@@ -84,7 +85,7 @@ async def test_a_sidecar_keeps_its_token_when_its_app_is_registered_again(tmp_pa
         app_token = await token_with(node.backend, 'service "web" { policy = "write" }')
         assert (await ask(node, "PUT", "/v1/agent/service/register", app_token, json=web))[0] == 200
         with using_token(ROOT):
-            async with node.agent.streams.open(loads(json.dumps(sidecar).encode(), ServiceDefinition)):
+            async with node.agent.streams.open(loads(json.dumps(sidecar).encode(), ServiceDefinition), ENVOY):
                 pass
         tagged = web | {"Tags": ["v2"]}
         assert (await ask(node, "PUT", "/v1/agent/service/register", app_token, json=tagged))[0] == 200

@@ -81,7 +81,7 @@ class ExposedChecks:
         return (registered.origin.namespaced or proxy.expose.checks) and self._health.in_grace(registered.row.id)
 
     def _runs_checks(self, sidecar: ConnectedSidecar) -> bool:
-        return not sidecar.owner.is_envoy and (sidecar.feed.sections.namespaced or sidecar.feed.exposes_checks)
+        return not sidecar.owner.is_envoy and (sidecar.feed.proxy.namespaced or sidecar.feed.exposes_checks)
 
     async def _run(self, sidecar: ConnectedSidecar, definition: CheckDefinition) -> CheckResult | None:
         """Return the sidecar's result, or None if its stream ends first, as in a reload."""

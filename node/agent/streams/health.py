@@ -99,12 +99,7 @@ class StreamHealth:
             self.report_unapplied(sidecar.id, sidecar.config_error)
             self._publish(sidecar.id)
         problem = ack.error
-        feed = sidecar.feed
-        unsupported = (
-            feed.sent.unsupported_configuration if feed.is_older_release else "",
-            feed.unsupported_clusters,
-        )
-        if text := "; ".join(filter(None, unsupported)):
+        if text := sidecar.feed.unsupported:
             problem = f"{text}, because this sidecar runs an older release; restart it"
         if problem != sidecar.config_error:
             sidecar.config_error = problem

@@ -27,6 +27,7 @@ from raftstate.acl import Authorizer
 from raftstate.model.catalog import ENVOY_NOTE
 from raftstate.model.reason_codes import STREAM_IN_USE
 from raftstate.model.sidecar import SidecarAck
+from raftstate.model.sidecar_headers import Capabilities
 from raftstate.model.transparent import NAMESPACE_NOTE, DnsMessage
 
 
@@ -40,15 +41,16 @@ class StreamInUse(NodeError):
 class SidecarStreams:
     """All configuration streams of this node.
 
-    ``new_feed`` returns the updates for a sidecar's registration; ``register`` saves the registration.
-    ``end_drain`` ends the maintenance mode that a draining Envoy left on a sidecar, if any.
+    ``new_feed`` returns the updates for a sidecar's registration, its capabilities, and whether its app has its own
+    network namespace. ``register`` saves the registration. ``end_drain`` ends the maintenance mode that a draining
+    Envoy left on a sidecar, if any.
     """
 
     def __init__(
         self,
         options: AgentOptions,
         local: LocalState,
-        new_feed: Callable[[ServiceDefinition], SidecarFeed],
+        new_feed: Callable[[ServiceDefinition, Capabilities, bool], SidecarFeed],
         register: Callable[[ServiceDefinition, SidecarOrigin], Awaitable[None]],
         end_drain: Callable[[str], Coroutine[None, None, None]],
     ) -> None:
@@ -76,9 +78,9 @@ class SidecarStreams:
     async def open(
         self,
         definition: ServiceDefinition,
+        capabilities: Capabilities,
         pid: str = "",
         *,
-        acks: bool = False,
         replaces: str = "",
         resumes: bool = False,
         namespace: str = "",
@@ -106,14 +108,14 @@ class SidecarStreams:
         assert definition.proxy is not None, "a complete registration has a Proxy"
         sidecar = self._connected[sidecar_id] = ConnectedSidecar(
             sidecar_id,
-            self._new_feed(definition),
+            self._new_feed(definition, capabilities, bool(namespace)),
             owner,
             definition.proxy.destination_service_id,
             definition.proxy.destination_service_name,
             requested,
             asyncio.get_running_loop().time(),
         )
-        sidecar.note, sidecar.feed.sections.namespaced = note, bool(namespace)
+        sidecar.note = note
         if previous is not None:
             previous.feed.close()
         monitor: asyncio.Task[None] | None = None
@@ -122,7 +124,7 @@ class SidecarStreams:
             if not resumes:
                 await self._end_drain(sidecar_id)
             self.health.opened(sidecar_id)
-            if acks:
+            if capabilities.acks:
                 self.traffic.subscribe(sidecar)
                 monitor = self._tasks.spawn(self.health.monitor_acks(sidecar))
             yield sidecar.feed
@@ -137,7 +139,7 @@ class SidecarStreams:
                     self._tasks.spawn(self._end_drain(sidecar_id))
 
     @asynccontextmanager
-    async def open_draining(self, sidecar_id: str) -> AsyncIterator[SidecarFeed]:
+    async def open_draining(self, sidecar_id: str, capabilities: Capabilities) -> AsyncIterator[SidecarFeed]:
         """Stream the configuration to a replaced process that is still draining, so that revocations reach it.
 
         Raises UnknownTarget.
@@ -145,9 +147,8 @@ class SidecarStreams:
         registered = self._local.services.get(sidecar_id)
         if registered is None or registered.definition.proxy is None:
             raise UnknownTarget(f'unknown service ID: "{sidecar_id}"')
-        feed = self._new_feed(registered.definition)
+        feed = self._new_feed(registered.definition, capabilities, registered.origin.namespaced)
         feed.is_replaced = True
-        feed.sections.namespaced = registered.origin.namespaced
         draining_feed = sidecar_id, feed
         self._draining_feeds.append(draining_feed)
         try:
@@ -180,7 +181,7 @@ class SidecarStreams:
             return False
         sidecar.acked_at = asyncio.get_running_loop().time()
         sidecar.applied = ack.version or sidecar.applied
-        sidecar.feed.sections.add_former_endpoints(ack.former_endpoints)
+        sidecar.feed.builder.add_former_endpoints(ack.former_endpoints)
         sidecar.feed.refetch_keys(ack.providers_to_refresh)
         self.probes.record_ack(ack)
         self.logs.add(sidecar.service, sidecar.instance, ack.log)
@@ -193,11 +194,11 @@ class SidecarStreams:
         """Set the on-demand upstreams of a sidecar process. Return whether it may have a stream."""
         sidecar = self._connected.get(sidecar_id)
         if sidecar is not None and sidecar.owner.pid == pid:
-            sidecar.feed.sections.transparent.want(names)
+            sidecar.feed.want_upstreams(names)
             return True
-        feeds = [feed.sections.transparent for draining_id, feed in self._draining_feeds if draining_id == sidecar_id]
+        feeds = [feed for draining_id, feed in self._draining_feeds if draining_id == sidecar_id]
         for feed in feeds:  # several replaced processes may be draining, so only add
-            feed.want((*names, *feed.wanted))
+            feed.want_upstreams((*names, *feed.on_demand))
         return bool(feeds)
 
     def update_registration(self, sidecar_id: str) -> None:
@@ -208,8 +209,7 @@ class SidecarStreams:
         if registered.origin.overridden:
             sidecar.requested = registered.definition
         if (proxy.destination_service_name, proxy.destination_service_id) == (sidecar.service, sidecar.instance):
-            sidecar.feed.sections.gateway_modes = proxy.gateway_modes()
-            sidecar.feed.update(registered.row, proxy.expose)
+            sidecar.feed.update(registered.row, proxy.expose, proxy.gateway_modes())
         else:
             sidecar.feed.close()  # its target changed, so it must reconnect to get another certificate
 

@@ -137,7 +137,7 @@ def _checks(sidecar_id: str, instance: str, notes: str) -> tuple[CheckDefinition
 
 
 def with_registered_clusters(definition: ServiceDefinition, registered: ServiceProxy | None) -> ServiceDefinition:
-    """Restore the clusters of the upstreams that an older sidecar has read from its registration.
+    """Restore the clusters of the upstreams that a sidecar of release 0.3.0 or older has read from its registration.
 
     It registers them again without the fields that it does not know, and would then call the local services.
     """

@@ -121,8 +121,8 @@ class TrafficReports:
             mirrored=sidecar.mirrored,
             external=sidecar.external[:STATES_MAX],
             observations=sidecar.observations,
-            report_pending=sidecar.feed.reports_observations and sidecar.observations is None,
-            transparent=sidecar.feed.sections.transparent.is_active,
+            report_pending=sidecar.feed.proxy.capabilities.reports_observations and sidecar.observations is None,
+            transparent=sidecar.feed.is_transparent,
             plaintext=_plaintext(sidecar),
             redirection=_redirection(sidecar),
             dependencies=sidecar.feed.dependencies(),
@@ -132,7 +132,7 @@ class TrafficReports:
 
 
 def _redirection(sidecar: ConnectedSidecar) -> str:
-    if not sidecar.feed.sections.transparent.is_active or sidecar.feed.sections.namespaced or sidecar.draining:
+    if not sidecar.feed.is_transparent or sidecar.feed.proxy.namespaced or sidecar.draining:
         return ""
     return sidecar.redirection if sidecar.redirection in (VERIFIED, MISSING, LOOP) else UNVERIFIED
 

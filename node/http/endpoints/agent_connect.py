@@ -31,7 +31,14 @@ from raftstate.model.certificates import Leaf, Revocation
 from raftstate.model.identity import Identity, InvalidSpiffeId, SpiffeId
 from raftstate.model.intention import Intention
 from raftstate.model.sidecar import SidecarAck
-from raftstate.model.sidecar_changes import Accepts
+from raftstate.model.sidecar_headers import (
+    NAMESPACED_HEADER,
+    PID_HEADER,
+    REPLACED_HEADER,
+    REPLACES_HEADER,
+    STARTING_HEADER,
+    Capabilities,
+)
 from raftstate.model.transparent import DnsMessage
 from raftstate.model.wire import Wire, to_json
 from raftstate.model.wording import KEEPS_SERVING
@@ -40,34 +47,7 @@ routes = Routes("agent connect", write=BODY)
 LEAF_WAIT_S = 10.0
 CLOSE_DELAY_S = 0.5
 """How long a sidecar has to read the last line. HTTP clients discard unread data when the connection closes."""
-PID_HEADER = "X-Lictor-Pid"
-ACKS_HEADER = "X-Lictor-Answers"
-"""``1``: the sidecar acknowledges each line with ``PUT /v1/agent/connect/answer/<sidecar-id>``."""
-
-CHANGES_HEADER = "X-Lictor-Changes"
-"""``1``: the sidecar accepts incremental updates (``Changes``)."""
-
-ROUTES_HEADER = "X-Lictor-Routes"
-"""``1``: it also supports ``Plan.HTTPRoutes``, and incremental updates of plans, certificates and external services.
-"""
-
-CLUSTERS_HEADER = "X-Lictor-Clusters"
-"""Sent by a sidecar that can verify the certificates of other clusters."""
-GATEWAYS_HEADER = "X-Lictor-Gateways"
-"""``1``: the sidecar can call external services through terminating gateways."""
-
-TRANSPARENT_HEADER = "X-Lictor-Transparent"
-"""``1``: the sidecar supports transparent mode."""
-
 DNS_QUERY_BYTES_MAX, NAMESPACE_FLAGS_CHARS_MAX = 4096, 1000
-NAMESPACED_HEADER = "X-Lictor-Namespaced"
-"""``1``: the sidecar's app has its own network namespace."""
-STARTING_HEADER = "X-Lictor-Starting"
-"""``1``: the sidecar has no configuration yet."""
-REPLACES_HEADER = "X-Lictor-Replaces"
-"""The PID of the sidecar process whose stream this one takes over."""
-REPLACED_HEADER = "X-Lictor-Replaced"
-"""``1``: this process has been replaced, and keeps receiving configuration only until it has drained."""
 
 
 routes.add(
@@ -145,27 +125,20 @@ async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
         raise BadRequest(f"the ID in the body ({definition.id!r}) does not match the ID in the path ({sidecar_id!r})")
     definition = msgspec.structs.replace(definition, id=sidecar_id)
     _authorize_stream(ctx, request, definition)
-    supports_clusters = request.headers.get(CLUSTERS_HEADER, "") == "1"
-    if not supports_clusters and (registered := ctx.local.services.get(sidecar_id)) is not None:
+    capabilities = Capabilities.from_headers(request.headers)
+    if not capabilities.clusters and (registered := ctx.local.services.get(sidecar_id)) is not None:
         definition = with_registered_clusters(definition, registered.row.proxy)
-    acks = request.headers.get(ACKS_HEADER, "") == "1"
     replaces = request.headers.get(REPLACES_HEADER, "")[:20]
     streams = ctx.agent.streams
     is_replaced = request.headers.get(REPLACED_HEADER, "") == "1"
     if is_replaced:
-        feed_context = streams.open_draining(sidecar_id)
+        feed_context = streams.open_draining(sidecar_id, capabilities)
     else:
         flags = unquote(request.headers.get(NAMESPACED_HEADER, ""))[:NAMESPACE_FLAGS_CHARS_MAX]
-        feed_context = streams.open(definition, _pid(request), acks=acks, replaces=replaces, namespace=flags)
+        feed_context = streams.open(definition, capabilities, _pid(request), replaces=replaces, namespace=flags)
     async with feed_context as feed:
-        feed.sections.accepts = _accepts(request)
-        feed.sections.supports_gateways = request.headers.get(GATEWAYS_HEADER, "") == "1"
-        feed.sections.supports_clusters = supports_clusters
-        feed.reports_observations = supports_clusters  # the same release added both
-        feed.is_older_release = not feed.sections.supports_gateways
-        feed.sections.transparent.enabled = request.headers.get(TRANSPARENT_HEADER, "") == "1"
         if ctx.access is not None:
-            feed.sections.transparent.authorizer = ctx.access.follow(request_token(request), request[PRINCIPAL])
+            feed.proxy.authorizer = ctx.access.follow(request_token(request), request[PRINCIPAL])
         if request.headers.get(STARTING_HEADER, "") == "1":
             feed.mark_starting(takes_over=bool(replaces))
         if ctx.access is not None and not is_replaced:
@@ -230,12 +203,6 @@ async def answer_dns(ctx: Context, request: web.Request) -> web.StreamResponse:
         raise BadRequest(f"Message is longer than {DNS_QUERY_BYTES_MAX} bytes")
     authorizer = ALLOW_ALL if ctx.access is None else request[PRINCIPAL].authorizer
     return json_response(await respond(authorizer, query, "aliases" in request.query))
-
-
-def _accepts(request: web.Request) -> Accepts:
-    if request.headers.get(CHANGES_HEADER, "") != "1":
-        return Accepts.NONE
-    return Accepts.ALL if request.headers.get(ROUTES_HEADER, "") == "1" else Accepts.INSTANCES
 
 
 def _pid(request: web.Request) -> str:

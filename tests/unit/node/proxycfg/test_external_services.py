@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from node.proxycfg.listed_instances import _instances
-from node.proxycfg.terminating_gateway import service_of, without_gateways
+from node.proxycfg.older_proxies import without_gateways
+from node.proxycfg.terminating_gateway import service_of
 from node.proxycfg.traffic import endpoints_of
 from node.reads.live_views import View
 from raftstate.model.catalog import InstanceHealth, Node, ServiceInstance

@@ -15,9 +15,12 @@ from cli.client import Api
 from cli.errors import NoAgent, NoLeader, Rejected
 from cli.sidecar.agent_stream import agent_endpoint, open_stream, run_check
 from proxy.control.probes import Prober
-from proxy.control.stream import PID_HEADER, UpdateStream
+from proxy.control.stream import UpdateStream
 from proxy.control.traffic_reports import TrafficReports
 from raftstate.model.sidecar import SidecarUpdate
+from raftstate.model.sidecar_headers import (
+    PID_HEADER,
+)
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 

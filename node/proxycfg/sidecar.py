@@ -1,0 +1,53 @@
+"""The configuration of a sidecar: the common part, transparent mode and permissive mTLS."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec.structs import replace
+
+from node.proxycfg.builder import ConfigBuilder, KindPart
+from node.proxycfg.transparent import IntendedUpstreamsFeed, TransparentFeed
+from raftstate.acl import Authorizer
+from raftstate.chain.permissive import is_permissive
+from raftstate.model.transparent import TRANSPARENT
+
+
+class SidecarBuilder(ConfigBuilder):
+    """Builds the configuration of an app's sidecar."""
+
+    transparent: TransparentFeed
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        is_envoy = self.proxy.capabilities.is_envoy
+        self.transparent = (IntendedUpstreamsFeed if is_envoy else TransparentFeed)(
+            self._options, self._view_set, self._new_feed, self._on_change, self._authorizer
+        )
+        if not is_envoy:
+            self.transparent.want(self._views.on_demand)
+
+    def _authorizer(self) -> Authorizer:
+        return self.proxy.authorizer()  # set only once the stream is open
+
+    def _build_kind(self, partial: bool) -> KindPart:
+        proxy, settings = self.proxy, self.proxy.settings
+        upstreams = self._configure(self._declared_upstreams(), partial)
+        entries = self._defaults.row, self._proxy_defaults.row
+        sections: dict[str, Any] = {}
+        if proxy.capabilities.transparent:
+            effective = replace(settings, mode=TRANSPARENT) if proxy.namespaced else settings
+            sections["transparent"] = (
+                self.transparent.config(effective, *entries, self._mesh.row) if self._entries_loaded else None
+            )
+        inputs = *entries, self._entries_loaded, proxy.gateway_modes, partial
+        upstreams += self.transparent.upstreams(
+            settings, lambda item: self._upstream(item, partial), inputs if proxy.capabilities.clusters else None
+        )
+        return KindPart(upstreams, sections)
+
+    def _plaintext_port(self) -> int:
+        port = self.proxy.settings.local_service_port
+        if not (port and is_permissive(self._defaults.row, self._proxy_defaults.row)):
+            return 0
+        return self.proxy.registered_port() or port

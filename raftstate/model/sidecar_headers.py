@@ -1,0 +1,65 @@
+"""The request headers with which a sidecar opens its configuration stream; see `raftstate.model.sidecar`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from raftstate.model.sidecar_changes import Accepts
+
+PID_HEADER = "X-Lictor-Pid"
+STARTING_HEADER = "X-Lictor-Starting"
+"""``1``: the sidecar has no configuration yet, so the agent may send a cached one."""
+NAMESPACED_HEADER = "X-Lictor-Namespaced"
+"""The flags that give the app its own network namespace, percent-encoded."""
+REPLACES_HEADER = "X-Lictor-Replaces"
+"""In a hot restart, the PID of the process whose stream this one takes over."""
+REPLACED_HEADER = "X-Lictor-Replaced"
+"""``1``: this process has been replaced, and keeps receiving configuration only until it has drained."""
+CAPABILITY_HEADERS = {
+    "acks": "X-Lictor-Answers",
+    "changes": "X-Lictor-Changes",
+    "gateways": "X-Lictor-Gateways",
+    "routes": "X-Lictor-Routes",
+    "clusters": "X-Lictor-Clusters",
+    "transparent": "X-Lictor-Transparent",
+}
+"""By field of `Capabilities`. A sidecar sends ``1`` in each header that it knows."""
+
+
+class Capabilities(NamedTuple):
+    """What a proxy supports. `node.proxycfg.older_proxies` lists the releases that lack each capability."""
+
+    acks: bool = False
+    """It acknowledges each update with ``PUT /v1/agent/connect/answer/<sidecar-id>``."""
+    changes: bool = False
+    """Incremental updates of instances."""
+    gateways: bool = False
+    """Calls to external services through terminating gateways."""
+    routes: bool = False
+    """``Plan.HTTPRoutes``, and incremental updates of plans, certificates and external services."""
+    clusters: bool = False
+    """It can verify the certificates of other clusters."""
+    transparent: bool = False
+    """Transparent mode."""
+    is_envoy: bool = False
+
+    @classmethod
+    def from_headers(cls, headers: Mapping[str, str]) -> Capabilities:
+        """Return the capabilities that a sidecar has announced."""
+        return cls(**{name: headers.get(header) == "1" for name, header in CAPABILITY_HEADERS.items()})
+
+    @property
+    def accepts(self) -> Accepts:
+        """Which incremental updates it accepts instead of whole sections."""
+        if not self.changes:
+            return Accepts.NONE
+        return Accepts.ALL if self.routes else Accepts.INSTANCES
+
+    @property
+    def reports_observations(self) -> bool:
+        """Whether it reports its own failures. That has no header, but came with ``clusters``."""
+        return self.clusters and not self.is_envoy
+
+
+ENVOY = Capabilities(clusters=True, transparent=True, is_envoy=True)
