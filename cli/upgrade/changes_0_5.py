@@ -13,7 +13,7 @@ from raftstate.chain.transparent import transparent_proxy_of
 from raftstate.model.address import host_port, is_ip
 from raftstate.model.catalog import InstanceHealth
 from raftstate.model.clusters import peer_of, qualified_name, split_qualified_name
-from raftstate.model.dns_name import CONNECT, QUERY, SERVICE, parse_name, split_domain
+from raftstate.model.dns_name import CONNECT, QUERY, SERVICE, parse_in_any_domain
 from raftstate.model.plan import HTTP_PROTOCOLS
 from raftstate.model.transparent import REGISTERED_ADDRESS, TRANSPARENT
 
@@ -93,10 +93,8 @@ def _plaintext_names(inventory: Inventory) -> Iterator[Affected]:
     meshed = {proxy.destination_service_name.lower() for _, proxy in inventory.sidecars}
     datacenter = inventory.read("/v1/agent/self")["Config"]["Datacenter"]
     for row in inventory.traffic.get("Egress", ()):
-        labels, source = split_domain(row["Host"], ())[0], row["Source"]
-        # The API does not tell the mesh's domains, so try every suffix.
-        names = filter(None, (parse_name(labels[:end], datacenter) for end in range(len(labels) - 1, 1, -1)))
-        if (name := next(names, None)) is None:
+        source = row["Source"]
+        if (name := next(parse_in_any_domain(row["Host"], datacenter), None)) is None:
             continue
         calls = f"its calls to {row['Host']}:{row['Port']} go through the mesh"
         if name.lookup == QUERY or (name.lookup in (SERVICE, CONNECT) and name.cluster):

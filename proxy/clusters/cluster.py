@@ -76,7 +76,7 @@ class Cluster:
         raise NotImplementedError
 
     def open_stream(self, session: MuxSession, key: Key, dialed: str, peer: Channel, owner: StreamOwner) -> MuxStream:
-        """Open a stream to an instance. ``dialed`` is the ``HOST:PORT`` that the app dialed, if it is known.
+        """Open a stream to an instance. For ``dialed``, see :attr:`proxy.http.client.Client.dialed`.
 
         It is left out if the discovery chain has routed the call to another service, or to a peer.
         """

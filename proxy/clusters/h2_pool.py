@@ -58,7 +58,7 @@ class Http2Pool(Http2Source):
     def __init__(self, cluster: Cluster, dialed: str = "") -> None:
         super().__init__(multiplexes=True)
         self.cluster = cluster
-        self._address = dialed
+        self._dialed = dialed
         self._waiting: list[asyncio.Future[None]] = []
         """Requests waiting for a free stream, because the cluster is at its connection limit."""
         self._connections: dict[Key, list[Http2UpstreamConnection]] = {}
@@ -133,7 +133,7 @@ class Http2Pool(Http2Source):
         connection = self._new(instance.key, INITIAL_SIDECAR_STREAMS)
         events = _StreamEvents(self, instance, connection)
         endpoint = connection.endpoint
-        endpoint.channel = self.cluster.open_stream(session, instance.key, self._address, endpoint, events)
+        endpoint.channel = self.cluster.open_stream(session, instance.key, self._dialed, endpoint, events)
         self._opening[connection] = asyncio.get_running_loop().time() + ACCEPT_TIMEOUT_S
         connection.endpoint.flush()
         return connection
@@ -153,7 +153,7 @@ class Http2Pool(Http2Source):
                 continue
             if task is None:
                 task = self._connecting[key] = self.cluster.tasks.spawn(self._dial(instance))
-                task.add_done_callback(partial(self._dialed, key))
+                task.add_done_callback(partial(self._on_dial_done, key))
             await asyncio.wait([task])  # shared with other requests, so not cancelled with this one
             if task.cancelled():
                 raise ConnectFailed("closed", "the sidecar is closing")
@@ -163,7 +163,7 @@ class Http2Pool(Http2Source):
                 finally:
                     del error, task  # break the reference cycle through the traceback
 
-    def _dialed(self, key: Key, task: asyncio.Task[Exception | None]) -> None:
+    def _on_dial_done(self, key: Key, task: asyncio.Task[Exception | None]) -> None:
         self._connecting.pop(key, None)
 
     async def _dial(self, instance: Instance) -> Exception | None:

@@ -20,7 +20,7 @@ class Pools:
     """Provides upstream connections in the client's HTTP version, translating where the server speaks the other."""
 
     def __init__(self, cluster: Cluster, dialed: str = "") -> None:
-        """``dialed``: the ``HOST:PORT`` of an external service that all of the connections lead to, if any."""
+        """``dialed``: the same for all connections; see :attr:`proxy.http.client.Client.dialed`."""
         self.http1 = Http1Pool(cluster, dialed)
         self.http2 = Http2Pool(cluster, dialed)
         self._http1_over_http2 = Http1OverHttp2(cluster, self.http2)

@@ -34,7 +34,9 @@ class Client:
         self.on_close = on_close
         """Called once, when the connection has ended."""
         self.dialed = ""
-        """The ``HOST:PORT`` to which the app connected; empty if it named only a service."""
+        """The external ``HOST:PORT`` to which the app connected, followed by any other names of the same address,
+        separated by spaces. Empty if the app named only a service.
+        """
         self._address: str | None = None
 
     @property

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import socket
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from ipaddress import IPv4Address, IPv6Address, ip_address
@@ -38,6 +38,7 @@ FIRST_BYTES_WAIT_S = 0.25
 """How long a client has to name its host. In some protocols the server speaks first."""
 DIALED_MAX = 512
 """The length of the dialed names, which share a control frame with the name of the service."""
+FindNames = Callable[[], Awaitable[tuple[str, ...]]]
 IpAddress = IPv4Address | IPv6Address
 
 
@@ -80,13 +81,10 @@ class Egress:
             self.block(accepted, str(address), port, LOCAL_HOST)
         elif self._is_restricted(address, port):
             self.block(accepted, str(address), port, UNREADABLE)
-        elif (
-            destinations.siblings(names, port)
-            if len(names) == 1
-            else destinations.has_hosts(port) or destinations.config.mesh_destinations_only
-        ):
-            self._undecided += 1
-            self._tasks.spawn(self._find_route(accepted, address, port, reads_host=len(names) != 1))
+        elif len(names) == 1 and (siblings := destinations.siblings(names, port)):
+            self._route_later(accepted, address, port, partial(self._with_siblings, names, siblings, packed))
+        elif len(names) != 1 and (destinations.has_hosts(port) or destinations.config.mesh_destinations_only):
+            self._route_later(accepted, address, port, partial(self._candidates, accepted, packed, port))
         else:
             self._route(accepted, address, port, names)
 
@@ -97,11 +95,16 @@ class Egress:
         settings = self._config.destinations.config
         return port in settings.agent_ports and not settings.agent_on_loopback and _is_local(address)
 
-    async def _find_route(self, accepted: AcceptedSocket, address: IpAddress, port: int, *, reads_host: bool) -> None:
+    def _route_later(self, accepted: AcceptedSocket, address: IpAddress, port: int, find_names: FindNames) -> None:
+        self._undecided += 1
+        self._tasks.spawn(self._find_route(accepted, address, port, find_names))
+
+    async def _find_route(
+        self, accepted: AcceptedSocket, address: IpAddress, port: int, find_names: FindNames
+    ) -> None:
         try:
             try:
-                requested = await _read_host(self._poller, accepted) if reads_host else ""
-                names = await self._candidates(requested, address.packed, port)
+                names = await find_names()
             except BaseException:
                 accepted.close()
                 raise
@@ -111,11 +114,16 @@ class Egress:
         finally:
             self._undecided -= 1
 
-    async def _candidates(self, requested: str, packed: bytes, port: int) -> tuple[str, ...]:
+    async def _with_siblings(self, names: tuple[str, ...], siblings: list[str], packed: bytes) -> tuple[str, ...]:
+        """Add the further names by which the app may know an address, having resolved them elsewhere."""
+        return *names, *await self._lookups.resolving_to(packed, siblings, FIRST_BYTES_WAIT_S)
+
+    async def _candidates(self, accepted: AcceptedSocket, packed: bytes, port: int) -> tuple[str, ...]:
         """Return the possible hostnames of a connection, the most likely first.
 
-        ``requested`` is its SNI or Host, which selects a ``Destination`` only if it resolves to the dialed address.
+        Its SNI or Host selects a ``Destination`` only if it resolves to the dialed address.
         """
+        requested = await _read_host(self._poller, accepted)
         destinations, names = self._config.destinations, self.names.by_address.get(packed, ())
         if requested in names:
             return (requested,)
@@ -123,9 +131,8 @@ class Egress:
             not destinations.for_host(requested, port) or await self._lookups.resolving_to(packed, [requested])
         ):
             return requested, *names
-        if names:  # the app may know the address by a further name, which it has resolved elsewhere
-            siblings = destinations.siblings(names, port)
-            return *names, *await self._lookups.resolving_to(packed, siblings, FIRST_BYTES_WAIT_S)
+        if names:
+            return await self._with_siblings(names, destinations.siblings(names, port), packed)
         # The app has not used this sidecar's resolver.
         if requested:  # no Destination but the one that it names may take the connection
             return await self._lookups.resolving_to(packed, destinations.siblings((requested,), port))

@@ -66,7 +66,7 @@ class TransparentListener:
             self.egress.accept(fd, peer, *destination, tproxy=tproxy)
 
     def _to_upstream(self, name: str, accepted: AcceptedSocket, dialed: str) -> None:
-        """``dialed``: the ``HOST:PORT`` of an external service that the app connected to, if any."""
+        """For ``dialed``, see :attr:`proxy.http.client.Client.dialed`."""
         if (upstream := self._upstreams.get(name)) is not None:
             self._used.add(name)
             connection = upstream.new_connection()

@@ -70,7 +70,7 @@ class MuxStream:
         self.id = stream_id
         self.service = service
         self.dialed = ""
-        """On the accepting side: the ``HOST:PORT`` of an external service that the caller's app dialed, if any."""
+        """On the accepting side: the caller's :attr:`proxy.http.client.Client.dialed`."""
         self.peer = peer
         self.owner = owner
         self.accepted = False

@@ -6,7 +6,7 @@ Source: Consul's DNS reference, and RFC 2782.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from raftstate.model.clusters import cluster_of, qualified_name
@@ -66,6 +66,12 @@ def parse_name(labels: Sequence[str], datacenter: str, *, srv: bool = False) -> 
         cluster = _cluster(labels[2:], datacenter)
         return None if cluster is None else _named(SERVICE, labels[:2], cluster)
     return None
+
+
+def parse_in_any_domain(name: str, datacenter: str) -> Iterator[DnsName]:
+    """Yield what a name may refer to if the mesh's domains are not known, assuming the shortest domain first."""
+    labels = split_domain(name, ())[0]
+    return filter(None, (parse_name(labels[:end], datacenter) for end in range(len(labels) - 1, 1, -1)))
 
 
 def _named(lookup: str, labels: Sequence[str], cluster: str) -> DnsName:

@@ -11,7 +11,7 @@ from proxy.clusters.balancer import Balancer, Instance, Key
 from proxy.clusters.cluster import Cluster
 from proxy.clusters.external.channel import ExternalChannel
 from proxy.clusters.external.connector import ExternalConnector
-from proxy.clusters.external.endpoints import SELECTED_MAX, NoSuchHost, authority, rewrites_host
+from proxy.clusters.external.endpoints import SELECTED_MAX, NoSuchHost, authority
 from proxy.errors import ConnectFailed
 from proxy.message.headers import Headers
 from proxy.mux.flow import MemoryBudget
@@ -66,12 +66,7 @@ class ExternalCluster(Cluster):
         """
         endpoints, spec = self._connector.endpoints, self._connector.spec
         host = (headers.first(b"host") or b"").decode("latin-1") if spec.has_destination else ""
-        if dialed and endpoints.is_other_site(host, "" if spec.tls is None else spec.tls.sni) and rewrites_host(spec):
-            # Rewriting its Host would give the request, and its credentials, to a site that it is not meant for.
-            raise NoSuchHost(
-                "the Host is not among the addresses of its Destination; add it, or set DisableAutoHostRewrite"
-            )
-        instance = endpoints.select(dialed, host if endpoints.has_choice else "")
+        instance = endpoints.select_by_host(dialed, host, spec)
         return None if instance is None else instance.owner
 
     def needs_preconnect(self, dialed: str) -> bool:

@@ -10,6 +10,7 @@ from proxy.clusters.balancer import ROUND_ROBIN, Balancer, BalancerOptions, Inst
 from proxy.clusters.external.host import Host, HostFactory
 from proxy.net.resolved_names import is_hostname
 from raftstate.model.address import host_port, is_ip
+from raftstate.model.dns_name import SERVICE, VIRTUAL, parse_in_any_domain
 from raftstate.model.external import ExternalEndpoint, ExternalService
 from raftstate.model.sidecar import Endpoint, Key, key_of
 
@@ -77,10 +78,22 @@ class ExternalEndpoints:
     def select(self, dialed: str, requested: str = "") -> Instance | None:
         """Return the only instance that a call may go to; None if any endpoint will do. Raises :class:`NoSuchHost`.
 
-        ``dialed`` is the ``HOST:PORT`` that the caller's sidecar reports, followed by any other names of the same
-        address, separated by spaces. ``requested`` is the call's SNI or ``Host``, which chooses only among those.
+        ``requested`` is the call's SNI, which chooses only among the names in ``dialed``
+        (:attr:`proxy.http.client.Client.dialed`), if there are any.
         """
-        endpoint = self._match_requested(requested) if requested else None
+        return self._select(dialed, requested, self._match_requested(*_split(requested)) if requested else None)
+
+    def select_by_host(self, dialed: str, host: str, spec: ExternalService) -> Instance | None:
+        """Like :meth:`select`, for a request's ``Host``."""
+        name, port = _split(host) if dialed or self.has_choice else ("", 0)
+        if dialed and self._is_other_site(name, "" if spec.tls is None else spec.tls.sni) and rewrites_host(spec):
+            # Rewriting its Host would give the request, and its credentials, to a site that it is not meant for.
+            raise NoSuchHost(
+                "the Host is not among the addresses of its Destination; add it, or set DisableAutoHostRewrite"
+            )
+        return self._select(dialed, host, self._match_requested(name, port) if host and self.has_choice else None)
+
+    def _select(self, dialed: str, requested: str, endpoint: ExternalEndpoint | None) -> Instance | None:
         if dialed:
             first, *others = (self._match(*_split(item)) for item in dialed.split(" "))
             if endpoint is None or endpoint not in others:
@@ -93,16 +106,18 @@ class ExternalEndpoints:
             raise NoSuchHost(text if names else NO_ENDPOINTS)
         return self._instance_for(endpoint) if endpoint is not None and self.has_choice else None
 
-    def is_other_site(self, requested: str, sni: str) -> bool:
-        """Whether a ``Host`` is a hostname that names neither the service, its ``sni`` nor one of its hosts."""
-        name, service = _split(requested)[0], self._service.lower()
-        if name in (service, _normalized(sni)) or name.startswith((f"{service}.virtual.", f"{service}.service.")):
+    def _is_other_site(self, name: str, sni: str) -> bool:
+        """Whether a normalized host is a hostname of neither the service, its ``sni`` nor one of its hosts."""
+        service = self._service.lower()
+        if name in (service, _normalized(sni)) or not is_hostname(name) or is_ip(name) or self._match(name, 0):
             return False
-        return is_hostname(name) and not is_ip(name) and self._match(name, 0) is None
+        return not any(
+            item.lookup in (SERVICE, VIRTUAL) and service == f"{item.tag}.{item.name}".removeprefix(".")
+            for item in parse_in_any_domain(name, "")
+        )
 
-    def _match_requested(self, requested: str) -> ExternalEndpoint | None:
+    def _match_requested(self, name: str, port: int) -> ExternalEndpoint | None:
         """A caller of an upstream's listener sends that listener's port, so only a domain name matches without it."""
-        name, port = _split(requested)
         return self._match(name, port) or (self._match(name, 0) if "." in name and is_hostname(name) else None)
 
     def _match(self, name: str, port: int) -> ExternalEndpoint | None:

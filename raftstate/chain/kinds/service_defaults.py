@@ -151,8 +151,8 @@ class DefaultsEntry(Entry, frozen=True):
                 and self.protocol not in ("", "tcp")
                 and any("*" in address for address in external.addresses)
             ):
-                reason = "callers select the host through TLS SNI"
-                yield "Destination.Addresses", f"a wildcard host requires Protocol tcp, not {self.protocol}: {reason}"
+                remedy = "list the hosts instead"
+                yield "Destination.Addresses", f"a wildcard host requires Protocol tcp, not {self.protocol}; {remedy}"
         except BadDestination as error:
             yield f"Destination.{error.field}".rstrip("."), str(error)
         for number, caller in enumerate(self.trust_forwarded_for or ()):

@@ -179,8 +179,9 @@ async def test_an_app_with_its_own_resolver_reaches_a_host_whose_answers_rotate(
 async def test_a_request_for_another_site_at_the_dialed_address_fails(stage: Stage) -> None:
     await stage.destination("one.example")
     own = f"one.example:{PORT}"
-    assert await stage.call("one.example", "other.test") == []
-    for host in ("api", "api.virtual.consul", ONE):
+    for host in ("other.test", "api.other.test", "web.service.consul"):
+        assert await stage.call("one.example", host) == []
+    for host in ("api", "api.virtual.consul", "api.service.dc2.mesh.example", ONE):
         assert await stage.call("one.example", host) == [ONE]
         assert stage.servers[ONE].hosts in ([own], [own.encode()])
 
