@@ -88,21 +88,27 @@ def _parts(value: Any) -> Iterator[RequiredLevel]:
         yield from _parts(tuple(value.values()))
 
 
-def without_unused_fields(value: Any) -> Any:
-    """Return a struct as a dict, without the fields that need a level but have their defaults.
+def fields_since(kind: type[msgspec.Struct], level: int) -> frozenset[str]:
+    """Return the encoded names of a struct's fields that need this level or a higher one."""
+    levels = _field_levels(kind)
+    return frozenset(field.encode_name for field in fields(kind) if levels.get(field.name, 0) >= level)
+
+
+def without_unused_fields(value: Any, since_level: int = 1) -> Any:
+    """Return a struct as a dict, without the fields that need ``since_level`` or more but have their defaults.
 
     A server that does not know these fields stores the same content, so a table's digest should use this form.
     """
     if isinstance(value, tuple):
-        return tuple(map(without_unused_fields, value))
+        return tuple(without_unused_fields(item, since_level) for item in value)
     if not isinstance(value, msgspec.Struct):
         return value
     levels = _field_levels(type(value))
     items = ((field, getattr(value, field.name)) for field in fields(value))
     return {
-        field.encode_name: without_unused_fields(item)
+        field.encode_name: without_unused_fields(item, since_level)
         for field, item in items
-        if field.name not in levels or item != _default(field)
+        if levels.get(field.name, 0) < since_level or item != _default(field)
     }
 
 

@@ -5,13 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from msgspec.structs import fields
-
 from raftstate.model.intention import Intention
+from raftstate.model.levels import without_unused_fields
 from raftstate.state.changes import WatchKey
 from raftstate.state.table import Group, Table, UndoLog
-
-_FIELDS = fields(Intention)
 
 IntentionKey = tuple[str, str, str, str]
 """(source service, source name, destination service, destination name).
@@ -55,10 +52,7 @@ class Intentions(Table[IntentionKey, Intention]):
         """Intentions by (source name, destination name), ignoring the two service fields."""
 
     def digest_input(self, key: IntentionKey, row: Intention) -> Any:
-        content = {field.encode_name: getattr(row, field.name) for field in _FIELDS}
-        if not row.source_peer:
-            del content["SourcePeer"]  # older servers do not have the field
-        return content
+        return without_unused_fields(row, since_level=2)  # 0.3.0 includes the unused fields of level 1
 
     def groups(self, row: Intention) -> Iterable[Group[IntentionKey, Intention]]:
         for watch in intention_watch_keys(intention_key(row)):

@@ -6,10 +6,13 @@ from typing import Any
 
 import msgspec
 
+from raftstate.model.catalog import Upstream
+from raftstate.model.intention import Intention
+from raftstate.model.levels import fields_since
 from raftstate.state.refusal import Refusal
 from raftstate.state.table import Table, UndoLog
 
-_NEW_FIELDS = {"SourceName": ("SourcePeer",), "LocalBindPort": ("Datacenter", "DestinationPeer")}
+_NEW_FIELDS = {"SourceName": fields_since(Intention, 2), "LocalBindPort": fields_since(Upstream, 2)}
 """The fields of intentions and upstreams that 0.3.0 lacks, by a key that identifies the type.
 
 A result that was loaded from a snapshot has no other type information.
@@ -68,7 +71,7 @@ def _without_new_fields(value: Any) -> Any:
         return [_without_new_fields(item) for item in value]
     if not isinstance(value, dict):
         return value
-    new = next((fields for marker, fields in _NEW_FIELDS.items() if marker in value), ())
+    new = next((fields for marker, fields in _NEW_FIELDS.items() if marker in value), frozenset())
     return {key: _without_new_fields(item) for key, item in value.items() if item or key not in new}
 
 
