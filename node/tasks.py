@@ -1,11 +1,14 @@
-"""Background tasks of a node. No new task starts after their owner is closed."""
+"""Background work of a node: tasks that end with their owner, and a thread for CPU-bound functions."""
 
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import logging
-from collections.abc import Coroutine
-from typing import Any
+from collections.abc import Callable, Coroutine
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from typing import Any, ParamSpec, TypeVar
 
 from proxy.net import tasks
 
@@ -36,3 +39,26 @@ async def wait_for_event(event: asyncio.Event, timeout_s: float | None) -> bool:
             return await event.wait()
     except TimeoutError:
         return False
+
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class WorkerThread:
+    """One thread, started on first use, that runs functions in order, so that heartbeats are served meanwhile.
+
+    A pool would be no faster, and each busy thread takes a share of the GIL from the event loop.
+    """
+
+    def __init__(self, name: str) -> None:
+        self._executor = ThreadPoolExecutor(1, name)
+
+    async def run(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """Call a function with the caller's context variables. It must not use anything that the loop modifies."""
+        call = partial(contextvars.copy_context().run, partial(function, *args, **kwargs))
+        return await asyncio.get_running_loop().run_in_executor(self._executor, call)
+
+
+VALIDATION = WorkerThread("validation")
+"""Validates configuration entries. One at the size limits takes up to a second."""

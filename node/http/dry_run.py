@@ -13,7 +13,7 @@ from node.protocol.replication_rpcs import PRIMARY, replication_status
 from node.replication.global_writes import is_global_write
 from node.server.admission import require_within_limits
 from node.server.key_admission import require_loadable_cas
-from node.worker_thread import VALIDATION
+from node.tasks import VALIDATION
 from raftstate.chain import INTENTIONS, BadEntry
 from raftstate.model.intention import Intention
 from raftstate.state import commands as c

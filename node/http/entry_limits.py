@@ -10,7 +10,7 @@ from typing import Any
 
 from node.http.context import Context
 from node.http.errors import BadRequest
-from node.worker_thread import VALIDATION
+from node.tasks import VALIDATION
 from raftstate.chain.entry_limits import limit_problem
 from raftstate.state.commands import SetConfigEntry
 

@@ -15,7 +15,7 @@ import msgspec
 
 from node.protocol.wire import command_name
 from node.server.key_admission import KeyAdmission
-from node.worker_thread import VALIDATION
+from node.tasks import VALIDATION
 from raftstate.chain import INTENTIONS, KINDS, BadEntry, check_entry
 from raftstate.chain.checks import body_fields
 from raftstate.chain.entry_limits import intention_entry, limit_problem

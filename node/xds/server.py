@@ -30,9 +30,8 @@ from node.errors import NodeError, Refused
 from node.http.acl.registration_permissions import registration_permissions
 from node.input.consul_json import BadJson, loads
 from node.proxycfg.feed import SidecarFeed
-from node.tasks import wait_for_event
+from node.tasks import WorkerThread, wait_for_event
 from node.version import unsupported_envoy
-from node.worker_thread import WorkerThread
 from node.xds import messages, types
 from node.xds.delta import SubscriptionLimitError
 from node.xds.envoy_calls import EnvoyCalls

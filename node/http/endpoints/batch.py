@@ -28,7 +28,7 @@ from node.http.respond import json_response
 from node.http.write_permissions import authorize_command
 from node.http.writing import body_as, request_id
 from node.server.batch_writes import write_batch
-from node.worker_thread import VALIDATION
+from node.tasks import VALIDATION
 from raftstate.chain.validation import input_problems_of
 from raftstate.model.input_warnings import WarningsTo
 from raftstate.model.jwt import JwtRequirement

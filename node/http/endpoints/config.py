@@ -25,7 +25,7 @@ from node.http.writing import body_as, write
 from node.input.config_entries import stored_entry
 from node.input.consul_json import Duration
 from node.input.entry_durations import with_go_durations
-from node.worker_thread import VALIDATION
+from node.tasks import VALIDATION
 from raftstate.acl import READ
 from raftstate.chain import INTENTIONS, KINDS
 from raftstate.chain.kinds import UNSUPPORTED_KINDS, unknown_kind
