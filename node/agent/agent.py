@@ -196,13 +196,18 @@ class LocalAgent:
             meta=meta,
         )
 
-    def set_node_warning(self, name: str, text: str) -> None:
-        """Report a problem on this node as a warning check. An empty text removes the check."""
+    def set_node_warning(self, name: str, text: str, *, is_measurement: bool = False) -> None:
+        """Report a problem on this node as a warning check. An empty text removes the check.
+
+        A changed text is pushed at once. That of a measurement changes all the time, and waits for the periodic sync.
+        """
         check_id, now = NODE_WARNING + name, asyncio.get_running_loop().time()
         if text:
             if check_id not in self.local.checks:
                 definition = CheckDefinition(check_id=check_id, name=f"Node Warning: {name}", status=WARNING)
                 self.local.put_check(definition)
+            elif not is_measurement and self.local.checks[check_id].row.output != text:
+                self.sync.mark(("check", check_id))
             self.local.set_result(check_id, WARNING, text, now)
         elif check_id in self.local.checks:
             self.local.drop_check(check_id)

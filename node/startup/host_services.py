@@ -173,10 +173,9 @@ class HostServices:
     async def _report_warnings(agent: LocalAgent, node_warnings: NodeWarnings) -> None:
         """Report the node's warnings as health checks."""
         while True:
-            for name, text in node_warnings.warnings().items():
-                agent.set_node_warning(name, text)
-            options = agent.options
-            agent.set_node_warning("disk", await asyncio.to_thread(disk_warning, options.node, options.data_dir))
+            disk = await asyncio.to_thread(disk_warning, agent.options.node, agent.options.data_dir)
+            for name, text in {**node_warnings.warnings(), "disk": disk}.items():
+                agent.set_node_warning(name, text, is_measurement=True)
             await asyncio.sleep(WARNING_INTERVAL_S)
 
     @staticmethod
