@@ -50,7 +50,10 @@ async def page(browser: Browser, empty: Node) -> AsyncIterator[Page]:
         if message.type == "error" and not message.text.startswith("Failed to load resource"):
             faults.append(message.text)
 
-    context = await browser.new_context(base_url=empty.url, viewport={"width": 1360, "height": 900})
+    # Animations use CPU, and each click waits for them to end. Tests that make their own context keep them.
+    context = await browser.new_context(
+        base_url=empty.url, viewport={"width": 1360, "height": 900}, reduced_motion="reduce"
+    )
     context.set_default_timeout(PATIENCE_S * 1000)
     page = await context.new_page()
     page.on("console", note)

@@ -21,6 +21,8 @@ from tests.ui import meshes
 INDEX = 48210
 PASSING = "GET /healthz: 200 OK in 3 ms"
 QUEUE = "20000 entries wait, of 25000 that have room"
+_WITHOUT_GPU = ["--disable-gpu", "--disable-software-rasterizer"]
+"""Chromium would otherwise emulate a GPU on the CPU."""
 
 
 class SiteBackend(SigningBackend):
@@ -191,6 +193,8 @@ async def launched(path: str) -> AsyncIterator[Browser]:
     """Start a headless Chromium."""
     async with async_playwright() as playwright:
         # Its sandbox needs a user other than root.
-        browser = await playwright.chromium.launch(executable_path=path, chromium_sandbox=os.geteuid() != 0)
+        browser = await playwright.chromium.launch(
+            executable_path=path, args=_WITHOUT_GPU, chromium_sandbox=os.geteuid() != 0
+        )
         yield browser
         await browser.close()
