@@ -22,9 +22,7 @@ def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
 def lictor(cluster: Mesh) -> Iterator[Mesh]:
     """The module's cluster. Processes that a test starts on it are stopped after the test."""
     yield cluster
-    for one in reversed(cluster.backgrounds):
-        one.stop()
-    cluster.backgrounds.clear()
+    cluster.end_backgrounds()
     cluster.revive()
 
 

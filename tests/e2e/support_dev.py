@@ -12,6 +12,7 @@ from pathlib import Path
 from cli.demo.stage import wait_until
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
+from tests.support.teardown import ask_to_stop
 
 LICTOR = (sys.executable, "-P", "-m", "cli")
 STOP_S = 15.0
@@ -24,7 +25,7 @@ def running(*command: str, log: Path) -> Iterator[None]:
         try:
             yield
         finally:
-            process.terminate()
+            ask_to_stop(process)
             try:
                 process.wait(STOP_S)
             except subprocess.TimeoutExpired:

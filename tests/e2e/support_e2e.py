@@ -26,6 +26,7 @@ from cli.demo.stage import DemoRunner, wait_until
 from cli.errors import CliError, Rejected
 from tests.support.ports import cluster_offset
 from tests.support.promises import PATIENCE_S
+from tests.support.teardown import ask_to_stop
 
 ROOT = Path(__file__).resolve().parents[2]
 CLIENTS = 2
@@ -138,6 +139,19 @@ class Mesh(DemoRunner):
             one.stop()
             self.backgrounds.remove(one)
 
+    def end_backgrounds(self) -> None:
+        """Stop all processes that the test started, at the same time."""
+        for one in self.backgrounds:
+            ask_to_stop(one.process)
+        while self.backgrounds:
+            self.backgrounds.pop().stop()
+
+    def clean_up(self) -> None:
+        try:
+            self.end_backgrounds()
+        finally:
+            super().clean_up()
+
 
 @contextmanager
 def mesh(directory: Path, servers: int = 3) -> Iterator[Mesh]:
@@ -161,9 +175,7 @@ def mesh(directory: Path, servers: int = 3) -> Iterator[Mesh]:
 def cleaned(lictor: Mesh) -> Iterator[Mesh]:
     """Yield a mesh, and afterwards remove whatever the test wrote, even if it failed."""
     yield lictor
-    for one in reversed(lictor.backgrounds):
-        one.stop()
-    lictor.backgrounds.clear()
+    lictor.end_backgrounds()
     lictor.revive()
     for host in (0, 1):
         for instance in lictor.api(host).get("/v1/agent/services").json():

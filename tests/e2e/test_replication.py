@@ -38,9 +38,11 @@ async def until(condition: Callable[[], Awaitable[Any]]) -> float:
     started_at = time.monotonic()
     async with asyncio.timeout(PATIENCE_S):
         while True:
+            polled_at = time.monotonic()
             if await condition():
                 return time.monotonic() - started_at
-            await asyncio.sleep(0.01)
+            # The nodes share this process, so leave them most of it.
+            await asyncio.sleep(min(max(0.01, 4 * (time.monotonic() - polled_at)), 0.1))
 
 
 async def reaches(datacenter: Datacenter, state: str, primary: str = "dc1") -> Any:

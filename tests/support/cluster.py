@@ -14,6 +14,7 @@ from node.server.node import ServerNode
 from node.tls import certificates as pki
 from tests.support.ports import free_ports
 from tests.support.rpc import eventually
+from tests.support.teardown import skip_leadership_transfer
 
 
 def make_config(directory: Path, servers: int, clients: int, extra: str = "") -> ClusterConfig:
@@ -84,4 +85,5 @@ async def cluster(directory: Path, *, servers: int = 3, clients: int = 0, extra:
     finally:
         for client in made.clients.values():
             await client.stop()
+        skip_leadership_transfer(made.servers.values())
         await asyncio.gather(*(server.stop() for server in made.servers.values()))

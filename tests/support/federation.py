@@ -31,6 +31,7 @@ from node.tls import certificates as pki
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 from tests.support.rpc import eventually
+from tests.support.teardown import skip_leadership_transfer
 
 
 @dataclass
@@ -205,6 +206,12 @@ class Federation:
                 server.faults.block(())
         await self.wait_for_mesh()
 
+    async def close(self) -> None:
+        """Stop all nodes at the end of a test."""
+        for datacenter in self.datacenters.values():
+            skip_leadership_transfer(datacenter.servers.values())
+        await asyncio.gather(*(datacenter.stop() for datacenter in self.datacenters.values()))
+
 
 @contextlib.asynccontextmanager
 async def federation(
@@ -228,4 +235,4 @@ async def federation(
             await made.wait_for_mesh()
             yield made
         finally:
-            await asyncio.gather(*(datacenter.stop() for datacenter in made.datacenters.values()))
+            await made.close()

@@ -30,7 +30,7 @@ async def clusters(directory: Path, **options: dict[str, Any]) -> AsyncIterator[
             await asyncio.gather(*(cluster.start() for cluster in made.datacenters.values()))
             yield made
         finally:
-            await asyncio.gather(*(cluster.stop() for cluster in made.datacenters.values()))
+            await made.close()
 
 
 async def wait_until(read: Callable[[], Awaitable[Any]], expected: Any) -> None:
