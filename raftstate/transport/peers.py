@@ -87,6 +87,7 @@ class TlsPeerTransport:
         self._on_connected, self._on_disconnected = on_connected, on_disconnected
         self._lane_of, self._frame_bytes_max = lane_of, frame_bytes_max
         self._queue_bytes_max, self._queue_frames_max = queue_bytes_max, queue_frames_max
+        self.backoff = Backoff(BACKOFF_S_MIN, BACKOFF_S_MAX)
         self._dialers: dict[str, _Dialer] = {}
         self._receivers: dict[str, Receiver] = {}  # newest incoming link of each peer
         self._addresses: dict[str, str] = {}
@@ -306,7 +307,7 @@ class _Dialer:
                     logged_causes.clear()
             await asyncio.sleep(BACKOFF_S_MIN / 2)
             try:
-                async with asyncio.timeout(Backoff(BACKOFF_S_MIN, BACKOFF_S_MAX).delay_s(failures)):
+                async with asyncio.timeout(self._owner.backoff.delay_s(failures)):
                     await self._redial.wait()
             except TimeoutError:
                 pass

@@ -135,8 +135,9 @@ asyncio.run(run())
         "node.auto_join.": (),
         "node.consul_fallback.": (),
         "node.dns.datacenters": (),
-        "node.federation.": ("api", "local_cluster", "server"),
+        "node.federation.": ("api", "server"),
         "node.http.datacenters": (),
+        "node.links.": ("local_cluster",),
         "node.peering.": ("own_cluster", "port", "server", "token"),
         "node.replication.": ("links", "local", "messages", "progress", "roles", "sealing", "service"),
     }

@@ -150,7 +150,7 @@ async def test_peer_that_restarts_is_linked_again_at_once(make: Make, ca: TestCA
 async def test_an_incoming_dial_cuts_the_backoff_short(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftstate.transport.peers.BACKOFF_S_MIN", 0.01)
     a, b = await make("a"), await make("b")
-    monkeypatch.setattr(a.transport, "_backoff_s", lambda failures: 3600.0)
+    monkeypatch.setattr(a.transport.backoff, "delay_s", lambda failures: 3600.0)
     closed = await asyncio.start_server(lambda r, w: w.close(), "127.0.0.1", 0)
     port = closed.sockets[0].getsockname()[1]
     closed.close()
@@ -277,13 +277,13 @@ async def eventually(condition: Callable[[], bool]) -> None:
 async def refused_thrice(node: TlsNode) -> None:
     """Wait until the dialer of `b` has failed three times over."""
     failures: list[int] = []
-    real = node.transport._backoff_s
+    real = node.transport.backoff.delay_s
 
     def counted(count: int) -> float:
         failures.append(count)
         return real(count)
 
-    node.transport._backoff_s = counted  # type: ignore[assignment,method-assign]
+    node.transport.backoff.delay_s = counted  # type: ignore[assignment,method-assign]
     await eventually(lambda: bool(failures) and failures[-1] >= 3)
 
 
