@@ -43,7 +43,7 @@ def after_join(own: Link, rows: Rows, other: Membership, *, explicit: bool) -> L
     old = rows.get(link.key)
     for row in () if explicit else (*rows.values(), *other.links):
         if row.removed and (row.key, row.cluster_id) in ((link.key, link.cluster_id), (own.key, own.cluster_id)):
-            raise removed_error(row.name)
+            raise removed_error(row.name, is_caller=row.key == link.key)
     generation = 0 if old is None else old.generation + old.removed
     return replace(without_indexes(link), generation=generation, removed=False)
 
@@ -111,10 +111,10 @@ def _tombstone(link: Link) -> Link:
     return link if link.removed else replace(link, generation=link.generation + 1, removed=True)
 
 
-def removed_error(name: str) -> Refused:
-    """Return the error for a datacenter that was removed."""
+def removed_error(name: str, *, is_caller: bool = True) -> Refused:
+    """Return the error for a datacenter that was removed. Only the caller's own removal has a reason code."""
     return Refused(
         f"datacenter {name} was removed from the federation: to add it again, run lictor join -wan ADDRESS",
-        reason=REMOVED,
+        reason=REMOVED if is_caller else "",
         http_status=409,
     )
