@@ -35,6 +35,11 @@ async def gateways(shop: Node) -> Node:
     return shop
 
 
+async def skip_to_next_poll(page: Page) -> None:
+    """Advance the page's clock, which must have been installed before it loaded, by the longest polling interval."""
+    await page.clock.fast_forward(4000)
+
+
 def route_named(page: Page, name: str) -> Locator:
     return page.locator(".route").filter(has=page.get_by_role("heading", name=name, exact=True))
 
@@ -44,6 +49,7 @@ def figure(within: Locator, label: str) -> Locator:
 
 
 async def test_a_gateway_shows_its_routes_certificates_and_instances(gateways: Node, page: Page) -> None:
+    await page.clock.install()
     await page.goto("/ui/services/edge")
     await expect(page).to_have_url(re.compile("/ui/gateways/edge$"))
     routes = page.get_by_role("region", name="Listener https").get_by_role("heading", level=4)
@@ -60,6 +66,7 @@ async def test_a_gateway_shows_its_routes_certificates_and_instances(gateways: N
     link = api.get_by_role("link", name="api", exact=True)
     await link.focus()
     backend_of(gateways).routes["edge"] = [requests("https", "api", 7.0)]
+    await skip_to_next_poll(page)
     await expect(figure(api, "Requests")).to_have_text("7/s")
     await expect(link).to_be_focused()
     await link.click()
@@ -221,6 +228,7 @@ async def test_an_external_service_that_is_not_registered_is_listed_as_failing(g
 
 
 async def test_a_gateway_is_not_shown_as_working_while_its_listeners_fail(gateways: Node, page: Page) -> None:
+    await page.clock.install()
     def occupy(*listeners: str) -> None:
         (edge,) = (row for row in backend_of(gateways).traffic["Sidecars"] if row["Service"] == "edge")
         edge["Observations"] = {"Unbound": dict.fromkeys(listeners, "address already in use")}
@@ -232,12 +240,14 @@ async def test_a_gateway_is_not_shown_as_working_while_its_listeners_fail(gatewa
     await expect(header).to_contain_text("all of its listeners are failing")
     await expect(page.get_by_role("region", name="Listener postgres")).to_contain_text("address already in use")
     occupy("postgres")
+    await skip_to_next_poll(page)
     await expect(header.locator(".badge.warning")).to_have_text("Degraded")
     await expect(header).to_contain_text(re.compile(r"\d listeners? failing"))
     await expect(header).not_to_contain_text("Working")
 
 
 async def test_a_route_with_errors_is_not_shown_as_working(gateways: Node, page: Page) -> None:
+    await page.clock.install()
     backend = backend_of(gateways)
     backend.routes["edge"] = [requests("https", "api", 10.0, errors=1.0)]
     backend.routes["legacy"] = [replace(row, errors_per_s=1.0) for row in backend.routes["legacy"]]
@@ -252,10 +262,12 @@ async def test_a_route_with_errors_is_not_shown_as_working(gateways: Node, page:
     streak = FailureStreak("server-error", "app", 500, "ingress", "https", "edge", "", 9, 9000, 1.0, 9.0)
     (edge,) = (row for row in backend.traffic["Sidecars"] if row["Service"] == "edge")
     edge["Observations"] = to_builtins(ProxyObservations((streak,)))
+    await skip_to_next_poll(page)
     await expect(route_named(page, "api").locator("header .badge")).to_have_text("Failing")
     assert "100 % of the requests to http-route api" in str((await gateways.get("/v1/mesh/status"))["Troubles"])
 
     backend.traffic = backend.traffic | {"Sidecars": [edge | {"Connected": False}]}
+    await skip_to_next_poll(page)
     await expect(page.get_by_role("table", name="Instances")).to_contain_text("Proxy disconnected")
 
 
