@@ -229,6 +229,7 @@ async def test_an_external_service_that_is_not_registered_is_listed_as_failing(g
 
 async def test_a_gateway_is_not_shown_as_working_while_its_listeners_fail(gateways: Node, page: Page) -> None:
     await page.clock.install()
+
     def occupy(*listeners: str) -> None:
         (edge,) = (row for row in backend_of(gateways).traffic["Sidecars"] if row["Service"] == "edge")
         edge["Observations"] = {"Unbound": dict.fromkeys(listeners, "address already in use")}

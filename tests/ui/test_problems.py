@@ -164,7 +164,12 @@ async def test_the_stale_data_banner_does_not_depend_on_the_status_and_stays_in_
     await page.goto("/ui/services/catalog")
     await expect(page.get_by_role("heading", name="Routing")).to_be_visible()
     await page.get_by_role("region", name="Live tap").scroll_into_view_if_needed()
-    await page.route("**/v1/mesh/status", lambda request: request.fulfill(status=500, body="No cluster leader: why"))
+    no_leader: dict[str, Any] = {
+        "status": 500,
+        "headers": {"X-Lictor-Reason": "no-leader"},
+        "body": "No cluster leader: why",
+    }
+    await page.route("**/v1/mesh/status", lambda request: request.fulfill(**no_leader))
     await expect(page.get_by_role("alert")).to_have_text(re.compile("may be stale.*no leader: why"))
     await expect(page.get_by_role("alert")).to_be_in_viewport()
     await expect(page.locator(".pulse")).to_have_text("No leader")
