@@ -80,7 +80,8 @@ TOP_LEVEL_COMMANDS = {
     "tls": ("cli.commands.tls", "Manage the node CA and node certificates"),
     "join-token": ("cli.commands.join_token", "Create tokens that let new hosts join the cluster"),
     "keygen": ("cli.commands.keygen", "Generate the cluster's shared secret"),
-    "operator": ("cli.commands.operator", "Manage the servers: Raft peers, leadership, autopilot, federation"),
+    "secure": ("cli.commands.secure", "Replace every key that derives from the encrypt key"),
+    "operator": ("cli.commands.operator", "Manage the servers: Raft peers, leadership, autopilot, federation, keys"),
     "upgrade": ("cli.upgrade.command", "Run a rolling upgrade, with a health check after each node"),
     "snapshot": ("cli.commands.snapshot", "Save, restore and inspect the replicated state"),
     "agent": ("cli.commands.agent", "Run an agent, as a server or a client"),
@@ -117,7 +118,7 @@ GROUPS = {
     ),
     "FILES": ("apply", "export", "import", "validate"),
     "KEYS, LOCKS, EVENTS": ("kv", "session", "lock", "watch", "event"),
-    "ACCESS": ("acl", "login", "logout", "join-token", "keygen", "ca", "tls"),
+    "ACCESS": ("acl", "login", "logout", "join-token", "keygen", "secure", "ca", "tls"),
     "SERVERS AND AGENTS": (
         *("agent", "info", "reload", "maint", "monitor", "debug", "join", "leave", "force-leave", "rtt"),
         *("operator", "upgrade", "snapshot"),

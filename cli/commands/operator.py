@@ -6,7 +6,7 @@ import json
 from typing import TYPE_CHECKING, Any
 
 from cli.client import API_FLAGS, READ_FLAGS, Api
-from cli.commands import replication
+from cli.commands import cluster_keys, replication
 from cli.commands.rows import Columns, print_if_json, print_rows
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, go_bool, whole_number
@@ -251,3 +251,4 @@ def usage(args: Args) -> None:
 
 
 commands |= replication.commands
+commands |= cluster_keys.commands

@@ -7,14 +7,13 @@ reports a stall further along the path, and enforces the overall time limit.
 
 from __future__ import annotations
 
-import os
 import re
 import socket
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
-from typing import BinaryIO, Self
+from typing import Self
 
 from cli.client import Api, Response, error_for
 from cli.errors import CliError, NoAgent, NoLeader, OutcomeUnknown
@@ -75,13 +74,13 @@ def stating_outcome() -> Iterator[None]:
         raise
 
 
-def upload(api: Api, progress: Progress, file: BinaryIO, *, foreign: bool) -> None:
+def upload(api: Api, progress: Progress, content: Iterable[bytes], size: int, *, foreign: bool) -> None:
     """Restore a snapshot. Raises :class:`CliError`: :class:`OutcomeUnknown` if it may have been applied."""
-    size, is_sent = os.fstat(file.fileno()).st_size, False
+    is_sent = False
 
     def blocks() -> Iterator[bytes]:
         nonlocal is_sent
-        while block := file.read(BLOCK_BYTES):
+        for block in content:
             progress.step = f"Sending the snapshot: {_size(watchdog.transferred)} of {_size(size)}"
             yield block
             watchdog.transferred += len(block)

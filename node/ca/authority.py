@@ -17,6 +17,7 @@ import msgspec
 from cryptography import x509
 
 from node.backend import Applied
+from node.ca.key_ring import KeyRing
 from node.ca.policy import LeafRequest, authorize, clamp_ttl_s, parse_csr
 from node.ca.sealing import seal, unseal
 from node.ca.signing import Signer, create_root, cross_sign, new_key, rfc3339, sign_leaf
@@ -60,7 +61,7 @@ class MeshCa:
         *,
         datacenter: str,
         trust_domain: str,
-        cluster_key: bytes,
+        ring: KeyRing,
         leaf_ttl_s: float,
         run_query: Callable[[str, Mapping[str, Any]], Any],
         instance_of: Callable[[str, str], ServiceInstance | None],
@@ -71,7 +72,7 @@ class MeshCa:
         """``domains``: the mesh's DNS domains in addition to ``consul``."""
         self._domains = tuple(dict.fromkeys(filter(None, (CONSUL_DOMAIN, *domains))))
         self._datacenter, self._trust_domain, self._leaf_ttl_s = datacenter, trust_domain, leaf_ttl_s
-        self._cluster_key, self._require_agreed_clock = cluster_key, require_agreed_clock
+        self._ring, self._require_agreed_clock = ring, require_agreed_clock
         self._run_query, self._instance_of, self._apply = run_query, instance_of, apply
         self._signer: Signer | None = None
         self._roots_lock = asyncio.Lock()
@@ -113,7 +114,7 @@ class MeshCa:
             raise NoLeader("the certificate authority has no root yet: try again in a moment")
         if self._signer is None or self._signer.root != active:
             material: SigningMaterial = self._run_query("internal.ca_signing_material", {}).value
-            self._signer = Signer.load(active, unseal(material.sealed_key, self._cluster_key, active.id))
+            self._signer = Signer.load(active, unseal(material.sealed_key, self._ring, active.id))
         return self._signer
 
     def check_usable(self, store: Store) -> None:
@@ -123,7 +124,7 @@ class MeshCa:
         """
         root = active_root(store)
         if root is not None and (sealed := store.sealed_keys.rows.get(root.id)) is not None:
-            unseal(sealed, self._cluster_key, root.id)
+            unseal(sealed, self._ring, root.id)
 
     # -- roots -----------------------------------------------------------------------------------------------------
 
@@ -171,7 +172,7 @@ class MeshCa:
             root = msgspec.structs.replace(root, intermediate_certs=(cross_signed,))
         command = AddCARoot(
             root=root,
-            sealed_key=seal(key_pem(key), self._cluster_key, root.id),
+            sealed_key=seal(key_pem(key), self._ring, root.id),
             make_active=True,
             expected_active_root_id=old.root.id if old is not None else "",
         )

@@ -36,6 +36,8 @@ from node.tls.contexts import require_private_file
 from node.tls.join_tokens import DATACENTER, JoinToken, create_token, derive_token, parse_token
 from raftstate.backoff import Backoff
 from raftstate.model.levels import RequiredLevel
+from raftstate.model.reason_codes import SECURED
+from raftstate.state.cluster_keys import key_state
 from raftstate.state.commands import SetLink
 from raftstate.state.replication_tables import replication_state
 
@@ -114,12 +116,25 @@ class WanJoin:
         self._require_enabled()
         try:
             local = self._local
-            token = derive_token(local.cluster_key, public_part, time.time(), self._key, local.replica.cluster_id)
+            token = derive_token(local.ring.active, public_part, time.time(), self._key, local.replica.cluster_id)
         except PkiError as error:
             raise Refused(str(error), http_status=403) from None
         if token.role != DATACENTER:
             raise _wrong_role(token)
+        if token.shared:
+            self._require_usable_key()
         return token
+
+    def _require_usable_key(self) -> None:
+        """Raise Refused if the shared key derives from an ``encrypt`` key that admits only client agents."""
+        local = self._local
+        if self._key == local.shared_key and key_state(local.store()).secure_step:
+            raise Refused(
+                f"since `lictor secure`, datacenter {local.config.datacenter} does not federate by `encrypt`: use a "
+                "token from `lictor join-token create -role datacenter`, or a federation.key_file with another key",
+                reason=SECURED,
+                http_status=403,
+            )
 
     async def hello(self, call: Call) -> bytes:
         """Prove to a joining server that this server knows its token."""
@@ -211,6 +226,7 @@ class WanJoin:
             return token
         if not self._key or (self._key == LOOPBACK_KEY and not is_loopback(host)):
             raise Refused(NEEDS_KEY)
+        self._require_usable_key()
         return create_token(self._key, DATACENTER, int(time.time()) + TOKEN_TTL_S, shared=True)
 
     async def _join_at(self, address: tuple[str, int], token: JoinToken, choices: JoinChoices | None) -> str:
@@ -283,7 +299,9 @@ class WanJoin:
         outcomes = await asyncio.gather(*map(attempt, addresses))
         errors = {address: error for address, error in zip(addresses, outcomes, strict=True) if error is not None}
         self._was_removed = any(error.reason == REMOVED for error in errors.values())
-        problems = (f"{address}: {error}" for address, error in errors.items() if error.reason != SAME_CLUSTER)
+        # Links outlast `lictor secure`, and so do the addresses in the configuration.
+        expected = (SAME_CLUSTER, SECURED) if self._local.has_links() else (SAME_CLUSTER,)
+        problems = (f"{address}: {error}" for address, error in errors.items() if error.reason not in expected)
         return None in outcomes, "; ".join(problems)
 
 

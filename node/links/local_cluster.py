@@ -8,6 +8,7 @@ from typing import Protocol
 
 from node.access.tokens import TokenResolver
 from node.backend import Backend
+from node.ca.key_ring import KeyRing
 from node.config.settings import ClusterConfig, NodeConfig
 from node.errors import NoLeader
 from node.rpc.server import Methods
@@ -53,7 +54,7 @@ class LocalCluster:
     """Returns the SHA-256 of this server's certificate."""
     wrong_datacenter: Callable[[], WrongDatacenter | None]
     """Returns the error if this server's certificate is for another datacenter."""
-    cluster_key: bytes
+    ring: KeyRing
     shared_key: bytes
     """The key that is derived from ``encrypt``; empty if there is none."""
     blocked: Callable[[str], bool]

@@ -222,6 +222,7 @@ SERVERS_ONLY = frozenset({
     "SetLinkedTrust", "DeleteLinkedTrust",
     "SetAcmeAccount", "SetLink", "DeleteLink", "SetReplicationState", "ReplicateObjects", *ACL_COMMANDS,
     "SetPeering", "DeletePeering", "ForgetPeering", "DeleteGlobalLoginTokens",
+    "SetKeyState", "Reseal",
 })  # fmt: skip
 """Commands that a client agent may not write. Otherwise one compromised host could add a root certificate and assume
 any identity, or give itself a management token. Batches may contain such commands, so they use ``batch.write``."""

@@ -24,11 +24,12 @@ from node.errors import BadRequest, Refused
 from node.host.text_files import NotText, read_text
 from node.protocol.declarations import call_operator
 from node.protocol.operator_rpcs import OpenSecrets, Outcome, WriteAcl
-from node.server.token_secrets import TokenSecrets, auth_method_secret_name, query_secret_name
+from node.server.token_secrets import TokenSecrets
 from raftstate.acl import WRITE
 from raftstate.model.auth_method import GLOBAL
+from raftstate.model.cluster_keys import auth_method_secret_name, query_secret_name
 from raftstate.state import commands as c
-from raftstate.state.request_ids import with_digest
+from raftstate.state.request_ids import digest_of_request, with_digest
 
 log = logging.getLogger("lictor.acl")
 
@@ -121,7 +122,9 @@ class AclWrites:
         with using_token(token):  # a secondary datacenter forwards it to the primary
             if isinstance(command, c.DeleteAuthMethod):
                 await self._delete_tokens_in_primary(command.name)
-            applied = await self._apply(command, request_id=with_digest(request.request_id, request.digest) or None)
+            # A retry after a key rotation has another ciphertext, so the unsealed request identifies it.
+            digest = request.digest or digest_of_request(request.command + request.secret.encode())
+            applied = await self._apply(command, request_id=with_digest(request.request_id, digest) or None)
         if isinstance(command, c.BootstrapACL) and applied.value is True:
             await asyncio.to_thread(self._reset_file.unlink, missing_ok=True)
         return to_outcome(applied)

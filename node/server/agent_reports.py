@@ -82,6 +82,10 @@ class AgentReports:
         if heartbeat.trust != self.trust():
             self._without_trust.add(node)
 
+    def all_have_trust(self, servers: Iterable[str], now: float) -> bool:
+        """Whether every live node trusts exactly the current node CAs."""
+        return self._trust == self.trust() and self.without_trust.no_lagging_nodes(servers, now)
+
     def next_report(self, now: float) -> AgentsReport | None:
         """Return this server's next report to the leader, if one is due."""
         if now < self._due_at:

@@ -18,11 +18,27 @@ from node.errors import BadRequest, Refused
 from node.protocol.declarations import call_operator
 from node.protocol.operator_rpcs import Outcome, WriteBatch
 from node.server.acl_writes import to_outcome, unwrap_outcome
+from raftstate.model.cluster_keys import NODE_CA_KEY
 from raftstate.state import commands as c
 
 _ACL_CHANGES = (c.UpsertPolicy, c.DeletePolicy, c.UpsertRole, c.DeleteRole)
 _decoder = msgspec.msgpack.Decoder(c.Batch)
 _encoder = msgspec.msgpack.Encoder()
+_kv_decoder = msgspec.msgpack.Decoder(c.KVSet | c.KVCas | c.KVLock | c.KVUnlock | c.KVDelete | c.Txn | c.Batch)
+_NODE_CA_BYTES = NODE_CA_KEY.encode()
+
+
+def writes_node_ca(encoded: bytes | msgspec.Raw) -> bool:
+    """Whether a command names the node CA's KV key. Whoever has any key of the ring could seal a CA of their own."""
+    if _NODE_CA_BYTES not in bytes(encoded):
+        return False
+    try:
+        command = _kv_decoder.decode(encoded)
+    except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError):
+        return False  # it is not a KV write
+    parts = command.ops if isinstance(command, c.Txn) else [command]
+    parts = [change.command for change in command.changes] if isinstance(command, c.Batch) else parts
+    return any(getattr(part, "key", "") == NODE_CA_KEY for part in parts)
 
 
 def decode_batch(request: WriteBatch) -> c.Batch:
@@ -44,6 +60,8 @@ class BatchWrites:
     async def run(self, request: WriteBatch) -> Outcome:
         """Authorize and apply the batch. Raises Refused (403), BadRequest."""
         command = decode_batch(request)
+        if writes_node_ca(request.command):
+            raise Refused("writing the node CA is for servers only", http_status=403)
         if self._tokens is not None:
             principal = await self._tokens.resolve(request.token)
             if missing := first_missing(principal, await required_permissions(command, self._run_query)):

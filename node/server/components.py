@@ -12,10 +12,13 @@ from node.access.agent_calls import RpcAuthorizer
 from node.access.tokens import TokenResolver
 from node.acme.orders import CertificateOrders
 from node.backend import Applied
+from node.ca.key_ring import KeyRing
 from node.config.settings import ClusterConfig, NodeConfig
 from node.federation.server import Federation
+from node.join_port.secret import PUBLIC_JOIN_KEY
 from node.links.local_cluster import LocalCluster
 from node.peering.server import PeeringService
+from node.protocol import key_rpcs
 from node.protocol.external_rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
 from node.protocol.operator_rpcs import (
     CreateJoinToken,
@@ -51,8 +54,10 @@ from node.replication.local import LocalDatacenter
 from node.replication.sealing import Sealing
 from node.replication.service import Replication
 from node.server.acl_writes import AclWrites
-from node.server.agent_reports import TokenRequirement
+from node.server.agent_reports import AgentReports, TokenRequirement
 from node.server.backend import ServerBackend
+from node.server.backups import Backups
+from node.server.cluster_keys import ClusterKeys
 from node.server.external_checks import ExternalChecks
 from node.server.gateway_keys import GatewayKeys
 from node.server.known_nodes import KnownNodes
@@ -62,6 +67,7 @@ from node.server.mesh_traffic import MeshTraffic
 from node.server.node_certificates import NodeCertificates
 from node.server.operator_handlers import OperatorHandlers
 from node.server.peers import PeerConnections
+from node.server.securing import Securing
 from node.server.token_secrets import TokenSecrets
 from raftstate.replica.replica import Replica
 from raftstate.state.commands import Command
@@ -168,11 +174,11 @@ def make_acme_orders(
     )
 
 
-def make_certificates(core: ServerCore, cluster_key: bytes, shared_key: bytes) -> NodeCertificates:
+def make_certificates(core: ServerCore, ring: KeyRing, shared_key: bytes) -> NodeCertificates:
     """Return the service that issues node certificates and join tokens."""
     certificates = NodeCertificates(
         core.config,
-        cluster_key,
+        ring,
         store=lambda: core.nodes.store,
         apply=core.backend.apply,
         alive=core.nodes.is_taken,
@@ -183,6 +189,27 @@ def make_certificates(core: ServerCore, cluster_key: bytes, shared_key: bytes) -
     core.handlers.add(RotateNodeCa, certificates.rotate)
     core.handlers.add(GetRotationStatus, certificates.status)
     return certificates
+
+
+def make_keys(
+    core: ServerCore, keys: ClusterKeys, certificates: NodeCertificates, reports: AgentReports, shared_key: bytes
+) -> Securing:
+    """Add the RPCs for the key ring and for backups. Return the service behind ``lictor secure``."""
+    securing = Securing(keys, core.replica, certificates, core.backend.authority, reports)
+    backups = Backups(
+        lambda: core.nodes.store, core.backend.apply, uses_encrypt=shared_key not in (b"", PUBLIC_JOIN_KEY)
+    )
+    core.handlers.add(key_rpcs.ChangeServerKeys, keys.change_own)
+    core.handlers.add(key_rpcs.RotateKey, keys.rotate)
+    core.handlers.add(key_rpcs.RetireKeys, keys.retire)
+    core.handlers.add(key_rpcs.ImportKeys, keys.import_keys)
+    core.handlers.add(key_rpcs.SetRecoveryKey, keys.set_recovery_key)
+    core.handlers.add(key_rpcs.GetKeyRing, securing.status)
+    core.handlers.add(key_rpcs.Secure, securing.start)
+    core.handlers.add(key_rpcs.ListExposedSecrets, securing.exposed)
+    core.handlers.add(key_rpcs.RecordBackup, backups.record)
+    core.handlers.add(key_rpcs.GetProtection, backups.status)
+    return securing
 
 
 def make_peering(core: ServerCore, local: LocalCluster, certificates: NodeCertificates) -> PeeringService:

@@ -20,6 +20,7 @@ from raftstate.chain.kinds.certificates import CERTIFICATE_FIELD, INLINE_CERTIFI
 from raftstate.model import pem
 from raftstate.model.acme import certificate_key_name
 from raftstate.model.catalog import GATEWAYS
+from raftstate.model.cluster_keys import account_secret_name, certificate_secret_name
 from raftstate.state.acme_certificates import AcmeCertificates
 from raftstate.state.store import Store
 
@@ -38,11 +39,11 @@ class GatewayKeys:
         name, key = request.name, request.key
         kind = (ACME_CERTIFICATE if request.account else INLINE_CERTIFICATE).name
         if not request.account and self._is_stored(name, request.certificate, key):
-            return key if key.startswith(SEALED) else self.encrypt(kind, name, key)
+            return self.encrypt_if_plain(kind, name, self.decrypt_if_sealed(kind, name, key))
         if key.startswith(SEALED):
             try:
                 key = self.decrypt(
-                    account_secret_name(name) if request.account else _certificate_secret_name(name), key
+                    account_secret_name(name) if request.account else certificate_secret_name(name), key
                 )
             except ValueError:
                 raise BadRequest(
@@ -57,7 +58,7 @@ class GatewayKeys:
         if kind == ACME_CERTIFICATE.name:
             data = self._secrets.seal(account_secret_name(name), key)
         else:
-            data = self._secrets.seal(_certificate_secret_name(name), pem.private_keys(key) or key)
+            data = self._secrets.seal(certificate_secret_name(name), pem.private_keys(key) or key)
         return SEALED + base64.b64encode(data).decode()
 
     def encrypt_if_plain(self, kind: str, name: str, key: str) -> str:
@@ -66,7 +67,7 @@ class GatewayKeys:
 
     def decrypt_if_sealed(self, kind: str, name: str, key: str) -> str:
         """Reverse `encrypt_if_plain`. A value that another cluster encrypted is returned unchanged."""
-        sealed_as = account_secret_name(name) if kind == ACME_CERTIFICATE.name else _certificate_secret_name(name)
+        sealed_as = account_secret_name(name) if kind == ACME_CERTIFICATE.name else certificate_secret_name(name)
         with suppress(ValueError):
             return self.decrypt(sealed_as, key) if key.startswith(SEALED) else key
         return key
@@ -77,7 +78,10 @@ class GatewayKeys:
         if row is None or entries.readable(row)[CERTIFICATE_FIELD] != certificate:
             return False
         stored = str(row.entry.get(KEY_FIELD, ""))
-        sealed = [item if item.startswith(SEALED) else self.encrypt(row.kind, name, item) for item in (stored, key)]
+        sealed = [
+            self.encrypt_if_plain(row.kind, name, self.decrypt_if_sealed(row.kind, name, item))
+            for item in (stored, key)
+        ]  # with the same key
         return sealed[0] == sealed[1]
 
     def decrypt(self, name: str, key: str) -> str:
@@ -122,13 +126,4 @@ def _stored_keys(store: Store, ref: CertificateRef) -> Iterator[tuple[str, str, 
     if row is not None and ref.kind == INLINE_CERTIFICATE.name:
         entry = store.config_entries.readable(row)
         sealed = str(entry.get(KEY_FIELD, "")).removeprefix(SEALED)
-        yield _certificate_secret_name(ref.name), str(entry[CERTIFICATE_FIELD]), base64.b64decode(sealed)
-
-
-def account_secret_name(name: str) -> str:
-    """Return the name under which the key of an ``acme-certificate``'s external account is encrypted."""
-    return f"external-account/{name}"
-
-
-def _certificate_secret_name(name: str) -> str:
-    return f"certificate/{name}"
+        yield certificate_secret_name(ref.name), str(entry[CERTIFICATE_FIELD]), base64.b64decode(sealed)

@@ -29,10 +29,11 @@ from node.login.claims import Identity, identity_of
 from node.login.kubernetes import ApiServer
 from node.login.provider import Provider
 from node.protocol.operator_rpcs import Login, LoginCallback, LoginUrl, Logout, NewToken
-from node.server.token_secrets import TokenSecrets, auth_method_secret_name
+from node.server.token_secrets import TokenSecrets
 from raftstate.clock import utc_now
 from raftstate.model.acl import Policy, Role, Token
 from raftstate.model.auth_method import GLOBAL, JWT, KUBERNETES, OIDC, AuthMethod, BindingRule
+from raftstate.model.cluster_keys import auth_method_secret_name
 from raftstate.model.reason_codes import TOKEN_NOT_FOUND
 from raftstate.state import commands as c
 

@@ -14,6 +14,7 @@ from typing import Any
 
 from node.access.tokens import TokenResolver, create_token_resolver, initial_management_token
 from node.ca.authority import MeshCa
+from node.ca.key_ring import KeyRing
 from node.ca.linked_trust import TrustFollower
 from node.config.settings import SERVER, ClusterConfig, NodeConfig
 from node.errors import OlderRelease, PkiError
@@ -43,6 +44,7 @@ from node.server.backend import ServerBackend
 from node.server.batch_writes import BatchWrites
 from node.server.bootstrap import GetBootstrapStatus
 from node.server.clock_check import require_agreed_clock
+from node.server.cluster_keys import ClusterKeys
 from node.server.feature_level import FeatureLevel
 from node.server.forced_recovery import read_recovery
 from node.server.gateway_keys import GatewayKeys
@@ -85,6 +87,7 @@ from raftstate.raft.config import RaftConfig
 from raftstate.raft.membership import Members, Recovery
 from raftstate.replica.replica import Replica
 from raftstate.replica.watch import Watches
+from raftstate.state.cluster_keys import key_state
 from raftstate.state.machine import StateMachine
 from raftstate.storage.disk import RealDisk
 from raftstate.storage.journal import Journal
@@ -131,7 +134,7 @@ class ServerNode:
     async def start(self) -> None:
         """Start storage, listener and replica. Raises NodeError, RaftError (damaged data), OSError (port in use)."""
         config, node, files = self.config, self.node, self._files
-        cluster_key = load_cluster_key(files.cluster_key)
+        ring = KeyRing(load_cluster_key(files.cluster_key), lambda: key_state(self.nodes.store).active)
         disk, directory = RealDisk(), node.data_dir / "raft"
         rejoin = RejoinMarker(disk, node.data_dir)
         marker = await asyncio.to_thread(rejoin.resume)
@@ -153,7 +156,7 @@ class ServerNode:
         )
         self.nodes = KnownNodes(self.replica, config.liveness)
         startup = RaftStartup(cluster, member, self.replica, self.peers, marker=rejoin, on_failure=self._on_failure)
-        jobs = self._make_services(startup, cluster_key)
+        jobs = self._make_services(startup, ring)
         self.listener = self._make_listener()
         try:
             await self.listener.start(node.bind_address, node.rpc_port, node.second_bind_address)
@@ -238,7 +241,7 @@ class ServerNode:
         replica.announcements.on_cluster_id = self._use_cluster_id
         return replica
 
-    def _make_core(self, cluster_key: bytes, keys: GatewayKeys) -> components.ServerCore:
+    def _make_core(self, ring: KeyRing, keys: GatewayKeys) -> components.ServerCore:
         """Create the backend and its parts. The lambdas are calls back up, to what is built on them."""
         config, replica = self.config, self.replica
         route = LeaderRoute(replica, self.peers, unreachable=self.transport.unreachable)
@@ -260,7 +263,7 @@ class ServerNode:
         authority = MeshCa(
             datacenter=config.datacenter,
             trust_domain=config.trust_domain,
-            cluster_key=cluster_key,
+            ring=ring,
             leaf_ttl_s=config.leaf_ttl_s,
             run_query=reads.run_any_query,
             instance_of=lambda host, instance: self.nodes.store.services.rows.get((host, instance)),
@@ -296,11 +299,11 @@ class ServerNode:
             config, self.node, replica, self.peers, self.nodes, self.backend, handlers, datacenter
         )
 
-    def _make_services(self, startup: RaftStartup, cluster_key: bytes) -> list[Job]:
+    def _make_services(self, startup: RaftStartup, ring: KeyRing) -> list[Job]:
         """Create everything above the replica, each after its dependencies; return work to start with the server."""
-        config, node, secrets = self.config, self.node, TokenSecrets(cluster_key)
+        config, node, secrets = self.config, self.node, TokenSecrets(ring)
         keys = GatewayKeys(lambda: self.nodes.store, secrets)
-        core = self._make_core(cluster_key, keys)
+        core = self._make_core(ring, keys)
         handlers, authority = core.handlers, self.backend.authority
         handlers.add(GetBootstrapStatus, startup.bootstrap_status)
         handlers.add(SealKey, keys.seal)
@@ -327,7 +330,7 @@ class ServerNode:
         )
         orders = components.make_acme_orders(core, self.duties, secrets, keys)
         handlers.add(RenewAcmeCertificate, orders.renew)
-        self.certificates = components.make_certificates(core, cluster_key, self._shared_key)
+        self.certificates = components.make_certificates(core, ring, self._shared_key)
         self.renewal = CertificateRenewal(
             self._files,
             self._member.name,
@@ -339,6 +342,10 @@ class ServerNode:
         self.reports = AgentReports(
             QUIET_TTLS * max(config.liveness.node_ttl_s, REPORT_INTERVAL_S), self.certificates.trust
         )
+        self.keys = ClusterKeys(
+            ring, self._files.cluster_key, self.replica, self.peers, self.level, self.backend.apply
+        )
+        securing = components.make_keys(core, self.keys, self.certificates, self.reports, self._shared_key)
         clock = HostClock(node.name)
         self.node_warnings = NodeWarnings(self.renewal, clock)
         self.rpc = ServerRpc(
@@ -353,7 +360,7 @@ class ServerNode:
             is_overloaded=lambda: self.listener.is_overloaded,
         )
         self.rpc.methods.add(CERTIFICATE, self.certificates.renew)
-        local = self._make_local_cluster(cluster_key, tokens)
+        local = self._make_local_cluster(ring, tokens)
         self.peering = components.make_peering(core, local, self.certificates)
         self.federation = components.make_federation(core, local, self.certificates, self.peering)
         self.replication = components.make_replication(
@@ -363,6 +370,8 @@ class ServerNode:
             partial(apply_leaf_ttl, authority, config.leaf_ttl_s, node.data_dir),
             partial(periodic.keep_address_current, self._member, self.replica, handlers),
             orders.run,
+            partial(self.keys.run, self._has_caught_up),
+            partial(securing.run, lambda: self.duties.leading),
             partial(KeyRepair(lambda: self.nodes.store, self.backend.apply, keys).run, self._has_caught_up),
         ]
 
@@ -395,7 +404,7 @@ class ServerNode:
     def _link_endpoint(self, origin: str) -> LinkEndpoint:
         return (self.peering if origin.startswith(PEERING_ORIGIN) else self.federation).endpoint(origin)
 
-    def _make_local_cluster(self, cluster_key: bytes, tokens: TokenResolver | None) -> LocalCluster:
+    def _make_local_cluster(self, ring: KeyRing, tokens: TokenResolver | None) -> LocalCluster:
         return LocalCluster(
             self.config,
             self.node,
@@ -408,7 +417,7 @@ class ServerNode:
             node_ca=self.certificates.trusted_pem,
             server_names=self.nodes.server_names,
             certificate_hash=lambda: self.certificates.certificate_hash,
-            cluster_key=cluster_key,
+            ring=ring,
             shared_key=self._shared_key,
             blocked=self.faults.blocks,
         )

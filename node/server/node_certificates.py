@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Collection
 from functools import cached_property
 from typing import Any
 
-from node.ca.sealing import SealError
+from node.ca.key_ring import KeyRing, SealError
 from node.config.settings import CLIENT, ROLES, SERVER, ClusterConfig
 from node.config.toml_text import toml_of
 from node.errors import BadRequest, PkiError, Refused
@@ -36,18 +36,23 @@ from node.tls.expiry import read_certificates
 from node.tls.join_tokens import DATACENTER, TOKEN_ROLES, JoinToken, create_token, derive_token
 from node.tls.node_ca import NodeCa
 from raftstate.clock import utc_now
+from raftstate.model.cluster_keys import NODE_CA, NODE_CA_KEY
 from raftstate.model.durations import format_duration
-from raftstate.model.kv import INTERNAL_PREFIX, KVEntry
+from raftstate.model.kv import KVEntry
+from raftstate.model.reason_codes import SECURED
+from raftstate.state.cluster_keys import key_state
 from raftstate.state.commands import KVCas
 from raftstate.state.levels import level_of
 from raftstate.state.store import Store
 
 log = logging.getLogger("lictor.certificates")
 
-KEY = INTERNAL_PREFIX + "node-ca"
 JOIN_TTL_S, JOIN_TTL_S_MAX = 3600.0, 7 * 24 * 3600.0
 DATACENTER_WAIT_MAX = datetime.timedelta(days=7)
 """How long a rotation waits for another datacenter to store the new CA."""
+NOT_BY_ENCRYPT = (
+    "since `lictor secure`, `encrypt` admits no servers: use a token from `lictor join-token create -role server`"
+)
 NO_KEY = (
     "the servers cannot issue node certificates, because none of them has the node CA's key: copy ca-key.pem into "
     "a server's tls_dir and restart it, or create certificates with `lictor tls cert create`"
@@ -60,7 +65,7 @@ class NodeCertificates:
     def __init__(
         self,
         config: ClusterConfig,
-        cluster_key: bytes,
+        ring: KeyRing,
         *,
         store: Callable[[], Store],
         apply: Callable[[Any], Awaitable[Any]],
@@ -70,10 +75,11 @@ class NodeCertificates:
     ) -> None:
         """``alive``: whether the named node is a healthy cluster member. ``shared_key``: the key for join tokens that
         hosts derive from their shared secret."""
-        self._config, self._cluster_key, self._shared_key = config, cluster_key, shared_key
+        self._config, self._ring, self._shared_key = config, ring, shared_key
         self._files = TlsFiles(config.tls_dir)
         self._store, self._apply, self._alive, self._cluster_id = store, apply, alive, cluster_id
         self._row: KVEntry | None = None
+        self._opened_with = ring.keys
         self._ca: NodeCa | None = None
         self._version = ""
         self.joining = Methods()
@@ -87,12 +93,12 @@ class NodeCertificates:
 
     def ca(self) -> NodeCa | None:
         """Return the CA; None if the servers issue no certificates."""
-        row = self._store().kv.rows.get(KEY)
-        if row is not self._row:
-            self._row, self._ca, self._version = row, None, ""
+        row = self._store().kv.rows.get(NODE_CA_KEY)
+        if row is not self._row or self._ring.keys is not self._opened_with:
+            self._row, self._opened_with, self._ca, self._version = row, self._ring.keys, None, ""
             if row is not None and row.value:
                 try:
-                    stored_ca = NodeCa.unsealed(row.value, self._cluster_key)
+                    stored_ca = NodeCa.unsealed(row.value, self._ring)
                     if self._trusts(stored_ca):
                         self._ca, self._version = stored_ca, stored_ca.version
                 except (SealError, PkiError) as error:
@@ -130,7 +136,7 @@ class NodeCertificates:
     async def _write(self, ca: NodeCa, replaced: KVEntry | None) -> bool:
         """Store the CA with a check-and-set. Return False if the stored row is no longer `replaced`."""
         index = replaced.modify_index if replaced is not None else 0
-        return bool((await self._apply(KVCas(KEY, ca.sealed(self._cluster_key), index))).unwrap())
+        return bool((await self._apply(KVCas(NODE_CA_KEY, ca.sealed(self._ring), index))).unwrap())
 
     def save_key(self) -> None:
         """Update the signing key in this server's files, if they contain one; a rotation changes it."""
@@ -181,7 +187,7 @@ class NodeCertificates:
         cluster_id = self._cluster_id()
         if cluster_id and role != DATACENTER and level_of(self._store()) < 2:
             cluster_id = ""  # the host may ask a server that runs 0.3.0
-        token = create_token(self._cluster_key, role, expires_at, cluster_id=cluster_id).text()
+        token = create_token(self._ring.active, role, expires_at, cluster_id=cluster_id).text()
         timestamp = datetime.datetime.fromtimestamp(expires_at, datetime.UTC).isoformat().replace("+00:00", "Z")
         return {"Token": token, "Role": role, "ExpirationTime": timestamp}
 
@@ -209,14 +215,17 @@ class NodeCertificates:
         log.warning("node CA: %s has joined as a %s with a join token", request.node, token.role)
         is_server = token.role == SERVER
         settings = join_settings(self._config, request.level, is_server=is_server)
-        key = self._cluster_key if is_server else b""
+        key = self._ring.to_bytes() if is_server else b""
         return encode(JoinReply(issued.certificate, issued.trusted, settings, key))
 
     def _token(self, public_part: bytes) -> JoinToken:
         try:
-            return derive_token(self._cluster_key, public_part, time.time(), self._shared_key, self._cluster_id())
+            token = derive_token(self._ring.active, public_part, time.time(), self._shared_key, self._cluster_id())
         except PkiError as error:
             raise Refused(str(error), http_status=403) from None
+        if token.shared and token.role != CLIENT and key_state(self._store()).secure_step:
+            raise Refused(NOT_BY_ENCRYPT, reason=SECURED, http_status=403)
+        return token
 
     # -- rotation --------------------------------------------------------------------------------------------------
 
@@ -250,8 +259,8 @@ class NodeCertificates:
 
     def _old_trusted_until(self, ca: NodeCa) -> datetime.datetime | None:
         """Return the deadline for nodes that are down to come back with a certificate from the old CA."""
-        if not ca.rotating or ca.next_key:
-            return None
+        if not ca.rotating or ca.next_key or key_state(self._store()).secure_step == NODE_CA:
+            return None  # anyone with `encrypt` could sign a server's certificate with the old CA
         retention = datetime.timedelta(seconds=self._config.liveness.deregister_after_s)
         return datetime.datetime.fromisoformat(ca.signs_since) + retention
 

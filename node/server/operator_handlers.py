@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from node.ca.sealing import SealError
+from node.ca.key_ring import SealError
 from node.errors import BadRequest, NoLeader, Refused, TimedOut, UnknownOutcome, Unreachable, Unsupported
 from node.protocol import operator_rpcs as rpcs
 from node.protocol import wire

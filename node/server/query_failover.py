@@ -20,7 +20,8 @@ from node.protocol import wire
 from node.protocol.operator_rpcs import ExecuteQuery
 from node.queries.failover import Execution, failover_order
 from node.queries.prepared_queries import NOT_FOUND, instances, matches_query, resolve_query
-from node.server.token_secrets import TokenSecrets, query_secret_name
+from node.server.token_secrets import TokenSecrets
+from raftstate.model.cluster_keys import query_secret_name
 from raftstate.model.clusters import describe_cluster, peer_of
 from raftstate.model.prepared_query import PreparedQuery, ServiceQuery
 

@@ -39,6 +39,7 @@ from node.reads.replies import as_reply
 from node.rpc.server import Call, Feed, Methods, Reply
 from node.server.agent_reports import AgentReports, parse_heartbeat
 from node.server.backend import ServerBackend
+from node.server.batch_writes import writes_node_ca
 from node.server.leader_duties import LeaderDuties
 from node.server.leader_route import translate
 from node.server.liveness import heartbeat_interval_s
@@ -385,3 +386,5 @@ def _check_caller(call: Call, name: str, callers: Callers) -> None:
 def _check_command(call: Call, command: msgspec.Raw) -> None:
     if (name := command_name(command)) in SERVERS_ONLY:
         _check_caller(call, name, Callers.SERVERS)
+    elif writes_node_ca(command):
+        _check_caller(call, "writing the node CA", Callers.SERVERS)

@@ -2,14 +2,20 @@
 
 A token is looked up by its secret's hash; the encrypted secret is only needed to show it to callers who may write
 tokens. AES-SIV (RFC 5297) is deterministic, so a retried write is identical to the first attempt. The name of the
-secret's owner is the associated data: a token's accessor ID, the `query_secret_name` of a prepared query, or the
-`auth_method_secret_name` of an auth method.
+secret's owner is the associated data: see `raftstate.state.sealed`, where every sealed field must be listed.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from node.ca.key_ring import KeyRing
+
+if TYPE_CHECKING:
+    from cryptography.hazmat.primitives.ciphers.aead import AESSIV
 
 log = logging.getLogger("lictor.acl")
 
@@ -18,19 +24,25 @@ _PURPOSE = b"lictor-token-secret/1"
 
 
 class TokenSecrets:
-    """Encrypts and decrypts token secrets. `cluster_key` is 32 bytes long."""
+    """Encrypts token secrets with a ring's active key, and decrypts them with any of its keys."""
 
-    def __init__(self, cluster_key: bytes) -> None:
-        # Imported here, because client agents load this module but never encrypt.
-        from cryptography.hazmat.primitives.ciphers.aead import AESSIV
-        from cryptography.hazmat.primitives.hashes import SHA256
-        from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+    def __init__(self, ring: KeyRing) -> None:
+        self._ring = ring
+        self._ciphers: dict[bytes, AESSIV] = {}
 
-        self._cipher = AESSIV(HKDF(SHA256(), 64, salt=None, info=_PURPOSE).derive(cluster_key))
+    def _cipher(self, key: bytes) -> AESSIV:
+        if key not in self._ciphers:
+            # Imported here, because client agents load this module but never encrypt.
+            from cryptography.hazmat.primitives.ciphers.aead import AESSIV
+            from cryptography.hazmat.primitives.hashes import SHA256
+            from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+
+            self._ciphers[key] = AESSIV(HKDF(SHA256(), 64, salt=None, info=_PURPOSE).derive(key))
+        return self._ciphers[key]
 
     def seal(self, name: str, secret: str) -> bytes:
-        """Encrypt the secret of a token or query."""
-        return VERSION + self._cipher.encrypt(secret.encode(), [name.encode()])
+        """Encrypt the secret of a token or query. Raises SealError."""
+        return VERSION + self._cipher(self._ring.active).encrypt(secret.encode(), [name.encode()])
 
     def open(self, sealed: Mapping[str, bytes]) -> dict[str, str]:
         """Return decrypted secrets by name, omitting those that this cluster key did not encrypt."""
@@ -48,17 +60,7 @@ class TokenSecrets:
 
         if data[:1] != VERSION:
             raise ValueError("unknown format")
-        try:
-            return self._cipher.decrypt(data[1:], [name.encode()]).decode()
-        except InvalidTag:
-            raise ValueError("it was encrypted with another key or for another name") from None
-
-
-def query_secret_name(id: str) -> str:
-    """Return the name under which the token of a prepared query is encrypted."""
-    return f"query/{id}"
-
-
-def auth_method_secret_name(name: str) -> str:
-    """Return the name under which the client secret of an auth method is encrypted."""
-    return f"auth-method/{name}"
+        for key in self._ring.keys.values():
+            with suppress(InvalidTag):
+                return self._cipher(key).decrypt(data[1:], [name.encode()]).decode()
+        raise ValueError("it was encrypted with another key or for another name")

@@ -24,10 +24,10 @@ from raftstate.clock import utc_now
 from raftstate.errors import RaftError
 from raftstate.metrics import timing
 from raftstate.model.wire import to_msgpack
-from raftstate.state.commands import CatalogRegister, KVSet, ReplicateObjects
+from raftstate.state.commands import CatalogRegister, KVSet, ReplicateObjects, Reseal, SetKeyState
 from raftstate.state.envelope import Envelope, encode_envelope
 from raftstate.state.refusal import Refused
-from raftstate.state.request_ids import DIGEST_LEVEL, split_digest
+from raftstate.state.request_ids import DIGEST_LEVEL, digest_of_request, split_digest, with_digest
 
 if TYPE_CHECKING:
     from node.replication.forwarding import WriteForwarder
@@ -292,7 +292,11 @@ class ServerWrites:
             except Refused as error:
                 refusal = error.refusal
                 return ApplyReply(0, None, (refusal.code, refusal.message, refusal.http_status))
-            request = msgspec.structs.replace(request, command=admitted)
+            request_id = request.request_id
+            if admitted != request.command and self._level.current >= SetKeyState.since_level:
+                # After a key rotation, a retry is sealed differently.
+                request_id = with_digest(request_id, digest_of_request(bytes(request.command)))
+            request = msgspec.structs.replace(request, request_id=request_id, command=admitted)
             return await self._replicate(request, deadline - self._loop.time())
 
     async def _replicate(self, request: ApplyRequest, remaining_s: float) -> ApplyReply:
@@ -300,8 +304,8 @@ class ServerWrites:
             encode(_RawEnvelope(request.request_id, self._now(), request.command)),
             self._loop.time(),
         )
-        # The primary's limit has already bounded these objects. Rejecting one here would stall replication.
-        any_size = _name(request.command) == ReplicateObjects.tag()
+        # The limit has already bounded these objects. Rejecting one here would stall replication or a key rotation.
+        any_size = _name(request.command) in (ReplicateObjects.tag(), Reseal.tag())
         applied = await self._replica.apply(envelope, remaining_s, any_size=any_size)
         return self._reply(request.command, applied, started_at)
 

@@ -4,7 +4,7 @@ A node's certificate has two DNS names, ``<role>.<dc>.lictor`` and ``<node>.<rol
 ``server`` may use Raft, so a client agent's key cannot be used to become a voter.
 
 A TLS directory (0700; keys 0600) holds ``ca.pem``, ``ca-key.pem`` (needed to issue certificates), ``<node>.pem``,
-``<node>-key.pem``, and on servers ``cluster.key`` (32 bytes), which encrypts the CA keys in the replicated state.
+``<node>-key.pem``, and on servers ``cluster.key``, the key ring that encrypts the secrets in the replicated state.
 """
 
 from __future__ import annotations
@@ -23,11 +23,12 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from node.ca.key_ring import KEY_BYTES
 from node.config.settings import ROLES, ClusterConfig, name_problem
 from node.errors import PkiError
 from node.host.files import write_private, write_public
 from node.host.x509 import LONG_SKEW, certificate_builder, key_pem
-from node.tls.contexts import CLUSTER_KEY_BYTES, TlsFiles
+from node.tls.contexts import TlsFiles
 from node.tls.pem_files import read_key_pair
 from raftstate.clock import utc_now
 
@@ -233,7 +234,7 @@ def create_cluster_key(directory: Path | str) -> Path:
         raise PkiError(
             f"{files.cluster_key} already exists: a new key could not decrypt the data that this one encrypted"
         )
-    write_private(files.cluster_key, os.urandom(CLUSTER_KEY_BYTES))
+    write_private(files.cluster_key, os.urandom(KEY_BYTES))
     return files.cluster_key
 
 

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from node.ca.key_ring import KEY_BYTES
 from node.config.settings import ROLES, name_problem
 from node.errors import PkiError
 from node.tls.pem_files import read_key_pair, trust_file
@@ -38,7 +39,6 @@ PEERING_ORIGIN = "peering:"
 """Follows `ALPN_LINK_FROM` if the caller is a peer, and is followed by the ID of the peering."""
 REVERSE_SUFFIX = "/reverse"
 """Ends the `ALPN_LINK_FROM` value of a connection on which the side that accepts it sends the requests."""
-CLUSTER_KEY_BYTES = 32
 
 
 @dataclass(frozen=True)
@@ -76,15 +76,15 @@ class TlsFiles:
 
 
 def load_cluster_key(path: Path) -> bytes:
-    """Read the cluster key. Raises PkiError if it is missing, has the wrong size, or is readable by others."""
+    """Read the key ring. Raises PkiError if it is missing, has the wrong size, or is readable by others."""
     require_private_file(path)
     try:
         key = path.read_bytes()
     except OSError as error:
         advice = "copy it from another server. For a new cluster, create it with lictor tls ca create"
         raise PkiError(f"cluster key {path} cannot be read ({error.strerror}): {advice}") from None
-    if len(key) != CLUSTER_KEY_BYTES:
-        raise PkiError(f"cluster key {path} must hold {CLUSTER_KEY_BYTES} bytes: copy it from another server")
+    if not key or len(key) % KEY_BYTES:
+        raise PkiError(f"cluster key {path} must hold {KEY_BYTES} bytes per key: copy it from another server")
     return key
 
 

@@ -15,6 +15,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
+from node.ca.key_ring import KeyRing
 from node.ca.policy import LeafRejected, parse_csr, verified_public_key
 from node.ca.sealing import seal, unseal
 from node.errors import PkiError
@@ -22,8 +23,7 @@ from node.host.x509 import key_pem
 from node.tls.certificates import CA_DAYS, certificate_pem, generate_ca, load_ca, sign_node
 from node.tls.contexts import TlsFiles
 from node.tls.expiry import trust_version
-
-SEAL_ID = "node-ca"
+from raftstate.model.cluster_keys import NODE_CA_NAME
 
 
 class NodeCa(msgspec.Struct, frozen=True):
@@ -54,15 +54,15 @@ class NodeCa(msgspec.Struct, frozen=True):
     def version(self) -> str:
         return trust_version(self.certificates)
 
-    def sealed(self, cluster_key: bytes) -> bytes:
+    def sealed(self, ring: KeyRing) -> bytes:
         """Return the state encrypted, as it is replicated."""
-        return seal(msgspec.json.encode(self), cluster_key, SEAL_ID)
+        return seal(msgspec.json.encode(self), ring, NODE_CA_NAME)
 
     @classmethod
-    def unsealed(cls, data: bytes, cluster_key: bytes) -> NodeCa:
+    def unsealed(cls, data: bytes, ring: KeyRing) -> NodeCa:
         """Decrypt what `sealed` returned. Raises SealError, PkiError."""
         try:
-            return msgspec.json.decode(unseal(data, cluster_key, SEAL_ID), type=cls)
+            return msgspec.json.decode(unseal(data, ring, NODE_CA_NAME), type=cls)
         except msgspec.MsgspecError as error:
             raise PkiError(f"the node CA in the replicated state cannot be read: {error}") from None
 

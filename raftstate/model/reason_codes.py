@@ -34,6 +34,8 @@ RETRY_UNSAFE = "retry-unsafe"
 UNKNOWN_DATACENTER = "unknown-datacenter"
 DATACENTER_UNREACHABLE = "datacenter-unreachable"
 STREAM_IN_USE = "stream-held"
+SERVERS_DOWN = "servers-down"
+SECURED = "secured"
 PROMOTION_PENDING = "promotion-pending"
 
 LEADERLESS = (NO_LEADER, LOST_QUORUM)

@@ -17,6 +17,7 @@ from raftstate.model.auth_method import AuthMethod, BindingRule
 from raftstate.model.autopilot import AutopilotConfig
 from raftstate.model.catalog import Check, Node, ServiceInstance
 from raftstate.model.certificates import CARoot
+from raftstate.model.cluster_keys import KeyState
 from raftstate.model.clusters import LinkedTrust
 from raftstate.model.intention import Intention
 from raftstate.model.jwt import JwtRequirement
@@ -547,6 +548,22 @@ class SetManualAddresses(Command, frozen=True):
     since_level: ClassVar[int] = 2
     service: str
     addresses: tuple[str, ...]
+
+
+class SetKeyState(Command, frozen=True):
+    """Write the state of the key ring. Result: whether it was written (False if ``cas_index`` did not match)."""
+
+    since_level: ClassVar[int] = 3
+    state: KeyState
+    cas_index: CasIndex = None
+
+
+class Reseal(Command, frozen=True):
+    """Replace ciphertexts by others of the same secrets, unless they have changed. Result: how many were replaced."""
+
+    since_level: ClassVar[int] = 3
+    values: tuple[tuple[str, str, bytes, bytes], ...]
+    """The kind in `raftstate.state.sealed`, the row's ID, the old ciphertext and the new one."""
 
 
 class ForgetRequests(Command, frozen=True):

@@ -22,6 +22,7 @@ from raftstate.state import (
     batch,
     catalog,
     catalog_queries,
+    cluster_keys,
     config_entries,
     digest,
     entry_jwt,
@@ -41,6 +42,7 @@ from raftstate.state import (
     replication,
     replication_tables,
     requests,
+    sealed,
     sessions,
     txn,
     virtual_addresses,
@@ -242,6 +244,10 @@ FAMILIES: dict[str, Family] = {
         commands={c.SetManualAddresses: virtual_addresses.set_manual},
         queries={"catalog.virtual_addresses": virtual_addresses.list_all},
         write="mesh",
+    ),
+    "cluster keys": Family(
+        tables=(cluster_keys.KeyStates,),
+        commands={c.SetKeyState: cluster_keys.put, c.Reseal: sealed.reseal},
     ),
     "transactions and batches": Family(
         commands={c.Txn: txn.txn, c.Batch: batch.batch},

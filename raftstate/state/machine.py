@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 from raftstate.state.changes import WatchKey, reap
+from raftstate.state.cluster_keys import keep_keys
 from raftstate.state.digest import digest_of
 from raftstate.state.envelope import MalformedCommand, command_fingerprint, decode_envelope
 from raftstate.state.families import family_tables, handlers
@@ -187,6 +188,7 @@ class StateMachine:
             restored.offset = max(old_store.offset, restored.index - at)
             keep_level(restored, old_store)
             keep_federation(restored, old_store, at + restored.offset)
+            keep_keys(restored, old_store, at + restored.offset)
             step = Step(restored, at + restored.offset, "")
             update_all(step)  # the backup may predate virtual addresses
             step.commit()

@@ -16,7 +16,7 @@ from raftstate.model.intention import Intention
 from raftstate.model.replication import DiscardedChange, ObjectChange, ObjectKey, ReplicationState
 from raftstate.state import config_entries, global_objects
 from raftstate.state.acl import ACL
-from raftstate.state.commands import ClearDiscardedChanges, ReplicateObjects, SetReplicationState
+from raftstate.state.commands import ClearDiscardedChanges, ReplicateObjects, Reseal, SetReplicationState
 from raftstate.state.entry_jwt import EntryJwt
 from raftstate.state.global_objects import TABLES, is_global, object_key, row_key, table_of
 from raftstate.state.intention_tables import intention_key, intention_watch_keys
@@ -41,6 +41,8 @@ def track_changes(step: Step, command: Any) -> None:
 
     In a secondary datacenter, only `ReplicateObjects` may change them; any other command that does is rejected.
     """
+    if type(command) is Reseal:
+        return  # each datacenter seals its copy with its own key
     store = step.store
     for table, key, old in store.undo_log:
         if type(table) in _TABLE_TYPES and (is_global(old) or is_global(table.rows.get(key))):

@@ -16,12 +16,16 @@ import msgspec
 from raftstate.errors import SnapshotDamaged
 from raftstate.model.acl import Token
 from raftstate.model.certificates import CAConfig
+from raftstate.model.cluster_keys import KeyState
+from raftstate.model.kv import KVEntry
 from raftstate.state.acl_tables import Tokens
+from raftstate.state.cluster_keys import KeyStates
 from raftstate.state.families import family_tables
 from raftstate.state.free_store import free_store
+from raftstate.state.kv_tables import Entries
 from raftstate.state.setting_tables import CA_CONFIG
 from raftstate.state.store import Store
-from raftstate.state.table import TableCursor
+from raftstate.state.table import Table, TableCursor
 
 FORMAT = 2
 READABLE_FORMATS = (1, 2)
@@ -189,9 +193,24 @@ def trust_domain_of(store: Store) -> str:
 
 def tokens_in(chunk: bytes) -> list[Token]:
     """Return the ACL tokens in a chunk of a snapshot; none if the chunk is malformed."""
+    return _rows_of(Tokens, chunk)
+
+
+def key_states_in(chunk: bytes) -> list[KeyState]:
+    """Return the state of the key ring, if it is in this chunk of a snapshot."""
+    return _rows_of(KeyStates, chunk)
+
+
+def entries_in(chunk: bytes) -> list[KVEntry]:
+    """Return the KV entries in a chunk of a snapshot."""
+    return _rows_of(Entries, chunk)
+
+
+def _rows_of(table: type[Table[Any, Any]], chunk: bytes) -> list[Any]:
     try:
         name, body = _decoder.decode(chunk)
-        return msgspec.msgpack.decode(body, type=list[Token]) if name == Tokens.name else []
+        rows = _rows_decoder.decode(body) if name == table.name else []
+        return [msgspec.msgpack.decode(row, type=table.row_type) for row in rows]
     except msgspec.DecodeError:
         return []
 

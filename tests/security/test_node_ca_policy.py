@@ -17,8 +17,9 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from hypothesis import given
 from hypothesis import strategies as st
 
+from node.ca.key_ring import KeyRing, SealError
 from node.ca.policy import LeafPlan, LeafRejected, LeafRequest, authorize, clamp_ttl_s, parse_csr
-from node.ca.sealing import SealError, seal, unseal
+from node.ca.sealing import seal, unseal
 from node.ca.signing import Signer, SigningError, create_root, cross_sign, new_key, sign_leaf
 from node.host.x509 import key_pem
 from raftstate.model.certificates import Revocation
@@ -250,13 +251,13 @@ def test_a_key_that_does_not_match_its_root_is_rejected() -> None:
 
 
 def test_key_encryption_is_bound_to_the_cluster_key_and_root() -> None:
-    cluster_key = os.urandom(32)
+    cluster_key = KeyRing(os.urandom(32))
     sealed = seal(b"-----BEGIN PRIVATE KEY-----", cluster_key, "aa:bb")
     assert b"PRIVATE" not in sealed
     assert unseal(sealed, cluster_key, "aa:bb") == b"-----BEGIN PRIVATE KEY-----"
     assert seal(b"x", cluster_key, "a") != seal(b"x", cluster_key, "a")
     for bad in (
-        lambda: unseal(sealed, os.urandom(32), "aa:bb"),
+        lambda: unseal(sealed, KeyRing(os.urandom(32)), "aa:bb"),
         lambda: unseal(sealed, cluster_key, "aa:cc"),
         lambda: unseal(sealed[:-1] + bytes([sealed[-1] ^ 1]), cluster_key, "aa:bb"),
         lambda: unseal(sealed[:5], cluster_key, "aa:bb"),

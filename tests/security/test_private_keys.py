@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from cryptography.hazmat.primitives.asymmetric import dsa, ec, rsa
 
+from node.ca.key_ring import KeyRing
 from node.diagnosis import credentials
 from node.errors import Refused
 from node.protocol.operator_rpcs import SealKey
@@ -89,7 +90,7 @@ class Upgraded:
 
     def __init__(self) -> None:
         self.backend = LocalBackend()
-        self.keys = GatewayKeys(lambda: self.backend.machine.store, TokenSecrets(bytes(32)))
+        self.keys = GatewayKeys(lambda: self.backend.machine.store, TokenSecrets(KeyRing(bytes(32))))
         self.repair = KeyRepair(lambda: self.backend.machine.store, self.backend.apply, self.keys).repair
 
     async def write(self, command: c.Command) -> None:

@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Mapping
 from typing import TYPE_CHECKING, Any, cast
 
 from node.backend import APPLY_TIMEOUT_S, Applied, Contact, OnApplied, QueryResult, ReadMode, ViewEvent
+from node.ca.key_ring import KeyRing
 from node.errors import NoPath, Refused, Unreachable
 from node.links.backend import RemoteBackends
 from node.protocol import operator_rpcs as rpcs
@@ -64,7 +65,7 @@ class LocalBackend:
         at_level(self.machine)
         self.watches = Watches()
         self.reads = StoreReads(self.machine, self.watches)
-        self.secrets = TokenSecrets(bytes(32))
+        self.secrets = TokenSecrets(KeyRing(bytes(32)))
         self.logins = Logins(self, self.secrets, "dc1")
         self._node, self._address = node, address
         self.mesh = MeshTraffic(node, _no_server, tuple, tuple)

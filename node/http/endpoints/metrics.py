@@ -19,6 +19,7 @@ from node.http.endpoints.agent import try_operator
 from node.http.endpoints.exposition import Sample, as_json, prometheus
 from node.http.respond import json_response
 from node.http.responses.agent import AgentMetrics
+from node.protocol.key_rpcs import GetProtection
 from node.protocol.operator_rpcs import (
     AutopilotHealth,
     FederationStatus,
@@ -73,6 +74,7 @@ HELP_TEXTS = {
     "lictor.peering.imported_services": "Services that are imported, by peer.",
     "lictor.replication.healthy": "Whether this secondary datacenter is replicating: 1 or 0 (leader only).",
     "lictor.replication.lag_seconds": "Time since this secondary's copy was last known to be current (leader only).",
+    "lictor.backup.age_seconds": "Time since `lictor snapshot agent` last succeeded (servers only).",
     "lictor.state.rows": "Rows of the replicated state, by table (servers only).",
     "consul.peering.healthy": "Whether the link of a peering is up, by peer_name and peer_id: 1 or 0.",
     "consul.peering.exported_services": "Services that are exported, by peer_name and peer_id.",
@@ -108,6 +110,8 @@ async def gauges(ctx: Context) -> list[Sample]:
         samples += [*_raft_gauges(status or {}), *_state_gauges(rows or {})]
         samples += _link_gauges(await try_operator(ctx, GetFederation()))
         samples += await _peering_gauges(ctx)
+        if (protection := await try_operator(ctx, GetProtection())) and (backup := protection["LastBackup"]):
+            samples.append(Sample("lictor.backup.age_seconds", max(0.0, time.time() - backup["Time"])))
         if status and status["state"] == "leader":
             samples += _autopilot_gauges(await try_operator(ctx, GetAutopilotHealth()))
             samples += _replication_gauges(await try_operator(ctx, GetReplicationStatus()))

@@ -35,9 +35,9 @@ from node.queries.prepared_queries import (
 )
 from node.queries.wan_addresses import TRANSLATED_HEADER, translate_instance
 from node.server.acl_writes import open_secrets, write_acl
-from node.server.token_secrets import query_secret_name
 from raftstate.acl import WRITE
 from raftstate.model.clean import Name
+from raftstate.model.cluster_keys import query_secret_name
 from raftstate.model.durations import parse_duration_s
 from raftstate.model.prepared_query import PreparedQuery, QueryTemplate, ServiceQuery
 from raftstate.model.query_template import BadTemplate, check_template

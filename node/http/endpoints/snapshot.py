@@ -7,19 +7,24 @@ import logging
 import tempfile
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from typing import Annotated
 
+import msgspec
 from aiohttp import web
 
 from node.errors import NodeError, Stopped, TimedOut, UnknownOutcome, Unreachable
 from node.http.context import ACL_WRITE, CONTEXT, Context, Routes
 from node.http.errors import BadRequest, HttpError
 from node.http.middleware import node_error, plain_text
-from node.http.respond import empty, query_headers
-from node.http.writing import body_timeout
+from node.http.respond import empty, json_response, query_headers
+from node.http.writing import body_as, body_timeout
+from node.protocol.declarations import call_operator
+from node.protocol.key_rpcs import GetProtection, ProtectionStatus, RecordBackup
 from node.rpc.transfer import Outgoing
 from raftstate.errors import SnapshotDamaged
 from raftstate.model.reason_codes import OUTCOME_HEADER
 from raftstate.model.transfer_limit import TRANSFER_LIMIT_S
+from raftstate.model.wire import Wire
 
 log = logging.getLogger("lictor.http")
 
@@ -76,6 +81,28 @@ async def restore(ctx: Context, request: web.Request) -> web.StreamResponse:
             await ctx.unfiltered.snapshot_restore(chunks, foreign=foreign in ("", "true"))
     except NodeError as error:
         return _restore_error(error, ctx.datacenter, is_sent=chunks.has_ended)
+    return empty()
+
+
+class BackupBody(Wire, frozen=True):
+    """``PUT /v1/snapshot/status``."""
+
+    interval_seconds: Annotated[float, msgspec.Meta(ge=0)] = 0.0
+    """When the next backup is due; 0 if that is unknown."""
+    encrypted: bool = False
+
+
+@routes.add("GET", "/v1/snapshot/status", response=ProtectionStatus)
+async def status(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """The last backup, and the public key to which backups are encrypted (Lictor extension)."""
+    return json_response(await call_operator(ctx.unfiltered, GetProtection()))
+
+
+@routes.add("PUT", "/v1/snapshot/status", body=BackupBody)
+async def record(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """Record a successful backup, for `lictor status` and the metrics (Lictor extension)."""
+    body = await body_as(ctx, request, BackupBody, optional=True)
+    await call_operator(ctx.unfiltered, RecordBackup(body.interval_seconds, body.encrypted))
     return empty()
 
 

@@ -18,10 +18,10 @@ from node.http.errors import BadRequest
 from node.http.responses.acl import AuthMethodRow, BindingRuleRow
 from node.input.consul_json import Duration
 from node.login.binding import is_list_pattern, unknown_fields
-from node.server.token_secrets import auth_method_secret_name
 from raftstate.model.acl import TemplateVariables, Token
 from raftstate.model.auth_method import KUBERNETES, AuthMethod, BindingRule, MethodConfig, is_jwt
 from raftstate.model.clean import Name
+from raftstate.model.cluster_keys import auth_method_secret_name
 from raftstate.model.durations import format_duration
 from raftstate.model.filter import BadFilter, comparisons
 from raftstate.model.input_warnings import warn

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from node.acme import directory, orders, schedule, self_check
 from node.acme.orders import CertificateOrders
 from node.acme.schedule import parse_timestamp, validation_error
+from node.ca.key_ring import KeyRing
 from node.errors import Refused
 from node.protocol.operator_rpcs import RenewAcmeCertificate
 from node.server.gateway_keys import key_problem
@@ -33,7 +34,7 @@ from tests.support.state_log import Log
 
 pytestmark = pytest.mark.external
 
-SECRETS = TokenSecrets(bytes(32))
+SECRETS = TokenSecrets(KeyRing(bytes(32)))
 GATEWAY = {"Listeners": [
     {"Name": "web", "Port": 443, "Protocol": "http", "TLS": {"Certificates": [
         {"Kind": "acme-certificate", "Name": "shop"}
@@ -196,7 +197,7 @@ async def test_a_certificate_encrypted_by_another_cluster_is_ordered_again(leade
     async with leader.leading():
         await eventually(lambda: bool(leader.row.certificate))
     first = leader.row
-    async with leader.leading(TokenSecrets(b"k" * 32)):
+    async with leader.leading(TokenSecrets(KeyRing(b"k" * 32))):
         await eventually(lambda: leader.row.certificate != first.certificate)
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.commands import snapshot
+from cli.commands.snapshot_files import write_snapshot
 from cli.main import main
 from raftstate.state import commands as c
 from raftstate.state.envelope import Envelope, encode_envelope
@@ -122,6 +122,6 @@ def test_a_saved_file_is_durable_under_its_name(tmp_path: Path, monkeypatch: pyt
 
     monkeypatch.setattr(os, "fsync", synced)
     monkeypatch.setattr(Path, "replace", renamed)
-    snapshot._write_atomically(tmp_path / "backup.snap", [_snapshot()])
+    write_snapshot(tmp_path / "backup.snap", [_snapshot()])
     assert steps == ["file", "name", "directory"]
     assert [path.name for path in tmp_path.iterdir()] == ["backup.snap"]

@@ -110,7 +110,7 @@ def test_a_restore_that_was_sent_may_still_be_applied(file: Path, capsys: Captur
 def test_a_restore_that_was_cut_short_is_not_applied(
     file: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("cli.commands.snapshot._read", lambda *_: None)
+    monkeypatch.setattr("cli.commands.snapshot.read_snapshot", lambda *_: None)
     os.truncate(file, 1 << 28)  # more than the socket buffers hold
     with agent(freezes=True) as address:
         assert run("restore", address, file) == EXIT_NO_AGENT

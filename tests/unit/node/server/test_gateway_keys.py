@@ -13,6 +13,7 @@ import pytest
 from msgspec.structs import replace
 
 from node.acme.schedule import order_parameters
+from node.ca.key_ring import KeyRing
 from node.errors import BadRequest, Refused
 from node.http.certificate_keys import with_sealed_keys, without_key
 from node.proxycfg.gateway_certificates import GatewayCertificates
@@ -103,7 +104,7 @@ async def test_gateways_serve_the_certificates_that_the_leader_ordered(tmp_path:
         await write(one, entry, "acme-certificate")
         gateway = ServiceInstance(node="client-1", id="edge", service="edge", kind="api-gateway")
         (await one.apply(CatalogRegister(Node(node="client-1", address="127.0.0.1"), gateway))).unwrap()
-        secrets = TokenSecrets(load_cluster_key(leader._files.cluster_key))
+        secrets = TokenSecrets(KeyRing(load_cluster_key(leader._files.cluster_key)))
         changed = asyncio.Event()
         views = Views(one)
         held = ViewSet(views, changed.set)

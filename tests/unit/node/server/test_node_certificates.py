@@ -13,6 +13,7 @@ import msgspec
 import pytest
 
 from node.backend import Applied
+from node.ca.key_ring import KeyRing
 from node.config.file import load_config
 from node.errors import Refused
 from node.protocol.operator_rpcs import CreateJoinToken, GetRotationStatus, RotateNodeCa
@@ -25,6 +26,7 @@ from node.tls.contexts import Peer
 from node.tls.join_tokens import create_token
 from raftstate.model.kv import KVEntry
 from raftstate.state.commands import KVCas
+from raftstate.state.machine import StateMachine
 
 CLUSTER_KEY = bytes(32)
 
@@ -36,7 +38,7 @@ class Log:
         self.rows: dict[str, KVEntry] = {}
 
     def store(self) -> Any:
-        return SimpleNamespace(kv=SimpleNamespace(rows=self.rows))
+        return SimpleNamespace(kv=SimpleNamespace(rows=self.rows), of=StateMachine().store.of)
 
     async def apply(self, command: KVCas) -> Applied:
         self.rows[command.key] = KVEntry(0, command.key, 0, command.value, create_index=1, modify_index=1)
@@ -48,7 +50,7 @@ def certificates(tls_dir: Path) -> NodeCertificates:
     file = tls_dir / "cluster.toml"
     file.write_text('[nodes.s]\nrole = "server"\n')
     config = msgspec.structs.replace(load_config(file), tls_dir=tls_dir)
-    return NodeCertificates(config, CLUSTER_KEY, store=log.store, apply=log.apply, alive=lambda node: False)
+    return NodeCertificates(config, KeyRing(CLUSTER_KEY), store=log.store, apply=log.apply, alive=lambda node: False)
 
 
 async def test_a_join_token_can_be_created_as_soon_as_the_first_server_starts(tmp_path: Path) -> None:

@@ -1,0 +1,46 @@
+"""The record of the last backup, and what else ``lictor status`` and the metrics need to know about recovery."""
+
+from __future__ import annotations
+
+import base64
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+import msgspec
+
+from node.backend import Applied
+from node.protocol.key_rpcs import BackupRecord, GetProtection, ProtectionStatus, RecordBackup
+from raftstate.model.kv import INTERNAL_PREFIX
+from raftstate.state.cluster_keys import key_state
+from raftstate.state.commands import Command, KVSet
+from raftstate.state.store import Store
+
+KEY = INTERNAL_PREFIX + "last-backup"
+
+
+class Backups:
+    """Handles the RPCs ``backup.record`` and ``keys.protection``."""
+
+    def __init__(
+        self, store: Callable[[], Store], apply: Callable[[Command], Awaitable[Applied]], *, uses_encrypt: bool
+    ) -> None:
+        self._store, self._apply, self._uses_encrypt = store, apply, uses_encrypt
+
+    async def record(self, request: RecordBackup) -> None:
+        """Store the time of a backup."""
+        record = BackupRecord(Time=time.time(), IntervalSeconds=request.interval_s, Encrypted=request.encrypted)
+        (await self._apply(KVSet(KEY, msgspec.json.encode(record)))).unwrap()
+
+    async def status(self, request: GetProtection) -> ProtectionStatus:
+        """Read this server's state."""
+        state, row, record = key_state(self._store()), self._store().kv.rows.get(KEY), None
+        if row is not None:
+            with suppress(msgspec.DecodeError):
+                record = msgspec.json.decode(row.value or b"", type=BackupRecord)
+        return {
+            "RecoveryKey": base64.b64encode(state.recovery_key).decode(),
+            "LastBackup": record,
+            "UsesEncrypt": self._uses_encrypt,
+            "SecureStep": state.secure_step,
+        }
