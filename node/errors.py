@@ -126,6 +126,10 @@ NO_LINK = "has no link to this datacenter"
 """Part of the `OtherCluster` error for a server of another datacenter."""
 
 
+class UntrustedServer(Unreachable):
+    """The server's certificate is not from a node CA that this node trusts."""
+
+
 class OtherCluster(Unreachable):
     """A server belongs to a different cluster."""
 

@@ -59,6 +59,8 @@ class ConsulFiles:
     """Logged when the node is ready, for programs that wait for it."""
     join_port: JoinPort | None = None
     """The port on which other hosts discover the cluster's servers."""
+    rejoin: Callable[[str], Awaitable[bool]] | None = None
+    """See `ConsulStart.rejoin`."""
 
 
 async def servers_of(backend: Backend) -> tuple[AgentInfo, ...]:
@@ -119,13 +121,14 @@ class NodeProcess:
     async def _start(self) -> None:
         config, node = self.config, self.node
         if node.is_server:
+            from node.server.host_admission import HostAdmission
             from node.server.node import ServerNode  # server-only modules would cost a client agent 3 MiB
 
             port = self._consul.join_port if self._consul is not None else None
             server = ServerNode(
                 config,
                 node,
-                shared_key=port.join_key if port is not None else b"",
+                admission=HostAdmission(port.policy, port.certificates) if port is not None else None,
                 on_failure=self._raft_failed,
                 data_dir_locked_at=self._data_dir_locked_at,
             )
@@ -149,6 +152,10 @@ class NodeProcess:
                 from node.client.rediscovery import rediscover_servers
 
                 self._tasks.spawn(rediscover_servers(client.link, port, joining.addresses, joining.interval_s))
+            if not node.is_server and self._consul.rejoin is not None and (joining.tls or joining.trusts_network):
+                from node.client.rediscovery import rejoin_replaced_cluster
+
+                self._tasks.spawn(rejoin_replaced_cluster(client, self._consul.rejoin))
 
         # Imported late: the other servers are waiting for this server's Raft, while only local programs wait for
         # these services.
@@ -186,8 +193,8 @@ class NodeProcess:
             self._tasks.spawn(self._configure(self._configured, self._consul.agent))
 
     async def _open_join_port(self, port: JoinPort) -> None:
-        """Open the join port. Without a key, only ``-dev`` servers open it, and a port conflict is not fatal."""
-        if port.keyless and not self.node.is_server:
+        """Open the join port. Without a key, a port conflict is not fatal."""
+        if port.loopback_only and not self.node.is_server:
             return
         try:
             await port.start()

@@ -20,7 +20,7 @@ from cli.commands.this_host import this_host
 from cli.errors import CliError, UsageError
 from cli.flags import Args
 from cli.output import called_as_consul, note
-from raftstate.model.input_warnings import WarningsTo, lenient
+from raftstate.model.input_warnings import WarningsTo, lenient, warn
 
 if TYPE_CHECKING:
     from node.consul_config.agent import ConsulAgent
@@ -105,11 +105,14 @@ def validate_config(parts: Iterable[Mapping[str, Any]]) -> ConsulAgent:
     from node.consul_config.merge import merge
     from node.consul_config.translate import translate
     from node.startup.consul_start import ConsulStart
+    from node.startup.join_certificates import usable_certificates
     from node.tls.https import check_https_files
 
     agent = translate(merge(parts), this_host(), complete=False)  # flags may supply the rest
     with tempfile.TemporaryDirectory(prefix="lictor-validate-") as directory:
         check_https_files(ConsulStart(agent, Path(directory)).write(agent))
+    if agent.joining.tls is not None:
+        usable_certificates(agent, warn)
     parse_watches(agent)
     return agent
 
@@ -136,7 +139,7 @@ def _run(agent: ConsulAgent, directory: Path, read: Any) -> int:
     config = start.prepare()
     watchers = Watchers(local_api_address(config.node(agent.node)))
     watchers.replace(watches)
-    files = ConsulFiles(agent, reread, READY if called_as_consul() else "", start.join_port)
+    files = ConsulFiles(agent, reread, READY if called_as_consul() else "", start.join_port, start.rejoin)
     return run_agent(config, config.node(agent.node), files)
 
 

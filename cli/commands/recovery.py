@@ -88,7 +88,7 @@ def extract_keys(backup: Path, key: RecoveryKey, directory: Path, token_file: Pa
     from node.ca.key_ring import KeyRing
     from node.errors import NodeError
     from node.tls.contexts import TlsFiles
-    from node.tls.node_ca import NodeCa
+    from node.tls.node_ca import NeedsJoinKey, NodeCa
     from raftstate.model.acl import MANAGEMENT_ID
     from raftstate.model.cluster_keys import NODE_CA_KEY
     from raftstate.state.snapshot import entries_in, key_states_in, tokens_in
@@ -113,6 +113,8 @@ def extract_keys(backup: Path, key: RecoveryKey, directory: Path, token_file: Pa
     try:
         for ca in (NodeCa.unsealed(data, ring) for data in node_cas):
             contents |= {files.ca: ca.bundle.encode(), files.ca_key: ca.key.encode()}
+    except NeedsJoinKey:
+        pass  # the new servers create a node CA, and the agents' TLS certificates admit them again
     except NodeError as error:
         raise CliError(str(error)) from None
     if token_file is not None:

@@ -7,8 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from node.consul_config.host import Interface
-    from node.consul_config.translate import Host
+    from node.consul_config.host import Host, Interface
 
 ROUTES = Path("/proc/net/route")
 IPV6_ROUTES = Path("/proc/net/ipv6_route")
@@ -19,9 +18,12 @@ _FLAGS = {"pointopoint": "point-to-point"}
 
 def this_host() -> Host:
     """Return this host's name, interfaces and working directory."""
-    from node.consul_config.translate import Host
+    from node.config.trusted_network import trusts_network
+    from node.consul_config.host import Host
 
-    return Host(socket.gethostname().partition(".")[0] or "localhost", interfaces(), str(Path.cwd()))
+    return Host(
+        socket.gethostname().partition(".")[0] or "localhost", interfaces(), str(Path.cwd()), trusts_network()
+    )
 
 
 def interfaces() -> list[Interface]:

@@ -33,7 +33,7 @@ class ClientNode:
         self.faults = FaultFilter(enabled=config.fault_injection)
         self._files = node_tls.TlsFiles(config.tls_dir)
         self.certificate = ClientCertificate(
-            self._files, node, config.datacenter, self._request_certificate, self._on_renamed
+            self._files, node, config.datacenter, self._request_certificate, self.use_new_certificate
         )
         self.link = ServerLink(
             KnownServers(_endpoints(config), node.data_dir / "servers.json"),
@@ -68,10 +68,11 @@ class ClientNode:
     def _use_renewed_certificate(self) -> None:
         self.link.set_tls_context(self._context())
 
-    def _on_renamed(self) -> None:
+    def use_new_certificate(self) -> None:
+        """Connect with the certificate that a rename or a new join has written."""
         self.renewal.set_node_name(self.certificate.name)
         self._use_renewed_certificate()
-        self.link.reconnect("this node was renamed")
+        self.link.reconnect("this node has a new certificate")
 
     async def _request_certificate(self, csr_pem: str, name: str = "") -> CertificateReply:
         connection = await self.link.connection(CERTIFICATE_TIMEOUT_S)

@@ -13,7 +13,7 @@ from contextlib import asynccontextmanager
 from node.backend import QUERY_TIMEOUT_S
 from node.client.known_servers import KnownServers
 from node.config.settings import Liveness
-from node.errors import NodeError, OtherCluster, Overloaded, TimedOut, Unreachable
+from node.errors import NodeError, OtherCluster, Overloaded, TimedOut, Unreachable, UntrustedServer
 from node.protocol.wire import HEARTBEAT, Heartbeat, HeartbeatReply, decode, encode
 from node.rpc.client import ClientConnection, dial
 from node.tasks import Tasks
@@ -67,6 +67,8 @@ class ServerLink:
         """The ID of this agent's cluster, once a server has reported it."""
         self._foreign_server = ""
         """The most recently dialled server that belongs to another cluster."""
+        self.untrusted = asyncio.Event()
+        """Set when a server presents a certificate from an unknown node CA."""
         self._failures: list[str] = []
         """Why there is no connection: each server's last dial error, or why the previous connection ended."""
         self._datacenter, self._liveness = datacenter, liveness
@@ -310,6 +312,8 @@ class ServerLink:
             error = task.exception()
             if error is not None:
                 self._overloaded |= isinstance(error, Overloaded)
+                if isinstance(error, UntrustedServer):
+                    self.untrusted.set()
                 if isinstance(error, OtherCluster):
                     self._foreign_server = str(error).partition(" at ")[0]
                 failures.append(str(error))

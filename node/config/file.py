@@ -29,6 +29,7 @@ from node.config.settings import (
     is_loopback,
     name_problem,
 )
+from node.config.trusted_network import ADVICE
 from node.config.workloads import Workloads, read_workloads
 from node.errors import ConfigErrors
 from node.host.text_files import NotText, read_text
@@ -195,7 +196,8 @@ def _check_node(node: NodeConfig, table: TableReader, *, has_acls: bool) -> None
             "grpc_address",
             (
                 f"xDS sends private keys unencrypted, and {node.grpc_address} would expose them to the network: "
-                "keep 127.0.0.1"
+                f"keep 127.0.0.1. For remote Envoys, use grpc_tls_more_addresses with ACLs; or, {ADVICE} and "
+                "grpc_more_addresses"
             ),
         )
     if node.https_client_ca_file and not node.https_port:

@@ -12,6 +12,7 @@ from typing import Annotated, Final, Literal
 import msgspec
 
 from node.config.reader import Address, Addresses, Domain, Domains, File, Setting, api_url, domain, proxy_url
+from node.config.trusted_network import trusts_network
 from node.config.workloads import Workloads
 from node.errors import ConfigErrors
 from raftstate.model.address import host_port, is_ip
@@ -203,6 +204,10 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     targets, and is the default for a node that is reachable only from its own host."""
     grpc_address: Address = "127.0.0.1"
     """The xDS address for local Envoys. It must be a loopback address, because private keys are sent unencrypted."""
+    grpc_more_addresses: Addresses = ()
+    """Further addresses for plaintext xDS. Only loopback ones are used, unless the network is trusted."""
+    grpc_tls_more_addresses: Addresses = ()
+    """The same for xDS over TLS, which also uses the others if ACLs deny by default."""
     grpc_port: int
     grpc_tls_port: int = 0
     """The port for xDS over TLS."""
@@ -280,6 +285,16 @@ class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
     workloads: Workloads = Workloads()
     federation: FederationSettings = FederationSettings()
     consul_fallback: ConsulFallbackSettings = ConsulFallbackSettings()
+
+    def xds_addresses(self, node: NodeConfig, *, tls: bool) -> tuple[str, ...]:
+        """The addresses on which a node serves xDS, whose responses contain private keys."""
+        if not (node.grpc_tls_port if tls else node.grpc_port):
+            return ()
+        is_safe = trusts_network() or (tls and self.acl_enabled and self.acl_default_policy == "deny")
+        more = node.grpc_tls_more_addresses if tls else node.grpc_more_addresses
+        addresses = dict.fromkeys((node.grpc_address, *(item for item in more if is_safe or is_loopback(item))))
+        wildcards = {":" in address: address for address in addresses if address in ANY_ADDRESS}
+        return tuple(dict.fromkeys(wildcards.get(":" in address, address) for address in addresses))
 
     def servers(self) -> tuple[NodeConfig, ...]:
         """The servers, in the file's order."""

@@ -14,6 +14,18 @@ HEADER = "# Written at each start from the Consul configuration of this agent. C
 
 
 @dataclass(frozen=True)
+class RpcTls:
+    """The TLS settings of Consul's RPC port, with which hosts prove their role when they join."""
+
+    ca: str
+    """A file or a directory."""
+    cert_file: str
+    key_file: str
+    server_name: str
+    verify_server_hostname: bool
+
+
+@dataclass(frozen=True)
 class Joining:
     """How an agent discovers the other agents."""
 
@@ -24,8 +36,14 @@ class Joining:
     secret: str = ""
     """The ``encrypt`` key, with which hosts authenticate each other."""
     keyless: bool = False
-    """Whether this agent joins or accepts joins without that key. Only clients can join this way, and only a ``-dev``
-    server. All addresses of both must be on loopback."""
+    """Whether this agent joins or accepts joins without any proof. Only clients can join this way, and only a
+    ``-dev`` server. All addresses of both must be on loopback."""
+    tls: RpcTls | None = None
+    """Set if the certificates take part in joining."""
+    verifies_clients: bool = False
+    """See `JoinPolicy`."""
+    auto_encrypt: bool = False
+    trusts_network: bool = False
     bootstrap_expect: int = 0
     """The number of servers that bootstrap the cluster; 0 if this agent joins a running one."""
     interval_s: float = 30.0

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from node.consul_config.host import Interfaces
+from node.config.trusted_network import ADVICE
+from node.consul_config.host import Host
 from node.consul_config.joining import read_join_entries
 from node.consul_config.parsed_config import ParsedConfig
 
@@ -15,7 +16,7 @@ _SERVER_KEYS = (*_JOIN_KEYS, "retry_interval_wan", "retry_max_wan", "ports.serf_
 _INTERVAL_S_MIN, _INTERVAL_S_MAX = 0.1, 86400.0
 
 
-def read_federation(parsed: ParsedConfig, host: Interfaces, *, is_local_dev: bool) -> Iterator[tuple[str, str, Any]]:
+def read_federation(parsed: ParsedConfig, host: Host, *, is_local_dev: bool) -> Iterator[tuple[str, str, Any]]:
     """Yield the ``cluster.toml`` key, the Consul key and the value of each setting.
 
     ``is_local_dev``: whether this is a ``-dev`` agent on loopback, which needs no ``encrypt`` key.
@@ -26,7 +27,7 @@ def read_federation(parsed: ParsedConfig, host: Interfaces, *, is_local_dev: boo
         return
     if (key := "federation.dialable") in parsed.values:
         yield key, key, parsed.boolean(key)
-    addresses = list(read_join_entries(parsed, _JOIN_KEYS, host))
+    addresses = list(read_join_entries(parsed, _JOIN_KEYS, host.interfaces))
     port = parsed.integer("ports.serf_wan", WAN_PORT)
     if port < 0:
         yield "federation.enabled", "ports.serf_wan", False
@@ -35,11 +36,12 @@ def read_federation(parsed: ParsedConfig, host: Interfaces, *, is_local_dev: boo
     if not parsed.text("encrypt"):
         if is_local_dev:
             yield "federation.open_on_loopback", "bind_addr", True
-        elif addresses:
+        elif addresses and not host.trusts_network:
             parsed.add_error(
                 "retry_join_wan",
                 "needs `encrypt`, with the same key in all datacenters: create one with `lictor keygen`. To use a "
-                "token instead, remove retry_join_wan and run: lictor join -wan -join-token-file FILE ADDRESS",
+                "token instead, remove retry_join_wan and run: lictor join -wan -join-token-file FILE ADDRESS. Or, "
+                f"{ADVICE} on all servers",
             )
     if addresses:
         interval_s = min(max(parsed.seconds("retry_interval_wan", "30s"), _INTERVAL_S_MIN), _INTERVAL_S_MAX)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+import os
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
@@ -52,6 +53,22 @@ class Interface:
 
 
 Interfaces = Sequence[Interface]
+
+
+@dataclass(frozen=True)
+class Host:
+    """The facts about the host that a translation needs."""
+
+    name: str
+    interfaces: Interfaces
+    directory: str = "/"
+    """The agent's working directory, from which relative paths are resolved."""
+    trusts_network: bool = False
+    """See `node.config.trusted_network`."""
+
+    def path(self, text: str) -> str:
+        """Return a configured path as an absolute one; empty if it is."""
+        return os.path.join(self.directory, text) if text else ""
 
 
 @dataclass(frozen=True)

@@ -56,6 +56,10 @@ READ = """
     tls.defaults.ca_file:str tls.defaults.cert_file:str tls.defaults.key_file:str
     tls.defaults.verify_incoming:bool tls.https.ca_file:str tls.https.cert_file:str tls.https.key_file:str
     tls.https.verify_incoming:bool ports.grpc_tls:int tls.grpc.cert_file:str tls.grpc.key_file:str
+    tls.defaults.ca_path:str tls.defaults.verify_server_hostname:bool tls.internal_rpc.ca_file:str
+    tls.internal_rpc.ca_path:str tls.internal_rpc.cert_file:str tls.internal_rpc.key_file:str
+    tls.internal_rpc.verify_incoming:bool tls.internal_rpc.verify_server_hostname:bool
+    auto_encrypt.tls:bool auto_encrypt.allow_tls:bool
     connect.ca_config.cluster_id:str
     retry_join_wan:list start_join_wan:list retry_interval_wan:duration retry_max_wan:int ports.serf_wan:int
     advertise_addr_wan:str advertise_addr_wan_ipv4:str advertise_addr_wan_ipv6:str federation.dialable:bool
@@ -74,12 +78,9 @@ NOT_NEEDED = {
         serf_lan_allowed_cidrs:list serf_wan_allowed_cidrs:list
     """,
     "nodes always use mutual TLS, with certificates that they get when they join": """
-        auto_encrypt.tls:bool auto_encrypt.allow_tls:bool auto_encrypt.dns_san:list auto_encrypt.ip_san:list
-        tls.defaults.verify_outgoing:bool tls.defaults.verify_server_hostname:bool server_name:str
-        tls.internal_rpc.ca_file:str tls.internal_rpc.ca_path:str tls.internal_rpc.cert_file:str
-        tls.internal_rpc.key_file:str tls.internal_rpc.tls_min_version:str tls.internal_rpc.tls_cipher_suites:str
-        tls.internal_rpc.verify_incoming:bool tls.internal_rpc.verify_outgoing:bool
-        tls.internal_rpc.verify_server_hostname:bool tls.https.verify_outgoing:bool
+        auto_encrypt.dns_san:list auto_encrypt.ip_san:list tls.defaults.verify_outgoing:bool server_name:str
+        tls.internal_rpc.tls_min_version:str tls.internal_rpc.tls_cipher_suites:str
+        tls.internal_rpc.verify_outgoing:bool tls.https.verify_outgoing:bool
         tls.internal_rpc.use_auto_cert:bool tls.defaults.use_auto_cert:bool tls.https.use_auto_cert:bool
         tls.https.verify_server_hostname:bool tls_prefer_server_cipher_suites:bool
     """,
@@ -206,7 +207,7 @@ UNSUPPORTED = {
         tls.defaults.tls_min_version:str tls.https.tls_min_version:str tls.defaults.tls_cipher_suites:str
         tls.https.tls_cipher_suites:str
     """,
-    "specify a single file with ca_file": "tls.defaults.ca_path:str tls.https.ca_path:str",
+    "specify a single file with ca_file": "tls.https.ca_path:str",
     "set OutputMaxSize on each check": "check_output_max_size:int",
     "check output is stored in the catalog: make the checks print nothing": "discard_check_output:bool",
     "set tls_server_name or tls_skip_verify on the checks": "enable_agent_tls_for_checks:bool",

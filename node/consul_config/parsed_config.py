@@ -47,6 +47,15 @@ class ParsedConfig:
         """Return the elements of list values."""
         return [row for key in keys for row in self.values.get(key, ())]
 
+    def denies_by_default(self) -> bool:
+        """Whether ACLs are enabled, and deny what no rule allows."""
+        return self.boolean("acl.enabled") and self.text("acl.default_policy") == "deny"
+
+    def tls_key(self, name: str, protocol: str = "https") -> str:
+        """Return the key that configures this TLS setting for a protocol; empty if none does."""
+        keys = (f"tls.{table}.{name}" for table in (protocol, "defaults"))
+        return next((key for key in keys if key in self.values), "")
+
     def add_error(self, key: str, text: str) -> None:
         """Record an error for a key."""
         self.problems.append(f"{key}: {text}")

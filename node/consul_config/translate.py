@@ -5,18 +5,17 @@ Consul's reference, "Agent configuration", defines the keys. `node.consul_config
 
 from __future__ import annotations
 
-import os
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any
 
 from node.config.settings import SERVER, is_loopback, name_problem
+from node.config.trusted_network import ADVICE
 from node.consul_config.addresses import BadAddress, default_advertise_address, resolve
 from node.consul_config.agent import ConsulAgent
 from node.consul_config.definitions import read_checks, read_services, replacement_warnings
 from node.consul_config.federation import read_federation
-from node.consul_config.host import Interfaces
+from node.consul_config.host import Host
 from node.consul_config.joining import read_addresses, read_joining
 from node.consul_config.keys import KEYS
 from node.consul_config.parsed_config import ParsedConfig, classify_keys
@@ -51,16 +50,6 @@ _FAMILY_TAGS = {
     "advertise_addr_wan_ipv6": "wan_ipv6",
 }
 _TOKENS = ("default", "agent", "agent_recovery", "replication", "config_file_service_registration", "dns")
-
-
-@dataclass(frozen=True)
-class Host:
-    """The facts about the host that a translation needs."""
-
-    name: str
-    interfaces: Interfaces
-    directory: str = "/"
-    """The agent's working directory, from which relative paths are resolved."""
 
 
 class InvalidConsulConfig(ConfigErrors):
@@ -117,13 +106,7 @@ class _Translation:
         self._federation()
         if not parsed.is_set("data_dir") and not self._dev:
             parsed.add_error("data_dir", "is missing: set it to the directory for this agent's data")
-        joining = read_joining(
-            parsed, self._host.interfaces, dev=self._dev, is_final=self._complete, local=self._is_local()
-        )
-        if joining.keyless and not self._server:
-            self._warnings.append("encrypt is not set, so this agent can join only a -dev server on this host")
-        elif not joining.secret and not joining.addresses and not joining.bootstrap_expect:
-            self._warnings.append("this agent has no way to find its cluster: set encrypt and retry_join")
+        joining = read_joining(parsed, self._host, dev=self._dev, is_final=self._complete, local=self._is_local())
         services, checks = tuple(read_services(parsed)), tuple(read_checks(parsed))
         self._warnings += replacement_warnings(services, checks)
         return ConsulAgent(
@@ -193,8 +176,7 @@ class _Translation:
         return text
 
     def _path(self, key: str) -> str:
-        text = self._parsed.text(key)
-        return os.path.join(self._host.directory, text) if text else ""
+        return self._host.path(self._parsed.text(key))
 
     def _consul_fallback(self) -> None:
         for name in ("address", "ca_file", "cert_file", "key_file", "server_name"):
@@ -216,8 +198,28 @@ class _Translation:
         self._set_listen_addresses("dns", "addresses.dns" if parsed.is_set("addresses.dns") else "client_addr")
         self._http()
         self._set("node.grpc_port", "ports.grpc", self._port("grpc", 0))
-        if parsed.is_set("addresses.grpc") and not is_loopback(self._address("addresses.grpc", "127.0.0.1")):
-            parsed.add_error("addresses.grpc", "private keys are sent unencrypted on this address: keep 127.0.0.1")
+        self._xds_addresses("grpc")
+
+    def _xds_addresses(self, name: str) -> None:
+        """Set the further addresses of the xDS port ``grpc`` or ``grpc_tls``, and warn of those that stay closed."""
+        parsed = self._parsed
+        key = f"addresses.{name}" if parsed.is_set(f"addresses.{name}") else "client_addr"
+        if not self._port(name, 0):
+            return
+        try:
+            addresses = resolve(parsed.text(key, "127.0.0.1"), self._host.interfaces)
+        except BadAddress as error:
+            self._warnings.append(f"{key}: {error}; xDS is served only on 127.0.0.1")
+            return
+        if more := [address for address in addresses if address != "127.0.0.1"]:
+            self._set(f"node.{name}_more_addresses", key, more)
+        is_safe = self._host.trusts_network or (name == "grpc_tls" and parsed.denies_by_default())
+        if not is_safe and (closed := [address for address in more if not is_loopback(address)]):
+            self._warnings.append(
+                f"ports.{name}: xDS sends private keys, so it is served only on loopback, and not on "
+                f"{', '.join(closed)}. For an Envoy in a container or on another host, use ports.grpc_tls with a "
+                f"certificate and ACLs that deny by default; or, {ADVICE}"
+            )
 
     def _advertise_address(self, bind: str) -> None:
         """Set the main address. Unlike in Consul, it defaults to the ``advertise_addr_ipv…`` of ``bind``'s family."""
@@ -250,7 +252,7 @@ class _Translation:
         for key, value in self._tables["node"].items():
             if key.endswith("_address"):
                 addresses.append(value)
-            elif key.endswith("_addresses") and key != "tagged_addresses":
+            elif key.endswith("_addresses") and not key.startswith(("tagged_", "grpc_")):
                 addresses += value
         return all(map(is_loopback, addresses))
 
@@ -258,7 +260,7 @@ class _Translation:
         if address := self._optional_address("advertise_addr_wan"):
             self._set("node.advertise_address_wan", "advertise_addr_wan", address)
         is_local_dev = self._dev and self._is_local()
-        for target, origin, value in read_federation(self._parsed, self._host.interfaces, is_local_dev=is_local_dev):
+        for target, origin, value in read_federation(self._parsed, self._host, is_local_dev=is_local_dev):
             self._set(target, origin, value)
 
     def _http(self) -> None:
@@ -267,7 +269,7 @@ class _Translation:
         for item in self._parsed.text("addresses.http").split():
             (sockets if item.startswith("unix://") else addresses).append(item)
         if sockets:
-            path = os.path.join(self._host.directory, sockets[0].removeprefix("unix://"))
+            path = self._host.path(sockets[0].removeprefix("unix://"))
             self._set("node.http_socket", "addresses.http", path)
         port = 0 if sockets and not addresses else self._port("http", 8500)
         self._set("node.http_port", "ports.http", port)
@@ -341,17 +343,15 @@ class _Translation:
     def _https(self) -> bool:
         """Read the HTTPS settings; return whether the node CA must issue the certificate."""
         port = self._port("https", 0)
-        issued_by_node_ca = not self._tls_key("cert_file") and not self._tls_key("key_file")
+        issued_by_node_ca = not self._parsed.tls_key("cert_file") and not self._parsed.tls_key("key_file")
         if port and issued_by_node_ca and not self._server:
             self._warnings.append(
                 f"HTTPS is not served at port {port}: set tls.https.cert_file and tls.https.key_file"
             )
             port = 0
         if not port:
-            unused_keys = [key for key in self._parsed.values if key.startswith(("tls.defaults.", "tls.https."))]
-            if unused_keys and not self._port("grpc_tls", 0):
-                reason = "nodes always use mutual TLS, with certificates that they get when they join"
-                self._parsed.notes.setdefault(reason, []).extend(unused_keys)
+            if unused_keys := [key for key in self._parsed.values if key.startswith("tls.https.")]:
+                self._parsed.notes.setdefault("HTTPS is not served without ports.https", []).extend(unused_keys)
             return False
         has_address = self._parsed.is_set("addresses.https")
         if not has_address and len(self._client_addresses()) > 1:
@@ -363,11 +363,11 @@ class _Translation:
         if not is_loopback(address):
             self._expose_api(f"HTTPS at {address}:{port}")
         for name in ("cert_file", "key_file"):
-            if source_key := self._tls_key(name):
+            if source_key := self._parsed.tls_key(name):
                 self._set(f"node.https_{name}", source_key, self._path(source_key))
-        verify_key = self._tls_key("verify_incoming")
+        verify_key = self._parsed.tls_key("verify_incoming")
         if verify_key and self._parsed.boolean(verify_key):
-            if ca_file := self._tls_key("ca_file"):
+            if ca_file := self._parsed.tls_key("ca_file"):
                 self._set("node.https_client_ca_file", ca_file, self._path(ca_file))
             else:
                 self._parsed.add_error(verify_key, "needs tls.https.ca_file, the CA that signs client certificates")
@@ -380,9 +380,6 @@ class _Translation:
         """As in Consul, a server accepts its peers on the gRPC TLS port. That needs no certificate file."""
         key = "addresses.grpc_tls" if self._parsed.is_set("addresses.grpc_tls") else "client_addr"
         if not (self._server and (port := self._port("grpc_tls", 0))):
-            if key != "client_addr":
-                reason = "local Envoys get their configuration over loopback and authenticate with an ACL token"
-                self._parsed.notes.setdefault(reason, []).append(key)
             return
         try:
             addresses = resolve(self._parsed.text(key, "127.0.0.1"), self._host.interfaces)
@@ -395,9 +392,10 @@ class _Translation:
     def _grpc_tls(self) -> None:
         """Read the settings for xDS over TLS. Unlike Consul's servers, Lictor generates no certificate for it."""
         port = self._port("grpc_tls", 0)
-        files = {name: self._tls_key(name, "grpc") for name in ("cert_file", "key_file")}
+        files = {name: self._parsed.tls_key(name, "grpc") for name in ("cert_file", "key_file")}
         if port and (all(files.values()) or "https_cert_file" in self._tables["node"]):
             self._set("node.grpc_tls_port", "ports.grpc_tls", port)
+            self._xds_addresses("grpc_tls")
             for name, source_key in files.items():
                 if source_key:
                     self._set(f"node.grpc_tls_{name}", source_key, self._path(source_key))
@@ -406,14 +404,9 @@ class _Translation:
         if "peering_port" in self._tables["node"]:
             reason = "without a certificate, this port serves only peered clusters, and not xDS"
         else:
-            reason = "without a port and a certificate, gRPC is served in plaintext on loopback"
+            reason = "without a port and a certificate, gRPC is served only in plaintext"
         if unused_keys := [key for key in keys if key in self._parsed.values]:
             self._parsed.notes.setdefault(reason, []).extend(unused_keys)
-
-    def _tls_key(self, name: str, protocol: str = "https") -> str:
-        """Return the key that configures this setting for HTTPS or gRPC; empty if none does."""
-        keys = (f"tls.{table}.{name}" for table in (protocol, "defaults"))
-        return next((key for key in keys if key in self._parsed.values), "")
 
     # Access, limits, logs
 

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from node.auto_join.resolver import JoinAddresses
 from node.config.settings import is_loopback
+from node.config.trusted_network import ADVICE, trusts_network
 from node.errors import NodeError, PkiError, Refused, TimedOut, Unreachable
 from node.federation import rejoin
 from node.federation.links import Links
@@ -50,11 +51,11 @@ CONNECT_TIMEOUT_S = 4.0
 RETRY_S_MIN = 0.25
 WRITE_ATTEMPTS = 5
 LOOPBACK_KEY = b"lictor development servers on loopback"
-"""Takes the place of the shared key if ``federation.open_on_loopback`` is set. It is not a secret."""
+"""Takes the place of the shared key with ``federation.open_on_loopback``, or on a trusted network. It is public."""
 NO_ADDRESS = "auto-join failed or found no address; this server's log has the reason"
 NEEDS_KEY = (
     "joining a federation needs a secret: give both datacenters the same `encrypt` key or federation.key_file, or "
-    "use a token from `lictor join-token create -role datacenter`"
+    f"use a token from `lictor join-token create -role datacenter`. Or, {ADVICE} on all servers"
 )
 
 
@@ -64,7 +65,7 @@ def shared_key(local: LocalCluster) -> bytes:
     if not settings.key_file:
         if local.shared_key not in (b"", PUBLIC_JOIN_KEY):
             return local.shared_key
-        return LOOPBACK_KEY if settings.open_on_loopback else b""
+        return LOOPBACK_KEY if settings.open_on_loopback or (local.shared_key and trusts_network()) else b""
     path = Path(settings.key_file)
     require_private_file(path)
     try:
@@ -116,7 +117,7 @@ class WanJoin:
         self._require_enabled()
         try:
             local = self._local
-            token = derive_token(local.ring.active, public_part, time.time(), self._key, local.replica.cluster_id)
+            token = derive_token(local.token_key(), public_part, time.time(), self._key, local.replica.cluster_id)
         except PkiError as error:
             raise Refused(str(error), http_status=403) from None
         if token.role != DATACENTER:
@@ -224,7 +225,7 @@ class WanJoin:
             if token.role != DATACENTER:
                 raise _wrong_role(token)
             return token
-        if not self._key or (self._key == LOOPBACK_KEY and not is_loopback(host)):
+        if not self._key or (self._key == LOOPBACK_KEY and not (is_loopback(host) or trusts_network())):
             raise Refused(NEEDS_KEY)
         self._require_usable_key()
         return create_token(self._key, DATACENTER, int(time.time()) + TOKEN_TTL_S, shared=True)

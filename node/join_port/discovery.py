@@ -31,6 +31,9 @@ class Greeting(msgspec.Struct, frozen=True):
     """The servers that would bootstrap the cluster, according to the sender; empty while there are too few."""
     servers: tuple[AgentInfo, ...] = ()
     """The servers of its cluster, once it has one."""
+    certified: bool = False
+    """Whether the sender is a server whose cluster admits servers by their TLS certificates, or will do so. A
+    signature then follows the greeting."""
 
 
 @dataclass(frozen=True)
@@ -40,6 +43,10 @@ class DiscoveredCluster:
 
     servers: tuple[AgentInfo, ...]
     is_initial_server: bool
+    is_new: bool = False
+    """Whether no agent has reported this cluster yet."""
+    certified: bool = False
+    """Whether it was reported in a certified greeting."""
 
 
 def bootstrap_servers(local: AgentInfo, known: Iterable[AgentInfo]) -> tuple[AgentInfo, ...]:
@@ -53,23 +60,25 @@ def bootstrap_servers(local: AgentInfo, known: Iterable[AgentInfo]) -> tuple[Age
 
 
 def decide(
-    local: AgentInfo, known: Mapping[str, AgentInfo], responses: Iterable[Greeting]
+    local: AgentInfo, known: Mapping[str, AgentInfo], responses: Iterable[Greeting], *, random_keys: bool = False
 ) -> DiscoveredCluster | None:
     """Return this agent's cluster, or None if it must poll again.
 
     An existing cluster in any response takes precedence. Servers bootstrap only when all of them list the same
-    initial servers, so two servers with different views never bootstrap.
+    initial servers, so two servers with different views never bootstrap. With ``random_keys``, only the first of them
+    does: it generates the keys, and then reports the cluster to the others.
     """
     greetings = {response.sender.node: response for response in responses}
-    for response in greetings.values():
+    for response in sorted(greetings.values(), key=lambda greeting: not greeting.certified):
         if response.servers:
-            return DiscoveredCluster(response.servers, any(agent.node == local.node for agent in response.servers))
+            is_listed = local.server and any(agent.node == local.node for agent in response.servers)
+            return DiscoveredCluster(response.servers, is_listed, certified=response.certified)
     initial_servers = bootstrap_servers(local, known.values())
     names = tuple(agent.node for agent in initial_servers)
-    if local.node not in names:
+    if local.node not in (names[:1] if random_keys else names):
         return None
     if all(name == local.node or (name in greetings and greetings[name].initial_servers == names) for name in names):
-        return DiscoveredCluster(initial_servers, is_initial_server=True)
+        return DiscoveredCluster(initial_servers, is_initial_server=True, is_new=True)
     return None
 
 

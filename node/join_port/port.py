@@ -2,6 +2,7 @@
 
 A connection carries one greeting in each direction, authenticated but not encrypted. The responder sends a nonce
 first, the initiator sends its own nonce before its greeting, and each greeting ends in a MAC of the nonces and text.
+A certified greeting is followed by a signature of the same.
 """
 
 from __future__ import annotations
@@ -13,11 +14,13 @@ import logging
 import os
 import struct
 from collections.abc import Awaitable, Callable, Sequence
+from typing import Protocol
 
 import msgspec
 
-from node.config.settings import is_loopback, other_wildcard
+from node.config.settings import SERVER, is_loopback, other_wildcard
 from node.errors import NodeError
+from node.join_port.admission import JoinPolicy
 from node.join_port.discovery import AgentInfo, DiscoveredCluster, Greeting, bootstrap_servers, decide, waiting_reason
 from node.join_port.secret import SharedSecret
 from raftstate.model.address import host_port
@@ -33,15 +36,37 @@ LOG_INTERVAL_S = 10.0
 _length = struct.Struct(">I")
 
 
+class Certificates(Protocol):
+    """See `node.tls.consul_certificates.ConsulCertificates`."""
+
+    def sign(self, message: bytes) -> bytes: ...
+    def verify(self, signature: bytes, message: bytes) -> str: ...
+
+
 class JoinPort:
     """One agent's join port. Use on one event loop at a time."""
 
-    def __init__(self, local: AgentInfo, secret: SharedSecret, bind_address: str) -> None:
+    def __init__(
+        self,
+        local: AgentInfo,
+        secret: SharedSecret,
+        bind_address: str,
+        certificates: Certificates | None = None,
+        *,
+        loopback_only: bool = False,
+    ) -> None:
+        """With ``certificates``, this agent learns of other agents only from certified greetings."""
         self.local, self._key, self._bind = local, secret.derive("join port"), bind_address
-        self.join_key = secret.join_key
-        """The key from which hosts that share the secret derive their join tokens."""
+        self.certificates, self.loopback_only = certificates, loopback_only
+        self.certified = certificates is not None and local.server
+        """Whether this agent's greetings are certified."""
         self.keyless = secret.is_public
-        """Whether there is no ``encrypt`` key. The agent then talks only to loopback addresses."""
+        """Whether there is no ``encrypt`` key."""
+        self.random_keys = self.certified or self.keyless
+        """Whether a cluster that this server bootstraps has keys that the other servers cannot derive."""
+        self.policy = JoinPolicy()
+        """On a server: which of the hosts that find it here may join."""
+        self._last_rejection = ""
         self.known: dict[str, AgentInfo] = {}
         self.servers: tuple[AgentInfo, ...] = ()
         """The servers of this agent's cluster, once it has one."""
@@ -77,18 +102,22 @@ class JoinPort:
             now = loop.time()
             if attempts_max and now - started_at > attempts_max * interval_s:
                 where = f"at {', '.join(addresses)}" if addresses else "and no address is known"
-                raise NodeError(f"cannot join: {waiting_reason(self.local, self.known)}, {where}")
+                raise NodeError(f"cannot join: {self._waiting_reason()}, {where}")
             if now - logged_at > LOG_INTERVAL_S:
                 logged_at = now
-                log.warning("join: %s is waiting: %s", self.local.node, waiting_reason(self.local, self.known))
+                log.warning("join: %s is waiting: %s", self.local.node, self._waiting_reason())
             await asyncio.sleep(POLL_S)
+
+    def _waiting_reason(self) -> str:
+        return "; ".join(filter(None, (waiting_reason(self.local, self.known), self._last_rejection)))
 
     async def poll(self, addresses: Sequence[str]) -> DiscoveredCluster | None:
         """Greet all agents once. Return this agent's cluster, or None if it is not known yet."""
         responses = await self._greet_all(addresses)
-        cluster = decide(self.local, self.known, responses)
+        cluster = decide(self.local, self.known, responses, random_keys=self.random_keys)
         if cluster is not None:
             self.servers = cluster.servers
+            self.certified &= cluster.is_new or cluster.certified
         return cluster
 
     async def reported_servers(self, addresses: Sequence[str]) -> list[AgentInfo]:
@@ -110,16 +139,18 @@ class JoinPort:
         ]
 
     async def _greet(self, host: str, port: int) -> Greeting | None:
-        if self.keyless and not is_loopback(host):
+        if self.loopback_only and not is_loopback(host):
             return None
         try:
             async with asyncio.timeout(TIMEOUT_S):
                 reader, writer = await asyncio.open_connection(host, port)
                 with contextlib.closing(writer):
                     nonces = await reader.readexactly(NONCE_BYTES) + os.urandom(NONCE_BYTES)
-                    writer.write(nonces[NONCE_BYTES:] + self._encode(b"ask", nonces, self._greeting()))
+                    writer.write(nonces[NONCE_BYTES:] + await self._encode(b"ask", nonces, self._greeting()))
                     return self._record_agents(await self._read(reader, b"answer", nonces))
         except (OSError, TimeoutError, EOFError, NodeError) as error:
+            if isinstance(error, NodeError):
+                self._last_rejection = f"rejected {host_port(host, port)}: {error}"
             log.debug("join: %s does not respond: %s", host_port(host, port), error or type(error).__name__)
             return None
 
@@ -136,7 +167,7 @@ class JoinPort:
                 if self.servers and self.fetch_servers is not None:
                     with contextlib.suppress(NodeError):
                         self.servers = await self.fetch_servers() or self.servers
-                writer.write(self._encode(b"answer", nonces, self._greeting()))
+                writer.write(await self._encode(b"answer", nonces, self._greeting()))
                 await writer.drain()
         except NodeError as error:
             log.warning("join: rejected %s: %s", writer.get_extra_info("peername"), error)
@@ -148,23 +179,28 @@ class JoinPort:
 
     def _greeting(self) -> Greeting:
         initial_servers = tuple(agent.node for agent in bootstrap_servers(self.local, self.known.values()))
-        return Greeting(self.local, tuple(self.known.values()), initial_servers, self.servers)
+        return Greeting(self.local, tuple(self.known.values()), initial_servers, self.servers, self.certified)
 
     def _record_agents(self, greeting: Greeting) -> Greeting:
+        if self.certificates is not None and not greeting.certified:
+            if greeting.sender.server:
+                self._last_rejection = f"{greeting.sender.node} has not presented a server's TLS certificate"
+            return greeting
         for agent in (*greeting.known, greeting.sender):
             if agent.node != self.local.node and (agent.node in self.known or len(self.known) < KNOWN_AGENTS_MAX):
                 self.known[agent.node] = agent
         return greeting
 
-    def _encode(self, direction: bytes, nonces: bytes, greeting: Greeting) -> bytes:
+    async def _encode(self, direction: bytes, nonces: bytes, greeting: Greeting) -> bytes:
         text = msgspec.json.encode(greeting)
-        return _length.pack(len(text)) + text + self._mac(direction, nonces, text)
+        data = _length.pack(len(text)) + text + self._mac(direction, nonces, text)
+        if greeting.certified and self.certificates is not None:
+            signature = await asyncio.to_thread(self.certificates.sign, direction + nonces + text)
+            data += _length.pack(len(signature)) + signature
+        return data
 
     async def _read(self, reader: asyncio.StreamReader, direction: bytes, nonces: bytes) -> Greeting:
-        (length,) = _length.unpack(await reader.readexactly(_length.size))
-        if length > GREETING_BYTES_MAX:
-            raise NodeError("it uses a different protocol")
-        text, mac = await reader.readexactly(length), await reader.readexactly(MAC_BYTES)
+        text, mac = await _read_sized(reader), await reader.readexactly(MAC_BYTES)
         if not hmac.compare_digest(mac, self._mac(direction, nonces, text)):
             raise NodeError(
                 "it has an `encrypt` key, and this agent has none"
@@ -175,8 +211,13 @@ class JoinPort:
             greeting = msgspec.json.decode(text, type=Greeting)
         except msgspec.MsgspecError as error:
             raise NodeError(f"its greeting cannot be read: {error}") from None
+        signature = await _read_sized(reader) if greeting.certified else b""
+        if greeting.certified and self.certificates is not None:
+            role = await asyncio.to_thread(self.certificates.verify, signature, direction + nonces + text)
+            if role != SERVER:
+                raise NodeError("its TLS certificate is not for a server of this datacenter")
         agents = (greeting.sender, *greeting.known, *greeting.servers)
-        if self.keyless and not all(is_loopback(agent.address) for agent in agents):
+        if self.loopback_only and not all(is_loopback(agent.address) for agent in agents):
             raise NodeError("without an `encrypt` key, all agents must have loopback addresses")
         if greeting.sender.datacenter != self.local.datacenter:
             raise NodeError(
@@ -186,6 +227,13 @@ class JoinPort:
 
     def _mac(self, direction: bytes, nonces: bytes, text: bytes) -> bytes:
         return hmac.digest(self._key, direction + nonces + text, "sha256")
+
+
+async def _read_sized(reader: asyncio.StreamReader) -> bytes:
+    (length,) = _length.unpack(await reader.readexactly(_length.size))
+    if length > GREETING_BYTES_MAX:
+        raise NodeError("it uses a different protocol")
+    return await reader.readexactly(length)
 
 
 def is_loopback_target(address: str) -> bool:

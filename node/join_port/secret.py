@@ -1,6 +1,6 @@
 """The keys that hosts derive from their shared ``encrypt`` key. Pure.
 
-As with Consul, anyone who has the key can join, as a client or as a server. Each purpose has its own derived key (RFC
+`node.join_port.admission` decides what the key admits. Each purpose has its own derived key (RFC
 5869 with SHA-256, one block each).
 """
 
@@ -11,7 +11,7 @@ import hmac
 
 
 class SharedSecret:
-    """One ``encrypt`` key. An empty one is for development agents on loopback: its derived keys are public."""
+    """One ``encrypt`` key. The keys that derive from an empty one are public."""
 
     def __init__(self, text: str) -> None:
         self.is_public = not text
@@ -33,4 +33,4 @@ class SharedSecret:
 
 
 PUBLIC_JOIN_KEY = SharedSecret("").join_key
-"""The join key of agents without ``encrypt``. Anyone can derive it, so it admits only client agents."""
+"""The join key of agents without ``encrypt``. Anyone can derive it, so it proves nothing."""

@@ -9,6 +9,7 @@ from typing import Any
 from aiohttp import web
 
 from node.config.settings import NodeConfig, is_loopback
+from node.config.trusted_network import ADVICE
 from node.host.inherited_listeners import LISTENERS
 from node.join_port.discovery import DiscoveredCluster
 from node.join_port.port import JoinPort
@@ -19,7 +20,8 @@ log = logging.getLogger("lictor.join")
 NO_CLUSTER = "No known Consul servers: this agent is waiting for `lictor join ADDRESS`"
 NO_DEV_SERVER = (
     "cannot join {}: this agent has no `encrypt` key, so it can only join a -dev server on loopback that has none "
-    "either, and no such server responded. To join any other cluster, set the same `encrypt` key on all agents"
+    "either, and no such server responded. To join any other cluster, set the same `encrypt` key on all agents; "
+    f"or, {ADVICE}"
 )
 ALIVE = 1
 WAITING_TAG = "waiting"
@@ -72,7 +74,9 @@ class WaitingApi:
     async def _join(self, request: web.Request) -> web.Response:
         address = request.match_info["address"]
         if not await self._port.is_reachable(address):
-            text = NO_DEV_SERVER if self._port.keyless else "no agent with the same `encrypt` key responds at {}"
+            text = (
+                NO_DEV_SERVER if self._port.loopback_only else "no agent with the same `encrypt` key responds at {}"
+            )
             return web.Response(status=500, text=text.format(address))
         self._addresses.append(address)
         if await self._port.poll(self._addresses) is not None:

@@ -8,7 +8,6 @@ from typing import Protocol
 
 from node.access.tokens import TokenResolver
 from node.backend import Backend
-from node.ca.key_ring import KeyRing
 from node.config.settings import ClusterConfig, NodeConfig
 from node.errors import NoLeader
 from node.rpc.server import Methods
@@ -54,7 +53,8 @@ class LocalCluster:
     """Returns the SHA-256 of this server's certificate."""
     wrong_datacenter: Callable[[], WrongDatacenter | None]
     """Returns the error if this server's certificate is for another datacenter."""
-    ring: KeyRing
+    token_key: Callable[[], bytes]
+    """Returns the key from which join tokens derive."""
     shared_key: bytes
     """The key that is derived from ``encrypt``; empty if there is none."""
     blocked: Callable[[str], bool]

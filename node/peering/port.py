@@ -1,7 +1,7 @@
 """A server's optional port for peers, which is Consul's ``ports.grpc_tls``.
 
-From the network, it accepts peering tokens and peering links, and nothing else. If xDS over TLS has the same port
-number, other connections to its loopback address are handed to it.
+It accepts peering tokens and peering links, and nothing else. If xDS over TLS has the same port
+number, other connections to the xDS addresses are handed to it.
 
 A server publishes the port in the metadata of its ``consul`` service once it is open, so that every server can
 advertise it.
@@ -56,7 +56,7 @@ class PeeringPort:
         self._local, self._link_endpoint = local, link_endpoint
         self._listener: Listener | None = None
         self._address = ""
-        self._xds: Callable[[socket.socket], None] | None = None
+        self._xds: dict[str, Callable[[socket.socket], None]] = {}
         self._rejection_log = BurstLog(log)
 
     @property
@@ -92,19 +92,19 @@ class PeeringPort:
         else:
             self._listener, self._address = listener, address
 
-    def share_with_xds(self, accept: Callable[[socket.socket], None]) -> bool:
-        """Hand xDS connections to ``accept`` if this port occupies their address; return whether it does."""
-        node = self._local.node
-        if self.number and self.number == node.grpc_tls_port and _covers(self._address, node.grpc_address):
-            self._xds = accept
-        return self._xds is not None
+    def share_with_xds(self, address: str, accept: Callable[[socket.socket], None]) -> bool:
+        """Hand the xDS connections to an address to ``accept`` if this port occupies it; return whether it does."""
+        occupies = self.number == self._local.node.grpc_tls_port and _covers(self._address, address)
+        if is_shared := bool(self.number) and occupies:
+            self._xds[address] = accept
+        return is_shared
 
     def _divert(self, sock: socket.socket, address: str, protocols: tuple[str, ...]) -> bool:
         """Take every connection that is not a peer's."""
         if ALPN_JOIN in protocols or link_origin(protocols).startswith(PEERING_ORIGIN):  # tokens use the join ALPN
             return False
-        if self._xds is not None and _covers(self._local.node.grpc_address, sock.getsockname()[0]):
-            self._xds(sock)
+        if xds := next((accept for at, accept in self._xds.items() if _covers(at, sock.getsockname()[0])), None):
+            xds(sock)
         else:
             sock.close()
             self._rejection_log.warning(

@@ -19,7 +19,7 @@ HEARTBEATS = "heartbeats"
 SERVER_OVERLOADED = "crowded"
 AGENTS = "agents"
 CERTIFICATE = "certificate"
-JOIN_HELLO, JOIN = "join.hello", "join"
+JOIN_HELLO, JOIN_CERTIFICATE, JOIN = "join.hello", "join.certificate", "join"
 SNAPSHOT_SAVE = "snapshot.save"
 SNAPSHOT_RESTORE = "snapshot.restore"
 REMOTE, REMOTE_STREAM = "remote", "remote.stream"
@@ -164,6 +164,10 @@ class JoinHello(_Body, frozen=True):
     """`JoinToken.public_part`."""
     nonce: bytes
 
+    def signed_part(self, certificate_hash: bytes) -> bytes:
+        """Return what a server signs in response to `JOIN_CERTIFICATE`, given the SHA-256 of its certificate."""
+        return b"server\0" + certificate_hash + self.nonce
+
 
 class JoinRequest(_Body, frozen=True):
     """The second call of a joining host; `proof` covers the fields before it."""
@@ -174,6 +178,14 @@ class JoinRequest(_Body, frozen=True):
     proof: bytes = b""
     level: int = 0
     """The host's feature level, which determines the settings that it can read. Omitted before level 2."""
+    signature: bytes = b""
+    """Of `signed_part`, with the TLS certificate in the host's Consul configuration."""
+    acl_token: str = ""
+    """For ``auto_encrypt``."""
+
+    def signed_part(self, certificate_hash: bytes) -> bytes:
+        """Return what the host signs, given the SHA-256 of the certificate that the server has presented."""
+        return b"host\0" + certificate_hash + f"{self.node}\0{self.csr_pem}".encode()
 
 
 class JoinReply(_Body, frozen=True):
@@ -184,6 +196,10 @@ class JoinReply(_Body, frozen=True):
     settings: str
     cluster_key: bytes = b""
     """Sent only to servers."""
+    join_key: bytes = b""
+    """Sent only to servers; see `TlsFiles.join_key`."""
+    ca_key: str = ""
+    """Sent only to initial servers."""
 
 
 class HeartbeatReply(_Body, frozen=True):

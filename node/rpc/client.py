@@ -22,6 +22,7 @@ from node.errors import (
     PkiError,
     TimedOut,
     Unreachable,
+    UntrustedServer,
     from_wire,
 )
 from node.rpc.call_timer import CallTimer
@@ -404,7 +405,8 @@ async def handshake(
             cause = OTHER_CLUSTER if protocol == ALPN_RPC else NO_LINK
             cause = "does not know this peering, or is a mesh gateway without a route for it" if sni else cause
             raise OtherCluster(f"{server_label} {cause}") from None
-        raise Unreachable(f"{server_label} cannot be reached: {_cause(error)}") from None
+        kind = UntrustedServer if isinstance(error, ssl.SSLCertVerificationError) else Unreachable
+        raise kind(f"{server_label} cannot be reached: {_cause(error)}") from None
     except OSError as error:
         raise Unreachable(f"{server_label} cannot be reached: {_cause(error)}") from None
     ssl_object = transport.get_extra_info("ssl_object")

@@ -19,15 +19,17 @@ from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from node.config.file import parse_config
 from node.config.settings import SERVER
 from node.config.toml_text import toml_of
 from node.errors import NodeError, PkiError, Refused, Unreachable
 from node.host.files import write_private, write_public
-from node.protocol.wire import JOIN, JOIN_HELLO, JoinHello, JoinReply, JoinRequest, decode, encode
+from node.join_port.port import Certificates
+from node.protocol.wire import JOIN, JOIN_CERTIFICATE, JOIN_HELLO, JoinHello, JoinReply, JoinRequest, decode, encode
 from node.rpc.client import ClientConnection, EarlyData
-from node.tls.certificates import create_csr, install, require_node
+from node.tls.certificates import create_csr, create_directory, install, require_node
 from node.tls.contexts import ALPN_JOIN, Peer, TlsFiles
 from node.tls.join_tokens import DATACENTER, JoinToken
 from raftstate.model.address import host_port
@@ -98,7 +100,32 @@ async def authenticated_connection(
         connection.close()
 
 
-async def join(address: tuple[str, int], token: JoinToken, node: str) -> Joined:
+class TlsProof(NamedTuple):
+    """What a host with Consul's TLS settings presents, and expects of the server."""
+
+    certificates: Certificates
+    is_required: bool
+    """Whether the server must present a certificate too."""
+    acl_token: str = ""
+    """For ``auto_encrypt``."""
+
+
+async def _with_tls_proof(request: JoinRequest, server: AuthenticatedServer, tls: TlsProof) -> JoinRequest:
+    """Verify the server's TLS certificate, and add this host's to the request. Raises PkiError, Refused."""
+    hello = JoinHello(request.token, os.urandom(NONCE_BYTES))
+    if tls.is_required:
+        signature = await server.connection.call(JOIN_CERTIFICATE, encode(hello), TIMEOUT_S)
+        message = hello.signed_part(server.certificate_hash)
+        if await asyncio.to_thread(tls.certificates.verify, signature, message) != SERVER:
+            raise PkiError(
+                "the server has not presented a server's TLS certificate: give all agents the same `encrypt` key, "
+                "or use a join token"
+            )
+    signature = await asyncio.to_thread(tls.certificates.sign, request.signed_part(server.certificate_hash))
+    return replace(request, signature=signature, acl_token=tls.acl_token)
+
+
+async def join(address: tuple[str, int], token: JoinToken, node: str, tls: TlsProof | None = None) -> Joined:
     """Join under the name `node`. Raises Unreachable, PkiError, Refused."""
     if token.role == DATACENTER:
         raise PkiError("this join token is for a datacenter: use lictor join -wan -join-token-file FILE ADDRESS")
@@ -107,6 +134,8 @@ async def join(address: tuple[str, int], token: JoinToken, node: str) -> Joined:
         key, csr = create_csr(node)
         proof = token.host_proof(server.certificate_hash, node, csr)
         request = JoinRequest(token.public_part, node, csr, proof, LEVEL)
+        if tls is not None:
+            request = await _with_tls_proof(request, server, tls)
         reply = decode(await server.connection.call(JOIN, encode(request), TIMEOUT_S), JoinReply)
         _reject_auto_join(reply.settings)
         return Joined(reply, key, server.local_address)
@@ -120,6 +149,17 @@ def _reject_auto_join(settings: str) -> None:
         raise NodeError(f"the server sent invalid settings: {error}") from None
     if isinstance(federation, dict) and "retry_join" in federation:
         raise NodeError("the server sent federation.retry_join, which only this host's own configuration may set")
+
+
+def install_joined(joined: Joined, directory: Path, node: str) -> None:
+    """Write a host's keys and certificate. Raises NodeError, OSError."""
+    reply, files = joined.reply, TlsFiles(directory / "tls")
+    create_directory(files.directory)
+    keys = {files.cluster_key: reply.cluster_key, files.join_key: reply.join_key, files.ca_key: reply.ca_key.encode()}
+    for path, key in keys.items():
+        if key:
+            write_private(path, key)
+    install(files, node, joined.key, reply.certificate, reply.trusted)
 
 
 async def _join_with_retry(
@@ -163,9 +203,6 @@ async def join_cluster(
     text = f"{HEADER}\n{cluster_settings}\n{toml_of({'nodes': {node: node_table}})}"
     file = directory / "cluster.toml"
     parse_config(text, file)
-    files = TlsFiles(directory / "tls")
-    await asyncio.to_thread(install, files, node, joined.key, joined.reply.certificate, joined.reply.trusted)
-    if joined.reply.cluster_key:
-        write_private(files.cluster_key, joined.reply.cluster_key)
+    await asyncio.to_thread(install_joined, joined, directory, node)
     write_public(file, text.encode())
     return file

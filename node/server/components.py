@@ -60,6 +60,7 @@ from node.server.backups import Backups
 from node.server.cluster_keys import ClusterKeys
 from node.server.external_checks import ExternalChecks
 from node.server.gateway_keys import GatewayKeys
+from node.server.host_admission import HostAdmission
 from node.server.known_nodes import KnownNodes
 from node.server.leader_duties import LeaderDuties
 from node.server.lockout import apply_unless_lockout
@@ -174,7 +175,7 @@ def make_acme_orders(
     )
 
 
-def make_certificates(core: ServerCore, ring: KeyRing, shared_key: bytes) -> NodeCertificates:
+def make_certificates(core: ServerCore, ring: KeyRing, admission: HostAdmission) -> NodeCertificates:
     """Return the service that issues node certificates and join tokens."""
     certificates = NodeCertificates(
         core.config,
@@ -183,7 +184,7 @@ def make_certificates(core: ServerCore, ring: KeyRing, shared_key: bytes) -> Nod
         apply=core.backend.apply,
         alive=core.nodes.is_taken,
         cluster_id=lambda: core.replica.cluster_id,
-        shared_key=shared_key,
+        admission=admission,
     )
     core.handlers.add(CreateJoinToken, certificates.create_join_token)
     core.handlers.add(RotateNodeCa, certificates.rotate)

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import hashlib
 import logging
 from collections.abc import Callable, Coroutine
@@ -48,6 +49,7 @@ from node.server.cluster_keys import ClusterKeys
 from node.server.feature_level import FeatureLevel
 from node.server.forced_recovery import read_recovery
 from node.server.gateway_keys import GatewayKeys
+from node.server.host_admission import HostAdmission
 from node.server.key_admission import KeyAdmission
 from node.server.key_repair import KeyRepair
 from node.server.known_nodes import KnownNodes
@@ -112,10 +114,10 @@ class ServerNode:
         *,
         on_failure: Callable[[BaseException], None] = lambda error: None,
         data_dir_locked_at: float | None = None,
-        shared_key: bytes = b"",
+        admission: HostAdmission | None = None,
     ) -> None:
-        """`data_dir_locked_at`: a `boot_clock` time; see `RaftCore`. `shared_key`: see `NodeCertificates`."""
-        self._shared_key = shared_key
+        """`data_dir_locked_at`: a `boot_clock` time; see `RaftCore`."""
+        self._admission = admission or HostAdmission()
         self.config, self.node = config, node
         self._member = node
         """This server's configuration under its Raft ID: the name in its certificate, which survives a rename."""
@@ -330,7 +332,9 @@ class ServerNode:
         )
         orders = components.make_acme_orders(core, self.duties, secrets, keys)
         handlers.add(RenewAcmeCertificate, orders.renew)
-        self.certificates = components.make_certificates(core, ring, self._shared_key)
+        self.certificates = components.make_certificates(
+            core, ring, dataclasses.replace(self._admission, tokens=tokens)
+        )
         self.renewal = CertificateRenewal(
             self._files,
             self._member.name,
@@ -345,7 +349,7 @@ class ServerNode:
         self.keys = ClusterKeys(
             ring, self._files.cluster_key, self.replica, self.peers, self.level, self.backend.apply
         )
-        securing = components.make_keys(core, self.keys, self.certificates, self.reports, self._shared_key)
+        securing = components.make_keys(core, self.keys, self.certificates, self.reports, self._admission.policy.key)
         clock = HostClock(node.name)
         self.node_warnings = NodeWarnings(self.renewal, clock)
         self.rpc = ServerRpc(
@@ -360,7 +364,7 @@ class ServerNode:
             is_overloaded=lambda: self.listener.is_overloaded,
         )
         self.rpc.methods.add(CERTIFICATE, self.certificates.renew)
-        local = self._make_local_cluster(ring, tokens)
+        local = self._make_local_cluster(tokens)
         self.peering = components.make_peering(core, local, self.certificates)
         self.federation = components.make_federation(core, local, self.certificates, self.peering)
         self.replication = components.make_replication(
@@ -404,7 +408,7 @@ class ServerNode:
     def _link_endpoint(self, origin: str) -> LinkEndpoint:
         return (self.peering if origin.startswith(PEERING_ORIGIN) else self.federation).endpoint(origin)
 
-    def _make_local_cluster(self, ring: KeyRing, tokens: TokenResolver | None) -> LocalCluster:
+    def _make_local_cluster(self, tokens: TokenResolver | None) -> LocalCluster:
         return LocalCluster(
             self.config,
             self.node,
@@ -417,8 +421,8 @@ class ServerNode:
             node_ca=self.certificates.trusted_pem,
             server_names=self.nodes.server_names,
             certificate_hash=lambda: self.certificates.certificate_hash,
-            ring=ring,
-            shared_key=self._shared_key,
+            token_key=self.certificates.token_key,
+            shared_key=self._admission.policy.key,
             blocked=self.faults.blocks,
         )
 

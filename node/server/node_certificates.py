@@ -8,12 +8,15 @@ from __future__ import annotations
 
 import asyncio
 import datetime
+import hmac
 import logging
 import ssl
 import time
 from collections.abc import Awaitable, Callable, Collection
 from functools import cached_property
 from typing import Any
+
+from msgspec.structs import replace
 
 from node.ca.key_ring import KeyRing, SealError
 from node.config.settings import CLIENT, ROLES, SERVER, ClusterConfig
@@ -28,10 +31,20 @@ from node.protocol.operator_rpcs import (
     RotationResponse,
     RotationStatus,
 )
-from node.protocol.wire import CertificateReply, CertificateRequest, JoinHello, JoinReply, JoinRequest, decode, encode
+from node.protocol.wire import (
+    JOIN_CERTIFICATE,
+    CertificateReply,
+    CertificateRequest,
+    JoinHello,
+    JoinReply,
+    JoinRequest,
+    decode,
+    encode,
+)
 from node.rpc.server import Call, Methods
 from node.server.agent_reports import LaggingNodes
-from node.tls.contexts import TlsFiles
+from node.server.host_admission import HostAdmission
+from node.tls.contexts import TlsFiles, load_cluster_key
 from node.tls.expiry import read_certificates
 from node.tls.join_tokens import DATACENTER, TOKEN_ROLES, JoinToken, create_token, derive_token
 from node.tls.node_ca import NodeCa
@@ -39,7 +52,7 @@ from raftstate.clock import utc_now
 from raftstate.model.cluster_keys import NODE_CA, NODE_CA_KEY
 from raftstate.model.durations import format_duration
 from raftstate.model.kv import KVEntry
-from raftstate.model.reason_codes import SECURED
+from raftstate.model.reason_codes import NOT_ADMITTED, SECURED
 from raftstate.state.cluster_keys import key_state
 from raftstate.state.commands import KVCas
 from raftstate.state.levels import level_of
@@ -71,12 +84,13 @@ class NodeCertificates:
         apply: Callable[[Any], Awaitable[Any]],
         alive: Callable[[str], bool],
         cluster_id: Callable[[], str] = lambda: "",
-        shared_key: bytes = b"",
+        admission: HostAdmission | None = None,
     ) -> None:
-        """``alive``: whether the named node is a healthy cluster member. ``shared_key``: the key for join tokens that
-        hosts derive from their shared secret."""
-        self._config, self._ring, self._shared_key = config, ring, shared_key
+        """``alive``: whether the named node is a healthy cluster member. ``admission`` decides on hosts without a
+        join token."""
+        self._config, self._ring, self._admission = config, ring, admission or HostAdmission()
         self._files = TlsFiles(config.tls_dir)
+        self._join_key = load_cluster_key(self._files.join_key) if self._files.join_key.exists() else b""
         self._store, self._apply, self._alive, self._cluster_id = store, apply, alive, cluster_id
         self._row: KVEntry | None = None
         self._opened_with = ring.keys
@@ -85,11 +99,16 @@ class NodeCertificates:
         self.joining = Methods()
         """The methods for hosts without a certificate."""
         self.joining.add("join.hello", self.hello)
+        self.joining.add(JOIN_CERTIFICATE, self.present_certificate)
         self.joining.add("join", self.join)
         self._lagging: list[str] = []
         """On the leader: the nodes that a rotation waits for."""
         self.certificate_hash = b""
         """SHA-256 of the certificate that this server presents to joining hosts."""
+
+    def token_key(self) -> bytes:
+        """Return the key from which join tokens derive."""
+        return hmac.digest(self._join_key, self._ring.active, "sha256") if self._join_key else self._ring.active
 
     def ca(self) -> NodeCa | None:
         """Return the CA; None if the servers issue no certificates."""
@@ -98,7 +117,7 @@ class NodeCertificates:
             self._row, self._opened_with, self._ca, self._version = row, self._ring.keys, None, ""
             if row is not None and row.value:
                 try:
-                    stored_ca = NodeCa.unsealed(row.value, self._ring)
+                    stored_ca = NodeCa.unsealed(row.value, self._ring, self._join_key)
                     if self._trusts(stored_ca):
                         self._ca, self._version = stored_ca, stored_ca.version
                 except (SealError, PkiError) as error:
@@ -136,7 +155,7 @@ class NodeCertificates:
     async def _write(self, ca: NodeCa, replaced: KVEntry | None) -> bool:
         """Store the CA with a check-and-set. Return False if the stored row is no longer `replaced`."""
         index = replaced.modify_index if replaced is not None else 0
-        return bool((await self._apply(KVCas(NODE_CA_KEY, ca.sealed(self._ring), index))).unwrap())
+        return bool((await self._apply(KVCas(NODE_CA_KEY, ca.sealed(self._ring, self._join_key), index))).unwrap())
 
     def save_key(self) -> None:
         """Update the signing key in this server's files, if they contain one; a rotation changes it."""
@@ -187,7 +206,7 @@ class NodeCertificates:
         cluster_id = self._cluster_id()
         if cluster_id and role != DATACENTER and level_of(self._store()) < 2:
             cluster_id = ""  # the host may ask a server that runs 0.3.0
-        token = create_token(self._ring.active, role, expires_at, cluster_id=cluster_id).text()
+        token = create_token(self.token_key(), role, expires_at, cluster_id=cluster_id).text()
         timestamp = datetime.datetime.fromtimestamp(expires_at, datetime.UTC).isoformat().replace("+00:00", "Z")
         return {"Token": token, "Role": role, "ExpirationTime": timestamp}
 
@@ -195,6 +214,10 @@ class NodeCertificates:
         """Prove to a joining host that this server knows its token."""
         request = decode(call.body, JoinHello)
         return self._token(request.token).server_proof(self.certificate_hash, request.nonce)
+
+    async def present_certificate(self, call: Call) -> bytes:
+        """Prove to a joining host that this server has the TLS certificate of its Consul configuration."""
+        return await self._admission.sign(decode(call.body, JoinHello).signed_part(self.certificate_hash))
 
     async def join(self, call: Call) -> bytes:
         """Issue a certificate to a joining host. Raises Refused (403)."""
@@ -204,6 +227,16 @@ class NodeCertificates:
             self.certificate_hash, request.node, request.csr_pem, request.proof
         ):
             raise Refused("the join token is invalid", http_status=403)
+        if token.shared:
+            await self._admission.check(request, token.role, self.certificate_hash)
+        if token.role == SERVER and self._join_key and request.level < 3:
+            raise Refused("the servers of this cluster must run 0.5.0 or later", reason=NOT_ADMITTED, http_status=403)
+        is_initial = token.role == SERVER and any(server.name == request.node for server in self._config.servers())
+        if is_initial and self.ca() is None and self._files.ca_key.exists():
+            # There may be no quorum until this server has its certificate.
+            ca = await asyncio.to_thread(NodeCa.from_files, self._files)
+            certificate = ca.issue(request.csr_pem, request.node, SERVER, self._config.datacenter, utc_now())
+            return self._reply(request, SERVER, CertificateReply(certificate, ca.bundle), ca.key)
         if self._alive(request.node):
             raise Refused(
                 f"a node called {request.node} is alive: give this host another name (-node), or stop that node "
@@ -212,18 +245,24 @@ class NodeCertificates:
             )
         await self.share_key()  # see `create_join_token`
         issued = self.issue(request.csr_pem, request.node, token.role)
-        log.warning("node CA: %s has joined as a %s with a join token", request.node, token.role)
-        is_server = token.role == SERVER
-        settings = join_settings(self._config, request.level, is_server=is_server)
-        key = self._ring.to_bytes() if is_server else b""
-        return encode(JoinReply(issued.certificate, issued.trusted, settings, key))
+        return self._reply(request, token.role, issued)
+
+    def _reply(self, request: JoinRequest, role: str, issued: CertificateReply, ca_key: str = "") -> bytes:
+        log.warning("node CA: %s has joined as a %s", request.node, role)
+        settings = join_settings(self._config, request.level, is_server=role == SERVER)
+        reply = JoinReply(issued.certificate, issued.trusted, settings)
+        if role == SERVER:
+            reply = replace(reply, cluster_key=self._ring.to_bytes(), join_key=self._join_key, ca_key=ca_key)
+        return encode(reply)
 
     def _token(self, public_part: bytes) -> JoinToken:
         try:
-            token = derive_token(self._ring.active, public_part, time.time(), self._shared_key, self._cluster_id())
+            token = derive_token(
+                self.token_key(), public_part, time.time(), self._admission.policy.key, self._cluster_id()
+            )
         except PkiError as error:
             raise Refused(str(error), http_status=403) from None
-        if token.shared and token.role != CLIENT and key_state(self._store()).secure_step:
+        if token.shared and token.role != CLIENT and not self._join_key and key_state(self._store()).secure_step:
             raise Refused(NOT_BY_ENCRYPT, reason=SECURED, http_status=403)
         return token
 

@@ -8,14 +8,16 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import time
 import tomllib
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from node.auto_join.resolver import JoinAddresses
 from node.auto_join.sources import describe
+from node.ca.key_ring import KEY_BYTES
 from node.config.file import read_tables
 from node.config.settings import CLIENT, SERVER, ClusterConfig
 from node.config.state_ownership import adopt_state, certified_name, reject_foreign_data
@@ -25,10 +27,14 @@ from node.errors import ConfigErrors, NodeError
 from node.host.files import update_private, write_private
 from node.host.logs import setup_logging
 from node.host.service_manager import notify_ready
+from node.join_port.admission import JoinPolicy
 from node.join_port.discovery import AgentInfo, DiscoveredCluster
-from node.join_port.port import JoinPort
+from node.join_port.port import Certificates, JoinPort
 from node.join_port.secret import SharedSecret
 from node.tls.contexts import TlsFiles
+
+if TYPE_CHECKING:
+    from node.rpc.join import Joined
 
 log = logging.getLogger("lictor.join")
 
@@ -60,32 +66,46 @@ class ConsulStart:
         adopt_state(state_dir, node, server=self._agent.server, others=self._other_nodes())
         config = self.write(self._agent)
         joining = self._agent.joining
-        if (joining.secret or joining.keyless) and joining.port:
-            node_config = config.node(self._agent.node)
-            info = AgentInfo(
-                node_config.name,
-                node_config.advertise_address,
-                node_config.is_server,
-                node_config.rpc_port,
-                joining.port,
-                joining.bootstrap_expect,
-                config.datacenter,
-            )
-            bind = (
-                node_config.bind_address if node_config.is_server else str(self._agent.tables["node"]["bind_address"])
-            )
-            self.join_port = JoinPort(info, SharedSecret(joining.secret), bind)
-        if self._tls.cert(certified_name(state_dir / node) or node).exists():
-            pass  # it has already joined
-        elif not joining.secret and (self._agent.server or self.join_port is None):
-            from node.tls.certificates import ensure_local_pki
-
-            ensure_local_pki(config)
-        else:
+        has_joined = self._tls.cert(certified_name(state_dir / node) or node).exists()
+        self.join_port = self._make_join_port(config, has_joined=has_joined)
+        if not has_joined:
             asyncio.run(self._join_or_bootstrap(config))
             config = self.write(self._agent)
+        if (port := self.join_port) is not None:
+            port.policy = JoinPolicy(
+                SharedSecret(joining.secret).join_key,
+                certified=self._tls.join_key.exists(),
+                verifies_clients=joining.verifies_clients,
+                auto_encrypt=joining.auto_encrypt,
+                local_clients=joining.keyless,
+                trusts_network=joining.trusts_network,
+            )
+            port.certified &= port.policy.certified
         self._update_known_servers(config)
         return self._with_https(config)
+
+    def _make_join_port(self, config: ClusterConfig, *, has_joined: bool) -> JoinPort | None:
+        """Return the join port; None if this agent has no way to admit or join others. Raises NodeError."""
+        joining, node = self._agent.joining, config.node(self._agent.node)
+        certificates = None
+        if joining.tls is not None and (not has_joined or self._tls.join_key.exists()):
+            from node.startup.join_certificates import usable_certificates
+
+            certificates = usable_certificates(self._agent, log.warning, has_joined=has_joined)
+        may_join = joining.secret or joining.keyless or joining.trusts_network or certificates is not None
+        if not (joining.port and (may_join or (joining.tls is not None and not node.is_server))):
+            return None
+        info = AgentInfo(
+            node.name,
+            node.advertise_address,
+            node.is_server,
+            node.rpc_port,
+            joining.port,
+            joining.bootstrap_expect,
+            config.datacenter,
+        )
+        bind = node.bind_address if node.is_server else str(self._agent.tables["node"]["bind_address"])
+        return JoinPort(info, SharedSecret(joining.secret), bind, certificates, loopback_only=joining.keyless)
 
     def _other_nodes(self) -> set[str]:
         """Return the nodes that the cluster reported."""
@@ -158,7 +178,7 @@ class ConsulStart:
         if joining.bootstrap_expect == 1 or port is None:
             self._bootstrap((), config)
             return
-        if not port.keyless:  # only a -dev server tells agents without a key where to join
+        if not port.loopback_only:  # only a -dev server tells agents without a key where to join
             await port.start()
         notify_ready()  # otherwise a service manager would time out while the hosts are set up one by one
         try:
@@ -169,10 +189,11 @@ class ConsulStart:
                     cluster = await port.discover(addresses, joining.attempts_max, joining.interval_s)
             else:
                 cluster = await self._wait_for_join(config, port)
-            if cluster.is_initial_server:
+            has_random_keys = port.random_keys or cluster.certified
+            if cluster.is_new or (cluster.is_initial_server and not has_random_keys):
                 self._bootstrap(cluster.servers, config)
             else:
-                await self._join(cluster)
+                await self._join(cluster, port)
         finally:
             await port.stop()
 
@@ -188,9 +209,23 @@ class ConsulStart:
             await api.stop()
 
     def _bootstrap(self, servers: tuple[AgentInfo, ...], config: ClusterConfig) -> None:
+        """Create the keys of a new cluster. Only `encrypt` without TLS certificates determines the node CA."""
+        from node.tls.certificates import create_directory, ensure_local_pki
         from node.tls.shared_ca import install_shared_ca
 
+        self._write_initial_servers(servers)
         secret = SharedSecret(self._agent.joining.secret)
+        certified = self.join_port is not None and self.join_port.certified
+        if certified and not self._tls.join_key.exists():
+            create_directory(self._tls.directory)
+            write_private(self._tls.join_key, os.urandom(KEY_BYTES))
+        if secret.is_public:
+            ensure_local_pki(config)
+            return
+        seed = os.urandom(KEY_BYTES) if certified else secret.derive("node authority")
+        install_shared_ca(self._tls.directory, seed, secret.cluster_key, self._agent.node, config.datacenter)
+
+    def _write_initial_servers(self, servers: tuple[AgentInfo, ...]) -> None:
         nodes = {
             info.node: {
                 "role": SERVER,
@@ -203,36 +238,79 @@ class ConsulStart:
             if info.node != self._agent.node
         }
         write_private(self._servers, toml_of({"nodes": nodes}).encode())
-        seed, key = secret.derive("node authority"), secret.cluster_key
-        install_shared_ca(self._tls.directory, seed, key, self._agent.node, config.datacenter)
 
-    async def _join(self, cluster: DiscoveredCluster) -> None:
+    async def _join(self, cluster: DiscoveredCluster, port: JoinPort) -> None:
         """Get a certificate and the cluster's settings from a server. The servers may still be bootstrapping."""
-        from node.rpc.join import join
-        from node.tls.certificates import install
+        from node.rpc.join import install_joined
+
+        joining, node = self._agent.joining, self._agent.node
+        verifies = cluster.certified or not (joining.secret or joining.trusts_network)
+        while True:
+            if joined := await self._ask_servers(cluster, node, port.certificates, verifies=verifies):
+                break
+            await asyncio.sleep(RETRY_S)
+        if cluster.is_initial_server:
+            self._write_initial_servers(cluster.servers)
+        else:
+            cluster_tables = tomllib.loads(joined.reply.settings)
+            cluster_tables.get("nodes", {}).pop(node, None)
+            write_private(self._servers, toml_of(cluster_tables | {"joined": {"node": node}}).encode())
+        install_joined(joined, self._directory, node)
+
+    async def rejoin(self, node: str) -> bool:
+        """Get a client agent's certificate from the cluster that has replaced its own; return whether that worked.
+
+        Unless the network is trusted, the server must present its TLS certificate.
+        """
+        from node.rpc.join import install_joined
+        from node.startup.join_certificates import usable_certificates
+
+        joining, port = self._agent.joining, self.join_port
+        try:
+            certificates = await asyncio.to_thread(usable_certificates, self._agent, log.warning)
+            if port is None or (certificates is None and not joining.trusts_network):
+                return False
+            addresses = await JoinAddresses(joining.addresses, joining.interval_s).resolve()
+            cluster = DiscoveredCluster((*await port.reported_servers(addresses), *port.servers), False)
+            joined = await self._ask_servers(cluster, node, certificates, verifies=not joining.trusts_network)
+            if joined is not None:
+                await asyncio.to_thread(install_joined, joined, self._directory, node)
+        except (NodeError, OSError) as error:
+            log.warning("join: cannot join the new servers: %s", error)
+            return False
+        return joined is not None
+
+    async def _ask_servers(
+        self, cluster: DiscoveredCluster, node: str, certificates: Certificates | None, *, verifies: bool
+    ) -> Joined | None:
+        """Ask each server once for a certificate. ``verifies``: whether it must present its TLS certificate."""
+        from node.rpc.join import TlsProof, join
         from node.tls.join_tokens import create_token
 
-        key = SharedSecret(self._agent.joining.secret).join_key
-        role = SERVER if self._agent.server else CLIENT
-        while True:
-            for server in cluster.servers:
-                token = create_token(key, role, int(time.time()) + TOKEN_TTL_S, shared=True)
-                try:
-                    result = await join((server.address, server.rpc_port), token, self._agent.node)
-                except NodeError as error:
-                    log.warning("join: %s does not accept this agent yet: %s", server.node, error)
-                    continue
-                install(self._tls, self._agent.node, result.key, result.reply.certificate, result.reply.trusted)
-                if result.reply.cluster_key:
-                    write_private(self._tls.cluster_key, result.reply.cluster_key)
-                cluster_tables = tomllib.loads(result.reply.settings)
-                cluster_tables.get("nodes", {}).pop(self._agent.node, None)
-                write_private(
-                    self._servers, toml_of(cluster_tables | {"joined": {"node": self._agent.node}}).encode()
-                )
-                log.info("join: %s has joined the cluster of %s", self._agent.node, server.node)
-                return
-            await asyncio.sleep(RETRY_S)
+        joining, tls = self._agent.joining, None
+        key, role = SharedSecret(joining.secret).join_key, SERVER if self._agent.server else CLIENT
+        if certificates is not None:
+            tls = TlsProof(certificates, verifies, self._acl_token() if joining.auto_encrypt and verifies else "")
+        for server in cluster.servers:
+            if server.node == node and self._agent.server:
+                continue
+            token = create_token(key, role, int(time.time()) + TOKEN_TTL_S, shared=True)
+            try:
+                joined = await join((server.address, server.rpc_port), token, node, tls)
+            except NodeError as error:
+                log.warning("join: %s does not accept this agent yet: %s", server.node, error)
+            else:
+                log.info("join: %s has joined the cluster of %s", node, server.node)
+                return joined
+        return None
+
+    def _acl_token(self) -> str:
+        """Return the token with which ``auto_encrypt`` asks for a certificate."""
+        from node.consul_config.persisted_tokens import read_persisted_tokens
+
+        tokens = read_persisted_tokens(self._directory) if self._agent.persists_tokens else {}
+        tokens |= self._agent.tokens
+        return tokens.get("agent") or tokens.get("default", "")
 
 
 def _with_consul_keys(agent: ConsulAgent, problem: str) -> str:

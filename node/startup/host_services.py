@@ -106,7 +106,7 @@ class HostServices:
                 dns_addresses=(node.dns_address, *node.dns_more_addresses) if node.dns_port else (),
                 dns_domains=served_domains((config.dns_domain, config.dns.alt_domain)),
                 api_ports=tuple(filter(None, (node.http_port, node.https_port, node.grpc_port, node.grpc_tls_port))),
-                api_on_loopback=_is_api_on_loopback(node),
+                api_on_loopback=_is_api_on_loopback(config, node),
                 grpc_port=node.grpc_port if xds_available() else 0,
                 grpc_tls_port=node.grpc_tls_port if xds_available() else 0,
                 default_allow=config.default_intention_policy == "allow",
@@ -118,7 +118,7 @@ class HostServices:
         self.agent.renamer.certificate = certificate
         self._access_settings = access_settings
         self.agent.mesh_reports.access_defaults = access_defaults(config, is_server=node.is_server)
-        self.share_grpc_tls: Callable[[Callable[[socket.socket], None]], bool] = lambda accept: False
+        self.share_grpc_tls: Callable[[str, Callable[[socket.socket], None]], bool] = lambda address, accept: False
         """On a server, `PeeringPort.share_with_xds`."""
         self._https: ssl.SSLContext | None = None
         self._grpc_tls: ssl.SSLContext | None = None
@@ -261,13 +261,13 @@ class HostServices:
         listener = LazyXdsListener(create_server, checks)
         self._cleanups.append(listener.stop)
         for key, (port, tls) in endpoints.items():
-            if tls is not None and self.share_grpc_tls(partial(listener.adopt, tls)):
-                continue
-            try:
-                if port:
-                    await listener.start(node.grpc_address, port, tls)
-            except OSError as error:
-                log.warning("xDS for Envoy is not served: %s; set another %s for %s", error, key, node.name)
+            for address in self.config.xds_addresses(node, tls=tls is not None):
+                if tls is not None and self.share_grpc_tls(address, partial(listener.adopt, tls)):
+                    continue
+                try:
+                    await listener.start(address, port, tls)
+                except OSError as error:
+                    log.warning("xDS for Envoy is not served: %s; set another %s for %s", error, key, node.name)
 
     async def reload(self, node: NodeConfig, dns: DnsSettings) -> None:
         """Apply changed node and DNS settings. Raises PkiError, in which case nothing has changed."""
@@ -316,9 +316,9 @@ def disk_warning(node: str, directory: Path) -> str:
     )
 
 
-def _is_api_on_loopback(node: NodeConfig) -> bool:
+def _is_api_on_loopback(config: ClusterConfig, node: NodeConfig) -> bool:
     """Whether the HTTP API and xDS listen only on loopback."""
     addresses = [node.http_address, *node.http_more_addresses, node.container_address]
     addresses += [node.https_address] if node.https_port else []
-    addresses += [node.grpc_address] if node.grpc_port or node.grpc_tls_port else []
+    addresses += [*config.xds_addresses(node, tls=False), *config.xds_addresses(node, tls=True)]
     return all(map(is_loopback, filter(None, addresses)))

@@ -68,6 +68,12 @@ class TlsFiles:
     def cluster_key(self) -> Path:
         return self.directory / "cluster.key"
 
+    @property
+    def join_key(self) -> Path:
+        """On the servers of a cluster that was bootstrapped with Consul's TLS certificates: a random key that
+        protects the node CA and the join tokens, because the cluster key derives from ``encrypt``."""
+        return self.directory / "join.key"
+
     def cert(self, node: str) -> Path:
         return self.directory / f"{node}.pem"
 

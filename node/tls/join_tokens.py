@@ -19,7 +19,6 @@ from dataclasses import dataclass
 
 from node.config.settings import CLIENT, SERVER
 from node.errors import PkiError
-from node.join_port.secret import PUBLIC_JOIN_KEY
 
 PREFIX = "lictor-join-"
 SECRET_BYTES = 16
@@ -107,8 +106,6 @@ def derive_token(
         raise PkiError(
             "this server has no `encrypt` key: set the same key as on the joining host, and restart the server"
         )
-    if shared and role != CLIENT and shared_key == PUBLIC_JOIN_KEY:
-        raise PkiError("a server cannot join without an `encrypt` key: set the same key on all servers")
     key = shared_key if shared else cluster_key
     return create_token(key, role, expires_at, shared=shared, cluster_id=cluster_id if is_bound else "")
 

@@ -17,13 +17,19 @@ from cryptography.hazmat.primitives.serialization import Encoding, load_pem_priv
 
 from node.ca.key_ring import KeyRing
 from node.ca.policy import LeafRejected, parse_csr, verified_public_key
-from node.ca.sealing import seal, unseal
+from node.ca.sealing import VERSION, seal, unseal
 from node.errors import PkiError
 from node.host.x509 import key_pem
 from node.tls.certificates import CA_DAYS, certificate_pem, generate_ca, load_ca, sign_node
 from node.tls.contexts import TlsFiles
 from node.tls.expiry import trust_version
 from raftstate.model.cluster_keys import NODE_CA_NAME
+
+
+class NeedsJoinKey(PkiError):
+    """The node CA belongs to a cluster whose servers have a join key."""
+
+    text = "the node CA is also encrypted with join.key: copy that file from another server"
 
 
 class NodeCa(msgspec.Struct, frozen=True):
@@ -54,15 +60,19 @@ class NodeCa(msgspec.Struct, frozen=True):
     def version(self) -> str:
         return trust_version(self.certificates)
 
-    def sealed(self, ring: KeyRing) -> bytes:
-        """Return the state encrypted, as it is replicated."""
-        return seal(msgspec.json.encode(self), ring, NODE_CA_NAME)
+    def sealed(self, ring: KeyRing, join_key: bytes = b"") -> bytes:
+        """Return the state encrypted, as it is replicated. ``join_key``: see `TlsFiles.join_key`."""
+        data = msgspec.json.encode(self)
+        return seal(seal(data, KeyRing(join_key), NODE_CA_NAME) if join_key else data, ring, NODE_CA_NAME)
 
     @classmethod
-    def unsealed(cls, data: bytes, ring: KeyRing) -> NodeCa:
+    def unsealed(cls, data: bytes, ring: KeyRing, join_key: bytes = b"") -> NodeCa:
         """Decrypt what `sealed` returned. Raises SealError, PkiError."""
+        data = unseal(data, ring, NODE_CA_NAME)
+        if not join_key and data.startswith(VERSION):
+            raise NeedsJoinKey
         try:
-            return msgspec.json.decode(unseal(data, ring, NODE_CA_NAME), type=cls)
+            return msgspec.json.decode(unseal(data, KeyRing(join_key), NODE_CA_NAME) if join_key else data, type=cls)
         except msgspec.MsgspecError as error:
             raise PkiError(f"the node CA in the replicated state cannot be read: {error}") from None
 

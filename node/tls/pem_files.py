@@ -43,7 +43,7 @@ class KeyPair:
 
 def read_key_pair(certificate: str | Path, key: str | Path) -> KeyPair:
     """Return a certificate and its matching key. Raises PkiError. Disk I/O may hang, so call this in a thread."""
-    pair = KeyPair(_read(certificate, CERTIFICATE), _read(key, KEY))
+    pair = KeyPair(read_pem(certificate, CERTIFICATE), read_pem(key, KEY))
     if b"ENCRYPTED" in pair.key:
         raise PkiError(
             f"{key} is encrypted, and the agent cannot prompt for a passphrase: decrypt it with `openssl pkey -in "
@@ -67,7 +67,7 @@ def read_key_pair(certificate: str | Path, key: str | Path) -> KeyPair:
 
 def trust_file(context: ssl.SSLContext, path: str | Path) -> None:
     """Make a context trust the CA certificates in a file. Raises PkiError."""
-    if not _load_cas(context, _read(path, CERTIFICATE)):
+    if not _load_cas(context, read_pem(path, CERTIFICATE)):
         raise PkiError(f"{path} is damaged: copy it again")
 
 
@@ -80,7 +80,7 @@ def _load_cas(context: ssl.SSLContext, certificates: bytes) -> bool:
     return True
 
 
-def _read(path: str | Path, expected: str) -> bytes:
+def read_pem(path: str | Path, expected: str) -> bytes:
     """Return a PEM file's blocks, without the text around them. Raises PkiError."""
     try:
         with open(path, "rb") as file:

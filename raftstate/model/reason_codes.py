@@ -37,6 +37,7 @@ STREAM_IN_USE = "stream-held"
 SERVERS_DOWN = "servers-down"
 SECURED = "secured"
 PROMOTION_PENDING = "promotion-pending"
+NOT_ADMITTED = "not-admitted"
 
 LEADERLESS = (NO_LEADER, LOST_QUORUM)
 NO_PATH = (UNKNOWN_DATACENTER, DATACENTER_UNREACHABLE)

@@ -5,6 +5,7 @@ Without a secret, an agent can join only a development server on loopback.
 
 from __future__ import annotations
 
+import os
 import signal
 import subprocess
 import sys
@@ -20,9 +21,6 @@ from cli.client import Api
 from cli.demo.stage import wait_until
 from cli.errors import CliError
 from cli.main import main
-from node.errors import PkiError
-from node.join_port.secret import PUBLIC_JOIN_KEY
-from node.tls.join_tokens import create_token, derive_token
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 
@@ -32,13 +30,15 @@ KEYS = ("pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s=", "aPuGh+5UDskRAbkLaXRzFoS
 
 
 @contextmanager
-def agent(directory: Path, *flags: str) -> Iterator[subprocess.Popen[bytes]]:
+def agent(directory: Path, *flags: str, **variables: str) -> Iterator[subprocess.Popen[bytes]]:
     """Run an agent on loopback until the end of the block."""
     command = [sys.executable, "-P", "-m", "cli", "agent", "-bind=127.0.0.1", "-dns-port=-1", *flags]
     log = directory.with_suffix(".log")
     with (
         log.open("a") as file,
-        subprocess.Popen([*command, f"-data-dir={directory}"], stdout=file, stderr=file) as one,
+        subprocess.Popen(
+            [*command, f"-data-dir={directory}"], stdout=file, stderr=file, env=os.environ | variables
+        ) as one,
     ):
         try:
             yield one
@@ -178,10 +178,3 @@ def test_an_agent_can_leave_as_soon_as_it_has_joined(tmp_path: Path) -> None:
                 assert (response.status, response.read()) == (200, b""), path
         assert process.wait(PATIENCE_S) == 0
         assert wait_until(partial(has_members, api, "dev"), PATIENCE_S)
-
-
-def test_the_public_join_key_admits_no_server() -> None:
-    client, server = (create_token(PUBLIC_JOIN_KEY, role, 100, shared=True) for role in ("client", "server"))
-    assert derive_token(b"k" * 32, client.public_part, 0, PUBLIC_JOIN_KEY) == client
-    with pytest.raises(PkiError, match="a server cannot join without an `encrypt` key"):
-        derive_token(b"k" * 32, server.public_part, 0, PUBLIC_JOIN_KEY)

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from node.consul_config.host import Interface
+from node.consul_config.host import Host, Interface
 from node.consul_config.merge import merge
-from node.consul_config.translate import Host, translate
+from node.consul_config.translate import translate
 from node.errors import NodeError
 from node.host.service_manager import inherited_sockets, notify_ready, remove_stored_socket, store_socket
 from node.join_port.port import JoinPort

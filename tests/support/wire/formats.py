@@ -33,6 +33,7 @@ from node.protocol.declarations import RPCS
 from node.rpc import frames
 from node.server import logins, mesh_traffic, rejoin, writes
 from node.startup import configured
+from node.tls.consul_certificates import Signature
 from node.tls.node_ca import NodeCa
 from proxy.workers import ipc
 from raftstate.chain.kinds import KINDS
@@ -78,6 +79,7 @@ _MESSAGES: dict[str, Any] = {
     "peering link report": peering_messages.LinkReport,
     "peering token": PeeringToken,
     "join port greeting": discovery.Greeting,
+    "join signature": Signature,
     "oidc login state": logins._State,
     "mesh traffic report": reports.AgentTraffic,
     "mesh traffic reply": reports.ReportInstructions,

@@ -16,8 +16,9 @@ from cli.errors import CliError
 from cli.main import main
 from node.agent.definition_files import validation_errors
 from node.agent.definitions import ServiceDefinition
+from node.consul_config.host import Host
 from node.consul_config.merge import merge
-from node.consul_config.translate import DEV, Host, translate
+from node.consul_config.translate import DEV, translate
 from node.errors import ConfigErrors
 from node.http.endpoints.config import checked_entry
 from node.http.errors import HttpError

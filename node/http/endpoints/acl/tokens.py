@@ -13,6 +13,7 @@ import msgspec
 from aiohttp import web
 
 from node.access.tokens import NOT_FOUND, hash_secret, using_token
+from node.config.trusted_network import ADVICE, trusts_network
 from node.http.acl.middleware import request_token
 from node.http.context import ACL_READ, ACL_WRITE, OPEN, OPEN_UNFILTERED, Context, Routes
 from node.http.endpoints.acl.crud import (
@@ -67,10 +68,12 @@ class BootstrapBody(Wire, frozen=True):
 
 @routes.add("PUT", "/v1/acl/bootstrap", access=OPEN_UNFILTERED, body=BootstrapBody, response=TokenRow)
 async def bootstrap(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Create the initial management token. Allowed only once, and only over loopback."""
-    if not _from_this_host(request):
+    """Create the initial management token. Allowed only once, and only over loopback or a trusted network."""
+    if not (_from_this_host(request) or trusts_network()):
         raise HttpError(
-            403, "Permission denied: ACL bootstrap is allowed only over loopback; run it on an agent's host"
+            403,
+            "Permission denied: ACL bootstrap is allowed only over loopback; run it on an agent's host, or set "
+            f"acl.tokens.initial_management. Or, {ADVICE} on this agent",
         )
     body = await body_as(ctx, request, BootstrapBody, optional=True)
     secret = _validate_uuid(body.bootstrap_secret, "BootstrapSecret") if body.bootstrap_secret else str(uuid.uuid4())

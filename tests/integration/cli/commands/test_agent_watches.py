@@ -10,8 +10,9 @@ import pytest
 
 from cli.commands.agent_watches import Watchers, parse_watches
 from cli.demo.stage import wait_until
+from node.consul_config.host import Host
 from node.consul_config.merge import merge
-from node.consul_config.translate import DEV, Host, translate
+from node.consul_config.translate import DEV, translate
 from node.errors import ConfigErrors
 from tests.support.fake_agent import Reply, agent
 from tests.support.promises import PATIENCE_S

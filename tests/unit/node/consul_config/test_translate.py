@@ -13,9 +13,9 @@ from node.config.file import parse_config, read_tables
 from node.config.settings import ClusterConfig
 from node.config.toml_text import toml_of
 from node.consul_config.agent import ConsulAgent
-from node.consul_config.host import Interface
+from node.consul_config.host import Host, Interface
 from node.consul_config.merge import merge
-from node.consul_config.translate import DEV, Host, translate
+from node.consul_config.translate import DEV, translate
 from node.errors import ConfigErrors
 from node.server.node_certificates import join_settings
 

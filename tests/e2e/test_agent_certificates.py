@@ -1,0 +1,171 @@
+"""Hosts join with certificates that the real Consul has issued, with ``auto_encrypt``, or on a trusted network."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import subprocess
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from cli.client import Api
+from cli.demo.stage import wait_until
+from node.ca.key_ring import KeyRing
+from node.config.trusted_network import VARIABLE
+from node.errors import PkiError
+from node.join_port.secret import SharedSecret
+from node.rpc.join import join
+from node.tls.certificates import certificate_pem
+from node.tls.join_tokens import create_token, parse_token
+from node.tls.node_ca import NeedsJoinKey, NodeCa
+from node.tls.shared_ca import derive_shared_ca
+from raftstate.model.cluster_keys import NODE_CA_KEY
+from tests.e2e.test_agent_encrypt import KEYS, accepts_writes, agent, has_members
+from tests.support.ports import free_ports
+from tests.support.promises import PATIENCE_S
+
+CONSUL = os.environ.get("CONSUL_PROGRAM", "")
+needs_consul = pytest.mark.skipif(not CONSUL, reason="CONSUL_PROGRAM names no program")
+pytestmark = [pytest.mark.slow, pytest.mark.external]
+
+MANAGEMENT = "5a0e7f1c-3d2b-4c8e-9f61-7b4a2d9c0e13"
+WAIT_S = 4 * PATIENCE_S
+
+
+class Hosts:
+    """Agents on loopback that all have the same ``retry_join``, which names the first two."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory, self.running = directory, dict[str, ExitStack]()
+        self._free = free_ports(24)
+        self.ports = {name: self._take() for name in ("a", "b")}
+
+    def _take(self) -> dict[str, int]:
+        return {name: self._free.pop() for name in ("http", "server", "serf_lan")}
+
+    def start(self, name: str, config: dict[str, Any], **variables: str) -> None:
+        ports = self.ports[name] = self.ports.get(name) or self._take()
+        known = [f"127.0.0.1:{self.ports[first]['serf_lan']}" for first in "ab"]
+        file = self.directory / f"{name}.json"
+        file.write_text(json.dumps({"node_name": name, "ports": ports, "retry_join": known} | config))
+        self.running[name] = ExitStack()
+        self.running[name].enter_context(agent(self.directory / name, f"-config-file={file}", **variables))
+
+    def api(self, name: str, token: str = "") -> Api:
+        return Api(f"127.0.0.1:{self.ports[name]['http']}", token=token, wait_s=2.0)
+
+    def wait_for_log(self, name: str, text: str) -> None:
+        log = self.directory / f"{name}.log"
+        assert wait_until(lambda: text in log.read_text(), WAIT_S), log.read_text()
+
+    def wait_for_members(self, *names: str, token: str = "") -> None:
+        logs = lambda: "\n".join(log.read_text() for log in self.directory.glob("*.log"))  # noqa: E731
+        assert wait_until(lambda: has_members(self.api(names[-1], token), *names), WAIT_S), logs()
+
+    def tls(self, role: str = "") -> dict[str, Any]:
+        """Return the TLS settings of Consul's security guide, with a new certificate for this role."""
+        ca = self.directory / "consul-agent-ca.pem"
+        commands = [*([] if ca.exists() else [["ca", "create"]]), *([["cert", "create", f"-{role}"]] if role else [])]
+        for command in commands:
+            subprocess.run([CONSUL, "tls", *command], cwd=self.directory, check=True, capture_output=True)
+        settings: dict[str, Any] = {"ca_file": str(ca), "verify_outgoing": True, "verify_server_hostname": True}
+        if role:
+            key = str(max(self.directory.glob(f"dc1-{role}-*-key.pem")))
+            settings |= {"cert_file": key.replace("-key.pem", ".pem"), "key_file": key, "verify_incoming": True}
+        return settings
+
+    def give_up(self, name: str) -> None:
+        """Stop an agent that is still waiting to join, which a signal ends with an error status."""
+        with pytest.raises(AssertionError):
+            self.running.pop(name).close()
+        assert not (self.directory / name / "tls").exists()
+
+    def close(self) -> None:
+        with ExitStack() as stack:
+            for running in self.running.values():
+                stack.enter_context(running)
+
+
+@pytest.fixture
+def hosts(tmp_path: Path) -> Iterator[Hosts]:
+    with closing(Hosts(tmp_path)) as started:
+        yield started
+
+
+@needs_consul
+async def test_encrypt_and_a_client_certificate_admit_no_server(hosts: Hosts) -> None:
+    secret, server = SharedSecret(KEYS[0]), {"server": True, "bootstrap_expect": 3, "encrypt": KEYS[0]}
+    hosts.start("0-wrong-template", server | hosts.tls("client"))  # its name would make it an initial server
+    for name in "abc":
+        hosts.start(name, server | hosts.tls("server"))
+    hosts.start("client", {"encrypt": KEYS[0], "auto_encrypt": {"tls": True}} | hosts.tls())
+    hosts.wait_for_log("0-wrong-template", "a server needs a TLS certificate")
+    hosts.give_up("0-wrong-template")
+    hosts.wait_for_members("a", "b", "c", "client")
+
+    api, address = hosts.api("client"), ("127.0.0.1", hosts.ports["b"]["server"])
+    tls = hosts.directory / "b" / "tls"
+    assert (tls / "ca.pem").read_bytes() != certificate_pem(derive_shared_ca(secret.derive("node authority"))[0])
+    with pytest.raises(NeedsJoinKey):
+        NodeCa.unsealed(api.get(f"/v1/kv/{NODE_CA_KEY}?raw").body, KeyRing(secret.cluster_key))
+    with pytest.raises(PkiError, match="does not recognize this join token"):
+        await join(address, create_token(secret.cluster_key, "server", int(time.time()) + 60), "computed")
+    token = parse_token(hosts.api("a").put("/v1/operator/join-token", {"Role": "server"}).json()["Token"])
+    assert (await join(address, token, "invited")).reply.join_key == (tls / "join.key").read_bytes()
+
+    hosts.running.pop("a").close()  # the server that generated the keys loses its disk
+    shutil.rmtree(hosts.directory / "a")
+    hosts.start("a", server | hosts.tls("server"))
+    assert wait_until(lambda: accepts_writes(hosts.api("a")), WAIT_S), (hosts.directory / "a.log").read_text()
+
+
+@needs_consul
+def test_encrypt_alone_restores_a_backup_of_a_cluster_with_certificates(hosts: Hosts) -> None:
+    server = {"server": True, "bootstrap": True, "encrypt": KEYS[0]} | hosts.tls("server")
+    hosts.start("a", server)
+    hosts.start("client", {"encrypt": KEYS[0]} | hosts.tls("client"))
+    hosts.wait_for_members("a", "client")
+    api = hosts.api("a")
+    api.get("/v1/agent/connect/ca/leaf/web")
+    root, backup = api.get("/v1/connect/ca/roots").json()["ActiveRootID"], api.get("/v1/snapshot").body
+    hosts.running.pop("a").close()
+    shutil.rmtree(hosts.directory / "a")
+    hosts.start("a", server)
+    assert wait_until(lambda: accepts_writes(api), WAIT_S)
+    hosts.api("a").put("/v1/snapshot?foreign=true", backup)
+    assert api.get("/v1/connect/ca/roots").json()["ActiveRootID"] == root
+    assert api.get("/v1/agent/connect/ca/leaf/db").json()["CertPEM"]
+    assert wait_until(lambda: accepts_writes(hosts.api("client")), WAIT_S), "the client agent gets a new certificate"
+
+
+@needs_consul
+def test_certificates_and_auto_encrypt_replace_encrypt(hosts: Hosts) -> None:
+    acl = {"enabled": True, "default_policy": "deny"}
+    server = {"server": True, "bootstrap_expect": 2, "auto_encrypt": {"allow_tls": True}}
+    for name in "ab":
+        hosts.start(
+            name, server | {"acl": acl | {"tokens": {"initial_management": MANAGEMENT}}} | hosts.tls("server")
+        )
+    hosts.start("certified", {"acl": acl} | hosts.tls("client"))
+    hosts.wait_for_members("a", "b", "certified", token=MANAGEMENT)
+    identity = {"NodeIdentities": [{"NodeName": "automatic", "Datacenter": "dc1"}]}
+    token = hosts.api("a", MANAGEMENT).put("/v1/acl/token", identity).json()["SecretID"]
+    for name in ("automatic", "other-name"):
+        hosts.start(name, {"acl": acl | {"tokens": {"agent": token}}, "auto_encrypt": {"tls": True}} | hosts.tls())
+    hosts.wait_for_log("other-name", "acl.tokens.agent with node:write for its name")
+    hosts.give_up("other-name")
+    hosts.wait_for_members("a", "b", "certified", "automatic", token=MANAGEMENT)
+
+
+def test_a_trusted_network_needs_no_secret(hosts: Hosts) -> None:
+    for name in "ab":
+        hosts.start(name, {"server": True, "bootstrap_expect": 2}, **{VARIABLE: "1"})
+    hosts.start("client", {}, **{VARIABLE: "1"})
+    hosts.wait_for_members("a", "b", "client")
+    assert (hosts.directory / "b" / "tls" / "cluster.key").read_bytes() != SharedSecret("").cluster_key
