@@ -9,10 +9,11 @@ from typing import Any
 from cli.client import API_FLAGS, Api
 from cli.commands.recovery import CHANGE_S, KEYS_PATH, ensure_recovery_file, import_keys
 from cli.commands.rows import print_if_json
-from cli.errors import NoAgent, NoLeader, UsageError
+from cli.errors import CliError, NoAgent, NoLeader, Rejected, UsageError
 from cli.flags import Args, Commands, Flag
 from cli.output import echo, note, print_table
 from cli.progress import Progress
+from raftstate.model.reason_codes import NOT_FOUND, UNSUPPORTED
 
 POLL_S, OUTAGE_S = 0.5, 60.0
 KEEP_RECOVERY_FILE = "Move it off this host, and keep it apart from the backups: together they restore everything."
@@ -20,12 +21,22 @@ KEEP_RECOVERY_FILE = "Move it off this host, and keep it apart from the backups:
 commands = Commands()
 
 
+def read_status(api: Api) -> Any:
+    """Return the status of the key ring. Raises :class:`CliError`."""
+    try:
+        return api.get(KEYS_PATH, blocking_wait_s=CHANGE_S).json()
+    except Rejected as error:
+        if error.reason in (NOT_FOUND, UNSUPPORTED):  # 0.4.0 or older
+            raise CliError("this agent or the leader has no key ring yet: upgrade it and all servers first") from None
+        raise
+
+
 def poll_status(api: Api) -> Any:
     """Return the status of the key ring. The leader does the work, so an election or a restart only delays it."""
     deadline = time.monotonic() + OUTAGE_S
     while True:
         try:
-            return api.get(KEYS_PATH, blocking_wait_s=CHANGE_S).json()
+            return read_status(api)
         except (NoAgent, NoLeader):
             if time.monotonic() > deadline:
                 raise
@@ -39,7 +50,7 @@ def _stale_secrets(status: Any) -> int:
 @commands.add("operator keys list", Flag("json", "print JSON", switch=True), *API_FLAGS, example="-json")
 def list_keys(args: Args) -> None:
     """List the cluster keys, and how many secrets each one seals."""
-    status = Api.of(args).get(KEYS_PATH, blocking_wait_s=CHANGE_S).json()
+    status = read_status(Api.of(args))
     if print_if_json(args, status):
         return
     rows = (

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from cli.client import API_FLAGS, Api
-from cli.commands.cluster_keys import KEEP_RECOVERY_FILE, POLL_S, poll_status
+from cli.commands.cluster_keys import KEEP_RECOVERY_FILE, POLL_S, poll_status, read_status
 from cli.commands.recovery import CHANGE_S, KEYS_PATH, ensure_recovery_file
 from cli.flags import Args, Commands, Flag
 from cli.output import echo, note, one_line
@@ -40,7 +40,7 @@ def secure(args: Args) -> None:
     this command is interrupted they continue, and running it again shows their progress.
     """
     api, path = Api.of(args), Path(args.text("recovery-file", DEFAULT_FILE))
-    status = api.get(KEYS_PATH, blocking_wait_s=CHANGE_S).json()
+    status = read_status(api)
     if not status["SecureStep"]:
         _warn_of_failed_nodes(api, status)
     if args.boolean("dry-run"):

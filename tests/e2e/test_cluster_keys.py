@@ -6,20 +6,27 @@ import asyncio
 import json
 import shutil
 import sys
+import uuid
 from pathlib import Path
 
 import pytest
 
 from cli.main import main
+from node.access.tokens import hash_secret
 from node.ca.key_ring import KeyRing, key_id
 from node.errors import PkiError, Refused
+from node.federation.wan_join import shared_key
+from node.protocol.declarations import call_operator
+from node.protocol.operator_rpcs import JoinWan
 from node.rpc.join import join
+from node.server.acl_writes import encode_write
 from node.server.batch_writes import write_batch
 from node.server.resealing import count_by_key
 from node.server.token_secrets import TokenSecrets
 from node.tls.certificates import issue_node_cert
 from node.tls.contexts import TlsFiles
 from node.tls.join_tokens import parse_token
+from raftstate.model.acl import Token
 from raftstate.model.acme import AcmeAccount, AcmeCertificate, certificate_key_name
 from raftstate.model.auth_method import AuthMethod
 from raftstate.model.cluster_keys import NODE_CA_KEY, auth_method_secret_name
@@ -79,12 +86,13 @@ async def test_a_rotation_seals_every_kind_of_secret_again(tmp_path: Path, capsy
         token, old = await store_secrets(dc), leader.keys.ring.active
         assert {value.field for value in sealed_values(leader.nodes.store)} == set(SEALED_FIELDS)
         join_token = parse_token((await dc.put("/v1/operator/join-token", {"Role": "server"}))["Token"])
-        created = await dc.put("/v1/acl/token", {}, request_id="the-request")
+        write = encode_write(dc.token, c.UpsertToken(Token(str(uuid.uuid4()), hash_secret("s"))), "the-request", "s")
+        first_attempt = await call_operator(leader.backend, write)
 
         assert await lictor(dc, "operator keys rotate", node="client-1") == 0
         store, address = (await dc.leader()).nodes.store, ("127.0.0.1", leader.node.rpc_port)
         assert (await count_by_key(store, KeyRing(old))).keys() == {""}, "the old key opens nothing"
-        assert (await dc.put("/v1/acl/token", {}, request_id="the-request"))["SecretID"] == created["SecretID"]
+        assert await call_operator(leader.backend, write) == first_attempt, "a retry is sealed with the new key"
         with pytest.raises(PkiError):
             await join(address, join_token, "new")
         join_token = parse_token((await dc.put("/v1/operator/join-token", {"Role": "server"}))["Token"])
@@ -199,3 +207,23 @@ async def test_one_backup_and_the_recovery_file_replace_all_servers(tmp_path: Pa
         assert [(key["Active"], key["Secrets"] > 8) for key in (await dc.get("/v1/operator/keys"))["Keys"]] == [
             (True, True)
         ]
+
+
+async def test_secure_keeps_existing_links(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("node.server.node.QUIET_TTLS", 1.2)
+    fast = '[liveness]\nheartbeat = "100ms"\nnode_ttl = "1s"'
+    async with federation(tmp_path, settings={"dc2": fast}) as fed:
+        other, dc = await fed["dc1"].leader(), fed["dc2"]
+        server = await dc.leader()
+        old_ca = server.certificates.trusted_pem()
+        local = server.federation.local
+        object.__setattr__(local, "shared_key", shared_key(local))  # as if it derived from `encrypt`
+        assert await lictor(dc, "secure", "-recovery-file", tmp_path / "recovery.key") == 0
+        assert old_ca not in server.certificates.trusted_pem()
+        for joining, target in ((server, other), (other, server)):
+            with pytest.raises(Refused, match="does not federate by `encrypt`"):
+                await joining.federation.join(JoinWan(target.node.rpc_endpoint))
+        await fed.partition("dc2")  # so that the link needs new connections
+        await fed.heal()
+        await fed["dc1"].put("/v1/kv/key?dc=dc2", b"value")
+        assert await server.federation._joins._join_all([other.node.rpc_endpoint]) == (False, ""), "no warning"
