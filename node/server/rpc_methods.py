@@ -231,6 +231,8 @@ class ServerRpc:
         """Run an operator RPC."""
         request = decode(call.body, OperatorRequest)
         spec, is_server = spec_of(request.rpc_name, request.params), call.peer.role == SERVER
+        if spec.callers is Callers.NOBODY:
+            raise BadRequest(f"{spec.name} must be run through each node's own API, not over RPC")
         _check_caller(call, spec.name, spec.callers)
         if spec.permission is not None and not is_server:
             if self._access is not None and self._access.is_checked(request.token):
@@ -374,13 +376,11 @@ def _run_synchronously(check: Coroutine[Any, Any, T]) -> T:
 
 
 def _check_caller(call: Call, name: str, callers: Callers) -> None:
-    """Raise Refused if the calling node may not send a request."""
+    """Raise Refused if a client agent makes a server-only request."""
     if callers <= Callers.SERVERS and call.peer.role != SERVER:
         raise Refused(
             f"{name} is for servers only: {call.peer.node} has a {call.peer.role} certificate", http_status=403
         )
-    if callers is Callers.NOBODY:
-        raise Refused(f"{name} cannot be sent to another node", http_status=403)
 
 
 def _check_command(call: Call, command: msgspec.Raw) -> None:

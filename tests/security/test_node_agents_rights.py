@@ -73,8 +73,7 @@ async def test_agents_cannot_call_server_only_methods(method: str, body: object)
     with pytest.raises(Refused, match="is for servers only: client-1 has a client certificate") as caught:
         await ask(method, body, AGENT)
     assert caught.value.http_status == 403
-    is_for_nobody = getattr(body, "name", "") == "internal.ca_signing_material"
-    with pytest.raises(Refused if is_for_nobody else Reached):
+    with pytest.raises(Reached):
         await ask(method, body, SERVER)
 
 
