@@ -134,6 +134,8 @@ class NodeProcess:
             )
             self.member = server
             self._hand_over = server.hand_over
+            if port is not None:
+                port.is_secured = lambda: bool(server.keys.state.secure_step)
         else:
             from node.client.node import ClientNode
 

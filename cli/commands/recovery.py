@@ -60,12 +60,12 @@ def recovery_key_of(api: Api) -> bytes:
     return base64.b64decode(api.get(STATUS_PATH).json()["RecoveryKey"])
 
 
-def escrowed_keys(state: KeyState, key: RecoveryKey) -> bytes:
-    """Return the content of ``cluster.key`` at the time of a snapshot; empty if the snapshot does not have it."""
+def escrowed_keys(escrow: bytes, key: RecoveryKey) -> bytes:
+    """Return the content of a key file at the time of a snapshot; empty if the snapshot does not have it."""
     from node.ca.recovery import RecoveryError
 
     try:
-        return b"".join(key.decrypt(io.BytesIO(state.escrow))) if state.escrow else b""
+        return b"".join(key.decrypt(io.BytesIO(escrow))) if escrow else b""
     except RecoveryError as error:
         raise CliError(f"cannot decrypt the keys in the snapshot: {error}") from None
 
@@ -88,7 +88,7 @@ def extract_keys(backup: Path, key: RecoveryKey, directory: Path, token_file: Pa
     from node.ca.key_ring import KeyRing
     from node.errors import NodeError
     from node.tls.contexts import TlsFiles
-    from node.tls.node_ca import NeedsJoinKey, NodeCa
+    from node.tls.node_ca import NodeCa
     from raftstate.model.acl import MANAGEMENT_ID
     from raftstate.model.cluster_keys import NODE_CA_KEY
     from raftstate.state.snapshot import entries_in, key_states_in, tokens_in
@@ -103,18 +103,18 @@ def extract_keys(backup: Path, key: RecoveryKey, directory: Path, token_file: Pa
         node_cas.extend(row.value for row in entries_in(chunk) if row.key == NODE_CA_KEY and row.value)
 
     read_snapshot(backup, examine, key)
-    if not states or not (keys := escrowed_keys(states[0], key)):
+    if not states or not (keys := escrowed_keys(states[0].escrow, key)):
         raise CliError(
             f"{backup} was taken before its cluster had a recovery file, so it does not contain the keys: use a "
             "newer backup, or the cluster.key of that time"
         )
     files, ring = TlsFiles(directory), KeyRing(keys)
     contents = {files.cluster_key: keys}
+    if join_key := escrowed_keys(states[0].join_key_escrow, key):
+        contents[files.join_key] = join_key
     try:
-        for ca in (NodeCa.unsealed(data, ring) for data in node_cas):
+        for ca in (NodeCa.unsealed(data, ring, join_key) for data in node_cas):
             contents |= {files.ca: ca.bundle.encode(), files.ca_key: ca.key.encode()}
-    except NeedsJoinKey:
-        pass  # the new servers create a node CA, and the agents' TLS certificates admit them again
     except NodeError as error:
         raise CliError(str(error)) from None
     if token_file is not None:

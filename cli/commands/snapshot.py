@@ -139,7 +139,7 @@ def restore(args: Args) -> None:
             warn_of_lost_tokens(api, tokens)
             if key is not None and key_states:
                 progress.step = "Giving the servers the snapshot's keys"
-                import_missing_keys(api, escrowed_keys(key_states[0], key))
+                import_missing_keys(api, escrowed_keys(key_states[0].escrow, key))
             blocks = snapshot_blocks(path, key, BLOCK_BYTES)
             upload(api, progress, blocks, path.stat().st_size, foreign=args.boolean("foreign"))
         progress.step = "Checking replication and links after the restore"

@@ -34,6 +34,8 @@ class Greeting(msgspec.Struct, frozen=True):
     certified: bool = False
     """Whether the sender is a server whose cluster admits servers by their TLS certificates, or will do so. A
     signature then follows the greeting."""
+    secured: bool = False
+    """Whether the sender is a server whose keys no longer derive from ``encrypt``, because of ``lictor secure``."""
 
 
 @dataclass(frozen=True)
@@ -72,6 +74,7 @@ def decide(
     for response in sorted(greetings.values(), key=lambda greeting: not greeting.certified):
         if response.servers:
             is_listed = local.server and any(agent.node == local.node for agent in response.servers)
+            is_listed &= not any(greeting.secured for greeting in greetings.values())  # it must not derive its keys
             return DiscoveredCluster(response.servers, is_listed, certified=response.certified)
     initial_servers = bootstrap_servers(local, known.values())
     names = tuple(agent.node for agent in initial_servers)

@@ -66,6 +66,8 @@ class JoinPort:
         """Whether a cluster that this server bootstraps has keys that the other servers cannot derive."""
         self.policy = JoinPolicy()
         """On a server: which of the hosts that find it here may join."""
+        self.is_secured: Callable[[], bool] = lambda: False
+        """See `Greeting.secured`."""
         self._last_rejection = ""
         self.known: dict[str, AgentInfo] = {}
         self.servers: tuple[AgentInfo, ...] = ()
@@ -179,7 +181,8 @@ class JoinPort:
 
     def _greeting(self) -> Greeting:
         initial_servers = tuple(agent.node for agent in bootstrap_servers(self.local, self.known.values()))
-        return Greeting(self.local, tuple(self.known.values()), initial_servers, self.servers, self.certified)
+        known = tuple(self.known.values())
+        return Greeting(self.local, known, initial_servers, self.servers, self.certified, self.is_secured())
 
     def _record_agents(self, greeting: Greeting) -> Greeting:
         if self.certificates is not None and not greeting.certified:

@@ -12,7 +12,6 @@ import logging
 import os
 from collections.abc import Awaitable, Callable
 from datetime import datetime
-from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -29,6 +28,7 @@ from node.protocol.wire import OPERATOR, OperatorRequest, encode
 from node.server.feature_level import FeatureLevel
 from node.server.peers import PeerConnections
 from node.server.resealing import reseal_all
+from node.tls.contexts import TlsFiles, load_cluster_key
 from raftstate.clock import utc_now
 from raftstate.errors import RaftError
 from raftstate.model.cluster_keys import KeyState
@@ -55,14 +55,15 @@ class ClusterKeys:
     def __init__(
         self,
         ring: KeyRing,
-        path: Path,
+        files: TlsFiles,
         replica: Replica,
         peers: PeerConnections,
         level: FeatureLevel,
         apply: Callable[[Command], Awaitable[Applied]],
     ) -> None:
-        self.ring, self._path, self._replica, self._peers = ring, path, replica, peers
+        self.ring, self._path, self._replica, self._peers = ring, files.cluster_key, replica, peers
         self._level, self._apply = level, apply
+        self._join_key = load_cluster_key(files.join_key) if files.join_key.exists() else b""
         self._file_lock, self._lock = asyncio.Lock(), asyncio.Lock()
         self._resealed: tuple[int, float] = (0, 0.0)
         """The ModifyIndex of the state that the last pass was for, and its time."""
@@ -156,7 +157,8 @@ class ClusterKeys:
             data = self.ring.keys[state.active] + self.ring.to_bytes()
             keys = split_keys(data)
             escrow = b"".join(Encryption(state.recovery_key).encrypt(keys.values()))
-            state = replace(state, escrow=escrow, escrowed=tuple(keys))
+            join_key = b"".join(Encryption(state.recovery_key).encrypt([self._join_key])) if self._join_key else b""
+            state = replace(state, escrow=escrow, escrowed=tuple(keys), join_key_escrow=join_key)
         if not (await self._apply(SetKeyState(state, state.modify_index))).unwrap():
             raise Refused("the cluster's keys were changed concurrently: try again", reason=CONFLICT, http_status=409)
 

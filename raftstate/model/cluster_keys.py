@@ -36,6 +36,8 @@ class KeyState(Row, frozen=True):
     """The IDs of the keys or certificates that this step replaces."""
     exposed_index: int = 0
     """Secrets created up to this index may be in a snapshot that ``encrypt`` opens."""
+    join_key_escrow: bytes = b""
+    """The servers' ``join.key``, if they have one, encrypted to `recovery_key`."""
 
 
 def query_secret_name(id: str) -> str:

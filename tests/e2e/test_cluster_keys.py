@@ -16,6 +16,7 @@ from node.access.tokens import hash_secret
 from node.ca.key_ring import KeyRing, key_id
 from node.errors import PkiError, Refused
 from node.federation.wan_join import shared_key
+from node.host.files import write_private
 from node.protocol.declarations import call_operator
 from node.protocol.operator_rpcs import JoinWan
 from node.rpc.join import join
@@ -227,3 +228,18 @@ async def test_secure_keeps_existing_links(tmp_path: Path, monkeypatch: pytest.M
         await fed.heal()
         await fed["dc1"].put("/v1/kv/key?dc=dc2", b"value")
         assert await server.federation._joins._join_all([other.node.rpc_endpoint]) == (False, ""), "no warning"
+
+
+async def test_a_backup_has_the_join_key_that_protects_its_node_ca(tmp_path: Path) -> None:
+    recovery, backup, extracted = tmp_path / "recovery.key", tmp_path / "backup.snap", TlsFiles(tmp_path / "new")
+    async with federation(tmp_path, datacenters=0) as fed:
+        dc = fed.add("dc1")
+        files = TlsFiles(dc.config.tls_dir)
+        write_private(files.join_key, b"j" * 32)
+        await dc.start()
+        await dc.put("/v1/operator/join-token", {})  # the servers share the node CA
+        assert await lictor(dc, "operator keys recovery-file", recovery) == 0
+        assert await lictor(dc, "snapshot save", backup) == 0
+    assert main(["snapshot", "keys", f"-recovery-file={recovery}", f"-dir={extracted.directory}", str(backup)]) == 0
+    for name in ("join.key", "cluster.key", "ca.pem", "ca-key.pem"):
+        assert (extracted.directory / name).read_bytes() == (files.directory / name).read_bytes()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import http.client
 import json
+import shutil
 import signal
 import subprocess
 import sys
@@ -262,3 +263,9 @@ def test_a_released_cluster_is_secured_under_load(tmp_path: Path, capsys: pytest
         holds(lambda: hosts.api("s1").get("/v1/operator/keys").json()["SecureStep"] == DONE)
         check_secured()
         holds(lambda: call(upstream))
+
+        hosts.stop("s3", signal.SIGKILL)
+        shutil.rmtree(tmp_path / "s3")
+        hosts.start("s3", CURRENT)
+        holds(lambda: "`encrypt` admits no servers" in (tmp_path / "s3.log").read_text())
+        assert not TlsFiles(tmp_path / "s3" / "tls").cluster_key.exists(), "it has not derived the keys again"

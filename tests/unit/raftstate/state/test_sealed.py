@@ -16,7 +16,12 @@ from raftstate.state.machine import StateMachine
 from raftstate.state.sealed import SEALED_FIELDS, sealed_values
 from tests.support.state_log import Log
 
-NOT_SEALED = {("cluster-keys", "recovery_key"), ("cluster-keys", "escrow"), ("requests", "fingerprint")}
+NOT_SEALED = {
+    ("cluster-keys", "recovery_key"),
+    ("cluster-keys", "escrow"),
+    ("cluster-keys", "join_key_escrow"),
+    ("requests", "fingerprint"),
+}
 """The binary fields that hold no ciphertext of the cluster key."""
 
 
