@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import logging
 import time
 from collections import deque
@@ -65,6 +66,7 @@ class MeshReports:
         self._calls_queued = asyncio.Event()
         self._tasks = Tasks("probes")
         self._since = time.time()
+        self._sequence = itertools.count(1)
         self._extra_report: asyncio.Task[None] | None = None
         self._watched = False
         self.access_defaults: AccessDefaults | None = None
@@ -156,6 +158,7 @@ class MeshReports:
             egress,
             self.access_defaults,
             token_users=tuple(self.token_users()),
+            sequence=next(self._sequence),
         )
 
     def _sidecars(self) -> list[SidecarState]:

@@ -81,6 +81,9 @@ class PairTraffic(_Row, frozen=True):
     failure_reason: str = ""
     """Its reason code; empty if the proxy runs a release before 0.4.0."""
     refusal_cause: RefusalCause = NO_CAUSE
+    backlog: tuple[int, int, int] | None = None
+    """The calls, errors and refusals in the totals that were reported too late to tell when they happened, such as
+    those from before the agent's start. None from agents of releases up to 0.4.0."""
 
 
 class RouteTraffic(_Row, frozen=True):
@@ -174,6 +177,8 @@ class AgentTraffic(_Row, frozen=True):
     """None from agents of older releases."""
     token_users: tuple[TokenUser, ...] | None = None
     """None from agents of older releases."""
+    sequence: int = 0
+    """Numbers the agent's reports from 1, whichever server gets them; 0 from agents of older releases."""
 
 
 class AgentProbeRequest(_Row, frozen=True):

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from node.protocol.reports import AgentTraffic
+from node.traffic.ledger import REPORT_GAP_S_MAX
 from node.traffic.merge import quantile_ms, time_text
 from raftstate.model.traffic import LATENCY_BOUNDS_S
 from raftstate.model.wire import Wire
@@ -20,8 +21,6 @@ STEP_S = 30
 STEPS = 120
 SERVICES_MAX = 5000
 """The maximum number of services with traffic in the last hour that one server records. Each uses 9 KB."""
-SPREAD_S_MAX = 20.0
-"""The longest time between two reports of a proxy. New calls are spread over at most this period."""
 DELAY_S_MAX = 35.0
 """The longest delay until a call is reported to the server."""
 PARTIAL_STEP_S_MIN = 3.0
@@ -71,6 +70,16 @@ class _Totals(NamedTuple):
     counts: tuple[int, int, int]
     latency: tuple[int, ...]
     changed_at: float
+    rates: tuple[float, float, float] | None = None
+    """The current rates, if the counts may include calls from long before the row was first reported."""
+
+    def increase(self, before: _Totals | None) -> Sequence[float]:
+        """Return the counts since the previous report, in which the row was ``before``."""
+        if before is not None:
+            return [max(0, new - old) for new, old in zip(self.counts, before.counts, strict=True)]
+        if self.rates is None:
+            return self.counts
+        return [min(count, rate * REPORT_GAP_S_MAX) for count, rate in zip(self.counts, self.rates, strict=True)]
 
 
 @dataclass(slots=True)
@@ -107,16 +116,18 @@ class History:
         self._swept_step = 0
 
     def record(self, previous: AgentTraffic, report: AgentTraffic, now: float) -> None:
-        """Record the calls between two consecutive reports of an agent."""
+        """Record the calls between two reports of an agent, unless another server may have recorded some of them."""
         self._sweep(int(now // STEP_S))
+        expected = previous.sequence + 1 if previous.since == report.since else 1
+        if report.sequence not in (0, expected):
+            return
         known = dict(_totals(previous)) if previous.since == report.since else {}  # else the agent has restarted
         for key, totals in _totals(report):
-            before = known.get(key) or _Totals("", (0, 0, 0), (), 0.0)
-            if totals.counts != before.counts:
-                increase = [max(0, new - old) for new, old in zip(totals.counts, before.counts, strict=True)]
+            before = known.get(key)
+            if any(increase := totals.increase(before)):
                 # Use the proxy's own times: its reports and the agent's have different periods.
                 end = min(max(totals.changed_at, now - DELAY_S_MAX), now)
-                span_s = min(max(totals.changed_at - before.changed_at, 1.0), SPREAD_S_MAX)
+                span_s = min(max(totals.changed_at - (before.changed_at if before else 0.0), 1.0), REPORT_GAP_S_MAX)
                 self._add(totals.service, [*increase, *_scaled(totals.latency, increase[0])], end - span_s, end)
 
     def _add(self, service: str, counts: Sequence[float], start: float, end: float) -> None:
@@ -144,15 +155,19 @@ class History:
 
 def _totals(report: AgentTraffic) -> Iterator[tuple[tuple[str, ...], _Totals]]:
     for pair in report.pairs:
-        counts, changed_at = (pair.calls, pair.errors, pair.refusals), max(pair.last_call, pair.last_refusal)
-        yield (pair.source, pair.destination), _Totals(pair.destination, counts, pair.latency, changed_at)
+        calls, errors, refusals = pair.backlog or (0, 0, 0)
+        counts = pair.calls - calls, pair.errors - errors, pair.refusals - refusals
+        rates = None if pair.backlog else (pair.calls_per_s, pair.errors_per_s, pair.refusals_per_s)
+        changed_at = max(pair.last_call, pair.last_refusal)
+        yield (pair.source, pair.destination), _Totals(pair.destination, counts, pair.latency, changed_at, rates)
     for proxy in report.sidecars:
         for row in proxy.routes:
-            totals = _Totals(proxy.service, (row.calls, row.errors, 0), row.latency, row.last_call)
+            rates = row.calls_per_s, row.errors_per_s, 0.0  # the rows of an unresponsive proxy are left out
+            totals = _Totals(proxy.service, (row.calls, row.errors, 0), row.latency, row.last_call, rates)
             yield (proxy.instance, row.listener, row.route), totals
 
 
-def _scaled(histogram: Sequence[int], calls: int) -> list[float]:
+def _scaled(histogram: Sequence[int], calls: float) -> list[float]:
     """Return a histogram of recent calls, scaled to a number of calls."""
     total = sum(histogram)
     return [count * calls / total for count in histogram] if total and len(histogram) == _WIDTH - _COUNTERS else []

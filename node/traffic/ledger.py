@@ -2,6 +2,9 @@
 
 Each pair of source and destination is kept for a week, even after its sidecar has stopped, so that intentions can be
 learned from observed traffic.
+
+A sidecar's counters cover its whole life. After a gap in its reports, such as the agent's restart, their increase is
+a *backlog*: it adds to the totals, but not to any figure that describes the present.
 """
 
 from __future__ import annotations
@@ -31,6 +34,8 @@ WINDOW_S = 10.0
 """The window over which rates and latencies are computed."""
 RECENT_PERIOD_S = 150.0
 """Recent calls are those in the current period of this length and in the previous one."""
+REPORT_GAP_S_MAX = 20.0
+"""The longest regular time between two reports of a proxy."""
 KEEP_S = 7 * 24 * 3600.0
 """How long a pair is remembered after its last call."""
 DISCONNECTED_SIDECARS_MAX = 1000
@@ -44,6 +49,8 @@ class _Part:
     counts: CallerCounts
     samples: deque[tuple[float, CallerCounts]] = field(default_factory=deque)
     """Timestamped counts within the window, plus one older sample."""
+    is_new: bool = False
+    """Whether all of its counts are from the last report interval."""
 
     def sample(self, now: float) -> None:
         samples = self.samples
@@ -74,7 +81,7 @@ class _Part:
         """Return the latency histogram for the window."""
         last = self.counts.latency
         if not last or len(self.samples) < 2:
-            return last
+            return last if self.is_new else ()
         first = self.samples[0][1].latency
         return tuple(b - a for a, b in zip(first, last, strict=True)) if first else last
 
@@ -83,8 +90,9 @@ class _Part:
 class _Sidecar:
     service: str
     since: float
-    live: bool = True
-    reported_at: float = 0.0
+    reported_at: float
+    """Before the first report, when its counters started."""
+    live: bool = False
     fails: bool = False
     """Whether the last report included failed or rejected calls."""
     parts: dict[tuple[str, str], _Part] = field(default_factory=dict)
@@ -134,6 +142,7 @@ class _Pair(msgspec.Struct):
     failed_by: str = ""
     failure_reason: str = ""
     refusal_cause: RefusalCause = NO_CAUSE
+    backlog: tuple[int, int, int] = (0, 0, 0)
 
     @property
     def last(self) -> float:
@@ -152,13 +161,18 @@ class Ledger:
         self._now = 0.0
         """When the last report arrived."""
 
-    def record(self, sidecar_id: str, service: str, report: SidecarTraffic, now: float) -> bool:
-        """Record a report from a sidecar of ``service``. Return whether calls have started to fail or be rejected."""
+    def record(
+        self, sidecar_id: str, service: str, report: SidecarTraffic, now: float, uptime_s: float = 0.0
+    ) -> bool:
+        """Record a report from a sidecar of ``service``. Return whether calls have started to fail or be rejected.
+
+        ``uptime_s``: how long ago its counters started.
+        """
         self._now = now
         sidecar = self._sidecars.get(sidecar_id)
         if sidecar is None or sidecar.since != report.since or sidecar.service != service:
-            sidecar = self._sidecars[sidecar_id] = _Sidecar(service, report.since)
-        sidecar.live = True
+            sidecar = self._sidecars[sidecar_id] = _Sidecar(service, report.since, now - uptime_s)
+        gap_s = now - sidecar.reported_at
         failures = 0
         for counts in (*report.callers[:CALLERS_MAX], *report.refused[:CALLERS_MAX]):
             if len(counts.latency) not in (0, len(LATENCY_BOUNDS_S) + 1):
@@ -168,20 +182,21 @@ class Ledger:
             before = part.counts if part is not None else _NO_COUNTS
             if part is None:
                 part = sidecar.parts[key] = _Part(counts)
-                if sidecar.reported_at:  # this is a new caller
+                if sidecar.live:  # this is a new caller
                     part.samples.append((sidecar.reported_at, CallerCounts(counts.source)))
-            part.counts = counts
-            self._add(key, counts, before)
+            part.counts, part.is_new = counts, before is _NO_COUNTS and gap_s <= REPORT_GAP_S_MAX
+            self._add(key, counts, before, gap_s)
             failures += sum(
                 getattr(counts, name) - getattr(before, name) for name in ("errors", "refusals", "audited")
             )
         for part in sidecar.parts.values():
             part.sample(now)
-        sidecar.reported_at = now
+        sidecar.live, sidecar.reported_at = True, now
         failed_before, sidecar.fails = sidecar.fails, failures > 0
         return sidecar.fails and not failed_before
 
-    def _add(self, key: tuple[str, str], counts: CallerCounts, before: CallerCounts) -> None:
+    def _add(self, key: tuple[str, str], counts: CallerCounts, before: CallerCounts, gap_s: float) -> None:
+        """Add the increase of a caller's counts in the last ``gap_s`` seconds."""
         pair = self._pairs.get(key)
         if pair is None:
             if len(self._pairs) >= PAIRS_MAX:
@@ -189,13 +204,17 @@ class Ledger:
             pair = self._pairs[key] = _Pair()
         pair.protocol = counts.protocol if counts.calls or not pair.calls else pair.protocol
         calls, errors = max(0, counts.calls - before.calls), max(0, counts.errors - before.errors)
+        refusals = max(0, counts.refusals - before.refusals)
         pair.calls += calls
         pair.errors += errors
-        pair.recent.add(calls, errors, self._now)
+        pair.refusals += refusals
+        if gap_s <= RECENT_PERIOD_S:
+            pair.recent.add(calls, errors, self._now)
+        if gap_s > REPORT_GAP_S_MAX:
+            pair.backlog = pair.backlog[0] + calls, pair.backlog[1] + errors, pair.backlog[2] + refusals
         if counts.last_error > pair.last_error:
             pair.last_error, pair.failed_by = counts.last_error, counts.failed_by
             pair.failure_reason = counts.failure_reason
-        pair.refusals += max(0, counts.refusals - before.refusals)
         pair.last_call = max(pair.last_call, counts.last_call)
         if counts.last_refusal > pair.last_refusal:
             pair.last_refusal, pair.refused_by = counts.last_refusal, counts.refused_by
@@ -214,8 +233,9 @@ class Ledger:
     def end(self, sidecar_id: str) -> None:
         """Record that a sidecar's stream has ended. It may reconnect with the same counters."""
         if (sidecar := self._sidecars.get(sidecar_id)) is not None:
-            sidecar.live, sidecar.reported_at = False, 0.0
+            sidecar.live = False
             for part in sidecar.parts.values():
+                part.is_new = False
                 part.samples.clear()
         disconnected_ids = [id for id, item in self._sidecars.items() if not item.live]
         for id in disconnected_ids[: max(0, len(disconnected_ids) - DISCONNECTED_SIDECARS_MAX)]:

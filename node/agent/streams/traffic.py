@@ -71,7 +71,8 @@ class TrafficReports:
         sidecar.routes.record([item for item in counts if item.listener != BY_DESTINATION], *times)
         sidecar.outbound.record([item for item in counts if item.listener == BY_DESTINATION], *times)
         self._egress.record(sidecar.id, sidecar.service, ack.traffic.since, ack.traffic.egress)
-        if self.ledger.record(sidecar.id, sidecar.service, ack.traffic, sidecar.acked_at):
+        uptime_s = time.time() - ack.traffic.since
+        if self.ledger.record(sidecar.id, sidecar.service, ack.traffic, sidecar.acked_at, uptime_s):
             self.on_failure()
         if ack.traffic.counts_admitted:
             self._complete.add(sidecar.id)

@@ -17,9 +17,8 @@ FAST = (0, 0, 0, 7, *[0] * 11)
 
 
 def report(calls: int, at: float, service: str = "api", since: float = 0.0) -> AgentTraffic:
-    return AgentTraffic(
-        (PairTraffic("web", service, calls=calls, errors=calls // 10, latency=FAST, last_call=at),), since=since
-    )
+    pair = PairTraffic("web", service, calls=calls, errors=calls // 10, latency=FAST, last_call=at, backlog=(0, 0, 0))
+    return AgentTraffic((pair,), since=since)
 
 
 def steady(seconds: int, start: float = START) -> History:
@@ -67,7 +66,9 @@ def test_a_restarted_agent_counts_from_zero() -> None:
 
 
 def test_a_gateway_has_the_requests_of_all_its_routes() -> None:
-    routes = tuple(RouteTraffic("web", name, calls=30, last_call=START + 30) for name in ("shop", ""))
+    routes = tuple(
+        RouteTraffic("web", name, calls=30, calls_per_s=2.0, last_call=START + 30) for name in ("shop", "")
+    )
     record = History(START)
     record.record(
         AgentTraffic(), AgentTraffic(sidecars=(SidecarState("edge", "edge", True, routes=routes),)), START + 30
