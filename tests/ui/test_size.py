@@ -40,10 +40,13 @@ async def test_five_thousand_services_are_usable_within_a_second(empty: Node, pa
         node = CatalogNode(f"client-{n % 50}", address=f"10.0.1.{n % 50}")
         row = ServiceInstance(node.node, f"service-{n}-1", service=f"service-{n}", port=8000, tags=("v1",))
         (await empty.backend.apply(CatalogRegister(node, row))).unwrap()
+    pairs = [meshes.pair(f"service-{n}", f"service-{(7 * n + 1) % SERVICES}", 2.0, 9.0) for n in range(SERVICES)]
+    backend_of(empty).traffic = meshes.traffic(pairs)
     worked_s = await stopwatch(page)
     rows = page.get_by_role("table", name="Services").get_by_role("link")
     await page.goto("/ui/services")
     await expect(rows.first).to_have_text("service-0")
+    await expect(page.get_by_role("row").nth(1)).to_contain_text("9 ms")
     loaded_s = await worked_s()
     await page.get_by_role("searchbox").fill("service-4999")
     await expect(rows).to_have_count(1)

@@ -11,10 +11,10 @@ const GROUP_PREFIX = "group:";
 const SEPARATOR = /[-_.:/]/;
 const WORDS_MAX = 6;
 
-/** Return the edges to draw: rejected calls, those of the selected node, then those with the most calls. */
+/** Return the edges to draw: rejected and failing calls, those of the selected node, then those with the most calls. */
 export function busiest(edges, selected) {
   if (edges.length <= LINES_MAX) return edges;
-  const rank = (edge) => (edge.figures.refused || [edge.id, edge.from, edge.to].includes(selected) ? Infinity : edge.figures.totalCalls);
+  const rank = (edge) => (edge.figures.refused || edge.tone === "bad" || [edge.id, edge.from, edge.to].includes(selected) ? Infinity : edge.figures.totalCalls);
   const ranks = new Map(edges.map((edge) => [edge, rank(edge)]));
   const sorted = [...edges].sort((a, b) => (ranks.get(a) === ranks.get(b) ? (a.id < b.id ? -1 : 1) : ranks.get(b) - ranks.get(a)));
   return sorted.filter((edge, n) => n < LINES_MAX || ranks.get(edge) === Infinity);

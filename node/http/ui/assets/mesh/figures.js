@@ -1,7 +1,9 @@
 // Statistics for one or more pairs of services, and the colour that represents them.
 import { ms, rate, share } from "../parts/format.js";
+import { isGateway } from "../parts/kinds.js";
 
 const ERRORS_WARN = 0.01;
+const ERRORS_FAIL = 0.2;
 const RECENT_MS = 15 * 60 * 1000;
 const REPORT_DELAY_MS = 15000;
 
@@ -28,6 +30,26 @@ export function total(pairs) {
     audited: pairs.some(isAudited),
   };
 }
+
+/** Return the statistics of the calls that each service receives, and that each gateway forwards, as `lictor top` does. */
+export function totalsByService(traffic) {
+  const received = Map.groupBy(traffic?.Pairs ?? [], (pair) => pair.Destination);
+  const sent = Map.groupBy(traffic?.Pairs ?? [], (pair) => pair.Source);
+  for (const { Service, Kind, Outside = [] } of traffic?.Sidecars ?? []) {
+    if (!isGateway(Kind)) continue;
+    const forwarded = [sent.get(Service), received.get(Service), ...Outside.map((one) => received.get(one.Service))];
+    received.set(Service, [...new Set(forwarded.flatMap((pairs) => pairs ?? []))]);
+  }
+  return new Map([...received].map(([name, pairs]) => [name, total(pairs)]));
+}
+
+/** Return the health that the error rate alone implies: critical, warning, or undefined. Denied calls do not count. */
+export const errorStatus = (figures) => (figures?.failureShare >= ERRORS_FAIL ? "critical" : figures?.failureShare >= ERRORS_WARN ? "warning" : undefined);
+
+export const ERROR_LABELS = { critical: "Calls failing", warning: "Some calls failing" };
+
+/** Format a latency with at most two significant digits below 100 ms. */
+export const shortMs = (value) => ms(value >= 10 ? Math.round(value) : value);
 
 /** Whether a pair's calls are rejected because they reach no instance, rather than by policy. */
 const isUndelivered = (pair) => pair.RefusalsPerSecond > 0 && pair.RefusedBy.Reason === "unavailable";
@@ -64,10 +86,10 @@ export const isBlocked = (pair) => isRejected(pair) && !(pair.RefusalsPerSecond 
 export const isAudited = (pair) =>
   Date.now() - new Date(pair.LastAudited || 0) < RECENT_MS && new Date(pair.LastCall) - new Date(pair.LastAudited) < REPORT_DELAY_MS;
 
-/** Return the tone: bad if all calls are rejected, warn for some rejections, errors and audited calls, otherwise live, or still if idle. */
-export function tone({ blocked, refused, audited, errorShare, calls, active }) {
-  if (blocked) return "bad";
-  if (refused || audited || errorShare >= ERRORS_WARN) return "warn";
+/** Return the tone: bad if all calls are rejected or many fail, warn for some rejections, errors and audited calls, otherwise live, or still if idle. */
+export function tone({ blocked, refused, audited, failureShare, calls, active }) {
+  if (blocked || failureShare >= ERRORS_FAIL) return "bad";
+  if (refused || audited || failureShare >= ERRORS_WARN) return "warn";
   return calls || active ? "live" : "still";
 }
 

@@ -5,8 +5,9 @@
 // stop: the arrow keys move between cards, and Enter selects one.
 import { fill, h, s, set } from "../dom.js";
 import { icon } from "../parts/icon.js";
-import { rate } from "../parts/format.js";
+import { rate, share } from "../parts/format.js";
 import { EXTERNAL, isGateway, KIND_NAMES } from "../parts/kinds.js";
+import { errorStatus, shortMs } from "./figures.js";
 import { fit } from "./fit.js";
 import { arrange, LARGE, NARROW, NARROW_VERTICAL, SMALL } from "./layout.js";
 import { line } from "./line.js";
@@ -14,7 +15,7 @@ import { isGroup } from "./compose.js";
 
 const PHONE = matchMedia("(max-width: 46rem)");
 const TRANSPOSE = "matrix(0 1 1 0 0 0)";
-const [LABEL_WIDTH, LABEL_HEIGHT] = [54, 13];
+const [LABEL_WIDTH, LABEL_LINE_HEIGHT] = [96, 13];
 /** Cards become small when their number exceeds the second value, and large again when it falls to the first. */
 const SMALL_FROM = [20, 26];
 const ZOOM_MIN = 0.15;
@@ -30,6 +31,14 @@ const MARKS = {
 
 const margin = (card) => (card.narrow ? 12 : 28);
 const cardSize = ({ width, height, vertical }) => (vertical ? { width: height, height: width } : { width, height });
+
+/** Return the lines of an edge's label: its rate, p99 latency and error rate. */
+function labelOf({ blocked, calls, p99, failureShare }, card) {
+  if (blocked || !calls) return blocked ? ["rejected"] : [];
+  const volume = [`${rate(calls)}/s`, p99 > 0 && shortMs(p99)].filter(Boolean);
+  const errors = failureShare ? [share(failureShare), "errors"] : [];
+  return (card === LARGE ? [volume.join(", "), errors.join(" ")] : [...volume, ...errors]).filter(Boolean);
+}
 
 /** Return a layout's bounds on the screen, including the margin. */
 function bounds({ width, top, bottom }, card) {
@@ -117,7 +126,7 @@ export function graph({ select, signal }) {
       size = bounds(layout, card);
       fitToWidth();
     }
-    const labelled = card === LARGE ? edgesWithLabels(links, layout.lines) : new Set();
+    const labelled = edgesWithLabels(card === LARGE ? links : links.filter(({ figures }) => errorStatus(figures) && !card.narrow), layout.lines);
     const hasProblems = [...items, ...links].some((one) => ["bad", "warn"].includes(one.tone));
     svg.setAttribute("class", `${card === SMALL ? "dense" : ""} ${card.narrow ? "narrow" : ""} ${hasProblems ? "has-problems" : ""}`);
     reconcile(edges, links, lines, createEdge, (item, edge) => drawEdge(item, edge, layout.lines.get(edge.id) ?? [], labelled.has(edge.id)));
@@ -229,17 +238,18 @@ export function graph({ select, signal }) {
     setText(item.kind, !node.kind ? "" : card.narrow ? (isGateway(node.kind) ? "Gateway" : "External") : KIND_NAMES[node.kind]);
   }
 
-  /** Return the edges whose labels do not overlap a busier edge's label. The others show theirs on hover. */
+  /** Return the edges whose labels do not overlap that of a worse or busier edge. The others show theirs on hover. */
   function edgesWithLabels(links, lines) {
     const occupied = [];
-    const rank = ({ figures }) => (figures.refused ? Infinity : figures.calls);
+    const severity = (edge) => ["warn", "bad"].indexOf(edge.tone);
     const reserveLabel = (edge) => {
       const [x, y] = line(positions.get(edge.from), positions.get(edge.to), lines.get(edge.id) ?? [], card).middle;
-      if (occupied.some((one) => Math.abs(one[0] - x) < LABEL_WIDTH && Math.abs(one[1] - y) < LABEL_HEIGHT)) return false;
-      occupied.push([x, y]);
+      const height = labelOf(edge.figures, card).length * LABEL_LINE_HEIGHT;
+      if (occupied.some((one) => Math.abs(one.x - x) < LABEL_WIDTH && Math.abs(one.y - y) < (one.height + height) / 2)) return false;
+      occupied.push({ x, y, height });
       return true;
     };
-    return new Set([...links].sort((a, b) => (rank(a) === rank(b) ? 0 : rank(b) - rank(a))).filter(reserveLabel).map((edge) => edge.id));
+    return new Set([...links].sort((a, b) => severity(b) - severity(a) || b.figures.calls - a.figures.calls).filter(reserveLabel).map((edge) => edge.id));
   }
 
   function createEdge({ id, from, to }) {
@@ -265,8 +275,10 @@ export function graph({ select, signal }) {
     item.flow.style.setProperty("--pace", `${figures.calls > 100 ? 0.7 : figures.calls > 5 ? 1.2 : 2.2}s`);
     const [x, y, direction] = end;
     set(item.tip, { d: figures.blocked ? `M${x - 7 * direction} ${y - 8}v16` : `M${x - 7 * direction} ${y - 4.5}L${x} ${y}L${x - 7 * direction} ${y + 4.5}` });
-    set(item.label, card.vertical ? { x: middle[1], y: middle[0] + 4, transform: TRANSPOSE } : { x: middle[0], y: middle[1] + 4 });
-    setText(item.label, figures.blocked ? "rejected" : figures.calls ? `${rate(figures.calls)}/s` : "");
+    const [left, top] = card.vertical ? middle.toReversed() : middle;
+    const label = labelOf(figures, card);
+    set(item.label, { transform: card.vertical ? TRANSPOSE : null });
+    fill(item.label, label.map((text, n) => s("tspan", { x: left, y: top + 4 + (n - (label.length - 1) / 2) * LABEL_LINE_HEIGHT }, text)));
   }
 
   function onClick(event) {

@@ -10,7 +10,7 @@
  * Sizes of cards and gaps. `lane` is the height of a line that crosses a column. `packed`: stack cards without gaps,
  * instead of aligning them with their callees.
  */
-export const LARGE = { width: 172, height: 58, gapX: 100, gapY: 22, lane: 26 };
+export const LARGE = { width: 172, height: 58, gapX: 124, gapY: 22, lane: 26 };
 export const SMALL = { width: 142, height: 30, gapX: 70, gapY: 10, lane: 12, packed: true };
 /** For phones. `vertical`: the drawing is transposed, so that columns become rows and `width` is a card's height. */
 export const NARROW = { width: 112, height: 42, gapX: 48, gapY: 12, lane: 10, packed: true, narrow: true };

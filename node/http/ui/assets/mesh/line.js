@@ -37,6 +37,6 @@ export function line(from, to, lanes, { width, gapX } = LARGE) {
   return {
     d: `M${x0} ${y0}${parts.join("")}`,
     end: [...points.at(-1), direction],
-    middle: [x0 + (x1 - x0) * 0.4, y0 + (y1 - y0) * 0.31],
+    middle: [x0 + (x1 - x0) * 0.43, y0 + (y1 - y0) * 0.31],
   };
 }

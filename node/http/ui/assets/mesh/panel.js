@@ -42,7 +42,7 @@ export function pairPanel(pair, samples) {
       refused && figure("Rejected", `${rate(figures.refusals)}/s`, "bad"),
       (figures.calls > 0 || !refused) && [
         figure("Calls", `${rate(figures.calls)}/s`),
-        figure("Errors", formatErrorRate(figures), tone({ ...figures, errorShare: figures.failureShare, blocked: false, refused: false, audited: false })),
+        figure("Errors", formatErrorRate(figures), tone({ ...figures, blocked: false, refused: false, audited: false })),
         figures.p99 > 0 && [figure("p50", ms(figures.p50)), figure("p99", ms(figures.p99))],
         figure("Active", count(pair.Active)),
       ],

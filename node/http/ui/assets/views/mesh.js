@@ -4,7 +4,7 @@ import { inDatacenter } from "../datacenters/selected.js";
 import { fill, h, uid } from "../dom.js";
 import { busiest, compose, isGroup } from "../mesh/compose.js";
 import { cards } from "../mesh/cards.js";
-import { formatErrorRate, isAudited, isRejected, recordDeniedPairs, describeFigures, tone, total, unreportedServices } from "../mesh/figures.js";
+import { errorStatus, formatErrorRate, isAudited, isRejected, recordDeniedPairs, describeFigures, shortMs, tone, total, totalsByService, unreportedServices } from "../mesh/figures.js";
 import { graph } from "../mesh/graph.js";
 import { idleLists } from "../mesh/idle.js";
 import { edgePanel, nodePanel, pairName, pairPanel } from "../mesh/panel.js";
@@ -37,6 +37,7 @@ export async function show(page) {
   const totals = h("dl", { class: "figures wide-figures" });
   const breadcrumbs = h("p", { class: "crumbs" });
   const truncationNote = h("p", { class: "crumbs faint" });
+  const legend = h("p", { class: "legend faint" }, "Lines show calls per second, p99 latency, and errors if there are any.");
   const idle = idleLists();
   const leaving = egressTable();
   const names = h("datalist", { id: uid("names") });
@@ -63,7 +64,7 @@ export async function show(page) {
     open: (row) => () => select(`${row.Source}\n${row.Destination}`),
     filters: [["Rejected", isRejected], ["With errors", (row) => row.ErrorsPerSecond > 0], ["By audit mode", isAudited]],
   });
-  const drawing = h("div", { class: "card stage" }, breadcrumbs, truncationNote, graphView.element, idle.elements);
+  const drawing = h("div", { class: "card stage" }, breadcrumbs, truncationNote, graphView.element, legend, idle.elements);
   const content = h("div", { class: "mesh", data: { room: "" }, onkeydown: (event) => event.key === "Escape" && state.selected && dismiss() }, h("div", { class: "column" }, drawing, pairs.element, leaving.element), panel);
   page.title("Mesh", h("div", { class: "search" }, icon("search"), search, names), h("div", { class: "choice", role: "group", "aria-label": "Show as" }, modes));
 
@@ -116,7 +117,7 @@ export async function show(page) {
       return fill(page.root, alerts, access.cut ? empty("No services yet") : start());
     }
     if (!content.isConnected) fill(page.root, totals, alerts, content);
-    shown = { ...compose(all, traffic.Pairs, state.focus), all, unreported: unreportedServices(traffic) };
+    shown = { ...compose(all, traffic.Pairs, state.focus), all, unreported: unreportedServices(traffic), served: totalsByService(traffic) };
     shown.nodes = shown.nodes.map(describeNode);
     shown.edges = shown.edges.map((edge) => {
       const figures = total(edge.pairs);
@@ -126,7 +127,7 @@ export async function show(page) {
     const drawn = busiest(shown.edges, state.selected);
     if (names.childElementCount !== all.length) fill(names, all.map((name) => h("option", { value: name })));
     drawing.hidden = state.list;
-    graphView.element.hidden = !shown.nodes.length;
+    graphView.element.hidden = legend.hidden = !shown.nodes.length;
     pairs.element.hidden = !state.list;
     if (state.list) pairs.update(traffic.Pairs.map((pair) => ({ ...pair, kinds: [kinds.get(pair.Source), kinds.get(pair.Destination)] })));
     else graphView.update({ nodes: shown.nodes, edges: drawn, all: shown.edges }, { selected: state.selected, found: found() });
@@ -146,7 +147,8 @@ export async function show(page) {
     const group = isGroup(node.id);
     const level = Math.min(...problems.filter((one) => members.has(one.Service)).map((one) => one.Level));
     // Calls reveal more than checks: an app without a check may be down.
-    const status = worst([...node.members.map((name) => services.get(name) ?? "none"), { 0: "critical", 2: "warning" }[level] ?? "none"]);
+    const byErrors = worst(node.members.map((name) => errorStatus(shown.served.get(name))));
+    const status = worst([...node.members.map((name) => services.get(name)), byErrors, { 0: "critical", 2: "warning" }[level]]);
     const name = group ? node.name || "others" : node.name;
     const size = group ? plural(node.members.length, "service") : "";
     const kind = group ? undefined : kinds.get(node.name);
@@ -154,11 +156,11 @@ export async function show(page) {
     const unreported = node.members.some((member) => shown.unreported.has(member));
     const isUnknown = unreported && !served.calls;
     const rateText = isUnknown && !sent.calls ? "not reported" : inbound.length && !isUnknown ? `${rate(served.calls)}/s` : outbound.length ? calling : "no calls";
-    const line = group ? `${size}, ${rateText}` : served.p99 ? `${rateText}, p99 ${ms(served.p99 >= 10 ? Math.round(served.p99) : served.p99)}` : rateText;
+    const line = group ? `${size}, ${rateText}` : served.p99 ? `${rateText}, p99 ${shortMs(served.p99)}` : rateText;
     return {
       ...node, status, line, kind, unreported, title: name,
       shortLine: size || rateText.replace("makes ", ""),
-      tone: level === 0 ? "bad" : level < 3 ? "warn" : tone({ ...served, blocked: false, refused: false, audited: false, calls: 0, active: 0 }),
+      tone: level === 0 || byErrors === "critical" ? "bad" : level < 3 || byErrors === "warning" ? "warn" : "still",
       ariaLabel: `${name}, ${kind ? `${KIND_NAMES[kind]}, ` : ""}${size || status}; ${isUnknown ? "incoming calls are not reported" : `serves ${describeFigures(served)}`}`,
     };
   }

@@ -4,8 +4,9 @@ import { go } from "../app.js";
 import { TRAFFIC_DENIED } from "../datacenters/selected.js";
 import { fill, h } from "../dom.js";
 import { allowButton } from "../mesh/allow.js";
+import { cards } from "../mesh/cards.js";
 import { chainPicture } from "../mesh/chain.js";
-import { COUNTED_BY_CALLERS, isRejected, NOT_REPORTED, tone, total, unreportedServices } from "../mesh/figures.js";
+import { COUNTED_BY_CALLERS, ERROR_LABELS, errorStatus, isRejected, NOT_REPORTED, tone, total, unreportedServices } from "../mesh/figures.js";
 import { badge, health, worst } from "../parts/badge.js";
 import { ago, ms, plural, rate, share, shellQuote } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
@@ -24,8 +25,11 @@ export async function show(page) {
   let isTrafficDenied = false;
   let kinds = new Map();
   let callsFail = false;
+  let problems = [];
+  let showsAll = false;
 
   const summary = h("p", { class: "summary" });
+  const findings = h("section", { class: "attention", "aria-label": "Needs attention", hidden: true });
   const instances = instanceTable(page, service, {
     empty: () => empty("No instance is registered", h("code", {}, `lictor services register -name ${shellQuote(service)} -port …`)),
   });
@@ -40,7 +44,7 @@ export async function show(page) {
   const chain = h("section", { class: "card" });
 
   page.title(service, h("a", { class: "button", href: `/ui/mesh?${new URLSearchParams({ focus: service, pick: service })}` }, icon("mesh"), "Show in the mesh"));
-  fill(page.root, summary, charts.element, instances.element, h("div", { class: "cards" }, callers, callees, rules), leaving.element, egress, ingress, chain, tap.element);
+  fill(page.root, summary, findings, charts.element, instances.element, h("div", { class: "cards" }, callers, callees, rules), leaving.element, egress, ingress, chain, tap.element);
 
   function draw() {
     const kind = kinds.get(service);
@@ -57,8 +61,16 @@ export async function show(page) {
     const state = rows.length ? worst(rows.flatMap((row) => row.Checks)) : "none";
     const broken = rows.filter((row) => row.sidecar && (row.sidecar.Trouble || !row.sidecar.Ready)).length;
     const instanceHealth = (rows.length > 0 || !kind) && health(state, rows.length ? `${healthy} of ${plural(rows.length, "instance")} healthy` : undefined);
-    fill(summary, kindLabel(kind), " ", instanceHealth, " ", callsFail && [health("critical", "Calls failing"), " "], broken > 0 && badge(`${plural(broken, "sidecar")} with errors`, "bad"));
+    const calls = callsFail ? "critical" : errorStatus(total(traffic?.Pairs.filter((pair) => pair.Destination === service) ?? []));
+    fill(summary, kindLabel(kind), " ", calls && [health(calls, ERROR_LABELS[calls]), " "], instanceHealth, " ", broken > 0 && badge(`${plural(broken, "sidecar")} with errors`, "bad"));
     instances.element.hidden = kind === EXTERNAL && !rows.length;
+  }
+
+  /** Show the findings about the service, and the causes of its failing calls. */
+  function drawFindings() {
+    const next = h("div", {}, cards(problems, { Pairs: [] }, null, { all: showsAll, showAll: () => ((showsAll = true), drawFindings()) }));
+    findings.hidden = !problems.length;
+    if (next.textContent !== findings.textContent) fill(findings, [...next.children]); // keeps the focus and selected text
   }
 
   function drawCalls() {
@@ -81,6 +93,8 @@ export async function show(page) {
   onStatus(({ Troubles }) => {
     callsFail = Troubles.some((one) => one.Level === 0 && one.Service === service && one.Callers?.length > 0);
     if (rows) drawHealth(kinds.get(service));
+    problems = Troubles.filter((one) => [one.Service, one.Source, ...one.Callers].includes(service));
+    drawFindings();
   }, page.signal);
   await Promise.all([
     instances.follow((...latest) => (([rows, traffic, isTrafficDenied] = latest), draw())),
