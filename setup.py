@@ -309,7 +309,7 @@ class Build(build_ext):
 
 def record_commit(root: Path) -> None:
     """Write the commit of the sources into the copy of the packages under ``root``, for ``lictor version``."""
-    installation = runpy.run_path(str(HERE / "node" / "installation.py"))
+    installation = runpy.run_path(str(HERE / "node" / "host" / "installation.py"))
     file = root / installation["COMMIT_FILE"]
     file.unlink(missing_ok=True)  # it may be a hard link to the source file
     file.write_text(installation["commit"]() + "\n")
