@@ -32,6 +32,7 @@ from cli.connection import (
 )
 from cli.errors import AgentDown, CliError, NoAgent, NoLeader, OutcomeUnknown, Rejected, UsageError
 from cli.flags import Args, Flag, duration
+from cli.host_defaults import agent_address
 from cli.output import note
 from node.consul_fallback import FORWARDED_HEADER
 from raftstate.backoff import Backoff
@@ -155,7 +156,7 @@ class Api:
         query = {mode: "" for mode in ("stale", "consistent") if args.boolean(mode)}
         if len(query) > 1:
             raise UsageError("-stale and -consistent are mutually exclusive; use only one")
-        address = setting(args, "http-addr") or DEFAULT_ADDRESS
+        address = setting(args, "http-addr") or agent_address() or DEFAULT_ADDRESS
         if wants_https() and not address.startswith("unix:"):
             address = AgentAddress.parse(address, https=True).url
         return cls(

@@ -17,6 +17,7 @@ from dataclasses import dataclass
 
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Flag, go_bool
+from cli.host_defaults import default_token_file
 from node.errors import PkiError
 from node.host.text_files import NotText, read_text
 from node.tls.pem_files import read_key_pair, trust_file
@@ -246,7 +247,7 @@ def resolve_token(args: Args) -> str:
         raise UsageError("-token and -token-file are mutually exclusive; use only one")
     if not args.given("token-file") and (token := setting(args, "token").strip()):
         return _validate_token(token, "the ACL token")
-    path = setting(args, "token-file")
+    path = _token_file(args)
     if not path:
         return ""
     try:
@@ -256,11 +257,17 @@ def resolve_token(args: Args) -> str:
     return _validate_token(token, f"the token in {path}") if token else ""
 
 
+def _token_file(args: Args) -> str:
+    if args.given("token"):  # an empty token is a request to be anonymous
+        return setting(args, "token-file")
+    return setting(args, "token-file") or default_token_file(setting(args, "http-addr"))
+
+
 def token_source(args: Args) -> str:
     """Return where :func:`resolve_token` finds the token, for error messages; empty if there is none."""
     if not args.given("token-file") and setting(args, "token").strip():
         return "-token" if args.text("token") else _variable(_VARIABLES["token"])[0]
-    path = setting(args, "token-file")
+    path = _token_file(args)
     return f"the file {path}" if path else ""
 
 

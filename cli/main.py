@@ -42,8 +42,9 @@ TRACEBACK = "LICTOR_TRACEBACK"
 """Set this variable to print the traceback of an unexpected error."""
 TOP_LEVEL_COMMANDS = {
     "demo": ("cli.demo.command", "Run a local demo: a cluster, two apps, denied calls and failover"),
+    "setup": ("cli.setup.command", "Start a new cluster with secure defaults, or join one"),
     "ui": ("cli.commands.ui", "Open the web UI"),
-    "services": ("cli.commands.services", "Register, deregister, list and inspect services"),
+    "services": ("cli.setup.services", "Add, register, deregister, list and inspect services"),
     "intentions": ("cli.commands.intentions", "Allow and deny calls between services"),
     "identity": ("cli.commands.identity", "Revoke and restore identities"),
     "config": ("cli.commands.config", "Manage configuration entries: routing, traffic splitting, failover"),
@@ -78,7 +79,8 @@ TOP_LEVEL_COMMANDS = {
     "logout": ("cli.commands.login", "Delete a token created by lictor login"),
     "ca": ("cli.commands.ca", "Show and rotate the mesh CA's root certificates"),
     "tls": ("cli.commands.tls", "Manage the node CA and node certificates"),
-    "join-token": ("cli.commands.join_token", "Create tokens that let new hosts join the cluster"),
+    "join-token": ("cli.commands.join_token", "Create, list and revoke the tokens that let hosts join"),
+    "expel": ("cli.commands.expel", "Lock a host out: revoke its certificates and ACL tokens"),
     "keygen": ("cli.commands.keygen", "Generate the cluster's shared secret"),
     "secure": ("cli.commands.secure", "Replace every key that derives from the encrypt key"),
     "operator": ("cli.commands.operator", "Manage the servers: Raft peers, leadership, autopilot, federation, keys"),
@@ -118,9 +120,9 @@ GROUPS = {
     ),
     "FILES": ("apply", "export", "import", "validate"),
     "KEYS, LOCKS, EVENTS": ("kv", "session", "lock", "watch", "event"),
-    "ACCESS": ("acl", "login", "logout", "join-token", "keygen", "secure", "ca", "tls"),
+    "ACCESS": ("acl", "login", "logout", "join-token", "expel", "keygen", "secure", "ca", "tls"),
     "SERVERS AND AGENTS": (
-        *("agent", "info", "reload", "maint", "monitor", "debug", "join", "leave", "force-leave", "rtt"),
+        *("setup", "agent", "info", "reload", "maint", "monitor", "debug", "join", "leave", "force-leave", "rtt"),
         *("operator", "upgrade", "snapshot"),
     ),
     "LOCAL TESTING": ("cluster", "chaos"),

@@ -106,7 +106,7 @@ def _reject_other_flags(args: Args, names: tuple[str, ...], reason: str) -> None
 
 def _join(args: Args, node: str) -> Path:
     """Join the cluster unless this host already has, and return the path of the resulting configuration."""
-    from node.rpc.join import join_cluster
+    from node.rpc.join import join_cluster, server_addresses
     from node.tls.join_tokens import parse_token
 
     directory = Path(args.text("data-dir", DEFAULT_DIR))
@@ -115,15 +115,14 @@ def _join(args: Args, node: str) -> Path:
             raise UsageError(f"lictor agent: this host has already joined; change its {given_flags[0]} in {file}")
         return file
     servers = args.texts("join")
-    host, colon, port = servers[0].rpartition(":") if len(servers) == 1 else ("", "", "")
-    if not colon or not port.isdigit():
-        raise UsageError(
-            "lictor agent: with -token-file, -join must be one server's HOST:PORT, such as 10.0.0.1:8300"
-        )
+    if not all(server.rpartition(":")[2].isdigit() for server in servers):
+        raise UsageError("lictor agent: with -token-file, -join must be a server's HOST:PORT, such as 10.0.0.1:8300")
     try:
         token = parse_token(read_text(args.text("token-file")))
+        if not (addresses := server_addresses((*servers, *token.servers))):
+            raise UsageError("lictor agent: this join token has no server addresses: add -join HOST:PORT")
         ports = {name.replace("-", "_"): args.number(name) for name in _PORTS if args.given(name)}
-        config_file = asyncio.run(join_cluster((host.strip("[]"), int(port)), token, node, directory, ports, note))
+        config_file = asyncio.run(join_cluster(addresses, token, node, directory, ports, note))
     except OSError as error:
         raise CliError(f"cannot join: {error}") from None
     note(f"Joined as {node}, a {token.role}. Its settings are in {config_file}")

@@ -14,7 +14,7 @@ from typing import Any
 
 import msgspec
 
-from node.access.commands import RunQuery, list_permissions, reads_tree, required_permissions
+from node.access.commands import RunQuery, list_permissions, reads_tree, required_permissions, stored_node
 from node.access.permissions import ANY, Permission, denial_message, first_missing
 from node.access.queries import query_spec
 from node.access.readable import visible_keys, visible_txn_outcome
@@ -74,7 +74,7 @@ class RpcAuthorizer:
             permissions = await _required_permissions(command, self._run_query)
         else:
             permissions = await _required_permissions(command, self._run_query_without_checks)
-            registered_names = _registered_names(await self._run_query("catalog.node", {"node": node}), command)
+            registered_names = _registered_names(await stored_node(self._run_query, node), command)
             permissions = [
                 permission
                 for permission in permissions
@@ -129,7 +129,7 @@ class RpcAuthorizer:
         """Authorize an operator RPC that declares a permission. Raises Refused (403)."""
         if not self.is_checked(token):
             return
-        existing = await self._run_query("catalog.node", {"node": node}) if need.unless_registered else None
+        existing = await stored_node(self._run_query, node) if need.unless_registered else None
         if not (existing and any(row["Service"] == need.name for row in existing["Services"].values())):
             await self._require(node, token, [Permission(need.resource, need.access, need.name)])
 

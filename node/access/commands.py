@@ -65,7 +65,7 @@ def config_permission(kind: str, name: str, access: int) -> Permission | None:
 
 
 async def _catalog_register(command: c.CatalogRegister, run_query: RunQuery) -> list[Permission]:
-    existing = await _stored_node(run_query, command.node.node)
+    existing = await stored_node(run_query, command.node.node)
     permissions = []
     if not (existing and (command.skip_node_update or _same_node(existing["Node"], command.node))):
         permissions.append(node_write(command.node.node))
@@ -138,22 +138,22 @@ async def _stored_check(node: str, check_id: str, run_query: RunQuery) -> Any:
     return next((row for row in rows if row["CheckID"] == check_id), None)
 
 
-async def _stored_node(run_query: RunQuery, node: str) -> Any:
+async def stored_node(run_query: RunQuery, node: str) -> Any:
     """Return a node with its services. The name must match exactly: reads ignore case, but writes do not."""
     result = await run_query("catalog.node", {"node": node})
     return result if result and result["Node"]["Node"] == node else None
 
 
 async def _register_service(command: c.RegisterService, run_query: RunQuery) -> list[Permission]:
-    return _service_permissions(command.service, await _stored_node(run_query, command.service.node))
+    return _service_permissions(command.service, await stored_node(run_query, command.service.node))
 
 
 async def _register_check(command: c.RegisterCheck, run_query: RunQuery) -> list[Permission]:
-    return await _checks_permissions((command.check,), await _stored_node(run_query, command.check.node), run_query)
+    return await _checks_permissions((command.check,), await stored_node(run_query, command.check.node), run_query)
 
 
 async def _deregister_service(command: c.DeregisterService, run_query: RunQuery) -> list[Permission]:
-    names = _stored_name(await _stored_node(run_query, command.node), command.service_id)
+    names = _stored_name(await stored_node(run_query, command.node), command.service_id)
     # The permission for the node suffices: its agent removes services that are no longer registered with it.
     node = node_write(command.node)
     return [Permission("service", WRITE, name, alternative=node, hidden_as=node) for name in names] or [node]
@@ -285,7 +285,7 @@ async def txn_permissions(op: c.TxnOp, run_query: RunQuery) -> list[Permission]:
             name = await run_query("catalog.node_name", {"id": op.node.id})
             return [Permission("node", access, name, hidden_as=by_id) if name else by_id]
         case c.TxnService():
-            existing = await _stored_node(run_query, op.service.node)
+            existing = await stored_node(run_query, op.service.node)
             if op.verb == "get":
                 names, node = _stored_name(existing, op.service.id), Permission("node", READ, op.service.node)
                 return [Permission("service", READ, name, hidden_as=node) for name in names] or [node]
@@ -306,7 +306,7 @@ async def txn_permissions(op: c.TxnOp, run_query: RunQuery) -> list[Permission]:
                 ]
             if op.verb in _DELETES:
                 return await _deregister_check(c.DeregisterCheck(op.check.node, op.check.check_id), run_query)
-            return await _checks_permissions((op.check,), await _stored_node(run_query, op.check.node), run_query)
+            return await _checks_permissions((op.check,), await stored_node(run_query, op.check.node), run_query)
 
 
 async def _batch(command: c.Batch, run_query: RunQuery) -> list[Permission]:

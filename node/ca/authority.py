@@ -22,7 +22,7 @@ from node.ca.policy import LeafRequest, authorize, clamp_ttl_s, parse_csr
 from node.ca.sealing import seal, unseal
 from node.ca.signing import Signer, create_root, cross_sign, new_key, rfc3339, sign_leaf
 from node.errors import NoLeader, Refused
-from node.host.x509 import LONG_SKEW, SKEW, key_pem
+from node.host.x509 import LONG_SKEW, SKEW, key_pem, new_serial
 from raftstate.chain.ingress import CONSUL_DOMAIN, INGRESS, certificate_hosts, ingress_names
 from raftstate.chain.kinds.api_gateway import API_GATEWAY
 from raftstate.clock import utc_now
@@ -222,7 +222,7 @@ class MeshCa:
 
     # -- leaves ----------------------------------------------------------------------------------------------------
 
-    def sign(self, csr_pem: str, *, service: str, instance: str, node: str) -> str:
+    def sign(self, csr_pem: str, *, service: str, instance: str, node: str, host_id: str = "") -> str:
         """Sign a leaf and return its PEM chain. While an older root is trusted, this includes the cross-signed root.
 
         Raises LeafRejected, NoLeader (no root yet).
@@ -242,9 +242,8 @@ class MeshCa:
         )
         if instance_row is not None and instance_row.kind in GATEWAYS:
             plan = replace(plan, hosts=self._hosts_of(service))
-        serial = x509.random_serial_number()
         now = utc_now()
-        leaf = sign_leaf(plan, signer, now=now, ttl_s=self.leaf_ttl_s(), serial=serial)
+        leaf = sign_leaf(plan, signer, now=now, ttl_s=self.leaf_ttl_s(), serial=new_serial(host_id))
         log.info("ca: signed a leaf for %s/%s on %s at %s", service, instance or "-", node, rfc3339(now))
         _SIGNED.labels().add()
         return leaf + self._intermediates(roots.roots)

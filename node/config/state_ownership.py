@@ -29,7 +29,9 @@ _LOCK_FILES = ("lock", "agent.pid")
 """The files left by a node that has never started."""
 _CONSUL_FILES = ("serf", "raft/raft.db", "raft/wal", "raft/peers.info")
 """Files that identify a Consul data directory."""
-_EXPECTED_FILES = frozenset({"lost+found", "cluster.toml", "servers.toml", "token", "tls", "data", "join.token"})
+_EXPECTED_FILES = frozenset(
+    {"lost+found", "cluster.toml", "servers.toml", "token", "tokens", "tls", "data", "join.token"}
+)
 
 
 class WrongState(NodeError):

@@ -49,6 +49,10 @@ class Joining:
     interval_s: float = 30.0
     attempts_max: int = 0
     """The maximum number of join attempts; 0 means no limit."""
+    token_file: str = ""
+    """The file with a join token, which takes the place of ``encrypt`` for this agent's own join."""
+    server_port: int = 8300
+    """The servers' RPC port, at which a join token is presented."""
 
 
 @dataclass(frozen=True)

@@ -39,11 +39,13 @@ def read_joining(parsed: ParsedConfig, host: Host, *, dev: bool, is_final: bool,
     if secret and not _is_key(secret):
         parsed.add_error("encrypt", "must be a key from `lictor keygen`: 32 bytes in base64, the same on all hosts")
     port = max(parsed.integer("ports.serf_lan", 8301), 0)
+    if (token_file := parsed.text("join_token_file")) and initial_servers:
+        parsed.add_error("join_token_file", "is for joining a running cluster: remove it, or bootstrap_expect")
     tls = _read_tls(parsed, host)
     auto_encrypt = parsed.boolean("auto_encrypt.allow_tls" if server else "auto_encrypt.tls")
     has_token = any(map(parsed.boolean, ("acl.tokens.agent", "acl.tokens.default", "acl.enable_token_persistence")))
     has_proof = bool(secret or (tls and (tls.cert_file or (auto_encrypt and has_token))))
-    may_join = has_proof or host.trusts_network
+    may_join = has_proof or host.trusts_network or bool(token_file)
     keyless = not may_join and local and port > 0 and (dev if server else all(map(is_loopback_target, addresses)))
     if keyless and not server:
         parsed.warnings.append("encrypt is not set, so this agent can join only a -dev server on this host")
@@ -71,6 +73,8 @@ def read_joining(parsed: ParsedConfig, host: Host, *, dev: bool, is_final: bool,
         bootstrap_expect=initial_servers,
         interval_s=parsed.seconds("retry_interval", "30s"),
         attempts_max=parsed.integer("retry_max"),
+        token_file=token_file,
+        server_port=parsed.integer("ports.server", 8300),
     )
 
 

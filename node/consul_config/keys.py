@@ -39,7 +39,7 @@ READ = """
     bind_addr:str client_addr:str advertise_addr:str advertise_addr_ipv4:str advertise_addr_ipv6:str
     addresses.dns:str addresses.http:str addresses.https:str addresses.grpc:str addresses.grpc_tls:str
     ports.dns:int ports.http:int ports.https:int ports.grpc:int ports.server:int ports.serf_lan:int
-    encrypt:str retry_join:list start_join:list retry_interval:duration retry_max:int
+    encrypt:str join_token_file:str retry_join:list start_join:list retry_interval:duration retry_max:int
     acl.enabled:bool acl.default_policy:str default_intention_policy:str acl.tokens.initial_management:str
     acl.tokens.default:str acl.tokens.agent:str acl.tokens.agent_recovery:str acl.tokens.replication:str
     acl.tokens.config_file_service_registration:str acl.tokens.dns:str acl.enable_token_persistence:bool

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import datetime
+import os
 
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+
+from raftstate.model.hosts import SERIAL_RANDOM_BYTES, serial_for
 
 SKEW = datetime.timedelta(minutes=5)
 """Certificates are backdated by this much, since the clocks of hosts differ."""
@@ -56,3 +59,8 @@ def certificate_builder(
         .add_extension(x509.BasicConstraints(ca=ca, path_length=path_length), critical=True)
         .add_extension(usage, critical=True)
     )
+
+
+def new_serial(host_id: str) -> int:
+    """Return a random serial number that contains a host's ID, if there is one."""
+    return serial_for(host_id, os.urandom(SERIAL_RANDOM_BYTES)) if host_id else x509.random_serial_number()

@@ -34,7 +34,7 @@ _AGENT_DATACENTER_ONLY = (
 """Prefixes of the writes that Consul 1.7 may apply in another datacenter than the one that the request names."""
 _LICTOR_ONLY = (
     "/v1/batch", "/v1/connect/revocations", "/v1/discovery/", "/v1/mesh", "/v1/operator/acme",
-    "/v1/operator/federation", "/v1/operator/join-token", "/v1/operator/node-ca",
+    "/v1/operator/federation", "/v1/operator/join-token", "/v1/operator/node-ca", "/v1/operator/expel/",
 )  # fmt: skip
 """Prefixes of the endpoints that Consul does not have."""
 

@@ -96,6 +96,8 @@ class SignRequest(_Body, frozen=True):
     instance: str = ""
     node: str = ""
     token: str | None = None
+    host_id: str = ""
+    """The host ID in that node's certificate. The server that receives the request sets it."""
 
 
 class OperatorRequest(_Body, frozen=True):
@@ -200,6 +202,8 @@ class JoinReply(_Body, frozen=True):
     """Sent only to servers; see `TlsFiles.join_key`."""
     ca_key: str = ""
     """Sent only to initial servers."""
+    acl_tokens: dict[str, str] = {}
+    """For a stored join token: the secrets of the host's ACL tokens, by their names in `node.host.host_tokens`."""
 
 
 class HeartbeatReply(_Body, frozen=True):
@@ -239,6 +243,7 @@ SERVERS_ONLY = frozenset({
     "SetAcmeAccount", "SetLink", "DeleteLink", "SetReplicationState", "ReplicateObjects", *ACL_COMMANDS,
     "SetPeering", "DeletePeering", "ForgetPeering", "DeleteGlobalLoginTokens",
     "SetKeyState", "Reseal",
+    "AddJoinToken", "DeleteJoinToken", "AdmitHost", "RecordHost", "ExpelHost",
 })  # fmt: skip
 """Commands that a client agent may not write. Otherwise one compromised host could add a root certificate and assume
 any identity, or give itself a management token. Batches may contain such commands, so they use ``batch.write``."""

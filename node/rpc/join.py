@@ -13,7 +13,7 @@ import logging
 import os
 import ssl
 import tomllib
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import NamedTuple
@@ -26,6 +26,7 @@ from node.config.settings import SERVER
 from node.config.toml_text import toml_of
 from node.errors import NodeError, PkiError, Refused, Unreachable
 from node.host.files import write_private, write_public
+from node.host.host_tokens import save_tokens
 from node.join_port.port import Certificates
 from node.protocol.wire import JOIN, JOIN_CERTIFICATE, JOIN_HELLO, JoinHello, JoinReply, JoinRequest, decode, encode
 from node.rpc.client import ClientConnection, EarlyData
@@ -37,11 +38,13 @@ from raftstate.model.levels import LEVEL
 
 log = logging.getLogger("lictor.join")
 
+Address = tuple[str, int]
+
 TIMEOUT_S = 10.0
 REPLACE_WAIT_S, RETRY_S = 60.0, 1.0
 NAME_TAKEN = 409
 NONCE_BYTES = 32
-HEADER = "# Written by `lictor agent -join`. The sample cluster.toml explains every key."
+HEADER = "# Written when this host joined. The sample cluster.toml explains every key."
 
 
 class Joined(msgspec.Struct, frozen=True):
@@ -151,10 +154,34 @@ def _reject_auto_join(settings: str) -> None:
         raise NodeError("the server sent federation.retry_join, which only this host's own configuration may set")
 
 
+def server_addresses(texts: Iterable[str]) -> list[Address]:
+    """Parse the ``HOST:PORT`` of servers. Raises PkiError."""
+    addresses = []
+    for text in texts:
+        host, _, port = text.rpartition(":")
+        if not host or not (port.isascii() and port.isdigit()) or len(port) > 5 or not 0 < int(port) < 65536:
+            raise PkiError(f"{text[:80]!r} is not a server's HOST:PORT, such as 10.0.0.1:8300")
+        addresses.append((host.strip("[]"), int(port)))
+    return addresses
+
+
+async def join_any(addresses: Sequence[Address], token: JoinToken, node: str) -> Joined:
+    """Join through the first server that accepts the token. Raises what a reachable server reported, if any did."""
+    errors: list[NodeError] = []
+    for address in addresses:
+        try:
+            return await join(address, token, node)
+        except NodeError as error:
+            errors.append(error)
+    unreachable = Unreachable("; ".join(map(str, errors)) or "the address of a server is missing")
+    raise next((error for error in errors if not isinstance(error, Unreachable)), unreachable)
+
+
 def install_joined(joined: Joined, directory: Path, node: str) -> None:
-    """Write a host's keys and certificate. Raises NodeError, OSError."""
+    """Write a host's ACL tokens, keys and certificate. Raises NodeError, OSError."""
     reply, files = joined.reply, TlsFiles(directory / "tls")
     create_directory(files.directory)
+    save_tokens(directory, reply.acl_tokens)
     keys = {files.cluster_key: reply.cluster_key, files.join_key: reply.join_key, files.ca_key: reply.ca_key.encode()}
     for path, key in keys.items():
         if key:
@@ -163,14 +190,14 @@ def install_joined(joined: Joined, directory: Path, node: str) -> None:
 
 
 async def _join_with_retry(
-    address: tuple[str, int], token: JoinToken, node: str, report: Callable[[str], object]
+    addresses: Sequence[Address], token: JoinToken, node: str, report: Callable[[str], object]
 ) -> Joined:
     """Join, retrying while a node with this name counts as alive: it may be the dead node that this one replaces."""
     loop = asyncio.get_running_loop()
     deadline, reported = loop.time() + REPLACE_WAIT_S, False
     while True:
         try:
-            return await join(address, token, node)
+            return await join_any(addresses, token, node)
         except Refused as error:
             if error.http_status != NAME_TAKEN or loop.time() > deadline:
                 raise
@@ -181,11 +208,11 @@ async def _join_with_retry(
 
 
 async def join_cluster(
-    address: tuple[str, int],
+    addresses: Sequence[Address],
     token: JoinToken,
     node: str,
     directory: Path,
-    settings: Mapping[str, int],
+    settings: Mapping[str, object],
     report: Callable[[str], object] = log.warning,
 ) -> Path:
     """Join, write the certificate and configuration to `directory`, and return the path of its ``cluster.toml``.
@@ -193,10 +220,10 @@ async def join_cluster(
     ``settings`` go into the node's own section; ``report`` receives progress messages. Raises the errors of `join`,
     ConfigErrors and OSError.
     """
-    joined = await _join_with_retry(address, token, node, report)
+    joined = await _join_with_retry(addresses, token, node, report)
     node_table: dict[str, object] = {"role": token.role, "advertise_address": joined.address, **settings}
     if token.role == SERVER:
-        node_table |= {"bind_address": joined.address, "join": True}
+        node_table |= {"bind_address": node_table["advertise_address"], "join": True}
     cluster_settings = joined.reply.settings.replace(
         "[cluster]\n", '[cluster]\ndata_dir = "data"\ntls_dir = "tls"\n', 1
     )

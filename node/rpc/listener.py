@@ -51,6 +51,7 @@ HANDSHAKE_S_MIN = 0.5
 """The minimum handshake timeout, however long the connection was queued."""
 
 EXPIRED = "its certificate has expired"
+BANNED = "was expelled, or another host has taken over its name"
 JOINING_MAX, JOINING_BYTES_MAX, JOINING_TIMEOUT_S = 32, 64 * 1024, 20.0
 """Limits for joining hosts: the number of connections, the frame size, and the connection's lifetime."""
 
@@ -136,6 +137,7 @@ class Listener:
         limits: Limits,
         accept_raft: RaftAccept | None = None,
         blocked: Callable[[str], bool] = lambda node: False,
+        is_banned: Callable[[Peer], bool] = lambda peer: False,
         cluster_id: Callable[[], str] = lambda: "",
         joining: JoinEndpoint | None = None,
         link_endpoint: Callable[[str], LinkEndpoint] | None = None,
@@ -147,7 +149,7 @@ class Listener:
         taken over the socket.
         """
         self._link_endpoint, self._divert = link_endpoint, divert
-        self._cluster_id = cluster_id
+        self._cluster_id, self._is_banned = cluster_id, is_banned
         self.context = context
         """Replaced when the certificate is renewed; applies to new handshakes."""
         self.joining = joining
@@ -354,7 +356,7 @@ class Listener:
 
     def _log_rejection(self, address: str, cause: str, *, recurring: bool = False) -> None:
         text = f"rpc: rejected a connection from {address}: {cause}"
-        if recurring or cause == EXPIRED:  # its node will keep retrying
+        if recurring or cause.endswith((EXPIRED, BANNED)):  # its node will keep retrying
             self._recurring_log.warning(f"{address.rpartition(':')[0]} {cause}", text)
         else:
             self._rejection_log.warning(text)
@@ -447,6 +449,8 @@ class Listener:
         is_rpc = protocol in (ALPN_RPC, ALPN_RPC_PACED)
         if self._blocked(peer.node):
             transport.abort()
+        elif self._is_banned(peer):
+            raise PkiError(f"{peer.node} {BANNED}")
         elif is_rpc and peer.role != SERVER and (reason := self._limit_reached()):
             raise PkiError(reason)
         elif is_rpc:

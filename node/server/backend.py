@@ -28,6 +28,9 @@ from node.reads.store_reads import StoreReads
 from node.server.leader_route import LeaderRoute
 from node.server.writes import ServerWrites
 from raftstate.errors import RaftError
+from raftstate.state.commands import RecordHost
+from raftstate.state.hosts import Hosts
+from raftstate.state.levels import level_of
 
 if TYPE_CHECKING:
     from node.ca.authority import MeshCa
@@ -55,11 +58,12 @@ class ServerBackend:
         remote: Callable[[], RemoteBackends],
         node: str,
         datacenter: str,
+        host_id: str = "",
     ) -> None:
         """``remote`` returns the backends of other clusters, which are loaded on first use."""
         self.replica, self.route, self.reads, self.writes, self.node = replica, route, reads, writes, node
         self.authority, self.handlers, self._remote = authority, handlers, remote
-        self._datacenter = datacenter.lower()
+        self._datacenter, self.host_id = datacenter.lower(), host_id
         self._read_index = 0
         """The highest index that other servers have returned for this server's reads."""
 
@@ -194,7 +198,8 @@ class ServerBackend:
 
     async def sign_leaf(self, csr_pem: str, *, service: str, instance: str = "") -> str:
         """See Backend.sign_leaf."""
-        body = await self.sign_raw(SignRequest(csr_pem, service, instance, self.node), forwarded=False)
+        request = SignRequest(csr_pem, service, instance, self.node, host_id=self.host_id)
+        body = await self.sign_raw(request, forwarded=False)
         return body.decode()
 
     async def sign_raw(self, request: SignRequest, *, forwarded: bool) -> bytes:
@@ -203,8 +208,13 @@ class ServerBackend:
         async def run_locally(remaining_s: float) -> bytes:
             await self.replica.reads.barrier("default", remaining_s)
             await self._await_registration(request)
+            await self._record_host(request)
             chain = self.authority.sign(
-                request.csr_pem, service=request.service, instance=request.instance, node=request.node
+                request.csr_pem,
+                service=request.service,
+                instance=request.instance,
+                node=request.node,
+                host_id=request.host_id,
             )
             return chain.encode()
 
@@ -216,6 +226,13 @@ class ServerBackend:
             write=False,
             forwarded=forwarded,
         )
+
+    async def _record_host(self, request: SignRequest) -> None:
+        """Record a host before it gets its first leaf, so that its leaves can be revoked by its name."""
+        store = self.replica.machine.store
+        if request.host_id and request.host_id not in store.of(Hosts).rows and level_of(store) >= Hosts.since_level:
+            is_server = any(member.id == request.node for member in self.replica.members())
+            (await self.apply(RecordHost(request.host_id, request.node, is_server=is_server))).unwrap()
 
     async def _await_registration(self, request: SignRequest) -> None:
         """Wait for the instance's registration: an agent requests a leaf while that write may still be in flight."""

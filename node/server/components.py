@@ -20,6 +20,7 @@ from node.links.local_cluster import LocalCluster
 from node.peering.server import PeeringService
 from node.protocol import key_rpcs
 from node.protocol.external_rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
+from node.protocol.host_rpcs import ListJoinTokens, RevokeJoinToken, StoreJoinToken
 from node.protocol.operator_rpcs import (
     CreateJoinToken,
     GetFederation,
@@ -61,6 +62,7 @@ from node.server.cluster_keys import ClusterKeys
 from node.server.external_checks import ExternalChecks
 from node.server.gateway_keys import GatewayKeys
 from node.server.host_admission import HostAdmission
+from node.server.join_tokens import JoinTokens
 from node.server.known_nodes import KnownNodes
 from node.server.leader_duties import LeaderDuties
 from node.server.lockout import apply_unless_lockout
@@ -175,8 +177,13 @@ def make_acme_orders(
     )
 
 
-def make_certificates(core: ServerCore, ring: KeyRing, admission: HostAdmission) -> NodeCertificates:
+def make_certificates(
+    core: ServerCore, ring: KeyRing, admission: HostAdmission, secrets: TokenSecrets
+) -> NodeCertificates:
     """Return the service that issues node certificates and join tokens."""
+    stored = JoinTokens(
+        core.config, core.nodes, secrets, core.backend.apply, partial(core.replica.reads.barrier, "default")
+    )
     certificates = NodeCertificates(
         core.config,
         ring,
@@ -185,8 +192,12 @@ def make_certificates(core: ServerCore, ring: KeyRing, admission: HostAdmission)
         alive=core.nodes.is_taken,
         cluster_id=lambda: core.replica.cluster_id,
         admission=admission,
+        stored=stored,
     )
     core.handlers.add(CreateJoinToken, certificates.create_join_token)
+    core.handlers.add(StoreJoinToken, certificates.store_join_token)
+    core.handlers.add(ListJoinTokens, stored.list_all)
+    core.handlers.add(RevokeJoinToken, stored.revoke)
     core.handlers.add(RotateNodeCa, certificates.rotate)
     core.handlers.add(GetRotationStatus, certificates.status)
     return certificates

@@ -65,6 +65,14 @@ class KnownNodes:
         """Whether a live node has this name, or a renamed server still has it in its certificate."""
         return self.is_alive(name) or self.is_alive(self.server_names().get(name, name))
 
+    def is_server(self, name: str) -> bool:
+        """Whether a member of the Raft configuration has this name or ID."""
+        return any(name in server for server in self.server_names().items())
+
+    def server_addresses(self) -> tuple[str, ...]:
+        """Return the RPC addresses of all servers."""
+        return tuple(member.address for member in self._replica.members())
+
     def version_of(self, name: str) -> str:
         """Return the Lictor version that a server reports; empty if it has not reported one."""
         if name == self.server_names().get(self._replica.id, self._replica.id):

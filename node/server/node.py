@@ -22,6 +22,7 @@ from node.errors import OlderRelease, PkiError
 from node.host.data_dir import node_id
 from node.links.local_cluster import LocalCluster
 from node.protocol.access_settings import access_defaults
+from node.protocol.host_rpcs import Expel
 from node.protocol.operator_rpcs import (
     ExecuteQuery,
     GetFeatureLevel,
@@ -46,6 +47,7 @@ from node.server.batch_writes import BatchWrites
 from node.server.bootstrap import GetBootstrapStatus
 from node.server.clock_check import require_agreed_clock
 from node.server.cluster_keys import ClusterKeys
+from node.server.expulsion import Expulsion
 from node.server.feature_level import FeatureLevel
 from node.server.forced_recovery import read_recovery
 from node.server.gateway_keys import GatewayKeys
@@ -68,6 +70,7 @@ from node.server.token_secrets import TokenSecrets
 from node.server.wan_port import WanPort
 from node.server.writes import ServerWrites
 from node.tasks import Tasks
+from node.tls.certificates import host_id_of_file
 from node.tls.contexts import (
     ALPN_RPC,
     PEERING_ORIGIN,
@@ -295,6 +298,7 @@ class ServerNode:
             remote=lambda: self.federation.backends,
             node=self.node.name,
             datacenter=config.datacenter,
+            host_id=host_id_of_file(self._files.cert(self._member.name)),
         )
         datacenter = LocalDatacenter(config, self.backend)
         return components.ServerCore(
@@ -333,8 +337,12 @@ class ServerNode:
         orders = components.make_acme_orders(core, self.duties, secrets, keys)
         handlers.add(RenewAcmeCertificate, orders.renew)
         self.certificates = components.make_certificates(
-            core, ring, dataclasses.replace(self._admission, tokens=tokens)
+            core, ring, dataclasses.replace(self._admission, tokens=tokens), secrets
         )
+        self.expulsion = Expulsion(
+            self.backend, self.nodes, lambda: self.listener.connections, lambda: self._admission.policy
+        )
+        handlers.add(Expel, self.expulsion.expel)
         self.renewal = CertificateRenewal(
             self._files,
             self._member.name,
@@ -360,6 +368,7 @@ class ServerNode:
             defaults=access_defaults(config, is_server=True),
             checks_version=self.external.version,
             is_overloaded=lambda: self.listener.is_overloaded,
+            is_banned=self.expulsion.is_banned,
         )
         self.rpc.methods.add(CERTIFICATE, self.certificates.renew)
         local = self._make_local_cluster(tokens)
@@ -374,6 +383,7 @@ class ServerNode:
             orders.run,
             partial(self.keys.run, self._has_caught_up),
             partial(securing.run, lambda: self.duties.leading),
+            self.expulsion.close_banned,
             partial(KeyRepair(lambda: self.nodes.store, self.backend.apply, keys).run, self._has_caught_up),
         ]
 
@@ -398,6 +408,7 @@ class ServerNode:
             limits=self.config.limits,
             accept_raft=self._accept_raft,
             blocked=self.faults.blocks,
+            is_banned=self.expulsion.is_banned,
             cluster_id=lambda: self.replica.cluster_id,
             joining=self._join_endpoint(),
             link_endpoint=self._link_endpoint,
@@ -489,7 +500,7 @@ class ServerNode:
     # -- certificates ----------------------------------------------------------------------------------------------
 
     async def _renew(self, csr_pem: str) -> CertificateReply:
-        return self.certificates.issue(csr_pem, self._member.name, SERVER)
+        return self.certificates.issue(csr_pem, self._member.name, SERVER, self.backend.host_id)
 
     def _use_renewed_certificate(self) -> None:
         """Use the renewed certificate for new connections."""

@@ -10,6 +10,7 @@ import asyncio
 import datetime
 import hmac
 import logging
+import os
 import ssl
 import time
 from collections.abc import Awaitable, Callable, Collection
@@ -23,6 +24,7 @@ from node.config.settings import CLIENT, ROLES, SERVER, ClusterConfig
 from node.config.toml_text import toml_of
 from node.errors import BadRequest, PkiError, Refused
 from node.host.files import write_private
+from node.protocol.host_rpcs import NewJoinToken, StoreJoinToken
 from node.protocol.operator_rpcs import (
     CreateJoinToken,
     GetRotationStatus,
@@ -44,17 +46,19 @@ from node.protocol.wire import (
 from node.rpc.server import Call, Methods
 from node.server.agent_reports import LaggingNodes
 from node.server.host_admission import HostAdmission
+from node.server.join_tokens import JoinTokens
 from node.tls.contexts import TlsFiles, load_cluster_key
 from node.tls.expiry import read_certificates
-from node.tls.join_tokens import DATACENTER, TOKEN_ROLES, JoinToken, create_token, derive_token
+from node.tls.join_tokens import DATACENTER, TOKEN_ROLES, JoinToken, create_token, derive_token, stored_id
 from node.tls.node_ca import NodeCa
 from raftstate.clock import utc_now
 from raftstate.model.cluster_keys import NODE_CA, NODE_CA_KEY
 from raftstate.model.durations import format_duration
+from raftstate.model.hosts import HOST_ID_BYTES
 from raftstate.model.kv import KVEntry
 from raftstate.model.reason_codes import NOT_ADMITTED, SECURED
 from raftstate.state.cluster_keys import key_state
-from raftstate.state.commands import KVCas
+from raftstate.state.commands import KVCas, RecordHost
 from raftstate.state.levels import level_of
 from raftstate.state.store import Store
 
@@ -83,12 +87,14 @@ class NodeCertificates:
         store: Callable[[], Store],
         apply: Callable[[Any], Awaitable[Any]],
         alive: Callable[[str], bool],
+        stored: JoinTokens,
         cluster_id: Callable[[], str] = lambda: "",
         admission: HostAdmission | None = None,
     ) -> None:
         """``alive``: whether the named node is a healthy cluster member. ``admission`` decides on hosts without a
         join token."""
         self._config, self._ring, self._admission = config, ring, admission or HostAdmission()
+        self._stored = stored
         self._files = TlsFiles(config.tls_dir)
         self._join_key = load_cluster_key(self._files.join_key) if self._files.join_key.exists() else b""
         self._store, self._apply, self._alive, self._cluster_id = store, apply, alive, cluster_id
@@ -165,13 +171,13 @@ class NodeCertificates:
 
     # -- issuing ---------------------------------------------------------------------------------------------------
 
-    def issue(self, csr_pem: str, node: str, role: str) -> CertificateReply:
+    def issue(self, csr_pem: str, node: str, role: str, host_id: str) -> CertificateReply:
         """Return a certificate for a node. Raises Refused, PkiError."""
         ca = self.ca()
         if ca is None:
             raise Refused(NO_KEY, http_status=409)
         now = utc_now()
-        certificate = ca.issue(csr_pem, node, role, self._config.datacenter, now)
+        certificate = ca.issue(csr_pem, node, role, self._config.datacenter, now, host_id)
         log.info("node CA: issued a certificate for %s (%s)", node, role)
         return CertificateReply(certificate, ca.bundle)
 
@@ -188,7 +194,10 @@ class NodeCertificates:
             if name in self._store().nodes.rows or self._alive(name):
                 raise Refused(f"there is another node called {name}: if it is gone, remove it first", http_status=409)
             await self.share_key()  # see `create_join_token`
-        return encode(self.issue(request.csr_pem, name, call.peer.role))
+        issued = self.issue(request.csr_pem, name, call.peer.role, call.peer.host_id)
+        if name != call.peer.node and level_of(self._store()) >= RecordHost.since_level:
+            (await self._apply(RecordHost(call.peer.host_id, call.peer.node, name))).unwrap()
+        return encode(issued)
 
     # -- joining ---------------------------------------------------------------------------------------------------
 
@@ -209,6 +218,13 @@ class NodeCertificates:
         token = create_token(self.token_key(), role, expires_at, cluster_id=cluster_id).text()
         timestamp = datetime.datetime.fromtimestamp(expires_at, datetime.UTC).isoformat().replace("+00:00", "Z")
         return {"Token": token, "Role": role, "ExpirationTime": timestamp}
+
+    async def store_join_token(self, request: StoreJoinToken) -> NewJoinToken:
+        """Return a new stored token. Raises BadRequest, Refused."""
+        await self.share_key()  # see `create_join_token`
+        if self.ca() is None:
+            raise Refused(NO_KEY, http_status=409)
+        return await self._stored.create(request)
 
     async def hello(self, call: Call) -> bytes:
         """Prove to a joining host that this server knows its token."""
@@ -232,7 +248,7 @@ class NodeCertificates:
         if token.role == SERVER and self._join_key and request.level < 3:
             raise Refused("the servers of this cluster must run 0.5.0 or later", reason=NOT_ADMITTED, http_status=403)
         is_initial = token.role == SERVER and any(server.name == request.node for server in self._config.servers())
-        if is_initial and self.ca() is None and self._files.ca_key.exists():
+        if is_initial and not token.id and self.ca() is None and self._files.ca_key.exists():
             # There may be no quorum until this server has its certificate.
             ca = await asyncio.to_thread(NodeCa.from_files, self._files)
             certificate = ca.issue(request.csr_pem, request.node, SERVER, self._config.datacenter, utc_now())
@@ -244,18 +260,29 @@ class NodeCertificates:
                 http_status=409,
             )
         await self.share_key()  # see `create_join_token`
-        issued = self.issue(request.csr_pem, request.node, token.role)
-        return self._reply(request, token.role, issued)
+        host_id = os.urandom(HOST_ID_BYTES).hex()
+        issued = self.issue(request.csr_pem, request.node, token.role, host_id)
+        acl_tokens = await self._stored.admit(token, request.node, host_id)
+        return self._reply(request, token.role, issued, acl_tokens=acl_tokens)
 
-    def _reply(self, request: JoinRequest, role: str, issued: CertificateReply, ca_key: str = "") -> bytes:
+    def _reply(
+        self,
+        request: JoinRequest,
+        role: str,
+        issued: CertificateReply,
+        ca_key: str = "",
+        acl_tokens: dict[str, str] | None = None,
+    ) -> bytes:
         log.warning("node CA: %s has joined as a %s", request.node, role)
         settings = join_settings(self._config, request.level, is_server=role == SERVER)
-        reply = JoinReply(issued.certificate, issued.trusted, settings)
+        reply = JoinReply(issued.certificate, issued.trusted, settings, acl_tokens=acl_tokens or {})
         if role == SERVER:
             reply = replace(reply, cluster_key=self._ring.to_bytes(), join_key=self._join_key, ca_key=ca_key)
         return encode(reply)
 
     def _token(self, public_part: bytes) -> JoinToken:
+        if id := stored_id(public_part):
+            return self._stored.find(id)
         try:
             token = derive_token(
                 self.token_key(), public_part, time.time(), self._admission.policy.key, self._cluster_id()

@@ -45,8 +45,10 @@ from node.server.leader_route import translate
 from node.server.liveness import heartbeat_interval_s
 from node.server.operator_handlers import OperatorHandlers
 from node.tasks import Tasks
+from node.tls.contexts import Peer
 from node.tls.node_warnings import HostClock
 from raftstate.errors import RaftError
+from raftstate.model.reason_codes import NOT_ADMITTED
 from raftstate.state.envelope import any_command
 
 BATCH_INTERVAL_S = 0.1
@@ -81,6 +83,7 @@ class ServerRpc:
         defaults: AccessDefaults,
         checks_version: Callable[[str], str],
         is_overloaded: Callable[[], bool],
+        is_banned: Callable[[Peer], bool],
     ) -> None:
         """``access``: authorizes the calls of client agents; None if ACLs are disabled.
 
@@ -90,6 +93,7 @@ class ServerRpc:
         self._backend, self._handlers, self._duties, self._reports = backend, handlers, duties, reports
         self._access, self._clock, self._defaults = access, clock, defaults
         self._checks_version, self._is_overloaded = checks_version, is_overloaded
+        self._is_banned = is_banned
         self._pending_heartbeats: set[str] = set()
         self._has_heartbeats = asyncio.Event()
         self._reply, self._packed_reply, self._reply_until = HeartbeatReply(False, 2**31 - 1, ()), b"", 0.0
@@ -123,7 +127,7 @@ class ServerRpc:
     async def apply(self, call: Call) -> bytes:
         """Handle a write."""
         request = decode(call.body, ApplyRequest)
-        _check_command(call, request.command)
+        self._check_write(call, request.command)
         result_filter = None
         if (access := self._authorizer_for(call)) is not None:
             result_filter = await access.write(call.peer.node, request.token, _command(request.command))
@@ -137,13 +141,19 @@ class ServerRpc:
         if not self._backend.replica.is_leader:
             return False
         request = decode(call.body, ApplyRequest)
-        _check_command(call, request.command)
+        self._check_write(call, request.command)
         if (access := self._authorizer_for(call)) is not None:
             if not access.can_check_now(request.token):
                 return False
             if _run_synchronously(access.write(call.peer.node, request.token, _command(request.command))):
                 return False  # `apply` filters the result
         return self._backend.writes.submit_raw(request, call.remaining_s(), reply.send)
+
+    def _check_write(self, call: Call, command: msgspec.Raw) -> None:
+        _check_command(call, command)
+        # An expelled agent restores its registrations at once, possibly before its connection is closed.
+        if self._is_banned(call.peer):
+            raise Refused(f"{call.peer.node} was expelled", reason=NOT_ADMITTED, http_status=403)
 
     async def query(self, call: Call) -> bytes:
         """Handle a read; only the leader serves a forwarded read."""
@@ -224,7 +234,7 @@ class ServerRpc:
             return await self._backend.sign_raw(request, forwarded=True)
         if self._access is not None:
             await self._access.sign(call.peer.node, request.token, request.service, request.instance)
-        request = msgspec.structs.replace(request, node=call.peer.node)
+        request = msgspec.structs.replace(request, node=call.peer.node, host_id=call.peer.host_id)
         return await self._backend.sign_raw(request, forwarded=False)
 
     async def operator(self, call: Call) -> bytes:

@@ -68,7 +68,12 @@ class ConsulStart:
         joining = self._agent.joining
         has_joined = self._tls.cert(certified_name(state_dir / node) or node).exists()
         self.join_port = self._make_join_port(config, has_joined=has_joined)
-        if not has_joined:
+        if not has_joined and joining.token_file:
+            from node.startup.token_join import join_with_token
+
+            self._save_joined(asyncio.run(join_with_token(self._agent)))
+            config = self.write(self._agent)
+        elif not has_joined:
             asyncio.run(self._join_or_bootstrap(config))
             config = self.write(self._agent)
         if (port := self.join_port) is not None:
@@ -251,10 +256,17 @@ class ConsulStart:
             await asyncio.sleep(RETRY_S)
         if cluster.is_initial_server:
             self._write_initial_servers(cluster.servers)
+            install_joined(joined, self._directory, node)
         else:
-            cluster_tables = tomllib.loads(joined.reply.settings)
-            cluster_tables.get("nodes", {}).pop(node, None)
-            write_private(self._servers, toml_of(cluster_tables | {"joined": {"node": node}}).encode())
+            self._save_joined(joined)
+
+    def _save_joined(self, joined: Joined) -> None:
+        """Write what a server sent. The certificate comes last, because it marks the join as complete."""
+        from node.rpc.join import install_joined
+
+        node, cluster_tables = self._agent.node, tomllib.loads(joined.reply.settings)
+        cluster_tables.get("nodes", {}).pop(node, None)
+        write_private(self._servers, toml_of(cluster_tables | {"joined": {"node": node}}).encode())
         install_joined(joined, self._directory, node)
 
     async def rejoin(self, node: str) -> bool:

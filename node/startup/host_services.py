@@ -30,6 +30,7 @@ from node.config.settings import ClusterConfig, DnsSettings, NodeConfig, is_loop
 from node.dns.answers import served_domains
 from node.dns.server import DnsServer
 from node.errors import NodeError
+from node.host.host_tokens import DNS, token_path
 from node.host.installation import envoy_install_command
 from node.http.app import create_app, create_runner
 from node.http.context import LOCAL_NAMES, HttpOptions
@@ -135,6 +136,7 @@ class HostServices:
         await agent.start()
         if config.acl_enabled:
             agent_tokens = await asyncio.to_thread(AgentTokens, node.data_dir / "agent" / "acl-tokens.json")
+            await asyncio.to_thread(_use_host_dns_token, agent_tokens, config.path.parent)
             self.access = AccessControl(create_token_resolver(config, backend), agent_tokens)
             self.access.tokens.deny_offline_after_s = 0.0 if node.is_server else config.acl_deny_offline_after_s
             self._follow_servers_acl_policy(self.access.tokens)
@@ -322,3 +324,9 @@ def _is_api_on_loopback(config: ClusterConfig, node: NodeConfig) -> bool:
     addresses += [node.https_address] if node.https_port else []
     addresses += [*config.xds_addresses(node, tls=False), *config.xds_addresses(node, tls=True)]
     return all(map(is_loopback, filter(None, addresses)))
+
+
+def _use_host_dns_token(tokens: AgentTokens, directory: Path) -> None:
+    """Use the DNS token that the host received when it joined, unless the agent has another."""
+    if DNS not in tokens.in_use() and (file := token_path(directory, DNS)).is_file():
+        tokens.set(DNS, file.read_text().strip())

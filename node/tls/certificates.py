@@ -27,10 +27,12 @@ from node.ca.key_ring import KEY_BYTES
 from node.config.settings import ROLES, ClusterConfig, name_problem
 from node.errors import PkiError
 from node.host.files import write_private, write_public
-from node.host.x509 import LONG_SKEW, certificate_builder, key_pem
+from node.host.x509 import LONG_SKEW, certificate_builder, key_pem, new_serial
 from node.tls.contexts import TlsFiles
+from node.tls.expiry import read_certificates
 from node.tls.pem_files import read_key_pair
 from raftstate.clock import utc_now
+from raftstate.model.hosts import host_id_of
 
 CA_NAME_PREFIX = "Lictor node CA"
 """The prefix of a node CA's common name."""
@@ -128,13 +130,18 @@ def sign_node(
     role: str,
     datacenter: str,
     now: datetime.datetime,
+    host_id: str = "",
 ) -> x509.Certificate:
     """Return a node's certificate. Raises PkiError for an invalid name or role."""
     require_node(node, role)
     names = [x509.DNSName(name) for name in node_names(node, role, datacenter)]
-    return _sign(
-        ca, ca_key, public_key, node, names, now, [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
-    )
+    usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
+    return _sign(ca, ca_key, public_key, node, names, now, usages, serial=new_serial(host_id))
+
+
+def host_id_of_file(certificate: Path) -> str:
+    """Return the host ID in a node certificate. Raises PkiError."""
+    return host_id_of(x509.load_der_x509_certificate(read_certificates(certificate)[0]).serial_number)
 
 
 def _sign(
@@ -146,12 +153,13 @@ def _sign(
     now: datetime.datetime,
     usages: list[x509.ObjectIdentifier],
     days: int | None = None,
+    serial: int = 0,
 ) -> x509.Certificate:
     """Return a certificate that is valid for ``days``; None means the lifetime of a node certificate."""
     end = now + datetime.timedelta(days=NODE_DAYS if days is None else days)
     validity = now - LONG_SKEW, min(end, ca.not_valid_after_utc)
     return (
-        certificate_builder(_subject(subject), ca.subject, public_key, validity, ca=False)
+        certificate_builder(_subject(subject), ca.subject, public_key, validity, serial, ca=False)
         .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key()), critical=False)

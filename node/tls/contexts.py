@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +17,7 @@ from node.config.settings import ROLES, name_problem
 from node.errors import PkiError
 from node.tls.pem_files import read_key_pair, trust_file
 from node.tls.wrong_datacenter import wrong_datacenter
+from raftstate.model.hosts import host_id_of
 from raftstate.model.levels import RAFT_PROTOCOLS
 
 ALPN_RAFT, ALPN_RPC = "lictor-raft/1", "lictor-rpc/1"
@@ -48,6 +49,8 @@ class Peer:
     node: str
     role: str
     datacenter: str
+    host_id: str = field(default="", compare=False)
+    """See `raftstate.model.hosts`."""
 
 
 @dataclass(frozen=True)
@@ -176,14 +179,15 @@ def cluster_offered(protocols: Iterable[str]) -> str:
 
 def peer_of(ssl_object: Any, datacenter: str) -> Peer:
     """Return the node named in a verified peer certificate. Raises PkiError unless it is a node of `datacenter`."""
-    names = [value for kind, value in (ssl_object.getpeercert() or {}).get("subjectAltName", ()) if kind == "DNS"]
+    certificate = ssl_object.getpeercert() or {}
+    names = [value for kind, value in certificate.get("subjectAltName", ()) if kind == "DNS"]
     for role in ROLES:
         suffix = f".{role}.{datacenter}.lictor"
         nodes = [name[: -len(suffix)] for name in names if name.endswith(suffix)]
         if f"{role}.{datacenter}.lictor" in names and len(nodes) == 1 and not name_problem(nodes[0]):
             if len(names) != 2:
                 break
-            return Peer(nodes[0], role, datacenter)
+            return Peer(nodes[0], role, datacenter, host_id_of(int(certificate.get("serialNumber", "0"), 16)))
     # The message does not advise a new certificate: the connection may have reached the wrong datacenter.
     raise PkiError(
         f"peer certificate is for {names or 'nobody'}, not for a single node of datacenter {datacenter!r}"

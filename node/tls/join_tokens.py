@@ -1,8 +1,10 @@
 """Join tokens: the short secrets that new hosts use to request a node certificate. Pure.
 
-A token contains its role, its expiry and a secret, which is a MAC of both and of the cluster ID under the cluster
-key. So every server can verify it, none has to store it, and another cluster with the same key rejects it. Hosts that
-share an ``encrypt`` key derive their own tokens from that key.
+A stored token contains its role, its ID, a random secret and the servers' addresses.
+
+A stateless token contains its role, its expiry and a secret, which is a MAC of both and of the cluster ID under the
+cluster key. So every server can verify it, none has to store it, and another cluster with the same key rejects it.
+Hosts that share an ``encrypt`` key derive their own tokens from that key.
 
 Host and server prove to each other that they know the secret, and bind the proofs to the server's TLS certificate
 (like ``tls-server-end-point`` in RFC 5929). The secret itself is never sent, and a man in the middle has a different
@@ -29,6 +31,8 @@ _CODES = {CLIENT: 1, SERVER: 2, DATACENTER: 3}
 TOKEN_ROLES = tuple(_CODES)
 _SHARED = 0x10
 """Added to the role's code if the token is derived from the hosts' shared secret instead of the cluster key."""
+_STORED = 0x20
+"""Added to the role's code of a stored token, which has its ID in place of the expiry."""
 _BOUND_OFFSET_S = 2**30
 """Added to the expiry of a token that is bound to a cluster ID: 34 years, whereas a token lasts a week at most. Hosts
 that run 0.3.0 would reject a new flag, but pass the expiry on unchanged."""
@@ -43,16 +47,22 @@ class JoinToken:
     secret: bytes
     shared: bool = False
     """Whether it is derived from the hosts' shared secret."""
+    id: int = 0
+    """The ID of a stored token; 0 for a stateless one."""
+    servers: tuple[str, ...] = ()
+    """``HOST:PORT`` of the servers at the time when a stored token was created."""
 
     @property
     def public_part(self) -> bytes:
         """What a joining host sends, so that the server can derive the secret."""
+        if self.id:
+            return _HEADER.pack(_CODES[self.role] | _STORED, self.id)
         return _HEADER.pack(_code(self.role, shared=self.shared), self.expires_at)
 
     def text(self) -> str:
         """Return the token as a string that users can copy."""
         data = base64.b32encode(self.public_part + self.secret).decode().rstrip("=").lower()
-        return PREFIX + data
+        return PREFIX + data + (f"@{','.join(self.servers)}" if self.servers else "")
 
     def server_proof(self, certificate: bytes, nonce: bytes) -> bytes:
         """Return a server's response to a host's nonce, given the SHA-256 of the server's TLS certificate."""
@@ -72,6 +82,17 @@ class JoinToken:
 
 def _code(role: str, *, shared: bool) -> int:
     return _CODES[role] | (_SHARED if shared else 0)
+
+
+def stored_token(role: str, id: int, secret: bytes) -> JoinToken:
+    """Return a stored token."""
+    return JoinToken(role, 0, secret, id=id)
+
+
+def stored_id(public_part: bytes) -> int:
+    """Return the ID in a token's public part; 0 unless it is a stored token."""
+    is_stored = len(public_part) == _HEADER.size and public_part[0] & _STORED
+    return int(_HEADER.unpack(public_part)[1]) if is_stored else 0
 
 
 def create_token(key: bytes, role: str, expires_at: int, *, shared: bool = False, cluster_id: str = "") -> JoinToken:
@@ -112,17 +133,22 @@ def derive_token(
 
 def parse_token(text: str) -> JoinToken:
     """Parse a token string. Raises PkiError."""
-    data = text.strip().removeprefix(PREFIX).upper()
+    text, _, servers = text.strip().partition("@")
+    data = text.removeprefix(PREFIX).upper()
     try:
         decoded = base64.b32decode(data + "=" * (-len(data) % 8))
     except (binascii.Error, ValueError):
         decoded = b""
-    if not text.strip().startswith(PREFIX) or len(decoded) != _HEADER.size + SECRET_BYTES:
+    if not text.startswith(PREFIX) or len(decoded) != _HEADER.size + SECRET_BYTES:
         raise PkiError(
             f"this is not a join token; a join token starts with {PREFIX} and comes from `lictor join-token create`"
         )
-    role, expires_at, shared = _parse_head(decoded[: _HEADER.size])
-    return JoinToken(role, expires_at, decoded[_HEADER.size :], shared)
+    head, secret = decoded[: _HEADER.size], decoded[_HEADER.size :]
+    if id := stored_id(head):
+        role, _, _ = _parse_head(bytes([head[0] & ~_STORED]) + head[1:])
+        return JoinToken(role, 0, secret, id=id, servers=tuple(filter(None, servers.split(","))))
+    role, expires_at, shared = _parse_head(head)
+    return JoinToken(role, expires_at, secret, shared)
 
 
 def _parse_head(data: bytes) -> tuple[str, int, bool]:

@@ -82,14 +82,16 @@ class NodeCa(msgspec.Struct, frozen=True):
         certificate, key = load_ca(files)
         return cls((certificate_pem(certificate).decode(),), key_pem(key).decode())
 
-    def issue(self, csr_pem: str, node: str, role: str, datacenter: str, now: datetime.datetime) -> str:
+    def issue(
+        self, csr_pem: str, node: str, role: str, datacenter: str, now: datetime.datetime, host_id: str = ""
+    ) -> str:
         """Return a node's certificate for the key in a CSR, as PEM. Raises PkiError."""
         try:
             public = verified_public_key(parse_csr(csr_pem))
         except LeafRejected as error:
             raise PkiError(str(error)) from None
         certificate = sign_node(
-            _certificate(self.trusted[0]), self._signing_key(), public, node, role, datacenter, now
+            _certificate(self.trusted[0]), self._signing_key(), public, node, role, datacenter, now, host_id
         )
         return certificate_pem(certificate).decode()
 

@@ -22,6 +22,7 @@ from node.xds.permissions import headers_used
 from node.xds.snapshot import Snapshot
 from node.xds.types import ANY, NETWORK_RBAC_TYPE, EnvoyConfig
 from raftstate.model.certificates import Revocation
+from raftstate.model.hosts import ANY_SUFFIX
 from raftstate.model.identity import SpiffeId
 from raftstate.model.intention import ALLOW, ALLOW_JWT, DENY, WILDCARD, Intention, precedence
 from raftstate.model.jwt import JwtForwarding, JwtRequirement
@@ -268,6 +269,8 @@ def _excluding(rule: EnvoyConfig, others: list[EnvoyConfig]) -> EnvoyConfig:
 def _revoked_principals(item: Revocation, snapshot: Snapshot) -> list[EnvoyConfig]:
     if item.kind == "service":
         return [_uri_is(spiffe_uri(item.value, snapshot))]
+    if item.kind == "serial" and item.value.endswith(ANY_SUFFIX):
+        return [_filter_state_is(SERIAL_KEY, {"prefix": item.value.removesuffix(ANY_SUFFIX).replace(":", "")})]
     if item.kind == "serial":
         digits = item.value.replace(":", "").lower()
         # Envoy prints the number without separators, and may omit a leading zero.

@@ -20,6 +20,7 @@ from cryptography.x509.oid import NameOID
 from proxy.errors import BadCertificate
 from raftstate.model.certificates import Revocation
 from raftstate.model.clusters import LinkedTrust, describe_cluster, describe_service
+from raftstate.model.hosts import serial_pattern
 from raftstate.model.identity import Identity, InvalidSpiffeId, SpiffeId
 
 CHAINS_MAX: Final = 1024
@@ -108,7 +109,7 @@ class Revoked:
         services = self._instances.get(identity.instance)
         if services and identity.instance and ("" in services or identity.service in services):
             return f"instance {identity.instance} of {identity.service} is revoked"
-        if identity.serial in self._serials:
+        if self._serials and (identity.serial in self._serials or serial_pattern(identity.serial) in self._serials):
             return f"certificate {identity.serial} of {identity.service} is revoked"
         return ""
 

@@ -48,7 +48,8 @@ class Leaf(Row, frozen=True):
 class Revocation(Row, frozen=True):
     """A revoked identity. ``kind`` is ``instance``, ``service`` or ``serial``; ``value`` names it.
 
-    For ``instance``, ``value`` matches that instance ID in any service, unless ``service`` is set.
+    For ``instance``, ``value`` matches that instance ID in any service, unless ``service`` is set. A ``serial`` that
+    ends with ``*`` matches all certificates of an expelled host; see `raftstate.model.hosts`.
     """
 
     kind: str

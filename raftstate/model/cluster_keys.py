@@ -40,6 +40,11 @@ class KeyState(Row, frozen=True):
     """The servers' ``join.key``, if they have one, encrypted to `recovery_key`."""
 
 
+def join_token_secret_name(name: str) -> str:
+    """Return the name under which the secret of a stored join token is sealed."""
+    return f"join-token/{name}"
+
+
 def query_secret_name(id: str) -> str:
     """Return the name under which the token of a prepared query is sealed."""
     return f"query/{id}"

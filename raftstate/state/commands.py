@@ -19,6 +19,7 @@ from raftstate.model.catalog import Check, Node, ServiceInstance
 from raftstate.model.certificates import CARoot
 from raftstate.model.cluster_keys import KeyState
 from raftstate.model.clusters import LinkedTrust
+from raftstate.model.hosts import StoredJoinToken
 from raftstate.model.intention import Intention
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.kv import Session
@@ -564,6 +565,52 @@ class Reseal(Command, frozen=True):
     since_level: ClassVar[int] = 3
     values: tuple[tuple[str, str, bytes, bytes], ...]
     """The kind in `raftstate.state.sealed`, the row's ID, the old ciphertext and the new one."""
+
+
+class AddJoinToken(Command, frozen=True):
+    """Store a join token, and delete those that are expired or used up. Result: True."""
+
+    since_level: ClassVar[int] = 3
+    token: StoredJoinToken
+    now_s: int
+
+
+class DeleteJoinToken(Command, frozen=True):
+    """Delete a join token. Result: whether it existed."""
+
+    since_level: ClassVar[int] = 3
+    name: str
+
+
+class AdmitHost(Command, frozen=True):
+    """Record a joining host, count the use of its join token, and store its ACL tokens. Result: True."""
+
+    since_level: ClassVar[int] = 3
+    id: str
+    node: str
+    join_token_id: int = 0
+    """0 for a stateless token."""
+    now_s: int = 0
+    acl_tokens: tuple[Token, ...] = ()
+
+
+class RecordHost(Command, frozen=True):
+    """Record a host's name before it gets a certificate. Result: whether anything changed."""
+
+    since_level: ClassVar[int] = 3
+    id: str
+    node: str
+    new_name: str = ""
+    is_server: bool = False
+
+
+class ExpelHost(Command, frozen=True):
+    """Ban a host and revoke its credentials. Result: its ``Names``, ``Instances``, ``Tokens`` and ``JoinTokens``."""
+
+    since_level: ClassVar[int] = 3
+    node: str
+    ids: tuple[str, ...] = ()
+    """The IDs of the hosts that are connected under this name, which may not be recorded."""
 
 
 class ForgetRequests(Command, frozen=True):

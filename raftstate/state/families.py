@@ -29,6 +29,7 @@ from raftstate.state import (
     exports,
     exposed_keys,
     external,
+    hosts,
     intentions,
     kv,
     linked_trust,
@@ -248,6 +249,14 @@ FAMILIES: dict[str, Family] = {
     "cluster keys": Family(
         tables=(cluster_keys.KeyStates,),
         commands={c.SetKeyState: cluster_keys.put, c.Reseal: sealed.reseal},
+    ),
+    "hosts": Family(
+        tables=(hosts.JoinTokens, hosts.Hosts),
+        commands={
+            c.AddJoinToken: hosts.put_join_token, c.DeleteJoinToken: hosts.delete_join_token,
+            c.AdmitHost: hosts.admit, c.RecordHost: hosts.record, c.ExpelHost: hosts.expel,
+        },
+        queries={"hosts.bans": hosts.bans},
     ),
     "transactions and batches": Family(
         commands={c.Txn: txn.txn, c.Batch: batch.batch},

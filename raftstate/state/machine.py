@@ -14,6 +14,7 @@ from raftstate.state.digest import digest_of
 from raftstate.state.envelope import MalformedCommand, command_fingerprint, decode_envelope
 from raftstate.state.families import family_tables, handlers
 from raftstate.state.federation_restore import keep_federation
+from raftstate.state.hosts import keep_hosts
 from raftstate.state.levels import keep_level, level_of
 from raftstate.state.refusal import INTERNAL, MALFORMED, REUSED, Refusal, Refused
 from raftstate.state.replication import track_changes
@@ -191,6 +192,7 @@ class StateMachine:
             keep_keys(restored, old_store, at + restored.offset)
             step = Step(restored, at + restored.offset, "")
             update_all(step)  # the backup may predate virtual addresses
+            keep_hosts(step, old_store)
             step.commit()
             restored.undo_log.clear()
         self.store = restored

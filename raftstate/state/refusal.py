@@ -21,6 +21,7 @@ CONFLICT = "conflict"
 AMBIGUOUS = "ambiguous"
 TOO_LARGE = "too-large"
 REUSED = "request-id-reused"
+NOT_ADMITTED = "not-admitted"
 INTERNAL = "internal"
 
 HTTP_STATUS: dict[str, int] = {
@@ -36,6 +37,7 @@ HTTP_STATUS: dict[str, int] = {
     AMBIGUOUS: 409,
     TOO_LARGE: 413,
     REUSED: 409,
+    NOT_ADMITTED: 403,
     INTERNAL: 500,
 }
 """The HTTP status that Consul returns for each kind of refusal (409 where Consul has no equivalent)."""

@@ -24,6 +24,7 @@ from raftstate.state.acme_certificates import CERTIFICATES, AcmeAccounts, AcmeCe
 from raftstate.state.auth_methods import METHODS, AuthMethods
 from raftstate.state.changes import WatchKey
 from raftstate.state.commands import Reseal
+from raftstate.state.hosts import JOIN_TOKENS, JoinTokens
 from raftstate.state.kv_tables import Entries
 from raftstate.state.prepared_queries import QUERIES, PreparedQueries
 from raftstate.state.setting_tables import ConfigEntries, SealedKeys
@@ -102,6 +103,7 @@ SEALED_FIELDS = (
     SealedField("ACL token", Tokens, "sealed_secret", _token_watch),
     SealedField("prepared query", PreparedQueries, "sealed_token", lambda _: [QUERIES], names.query_secret_name),
     SealedField("auth method", AuthMethods, "sealed_secret", lambda _: [METHODS], names.auth_method_secret_name),
+    SealedField("join token", JoinTokens, "sealed_secret", lambda _: [JOIN_TOKENS], names.join_token_secret_name),
     SealedField("ACME key", AcmeCertificates, "sealed_key", lambda _: [CERTIFICATES], certificate_key_name),
     SealedField("ACME account", AcmeAccounts, "sealed_key", lambda _: [("acme-accounts",)]),
     SealedEntryField(INLINE_CERTIFICATE.name, ConfigEntries, "entry", _entry_watch, names.certificate_secret_name),

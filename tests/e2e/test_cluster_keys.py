@@ -77,7 +77,7 @@ async def store_secrets(dc: Datacenter) -> dict[str, str]:
         c.SetAcmeCertificate(AcmeCertificate("shop", sealed_key=seal(certificate_key_name("shop"), "s"))),
     ):
         (await leader.backend.apply(command)).unwrap()
-    await dc.put("/v1/operator/join-token", {})  # the servers share the node CA
+    await dc.put("/v1/operator/join-token", {"Name": "pool"})  # the servers also share the node CA
     return token
 
 

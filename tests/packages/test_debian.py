@@ -89,6 +89,7 @@ def base(packages: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     done = subprocess.run(
         [
             *("mmdebstrap", "--mode=root", "--variant=apt", "--include=python3,curl,ca-certificates,logrotate"),
+            *("--include=bind9-dnsutils",),
             f'--customize-hook=cp {packages}/lictor_*.deb "$1/root/"',
             f'--customize-hook=chroot "$1" sh -c "cd /root && {install.script.strip()}"',
             *(release[1], root),
@@ -150,6 +151,13 @@ def machines(base: Path) -> Iterator[Machines]:
 def test_the_installation_guide_ends_in_a_working_call(machines: Machines) -> None:
     outputs = [machines.type(step.where, step.script) for step in steps("getting-started/installation.md")[1:]]
     assert "Directory listing" in outputs[-1]
+    address = machines.by_name["api"].host.address
+    assert any("Directory listing" in output and output.endswith(f"\n{address}\n") for output in outputs), "DNS"
+    for name in HOSTS:
+        put = machines.by_name[name].shell("curl -s -X PUT -d x http://127.0.0.1:8500/v1/kv/key")
+        assert "Permission denied" in put.stdout
+    assert "may not run api" in machines.by_name["web"].shell("lictor services add api", check=False).stderr
+    machines.type("every server", "timeout 60 sh -c 'until ls /var/lib/lictor-backup/*.snap; do sleep 0.2; done'")
     assert all(name in "".join(outputs) for name in HOSTS), "members are shown"
     logs = machines.type("server-1, server-2, server-3", "cat /run/units/lictor-agent.log")
     assert "assigned the cluster id" not in logs, "a new cluster keeps the id of its founding"
@@ -192,7 +200,7 @@ def test_the_package_has_commands_man_pages_and_completion(machines: Machines) -
 
 def test_systemd_accepts_the_units(base: Path) -> None:
     units = sorted((base / "usr" / "lib" / "systemd" / "system").glob("lictor-*.service"))
-    assert len(units) == 4
+    assert len(units) == 5
     if shutil.which("systemd-analyze") is None:
         pytest.skip("systemd-analyze is missing")
     # Verified where its command exists: the unit, and not this machine, is judged.

@@ -147,6 +147,7 @@ EMPTY = [
 ]
 """Reads whose answer is empty, and is meant to be."""
 NOT_READ = {"/v1/mesh/tap/{service}", "/v1/snapshot", "/v1/kv", "/v1/acl/{path}", "/v1/{family}{rest}"} | LEFT_OUT
+NOT_READ |= {"/v1/operator/join-tokens"}  # tests/security/test_hosts.py
 NOT_READ |= {"/v1/operator/node-ca"}  # of servers with a node CA: tests/security/test_joining.py
 
 
@@ -268,6 +269,8 @@ WRITES_ELSEWHERE = {
     ("PUT", "/v1/operator/raft/transfer-leader"),
     ("PUT", "/v1/operator/join-token"),  # of servers with a node CA: tests/security/test_joining.py
     ("PUT", "/v1/operator/node-ca/rotate"),
+    ("DELETE", "/v1/operator/join-token/{name}"),  # tests/security/test_hosts.py
+    ("PUT", "/v1/operator/expel/{node}"),
     ("PUT", "/v1/operator/acme/renew/{name}"),  # needs a CA: tests/hosts/test_acme.py
     ("PUT", "/v1/operator/federation/promote"),  # of several datacenters: tests/e2e/test_replication.py
     ("PUT", "/v1/operator/federation/replicate"),

@@ -42,7 +42,7 @@ async def test_a_host_joins_with_nothing_but_a_token(tmp_path: Path) -> None:
     async with cluster(tmp_path, servers=1) as made:
         server = await made.leader()
         token, address = parse_token(await token_of(server)), ("127.0.0.1", server.node.rpc_port)
-        file = await join_cluster(address, token, "web-host", tmp_path / "new", {"http_port": 0, "dns_port": 0})
+        file = await join_cluster([address], token, "web-host", tmp_path / "new", {"http_port": 0, "dns_port": 0})
         config = load_config(file)
         files = TlsFiles(config.tls_dir)
         assert stat.S_IMODE(files.key("web-host").stat().st_mode) == 0o600
@@ -64,7 +64,7 @@ async def test_a_replacement_host_waits_until_the_old_one_is_marked_failed(
         monkeypatch.setattr("node.rpc.join.RETRY_S", 0.01)
         monkeypatch.setattr(server.certificates, "_alive", lambda _node: not reported)
         reported: list[str] = []
-        assert (await join_cluster(address, token, "web", tmp_path / "new", {}, reported.append)).is_file()
+        assert (await join_cluster([address], token, "web", tmp_path / "new", {}, reported.append)).is_file()
         assert [text.partition(":")[0] for text in reported] == ["a node called web is alive"]
 
 
@@ -74,7 +74,7 @@ async def test_a_server_joins_with_a_token_and_votes(tmp_path: Path) -> None:
         token, address = parse_token(await token_of(server, role="server")), ("127.0.0.1", server.node.rpc_port)
         (port,) = free_ports(1)
         ports = {"http_port": 0, "dns_port": 0, "rpc_port": port}
-        config = load_config(await join_cluster(address, token, "server-9", tmp_path / "new", ports))
+        config = load_config(await join_cluster([address], token, "server-9", tmp_path / "new", ports))
         joined = ServerNode(config, config.node("server-9"))
         await joined.start()
         try:

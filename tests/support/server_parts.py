@@ -35,4 +35,5 @@ def server_rpc(*parts: Any) -> ServerRpc:
         defaults=AccessDefaults(True, "", ""),
         checks_version=lambda node: "",
         is_overloaded=lambda: False,
+        is_banned=lambda peer: False,
     )

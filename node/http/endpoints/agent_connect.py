@@ -28,6 +28,7 @@ from node.proxycfg.feed import SidecarFeed
 from proxy.authz import compile_policy
 from raftstate.acl import ALLOW_ALL
 from raftstate.model.certificates import Leaf, Revocation
+from raftstate.model.hosts import serial_pattern
 from raftstate.model.identity import Identity, InvalidSpiffeId, SpiffeId
 from raftstate.model.intention import Intention
 from raftstate.model.sidecar import SidecarAck
@@ -104,8 +105,9 @@ async def _decide(ctx: Context, source: SpiffeId, body: Authorize) -> tuple[bool
         views.acquired("connect.revocations") as revocations,
     ):
         serial = body.client_cert_serial.replace("-", ":").lower()
+        revoking = (("service", source.service), ("serial", serial), ("serial", serial_pattern(serial)))
         for row in revocations.typed(Revocation):
-            if (row.kind, row.value) in (("service", source.service), ("serial", serial)):
+            if (row.kind, row.value) in revoking:
                 return False, f"the {row.kind} {row.value} is revoked" + (f": {row.reason}" if row.reason else "")
         default = ctx.agent.options.default_allow
         policy = intentions.memo("policy", lambda: compile_policy(intentions.typed(Intention), default))

@@ -1,4 +1,4 @@
-"""Join tokens for new hosts, and node CA rotation (Lictor extensions)."""
+"""Join tokens for new hosts, expelling hosts, and node CA rotation (Lictor extensions)."""
 
 from __future__ import annotations
 
@@ -6,10 +6,11 @@ import msgspec
 from aiohttp import web
 
 from node.http.context import OPERATOR_READ, OPERATOR_WRITE, Context, Routes
-from node.http.errors import BadRequest
+from node.http.errors import BadRequest, NotFound
 from node.http.respond import json_response
-from node.http.writing import body_as
+from node.http.writing import body_as, request_id
 from node.protocol.declarations import call_operator
+from node.protocol.host_rpcs import Expel, Expelled, JoinTokenInfo, ListJoinTokens, RevokeJoinToken, StoreJoinToken
 from node.protocol.operator_rpcs import (
     CreateJoinToken,
     GetRotationStatus,
@@ -29,17 +30,49 @@ class JoinTokenBody(Wire, frozen=True):
 
     role: str = "client"
     ttl: str = msgspec.field(default="1h", name="TTL")
+    name: str = ""
+    """Stores the token under this name. The fields below need it."""
+    node_prefix: str = ""
+    services: tuple[str, ...] = ()
+    max_uses: int = 0
 
 
 @routes.add("PUT", "/v1/operator/join-token", body=JoinTokenBody, response=JoinTokenResponse)
 async def join_token(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Create a join token for new hosts."""
+    """Create a join token for new hosts. With a name, it is stored, and can be limited and revoked."""
     body = await body_as(ctx, request, JoinTokenBody, optional=True)
     try:
         ttl_s = parse_duration_s(body.ttl)
     except ValueError as error:
         raise BadRequest(f"TTL: {error}") from None
+    if body.name:
+        limits = body.node_prefix, body.services, body.max_uses
+        rpc = StoreJoinToken(body.name, body.role, ttl_s, *limits, request_id(request) or "")
+        return json_response(await call_operator(ctx.backend, rpc))
+    if body.node_prefix or body.services or body.max_uses:
+        raise BadRequest("NodePrefix, Services and MaxUses need a Name, because only a stored token can be limited")
     return json_response(await call_operator(ctx.backend, CreateJoinToken(body.role, ttl_s)))
+
+
+@routes.add("GET", "/v1/operator/join-tokens", response=list[JoinTokenInfo])
+async def join_tokens(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """List the stored join tokens, without their secrets."""
+    return json_response(await call_operator(ctx.backend, ListJoinTokens()))
+
+
+@routes.add("DELETE", "/v1/operator/join-token/{name}", response=bool)
+async def revoke_join_token(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """Revoke a stored join token. The hosts that it has admitted stay."""
+    name = request.match_info["name"]
+    if not await call_operator(ctx.backend, RevokeJoinToken(name, request_id(request) or "")):
+        raise NotFound(f"there is no join token called {name[:80]!r}")
+    return json_response(True)
+
+
+@routes.add("PUT", "/v1/operator/expel/{node}", response=Expelled)
+async def expel(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """Expel a host: ban its node certificates, delete its ACL tokens, and revoke its service certificates."""
+    return json_response(await call_operator(ctx.backend, Expel(request.match_info["node"])))
 
 
 @routes.add("PUT", "/v1/operator/node-ca/rotate", response=RotationResponse)

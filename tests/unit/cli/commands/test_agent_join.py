@@ -22,8 +22,8 @@ from node.errors import NodeError
         ),
         ({"config": ["a.toml"]}, "-node is missing"),
         ({"config": ["a.toml"], "node": "n", "http-port": 1}, "-http-port cannot be used here"),
-        ({"join": ["10.0.0.1"], "token-file": "t", "node": "n"}, "-join must be one server's HOST:PORT"),
-        ({"join": ["a:1", "b:1"], "token-file": "t", "node": "n"}, "-join must be one server's HOST:PORT"),
+        ({"join": ["10.0.0.1"], "token-file": "t", "node": "n"}, "-join must be a server's HOST:PORT"),
+        ({"join": ["a:1", "b"], "token-file": "t", "node": "n"}, "-join must be a server's HOST:PORT"),
     ],
 )
 def test_conflicting_flags_are_rejected(tmp_path: Path, given: dict[str, Any], text: str) -> None:

@@ -7,7 +7,7 @@ import math
 import time
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 import pytest
@@ -20,6 +20,7 @@ from node.protocol.operator_rpcs import CreateJoinToken, GetRotationStatus, Rota
 from node.protocol.wire import JoinReply, JoinRequest, decode, encode
 from node.rpc.server import Call
 from node.server.agent_reports import LaggingNodes
+from node.server.join_tokens import JoinTokens
 from node.server.node_certificates import NodeCertificates
 from node.tls.certificates import create_csr, create_node_ca
 from node.tls.contexts import Peer
@@ -50,7 +51,12 @@ def certificates(tls_dir: Path) -> NodeCertificates:
     file = tls_dir / "cluster.toml"
     file.write_text('[nodes.s]\nrole = "server"\n')
     config = msgspec.structs.replace(load_config(file), tls_dir=tls_dir)
-    return NodeCertificates(config, KeyRing(CLUSTER_KEY), store=log.store, apply=log.apply, alive=lambda node: False)
+    stored = JoinTokens(
+        config, cast(Any, SimpleNamespace(store=log.store())), cast(Any, None), log.apply, cast(Any, None)
+    )
+    return NodeCertificates(
+        config, KeyRing(CLUSTER_KEY), store=log.store, apply=log.apply, alive=lambda node: False, stored=stored
+    )
 
 
 async def test_a_join_token_can_be_created_as_soon_as_the_first_server_starts(tmp_path: Path) -> None:

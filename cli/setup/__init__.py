@@ -1,0 +1,1 @@
+"""``lictor setup`` and ``lictor services add``: set up a host and its services without handwritten files."""

@@ -1,0 +1,178 @@
+"""``lictor services add`` and ``remove``: a service's registration, ACL token and sidecar in one step."""
+
+from __future__ import annotations
+
+import socket
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from cli.client import API_FLAGS, Api, quote
+from cli.commands import services
+from cli.errors import CliError, Rejected, UsageError
+from cli.flags import Args, Commands, Flag, port
+from cli.host_defaults import DATA_DIR_VARIABLE, TOKEN_VARIABLE, agent_address
+from cli.output import echo, note
+from cli.setup.directory import DATA_DIR_FLAG, as_owner, directory_of
+from cli.setup.tokens import create_host_token, valid_host_token
+from cli.setup.units import Unit, await_ready, supervisor_of
+from node.host.host_tokens import file_name_problem, instance_token, save_tokens, service_token, token_path
+from raftstate.model.reason_codes import ACLS_DISABLED, PERMISSION_DENIED
+
+SIDECAR_PORTS = range(20000, 21000)
+_ID = Flag("id", "the instance's id, unique on this host (default: the name)", "ID")
+_FLAGS = tuple(flag for flag in API_FLAGS if flag.name in ("token", "token-file", "wait"))
+
+commands = Commands()
+
+
+def _upstream(text: str) -> dict[str, Any]:
+    name, _, number = text.rpartition(":")
+    if not name or not number.isdigit() or not port(number):
+        raise ValueError("SERVICE:LOCAL_PORT, such as api:21000")
+    return {"DestinationName": name, "LocalBindPort": port(number)}
+
+
+def _host(args: Args, *names: str) -> tuple[Path, Api]:
+    """Return this host's data directory and its agent's API."""
+
+    if problem := next(filter(None, map(file_name_problem, names)), ""):
+        raise UsageError(problem)
+    directory = directory_of(args)
+    if not (address := agent_address(directory)):
+        raise CliError(
+            f"{directory} was not set up by `lictor setup`, or this user cannot read it. Run this as root, set "
+            f"{DATA_DIR_VARIABLE}, or use `lictor services register` and `lictor connect`"
+        )
+    return directory, Api.of(args.with_defaults({"http-addr": address}))
+
+
+@commands.add(
+    "services add",
+    _ID,
+    Flag("port", "the app's port on 127.0.0.1 (default: it accepts no connections)", "PORT", parse=port),
+    Flag("upstream", "a service that the app calls at this port of 127.0.0.1; may be repeated", "SERVICE:PORT",
+         parse=_upstream, many=True),
+    Flag("tag", "a tag; may be repeated", "TAG", many=True),
+    Flag("sidecar-port", "the sidecar's mTLS port (default: the first free port from 20000)", "PORT", parse=port),
+    DATA_DIR_FLAG,
+    *_FLAGS,
+    arguments="NAME",
+    example="web -port 8080 -upstream api:21000",
+)  # fmt: skip
+def add(args: Args) -> None:
+    """Register a service on this host, and start its sidecar with a token for that service alone.
+
+    The token comes from the host's join token. For another service, pass a token with acl:write to create one. Repeat
+    the command to change the service.
+    """
+    from cli.sidecar.app_checks import app_check
+    from cli.sidecar.registered import fetch_registration
+
+    name = args.positional[0]
+    instance = args.text("id", name)
+    directory, api = _host(args, name, instance)
+    api = replace(api, token=_service_token(api, directory, name))
+    sidecar_id, app_port = f"{instance}-sidecar-proxy", args.number("port")
+    upstreams = list(args.value("upstream")) if args.given("upstream") else []
+    before = fetch_registration(api, sidecar_id)
+    taken = {app_port, *(item["LocalBindPort"] for item in upstreams)}
+    sidecar_port = args.number("sidecar-port") or (before["Port"] if before else _free_port(api, taken))
+    definition: dict[str, Any] = {"Name": name, "ID": instance, "Port": app_port, "Tags": list(args.texts("tag"))}
+    definition["Connect"] = {"SidecarService": {"Port": sidecar_port, "Proxy": {"Upstreams": upstreams}}}
+    if app_port:
+        definition["Check"] = app_check("127.0.0.1", app_port)
+    api.put("/v1/agent/service/register", definition, {"replace-existing-checks": "true"})
+    token_file = token_path(directory, instance_token(instance))
+    with as_owner(directory):
+        is_new_token = bool(api.token) and not (token_file.exists() and token_file.read_text().strip() == api.token)
+        save_tokens(directory, {instance_token(instance): api.token} if api.token else {})
+    is_changed = is_new_token or _settings(before) != _settings(fetch_registration(api, sidecar_id))
+    environment = {TOKEN_VARIABLE: str(token_file)}
+    unit = Unit(_unit_name(instance), ("connect", "-sidecar-for", instance, "-http-addr", api.address), environment)
+    supervisor = supervisor_of(directory)
+    supervisor.start(unit, restart=is_changed)
+    await_ready(supervisor, unit, lambda: _sidecar_problem(api, sidecar_id))
+    echo(f"Added service {name}. Its sidecar accepts calls on port {sidecar_port}")
+    for item in upstreams:
+        upstream = item["DestinationName"]
+        echo(f"  {upstream} is at 127.0.0.1:{item['LocalBindPort']}")
+        echo(f"  To allow these calls, run on a server: lictor intentions create {name} {upstream}")
+    if supervisor.note:
+        note(f"Note: {supervisor.note}")
+
+
+@commands.add("services remove", DATA_DIR_FLAG, *_FLAGS, arguments="ID", example="web")
+def remove(args: Args) -> None:
+    """Stop the sidecar of an instance that `lictor services add` has added, and deregister it."""
+    from cli.sidecar.registered import fetch_registration
+
+    instance = args.positional[0]
+    directory, api = _host(args, instance)
+    token_file = token_path(directory, instance_token(instance))
+    with as_owner(directory):
+        if token_file.exists() and not (args.given("token") or args.given("token-file")):
+            api = replace(api, token=token_file.read_text().strip())
+    if fetch_registration(api, instance) is None:
+        raise CliError(f"no instance called {instance} is registered on this host. See: lictor services list")
+    supervisor_of(directory).stop(Unit(_unit_name(instance)))
+    api.put(f"/v1/agent/service/deregister/{quote(instance)}")
+    with as_owner(directory):
+        token_file.unlink(missing_ok=True)
+    echo(f"Removed service: {instance}")
+
+
+def _unit_name(instance: str) -> str:
+    return f"lictor-sidecar@{instance}.service" if "." in instance else f"lictor-sidecar@{instance}"
+
+
+def _service_token(api: Api, directory: Path, service: str) -> str:
+    """Return this host's token for a service, creating it if ``api`` may; empty if ACLs are disabled."""
+    name = service_token(service)
+    try:
+        grant = {"ServiceIdentities": [{"ServiceName": service}]}
+        return valid_host_token(api, directory, name) or create_host_token(api, directory, name, grant)
+    except Rejected as error:
+        if error.reason == ACLS_DISABLED:
+            return ""
+        if error.reason != PERMISSION_DENIED:
+            raise
+        raise CliError(
+            f"this host may not run {service}: its join token did not name that service, or its token was deleted. "
+            "To allow it, repeat this command with a token that has acl:write: -token-file FILE"
+        ) from None
+
+
+def _free_port(api: Api, taken: set[int]) -> int:
+
+    taken = taken | {row["Port"] for row in api.get("/v1/agent/services").json().values()}
+    for number in SIDECAR_PORTS:
+        if number not in taken:
+            try:
+                socket.create_server(("", number)).close()
+            except OSError:
+                continue
+            return number
+    raise CliError("no port from 20000 to 20999 is free for the sidecar: choose one with -sidecar-port")
+
+
+def _settings(sidecar: dict[str, Any] | None) -> object:
+    """Return the part of a sidecar's registration that it reads only when it starts."""
+    proxy = (sidecar or {}).get("Proxy") or {}
+    upstreams = [(item["DestinationName"], item["LocalBindPort"]) for item in proxy.get("Upstreams") or ()]
+    return sidecar and (
+        sidecar["Port"],
+        proxy.get("DestinationServiceName"),
+        proxy.get("LocalServicePort"),
+        upstreams,
+    )
+
+
+def _sidecar_problem(api: Api, sidecar_id: str) -> str:
+    """Return why a sidecar cannot serve yet. Its alias check is ignored, because the app may start later."""
+    checks = api.get("/v1/agent/checks").json().values()
+    own = [check for check in checks if check["ServiceID"] == sidecar_id and check["Type"] != "alias"]
+    return "; ".join(f"{check['Name']}: {check['Output']}" for check in own if check["Status"] == "critical")
+
+
+commands |= services.commands

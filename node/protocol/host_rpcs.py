@@ -1,0 +1,87 @@
+"""The operator RPCs for stored join tokens and for expelling hosts."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TypedDict
+
+from node.protocol.declarations import (
+    OPERATOR_READ,
+    OPERATOR_WRITE,
+    SLOW_S,
+    Callers,
+    OperatorRpc,
+    Params,
+    Retry,
+    Spec,
+    Text,
+)
+from node.protocol.operator_rpcs import CreateJoinToken
+
+
+class JoinTokenInfo(TypedDict):
+    """A stored join token. ``ExpirationTime`` is empty and ``MaxUses`` is 0 for no limit."""
+
+    Name: str
+    Role: str
+    NodePrefix: str
+    Services: list[str]
+    ExpirationTime: str
+    Uses: int
+    MaxUses: int
+    Status: str
+
+
+class NewJoinToken(JoinTokenInfo):
+    """A stored join token with its secret, which is shown only once."""
+
+    Token: str
+
+
+class StoreJoinToken(OperatorRpc[NewJoinToken], frozen=True):
+    """Create a stored join token."""
+
+    spec = Spec("join_token.create", Callers.DATACENTERS, OPERATOR_WRITE, Retry.IDEMPOTENT, on_leader=True)
+    name: Text
+    role: str = "client"
+    ttl_s: float = 3600.0
+    """0 if it never expires."""
+    node_prefix: str = ""
+    services: tuple[str, ...] = ()
+    uses_max: int = 0
+    request_id: str = ""
+
+    @classmethod
+    def spec_for(cls, params: Params) -> Spec:
+        """A role needs the same permission as for a stateless token."""
+        return replace(cls.spec, permission=CreateJoinToken.spec_for(params).permission)
+
+
+class ListJoinTokens(OperatorRpc[list[JoinTokenInfo]], frozen=True):
+    """Return the stored join tokens, without their secrets."""
+
+    spec = Spec("join_token.list", Callers.DATACENTERS, OPERATOR_READ, Retry.SAFE, on_leader=True)
+
+
+class RevokeJoinToken(OperatorRpc[bool], frozen=True):
+    """Delete a stored join token; return whether it existed."""
+
+    spec = Spec("join_token.revoke", Callers.DATACENTERS, OPERATOR_WRITE, Retry.IDEMPOTENT, on_leader=True)
+    name: Text
+    request_id: str = ""
+
+
+class Expelled(TypedDict):
+    """What an expulsion removed, and in ``Warnings`` how the host could still get access."""
+
+    Names: list[str]
+    Instances: list[str]
+    Tokens: int
+    Warnings: list[str]
+
+
+class Expel(OperatorRpc[Expelled], frozen=True):
+    """Expel a host."""
+
+    spec = Spec("host.expel", Callers.DATACENTERS, OPERATOR_WRITE, Retry.IDEMPOTENT, on_leader=True, timeout_s=SLOW_S)
+    node: Text

@@ -1,0 +1,115 @@
+"""Expels hosts, and keeps banned certificates off a server's RPC port."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Iterable
+
+from node.config.settings import CLIENT, SERVER
+from node.errors import NodeError, Refused
+from node.join_port.admission import JoinPolicy, Proof
+from node.join_port.secret import PUBLIC_JOIN_KEY
+from node.protocol.host_rpcs import Expel, Expelled
+from node.rpc.server import ServerConnection
+from node.server.backend import ServerBackend
+from node.server.known_nodes import KnownNodes
+from node.tls.contexts import Peer
+from raftstate.errors import RaftError
+from raftstate.state import hosts
+from raftstate.state.commands import ExpelHost
+from raftstate.state.table import in_order
+
+log = logging.getLogger("lictor.certificates")
+
+WATCH_WAIT_S, RETRY_S = 300.0, 0.5
+
+
+class Expulsion:
+    """One server's part in expelling hosts."""
+
+    def __init__(
+        self,
+        backend: ServerBackend,
+        nodes: KnownNodes,
+        connections: Callable[[], Iterable[ServerConnection]],
+        policy: Callable[[], JoinPolicy],
+    ) -> None:
+        """``connections``: the open RPC connections. ``policy``: which hosts can join without a token."""
+        self._backend, self._nodes, self._connections = backend, nodes, connections
+        self._policy = policy
+
+    def is_banned(self, peer: Peer) -> bool:
+        """Whether a node's certificate must be rejected."""
+        return hosts.is_banned(self._nodes.store, peer.host_id, peer.node, is_server=peer.role == SERVER)
+
+    async def close_banned(self) -> None:
+        """Close connections as soon as their certificates are banned. Runs forever."""
+        index = 0
+        while True:
+            try:
+                result = await self._backend.query(
+                    "hosts.bans", {}, mode="stale", min_index=index, wait_s=WATCH_WAIT_S
+                )
+                index = max(result.index, 1)
+            except (NodeError, RaftError):
+                await asyncio.sleep(RETRY_S)
+            for connection in self._connections():
+                if self.is_banned(connection.peer):
+                    log.warning("rpc: closing the connection of %s, which was expelled", connection.peer.node)
+                    connection.abort()
+
+    async def expel(self, request: Expel) -> Expelled:
+        """Expel a host. Runs on the leader. Raises Refused."""
+        replica, store, node = self._backend.replica, self._nodes.store, request.node
+        await replica.reads.barrier("default")
+        raft_id = next((id for id, name in self._nodes.server_names().items() if node in (id, name)), "")
+        if raft_id == replica.id:
+            raise Refused(f"{node} is the leader: run `lictor operator raft transfer-leader` first", http_status=409)
+        if not (raft_id or node in store.nodes.rows or store.of(hosts.Hosts).named(node)):
+            raise Refused(f"there is no node called {node}: see `lictor members`", http_status=404)
+        peers = [item.peer for item in self._connections() if item.peer.node in (node, raft_id)]
+        command = ExpelHost(node, tuple(sorted({peer.host_id for peer in peers})))
+        result = (await self._backend.apply(command)).unwrap()
+        if raft_id:
+            await replica.membership.remove(raft_id)
+        log.warning("node CA: %s was expelled", node)
+        warnings = self._ways_back(result["JoinTokens"])
+        if raft_id or any(peer.role == SERVER for peer in peers):
+            warnings.append(
+                f"{node} was a server, so it has the cluster key and the keys of both CAs, and can issue itself new "
+                "certificates. If you do not trust it, rotate them: see docs/concepts/security.md"
+            )
+        return {
+            "Names": result["Names"],
+            "Instances": result["Instances"],
+            "Tokens": result["Tokens"],
+            "Warnings": warnings,
+        }
+
+    def _ways_back(self, used_tokens: list[str]) -> list[str]:
+        """Return how an expelled host could join again, each with the remedy."""
+        warnings = [
+            f"its join token {row.name} can admit it again. Run: lictor join-token revoke {row.name}"
+            for row in in_order(self._nodes.store.of(hosts.JoinTokens).rows)
+            if row.name in used_tokens and not row.problem(time.time())
+        ]
+        if not used_tokens:
+            warnings.append(
+                "if it joined with a stateless join token, it can join again until that expires, after at most 168 "
+                "hours. To end all stateless tokens now, run: lictor operator keys rotate"
+            )
+        return warnings + list(filter(None, [tokenless_way_back(self._policy())]))
+
+
+def tokenless_way_back(policy: JoinPolicy) -> str:
+    """Return how a host can join without a join token, and the remedy; empty if it cannot."""
+    if not policy.key or policy.refusal(CLIENT, Proof(CLIENT, True)):
+        return ""
+    new_key = "set a new `encrypt` key from `lictor keygen` on all hosts, and restart the servers"
+    if policy.key != PUBLIC_JOIN_KEY:
+        return f"if it has the `encrypt` key, it can join again. Run `lictor secure`, then {new_key}"
+    if policy.refusal(CLIENT, Proof("", False)):
+        return f"its TLS certificate from the Consul configuration can admit it again. To prevent that, {new_key}"
+    return f"any host that reaches the servers can join again. To prevent that, {new_key}"

@@ -1,0 +1,210 @@
+"""Commands and queries for stored join tokens, and for admitting and expelling hosts. Only servers write them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+from msgspec.structs import replace
+
+from raftstate.model.acl import Token
+from raftstate.model.hosts import Host, StoredJoinToken, host_id_in, host_pattern
+from raftstate.state import acl, catalog, certificate_authority
+from raftstate.state import commands as c
+from raftstate.state.names import require_name
+from raftstate.state.refusal import CONFLICT, INVALID, NOT_ADMITTED, Refused
+from raftstate.state.result import ReadResult
+from raftstate.state.step import Step
+from raftstate.state.store import Store
+from raftstate.state.table import Group, Table, UndoLog, in_order
+
+JOIN_TOKENS = ("join-tokens",)
+BANS = ("host-bans",)
+"""The watch key of changes that may make `is_banned` true."""
+NAMES_MAX = 64
+_UNKNOWN = "name:"
+"""Starts the ID of the row that bans a name whose certificates were never recorded."""
+
+
+class JoinTokens(Table[str, StoredJoinToken]):
+    """Join tokens by name."""
+
+    name, row_type, keyed_by, since_level = "join-tokens", StoredJoinToken, "name", 3
+
+
+class Hosts(Table[str, Host]):
+    """Hosts by ID, and by each of their names."""
+
+    name, row_type, since_level = "hosts", Host, 3
+
+    def __init__(self, undo_log: UndoLog) -> None:
+        super().__init__(undo_log)
+        self.by_name: dict[str, dict[str, Host]] = {}
+
+    def groups(self, row: Host) -> Iterable[Group[str, Host]]:
+        return [(self.by_name, name) for name in dict.fromkeys(row.names)]
+
+    def named(self, name: str) -> list[Host]:
+        """Return the hosts that have or had a name."""
+        return in_order(self.by_name.get(name, {}))
+
+
+def is_banned(store: Store, host_id: str, name: str, *, is_server: bool = False) -> bool:
+    """Whether a node certificate is banned: its host was expelled, or its name belongs to another host.
+
+    A server's name is not checked: a follower that missed its replacement must accept the new one as leader.
+    """
+    hosts = store.of(Hosts)
+    own = hosts.rows.get(host_id)
+    if own is not None and own.expelled_at:
+        return True
+    if is_server or (own is not None and name in own.names):
+        return False
+    return any(other.join_token or other.expelled_at for other in hosts.by_name.get(name, {}).values())
+
+
+def put_join_token(step: Step, command: c.AddJoinToken) -> bool:
+    """Store a join token, and delete those that admit no more hosts."""
+    token, tokens = command.token, step.store.of(JoinTokens)
+    require_name(token.name, "join token name")
+    for row in in_order(tokens.rows):
+        if row.problem(command.now_s):
+            step.remove(tokens, row.name, JOIN_TOKENS)
+        elif row.name == token.name or row.id == token.id:
+            raise Refused(
+                CONFLICT, f"there is already a join token called {row.name}: revoke it, or use another name"
+            )
+    return step.put(tokens, token, JOIN_TOKENS)
+
+
+def delete_join_token(step: Step, command: c.DeleteJoinToken) -> bool:
+    """Delete a join token."""
+    return step.remove(step.store.of(JoinTokens), command.name, JOIN_TOKENS)
+
+
+def join_token_by_id(store: Store, id: int) -> StoredJoinToken | None:
+    """Return the join token that a joining host names."""
+    return next((row for row in store.of(JoinTokens).rows.values() if row.id == id), None)
+
+
+def admit(step: Step, command: c.AdmitHost) -> bool:
+    """Record a joining host. With a stored token, it inherits nothing from a previous host of that name."""
+    require_name(command.id, "host id")
+    require_name(command.node, "node name")
+    host = Host(command.id, (command.node,))
+    if command.join_token_id:
+        token = join_token_by_id(step.store, command.join_token_id)
+        if token is None or token.problem(command.now_s):
+            raise Refused(NOT_ADMITTED, f"this join token {token.problem(command.now_s) if token else 'was revoked'}")
+        step.put(step.store.of(JoinTokens), replace(token, uses=token.uses + 1), JOIN_TOKENS)
+        host = replace(host, join_token=token.name, node_prefix=token.node_prefix)
+        _release_name(step, command.node)
+    for row in command.acl_tokens:
+        acl.upsert(step, c.UpsertToken(row))
+    return step.put(step.store.of(Hosts), host, BANS)
+
+
+def _release_name(step: Step, name: str) -> None:
+    """Expel the hosts that use a name. A node may get the certificates of the services that are registered on it."""
+    hosts = step.store.of(Hosts)
+    for host in hosts.named(name):
+        if host.id.startswith(_UNKNOWN):
+            step.remove(hosts, host.id)
+        elif host.names[-1] == name:
+            _ban(step, host)
+        else:
+            step.put(hosts, replace(host, names=tuple(other for other in host.names if other != name)))
+    catalog.deregister_node(step, c.DeregisterNode(name))
+
+
+def record(step: Step, command: c.RecordHost) -> bool:
+    """Record the name in a host's certificate, and the new name for which it requests one."""
+    require_name(command.id, "host id")
+    require_name(command.node, "node name")
+    hosts = step.store.of(Hosts)
+    if is_banned(step.store, command.id, command.node, is_server=command.is_server):
+        raise Refused(NOT_ADMITTED, f"{command.node} was expelled")
+    host = hosts.rows.get(command.id) or Host(command.id)
+    names = host.names if command.node in host.names else (*host.names, command.node)
+    if new_name := command.new_name:
+        if not new_name.startswith(host.node_prefix):
+            raise Refused(
+                NOT_ADMITTED, f"this host's join token allows only names that start with {host.node_prefix}"
+            )
+        if any(row.join_token and not row.expelled_at and row.id != host.id for row in hosts.named(new_name)):
+            raise Refused(CONFLICT, f"the name {new_name} belongs to another host: if it is gone, expel it first")
+        names = (*(name for name in names if name != new_name), new_name)
+    if len(names) > NAMES_MAX:
+        raise Refused(INVALID, f"this host has had {NAMES_MAX} names: join it again with an empty data directory")
+    return step.put(hosts, replace(host, names=names))
+
+
+def expel(step: Step, command: c.ExpelHost) -> dict[str, Any]:
+    """Ban the hosts that have or had a name, revoke their credentials, and remove their nodes."""
+    require_name(command.node, "node name")
+    store, hosts = step.store, step.store.of(Hosts)
+    found = {host.id: host for host in hosts.named(command.node)}
+    for id in command.ids:
+        require_name(id, "host id")
+        found.setdefault(id, hosts.rows.get(id) or Host(id, (command.node,)))
+    live = [host for host in in_order(found) if not host.expelled_at]
+    live = live if found else [Host(_UNKNOWN + command.node, (command.node,))]
+    tokens_before = len(store.tokens.rows)
+    for host in live:
+        _ban(step, host)
+    names = {command.node, *(name for host in live for name in host.names)}
+    names = {name for name in names if all(host.expelled_at for host in hosts.named(name))}
+    for token in in_order(store.tokens.rows):
+        if _is_agent_token(token, names):
+            acl.delete(step, c.DeleteToken(token.accessor_id))
+    instances = [row.id for name in sorted(names) for row in in_order(store.services.by_node.get(name, {}))]
+    for name in sorted(names):
+        catalog.deregister_node(step, c.DeregisterNode(name))
+    return {
+        "Names": sorted(names),
+        "Instances": instances,
+        "Tokens": tokens_before - len(store.tokens.rows),
+        "JoinTokens": sorted({host.join_token for host in found.values() if host.join_token}),
+    }
+
+
+def _is_agent_token(token: Token, names: set[str]) -> bool:
+    """Whether a token grants nothing but the node identities of these nodes."""
+    others = token.policies or token.roles or token.service_identities or token.templated_policies
+    return (
+        bool(token.node_identities) and not others and all(item.node_name in names for item in token.node_identities)
+    )
+
+
+def _ban(step: Step, host: Host) -> None:
+    if not host.expelled_at:
+        step.put(step.store.of(Hosts), replace(host, expelled_at=step.at or "unknown"), BANS)
+        _revoke_credentials(step, [host])
+
+
+def _revoke_credentials(step: Step, hosts: Iterable[Host]) -> None:
+    ids = set()
+    for host in hosts:
+        if _is_host_id(host.id):
+            ids.add(host.id)
+            reason = f"host {''.join(host.names[-1:])[:200]} was expelled or replaced"
+            certificate_authority.revoke(step, c.Revoke("serial", host_pattern(host.id), reason=reason))
+    for accessor_id in sorted(id for id in step.store.tokens.rows if host_id_in(id) in ids):
+        acl.delete(step, c.DeleteToken(accessor_id))
+
+
+def _is_host_id(id: str) -> bool:
+    return len(id) == 16 and set(id) <= set("0123456789abcdef") and id.strip("0") != ""
+
+
+def keep_hosts(step: Step, replaced: Store) -> None:
+    """Keep the current hosts when a backup is restored, so that it neither readmits nor bans any of them."""
+    current = in_order(replaced.of(Hosts).rows)
+    for host in current:
+        step.put(step.store.of(Hosts), host, BANS)
+    _revoke_credentials(step, (host for host in current if host.expelled_at))
+
+
+def bans(store: Store) -> ReadResult:
+    """Nothing; its index changes whenever a certificate may have been banned."""
+    return store.result(None, BANS)

@@ -1,0 +1,247 @@
+"""`lictor setup`, `services add` and `expel` with real processes, without systemd."""
+
+from __future__ import annotations
+
+import json
+import operator
+import socket
+import socketserver
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from cli.cluster.processes import LICTOR
+from cli.demo.stage import wait_until
+from cli.errors import CliError, Rejected
+from tests.e2e.support_dev import running
+from tests.support.apps import serving
+from tests.support.ports import free_ports
+from tests.support.promises import PATIENCE_S
+from tests.support.set_up_hosts import SetUpHost, set_up_hosts
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+
+SECURITY = Path(__file__).resolve().parents[2] / "docs" / "concepts" / "security.md"
+
+
+class Echo(socketserver.BaseRequestHandler):
+    def handle(self) -> None:
+        with suppress(ConnectionError):
+            while data := self.request.recv(64):
+                self.request.sendall(data)
+
+
+def echoes(connection: socket.socket) -> bool:
+    try:
+        connection.sendall(b"ping")
+        return connection.recv(64) == b"ping"
+    except OSError:
+        return False
+
+
+def call(port: int) -> socket.socket:
+    return socket.create_connection(("127.0.0.1", port), timeout=PATIENCE_S)
+
+
+def is_listening(port: int) -> bool:
+    with socket.socket() as client:
+        return client.connect_ex(("127.0.0.1", port)) == 0
+
+
+def is_allowed(port: int) -> bool:
+    with closing(call(port)) as connection:
+        return echoes(connection)
+
+
+def resolves(host: SetUpHost, name: str) -> bool:
+    labels = b"".join(bytes([len(label)]) + label.encode() for label in name.split("."))
+    with socket.socket(type=socket.SOCK_DGRAM) as client:
+        client.settimeout(PATIENCE_S)
+        client.sendto(b"\0\1\1\0\0\1" + bytes(6) + labels + b"\0\0\1\0\1", ("127.0.0.1", host.dns_port))
+        return client.recv(512)[6:8] != b"\0\0"
+
+
+@dataclass
+class Mesh:
+    """`api` runs on the server, and `web` on two hosts, which call it at their ports."""
+
+    server: SetUpHost
+    webs: list[SetUpHost]
+    ports: list[int]
+    spare: SetUpHost
+
+
+@pytest.fixture(scope="module")
+def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mesh]:
+    with (
+        set_up_hosts(tmp_path_factory.mktemp("setup"), "server-1", "web-1", "web-2", "spare") as hosts,
+        serving(socketserver.ThreadingTCPServer(("127.0.0.1", 0), Echo)) as app_port,
+    ):
+        server, *webs, spare = hosts
+        ports, sidecar_ports = free_ports(2), free_ports(3)
+        assert "1 of the 3 servers" in server.set_up_server()
+        server.shell(f"""
+            lictor join-token create -name web-pool -services web -node-prefix web- -ttl never >join.token
+            lictor services add api -port {app_port} -sidecar-port {sidecar_ports.pop()}
+            lictor intentions create web api
+        """)
+        for host, port in zip(webs, ports, strict=True):
+            assert "This host may run web" in host.join(server.home / "join.token")
+            host.shell(f"lictor services add web -upstream api:{port} -sidecar-port {sidecar_ports.pop()}")
+            assert wait_until(partial(is_allowed, port), PATIENCE_S)
+        yield Mesh(server, webs, ports, spare)
+
+
+def test_dns_works_on_every_host(mesh: Mesh) -> None:
+    assert all(resolves(host, "api.service.consul") for host in (mesh.server, *mesh.webs))
+
+
+def test_a_host_has_only_the_rights_of_its_services(mesh: Mesh) -> None:
+    web = mesh.webs[0]
+    assert "its join token did not name that service" in web.shell("lictor services add api", status=1)
+    assert "server-1" in web.shell("lictor members")
+    for token in ("", web.token("dns"), web.token("service/web")):
+        for path, body in (("/v1/kv/key", b"value"), ("/v1/agent/service/register", {"Name": "api"})):
+            with pytest.raises(Rejected, match="Permission denied"):
+                web.api(token).put(path, body)
+        with pytest.raises(Rejected, match="Permission denied"):
+            web.api(token).get("/v1/agent/connect/ca/leaf/api")
+    with pytest.raises(Rejected, match="Permission denied"):
+        mesh.server.api().put("/v1/kv/key", b"value")
+
+
+def test_secrets_are_only_in_private_files(mesh: Mesh) -> None:
+    hosts = (mesh.server, *mesh.webs)
+    files = [path for host in hosts for path in (host.directory / "tokens").rglob("*") if path.is_file()]
+    files.append(mesh.server.home / "join.token")
+    assert {path.stat().st_mode & 0o777 for path in files} == {0o600}
+    visible = "".join(host.transcript for host in hosts)
+    for host in hosts:
+        for file in host.directory.glob("run/*.pid"):
+            visible += file.with_suffix(".log").read_text()
+            visible += "".join(
+                Path(f"/proc/{int(file.read_text())}/{part}").read_text() for part in ("cmdline", "environ")
+            )
+    assert [path for path in files if path.read_text().strip().partition("@")[0] in visible] == []
+
+
+def test_repeating_the_commands_changes_nothing(mesh: Mesh) -> None:
+    server, web = mesh.server, mesh.webs[0]
+
+    def state() -> dict[Path, bytes]:
+        patterns = ("cluster.toml", "tls/*", "tokens/dns", "tokens/management", "tokens/*/*", "run/*.pid")
+        paths = (path for host in (server, web) for pattern in patterns for path in host.directory.glob(pattern))
+        return {path: path.read_bytes() for path in paths}
+
+    before = state()
+    server.set_up_server()
+    assert "has already joined" in web.join(server.home / "join.token")
+    web.shell(f"lictor services add web -upstream api:{mesh.ports[0]}")
+    assert state() == before
+    assert "already set up with -datacenter dc1" in server.shell("lictor setup server -datacenter dc2", status=2)
+    assert "already belongs to a node" in web.shell("lictor setup server", status=1)
+
+
+def test_a_host_returns_after_a_reboot_and_a_service_can_change(mesh: Mesh) -> None:
+    web, (port,) = mesh.webs[0], free_ports(1)
+    web.stop()
+    web.shell(f"lictor setup join; lictor services add web -upstream api:{port}")
+    assert wait_until(lambda: is_allowed(port), PATIENCE_S)
+    web.shell(f"lictor services add web -upstream api:{mesh.ports[0]}")
+    assert wait_until(lambda: is_allowed(mesh.ports[0]), PATIENCE_S)
+
+
+def test_a_consul_configuration_joins_with_a_token_file(mesh: Mesh, tmp_path: Path) -> None:
+    host = mesh.spare
+    config = {
+        "node_name": "web-consul",
+        "data_dir": str(tmp_path / "data"),
+        "bind_addr": "127.0.0.1",
+        "join_token_file": str(mesh.server.home / "join.token"),
+        "ports": {"http": host.http_port, "dns": host.dns_port},
+    }
+    (tmp_path / "agent.json").write_text(json.dumps(config))
+    with running(*LICTOR, "agent", "-config-file", str(tmp_path / "agent.json"), log=tmp_path / "log"):
+        assert wait_until(lambda: is_listening(host.http_port), PATIENCE_S)
+        assert wait_until(lambda: resolves(host, "api.service.consul"), PATIENCE_S)
+        with pytest.raises(Rejected, match="Permission denied"):
+            host.api().put("/v1/kv/key", b"value")
+
+
+def follow(host: SetUpHost, title: str) -> str:
+    """Run the commands in a section of the security model page."""
+    section = SECURITY.read_text().split(f"\n## {title}\n")[1].split("\n## ")[0]
+    return host.shell(section.split("```sh\n")[1].split("```")[0])
+
+
+def test_expelling_a_host_cuts_it_off_and_spares_the_others(mesh: Mesh) -> None:
+    server, expelled = mesh.server, mesh.webs[1]
+    with closing(call(mesh.ports[0])) as spared, closing(call(mesh.ports[1])) as cut:
+        assert (echoes(spared), echoes(cut)) == (True, True)
+        output = follow(server, "A client host is compromised")
+        assert wait_until(lambda: not echoes(cut), PATIENCE_S)
+        assert echoes(spared)
+    assert "lictor join-token revoke web-pool" in output
+    assert (is_allowed(mesh.ports[0]), is_allowed(mesh.ports[1])) == (True, False)
+    assert "web-2" not in server.shell("lictor members")
+    for name in ("dns", "service/web"):
+        with pytest.raises(CliError, match="ACL not found"):
+            server.api(expelled.token(name)).get("/v1/acl/token/self")
+    expelled.stop()
+    expelled.shell("rm -r lictor")
+    expelled.join(server.home / "join.token")
+    expelled.shell(f"lictor services add web -upstream api:{mesh.ports[1]} -sidecar-port {free_ports(1)[0]}")
+    assert wait_until(lambda: is_allowed(mesh.ports[1]), PATIENCE_S)
+    assert "Removed service: web" in expelled.shell("lictor services remove web")
+    with pytest.raises(ConnectionRefusedError):
+        call(mesh.ports[1])
+
+
+def test_a_lost_server_is_rebuilt_from_a_backup_and_the_recovery_file(mesh: Mesh) -> None:
+    server = mesh.server
+    assert wait_until(lambda: any(server.directory.glob("backups/*.snap")), PATIENCE_S), "backups are scheduled"
+    assert (server.home / "lictor-recovery.key").stat().st_mode & 0o777 == 0o600
+    server.shell("lictor kv put kept yes; lictor snapshot save -encrypt backup.snap")
+    server.stop()
+    server.shell("rm -r lictor")
+    server.set_up_server("-restore backup.snap")
+    assert server.shell("lictor kv get kept") == "yes\n"
+    server.shell("lictor kv put kept changed")
+    assert "was not restored" in server.set_up_server("-restore backup.snap")
+    assert server.shell("lictor kv get kept") == "changed\n"
+    server.shell(f"lictor services add restored -sidecar-port {free_ports(1)[0]}")
+    for host in (server, mesh.webs[0]):
+        assert wait_until(partial(resolves, host, "restored.service.consul"), PATIENCE_S)
+
+
+def test_a_leaked_join_token_is_revoked(mesh: Mesh) -> None:
+    assert "web-pool" in follow(mesh.server, "A join token has leaked")
+    assert "was revoked" in mesh.spare.join(mesh.server.home / "join.token", status=1)
+
+
+def test_a_leaked_management_token_is_replaced(mesh: Mesh) -> None:
+    old = mesh.server.token("management")
+    follow(mesh.server, "A management token has leaked")
+    mesh.server.shell("lictor kv put key value")
+    for host in (mesh.server, mesh.webs[0]):
+        with pytest.raises(CliError, match="ACL not found"):
+            host.api(old).put("/v1/kv/key", b"value")
+
+
+def test_leaked_keys_are_replaced(mesh: Mesh) -> None:
+    server = mesh.server
+
+    def secrets() -> list[object]:
+        files = [(server.directory / name).read_bytes() for name in ("tls/ca-key.pem", "tokens/management")]
+        return [*files, server.api().get("/v1/connect/ca/roots").json()["ActiveRootID"]]
+
+    old, old_key = secrets(), (server.directory / "tls/cluster.key").read_bytes()
+    follow(server, "A server, the cluster key or the recovery file has leaked")
+    assert old_key not in (server.directory / "tls/cluster.key").read_bytes()
+    assert wait_until(lambda: all(map(operator.ne, secrets(), old)), PATIENCE_S)
+    server.shell("lictor snapshot inspect -recovery-file new-recovery.key new-backup.snap")
+    server.shell("! lictor snapshot inspect -recovery-file lictor-recovery.key new-backup.snap")

@@ -1,0 +1,293 @@
+"""Stored join tokens, and expelling hosts, on real clusters."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import time
+from collections.abc import AsyncIterator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import msgspec
+import pytest
+from cryptography import x509
+
+from node.access.tokens import using_token
+from node.errors import BadRequest, NodeError, PkiError, Refused
+from node.join_port.admission import JoinPolicy
+from node.join_port.secret import PUBLIC_JOIN_KEY
+from node.protocol.declarations import call_operator
+from node.protocol.host_rpcs import Expel, ListJoinTokens, RevokeJoinToken, StoreJoinToken
+from node.protocol.wire import (
+    APPLY,
+    CERTIFICATE,
+    HEARTBEAT,
+    SIGN,
+    ApplyRequest,
+    CertificateReply,
+    CertificateRequest,
+    Heartbeat,
+    SignRequest,
+    decode,
+    encode,
+)
+from node.rpc.client import ClientConnection, dial
+from node.rpc.join import Joined, install_joined, join_any, server_addresses
+from node.server.expulsion import tokenless_way_back
+from node.server.node import ServerNode
+from node.tls.certificates import create_csr, install
+from node.tls.contexts import ALPN_RPC, TlsFiles, client_context
+from node.tls.join_tokens import JoinToken, parse_token
+from raftstate.model.catalog import Node, ServiceInstance
+from raftstate.model.hosts import host_id_of, serial_for
+from raftstate.state.commands import CatalogRegister
+from raftstate.state.levels import level_of
+from tests.support.cluster import Cluster, cluster
+from tests.support.rpc import eventually
+
+
+@contextlib.asynccontextmanager
+async def secured(directory: Path, servers: int = 1, clients: int = 0) -> AsyncIterator[tuple[Cluster, ServerNode]]:
+    async with cluster(directory / "cluster", servers=servers, clients=clients, extra="acl_enabled = true\n") as made:
+        leader = await made.leader()
+        await eventually(lambda: level_of(leader.nodes.store) >= 3)
+        yield made, leader
+
+
+async def create(server: ServerNode, name: str = "pool", **limits: Any) -> JoinToken:
+    return parse_token((await call_operator(server.backend, StoreJoinToken(name, **limits)))["Token"])
+
+
+async def join(token: JoinToken, node: str) -> Joined:
+    return await join_any(server_addresses(token.servers), token, node)
+
+
+async def joined_files(token: JoinToken, node: str, directory: Path) -> TlsFiles:
+    install_joined(await join(token, node), directory, node)
+    return TlsFiles(directory / "tls")
+
+
+async def connect(server: ServerNode, files: TlsFiles, node: str) -> ClientConnection:
+    """Return a connection on which a call has succeeded. Raises NodeError."""
+    address, context = ("127.0.0.1", server.node.rpc_port), client_context(files, node, ALPN_RPC)
+    connection = await dial(address, context, "dc1", timeout_s=5)
+    try:
+        await connection.call(HEARTBEAT, encode(Heartbeat()), 5)
+    except NodeError:
+        connection.close()
+        raise
+    return connection
+
+
+async def is_accepted(server: ServerNode, files: TlsFiles, node: str) -> bool:
+    try:
+        (await connect(server, files, node)).close()
+    except NodeError:
+        return False
+    return True
+
+
+async def renew(connection: ClientConnection, node: str, directory: Path) -> TlsFiles:
+    key, csr = create_csr(node)
+    reply = decode(await connection.call(CERTIFICATE, encode(CertificateRequest(csr, node)), 5), CertificateReply)
+    install(TlsFiles(directory), node, key, reply.certificate, reply.trusted)
+    return TlsFiles(directory)
+
+
+def test_a_serial_number_keeps_the_host_id_of_any_certificate() -> None:
+    for serial in (1, 2, 2**159 - 1, x509.random_serial_number()):
+        host_id = host_id_of(serial)
+        assert host_id_of(serial_for(host_id, bytes(11))) == host_id
+    assert host_id_of(1) != host_id_of(2)
+
+
+@pytest.mark.parametrize(
+    ("policy", "remedy"),
+    [
+        (JoinPolicy(), None),
+        (JoinPolicy(PUBLIC_JOIN_KEY), None),
+        (JoinPolicy(bytes(32)), "lictor secure"),
+        (JoinPolicy(PUBLIC_JOIN_KEY, certified=True, verifies_clients=True), "its TLS certificate"),
+        (JoinPolicy(PUBLIC_JOIN_KEY, trusts_network=True), "any host"),
+    ],
+)
+def test_expelling_warns_if_a_host_needs_no_join_token(policy: JoinPolicy, remedy: str | None) -> None:
+    warning = tokenless_way_back(policy)
+    assert remedy in warning if remedy else not warning
+
+
+async def test_a_token_works_while_one_of_its_servers_is_down(tmp_path: Path) -> None:
+    async with secured(tmp_path, servers=3) as (made, leader):
+        token = await create(leader, services=("web",))
+        assert sorted(token.servers) == sorted(server.rpc_endpoint for server in made.config.servers())
+        follower = await made.follower()
+        await made.stop_server(follower.node.name)
+        first_down = dataclasses.replace(token, servers=(follower.node.rpc_endpoint, *token.servers))
+        assert sorted((await join(first_down, "web-1")).reply.acl_tokens) == ["dns", "service/web"]
+
+
+async def test_limits_are_enforced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with secured(tmp_path) as (_, leader):
+        token = await create(leader, node_prefix="web-", uses_max=2, ttl_s=0)
+        with pytest.raises(Refused, match="names start with web-") as rejected:
+            await join(token, "db-1")
+        assert rejected.value.reason == "not-admitted"
+        with pytest.raises(PkiError, match="does not recognize"):
+            await join(dataclasses.replace(token, secret=bytes(16)), "web-1")
+        promoted = await join(dataclasses.replace(token, role="server"), "web-1")
+        assert (promoted.reply.cluster_key, sorted(promoted.reply.acl_tokens)) == (b"", ["dns"])
+        outcomes = await asyncio.gather(*(join(token, f"web-{n}") for n in range(2, 6)), return_exceptions=True)
+        assert sum(isinstance(outcome, Joined) for outcome in outcomes) == 1
+        (listed,) = await call_operator(leader.backend, ListJoinTokens())
+        assert (listed["Uses"], listed["Status"], listed["ExpirationTime"]) == (2, "used up", "")
+        token = await create(leader, ttl_s=60)  # the name of a used-up token is free
+        with pytest.raises(Refused, match="already a join token called pool"):
+            await create(leader)
+        monkeypatch.setattr("node.server.join_tokens.time", SimpleNamespace(time=lambda: time.time() + 62))
+        with pytest.raises(Refused, match="has expired"):
+            await join(token, "web-9")
+
+
+async def test_creation_is_validated_and_can_be_retried(tmp_path: Path) -> None:
+    async with secured(tmp_path) as (_, leader):
+        invalid: list[dict[str, Any]] = [
+            {"services": ("../key",)}, {"services": ("*",)}, {"role": "datacenter"}, {"ttl_s": -1}, {"uses_max": -1},
+            {"node_prefix": "a b"}, {"name": "a/b"},
+        ]  # fmt: skip
+        for limits in invalid:
+            with pytest.raises(BadRequest):
+                await create(leader, **limits)
+        token = await create(leader, request_id="request-1")
+        assert await create(leader, request_id="request-1") == token
+        snapshot = b"".join([chunk async for chunk in leader.backend.handlers.snapshot_save(forwarded=False)])
+        assert token.secret not in snapshot
+        assert token.secret.hex().encode() not in snapshot
+
+
+async def test_a_revoked_token_admits_nobody_but_its_hosts_stay(tmp_path: Path) -> None:
+    async with secured(tmp_path) as (_, leader):
+        token = await create(leader)
+        files = await joined_files(token, "web", tmp_path / "web")
+        assert await call_operator(leader.backend, RevokeJoinToken("pool")) is True
+        with pytest.raises(Refused, match="was revoked"):
+            await join(token, "other")
+        assert await is_accepted(leader, files, "web")
+
+
+async def test_a_client_agent_needs_a_token_to_manage_hosts(tmp_path: Path) -> None:
+    async with secured(tmp_path, clients=1) as (made, leader):
+        secrets = (await join(await create(leader, services=("web",)), "web")).reply.acl_tokens
+        for secret in ("", *secrets.values()):
+            for rpc in (StoreJoinToken("mine"), ListJoinTokens(), RevokeJoinToken("pool"), Expel("web")):
+                with using_token(secret), pytest.raises(Refused, match="Permission denied"):
+                    await call_operator(made.clients["client-1"].backend, rpc)
+
+
+async def test_a_new_host_inherits_nothing_with_a_name(tmp_path: Path) -> None:
+    async with secured(tmp_path) as (_, leader):
+        old = await joined_files(await create(leader, "db", services=("db",)), "host", tmp_path / "old")
+        instance = ServiceInstance(node="host", id="db", service="db")
+        (await leader.backend.apply(CatalogRegister(Node(node="host", address="127.0.0.1"), instance))).unwrap()
+        token = await create(leader)
+        new = await joined_files(token, "host", tmp_path / "new")
+        store = leader.nodes.store
+        assert ("host", "db") not in store.services.rows
+        assert [row.description for row in store.tokens.rows.values()] == ["Host host: dns"]
+        assert (await is_accepted(leader, old, "host"), await is_accepted(leader, new, "host")) == (False, True)
+        await joined_files(token, "not-started", tmp_path / "not-started")
+        with contextlib.closing(await connect(leader, new, "host")) as connection:
+            with pytest.raises(Refused, match="belongs to another host"):
+                await renew(connection, "not-started", tmp_path / "renamed")
+
+
+async def test_a_host_cannot_leave_its_prefix_by_a_rename(tmp_path: Path) -> None:
+    async with secured(tmp_path) as (_, leader):
+        files = await joined_files(await create(leader, node_prefix="web-"), "web-1", tmp_path / "web")
+        with contextlib.closing(await connect(leader, files, "web-1")) as connection:
+            with pytest.raises(Refused, match="start with web-"):
+                await renew(connection, "db-1", tmp_path / "renamed")
+
+
+@pytest.mark.parametrize("name", ["web", "DB-HOST"])
+async def test_a_node_certificate_does_not_yield_the_services_of_another_node(tmp_path: Path, name: str) -> None:
+    async with secured(tmp_path) as (_, leader):
+        instance = ServiceInstance(node="db-host", id="db", service="db")
+        (await leader.backend.apply(CatalogRegister(Node(node="db-host", address="127.0.0.1"), instance))).unwrap()
+        files = await joined_files(await create(leader), name, tmp_path / "web")
+        own = CatalogRegister(Node(node=name, address="127.0.0.1"), ServiceInstance(node=name, id="db", service="db"))
+        with contextlib.closing(await connect(leader, files, name)) as connection:
+            for method, request in (
+                (SIGN, SignRequest(create_csr(name)[1], "db", token="")),
+                (SIGN, SignRequest(create_csr(name)[1], "db")),  # as agents of old releases send it
+                (APPLY, ApplyRequest("request-1", msgspec.Raw(encode(own)), token="")),
+            ):
+                with pytest.raises(Refused, match="Permission denied"):
+                    await connection.call(method, encode(request), 5)
+
+
+async def test_an_expelled_host_has_no_certificate_left_under_any_name(tmp_path: Path) -> None:
+    async with secured(tmp_path, servers=3) as (made, leader):
+        token, follower = await create(leader, services=("web",)), await made.follower()
+        first = await joined_files(token, "web", tmp_path / "web")
+        other = await joined_files(token, "other", tmp_path / "other")
+        await eventually(lambda: follower.certificates.ca() is not None)
+        connection = await connect(follower, first, "web")
+        renewed = await renew(connection, "web", tmp_path / "renewed")
+        renamed = await renew(connection, "new-name", tmp_path / "renamed")
+        assert await is_accepted(leader, renamed, "new-name")
+        result = await call_operator(follower.backend, Expel("web"))
+        assert (result["Names"], result["Tokens"]) == (["new-name", "web"], 2)
+        assert result["Warnings"] == ["its join token pool can admit it again. Run: lictor join-token revoke pool"]
+        await eventually(lambda: connection.closed)
+        for server in (leader, follower):
+            for files, name in ((first, "web"), (renewed, "web"), (renamed, "new-name")):
+                assert not await is_accepted(server, files, name)
+            assert await is_accepted(server, other, "other")
+        assert await is_accepted(leader, await joined_files(token, "web", tmp_path / "again"), "web")
+        assert not await is_accepted(leader, first, "web")
+
+
+async def test_a_host_with_a_manual_certificate_is_expelled_while_it_is_down(tmp_path: Path) -> None:
+    async with secured(tmp_path, clients=1) as (made, leader):
+        files = TlsFiles(made.config.tls_dir)
+        await made.clients.pop("client-1").stop()
+        await eventually(lambda: not leader.listener.connections)
+        (await leader.backend.apply(CatalogRegister(Node(node="client-1", address="127.0.0.1")))).unwrap()
+        with pytest.raises(Refused, match="no node called client-2"):
+            await call_operator(leader.backend, Expel("client-2"))
+        result = await call_operator(leader.backend, Expel("client-1"))
+        assert "stateless join token" in result["Warnings"][0]
+        assert not await is_accepted(leader, files, "client-1")
+        await joined_files(await create(leader), "client-1", tmp_path / "new")
+        assert not await is_accepted(leader, files, "client-1")
+
+
+async def test_a_restore_does_not_readmit_an_expelled_host(tmp_path: Path) -> None:
+    async with secured(tmp_path) as (_, leader):
+        files = await joined_files(await create(leader, services=("web",)), "web", tmp_path / "web")
+        chunks = [chunk async for chunk in leader.backend.handlers.snapshot_save(forwarded=False)]
+        await call_operator(leader.backend, Expel("web"))
+
+        async def upload() -> AsyncIterator[bytes]:
+            for chunk in chunks:
+                yield chunk
+
+        await leader.backend.handlers.snapshot_restore(upload(), forwarded=False)
+        store = leader.nodes.store
+        assert (len(store.tokens.rows), len(store.revocations.rows)) == (0, 1)
+        assert not await is_accepted(leader, files, "web")
+
+
+async def test_an_expelled_server_leaves_raft(tmp_path: Path) -> None:
+    async with secured(tmp_path, servers=3) as (made, leader):
+        follower = await made.follower()
+        name = follower.node.name
+        with pytest.raises(Refused, match="is the leader"):
+            await call_operator(follower.backend, Expel(leader.node.name))
+        result = await call_operator(leader.backend, Expel(name))
+        assert "was a server" in result["Warnings"][-1]
+        assert name not in [member.id for member in leader.replica.members()]
+        assert not await is_accepted(leader, TlsFiles(made.config.tls_dir), name)
