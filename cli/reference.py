@@ -1,4 +1,4 @@
-"""The pages of ``docs/reference/`` that are generated from declarations: ``commands.md`` and ``metrics.md``.
+"""The pages of ``docs/reference/`` that are generated from declarations: `PAGES`.
 
 ``python -m cli.reference`` regenerates them; a test fails while they differ from the declarations.
 """
@@ -14,6 +14,7 @@ from cli.client import API_FLAGS, QUERY_FLAGS
 from cli.connection import VARIABLES
 from cli.flags import Command, Flag, synopsis
 from cli.main import TOP_LEVEL_COMMANDS, load
+from cli.reference_consul import consul_page
 
 DOCS = Path(__file__).parents[1] / "docs" / "reference"
 _HEADER = """\
@@ -211,7 +212,7 @@ def metrics_page() -> str:
     return "\n".join([_METRICS, *table, _SIDECARS, "| metric | meaning |", "|---|---|", *sidecars]) + "\n"
 
 
-PAGES = {"commands.md": commands_page, "metrics.md": metrics_page}
+PAGES = {"commands.md": commands_page, "metrics.md": metrics_page, "consul-settings.md": consul_page}
 
 if __name__ == "__main__":
     for name, render in PAGES.items():

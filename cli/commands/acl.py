@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from typing import Any
 
 from cli.client import API_FLAGS, READ_FLAGS, Api, quote
@@ -21,7 +22,7 @@ commands = Commands()
 @commands.add(
     "acl bootstrap",
     *WRITE_FLAGS,
-    arguments="[SECRET | @FILE | -]",
+    arguments="[SECRET | FILE | -]",
     example="-json",
 )
 def bootstrap(args: Args) -> None:
@@ -29,8 +30,15 @@ def bootstrap(args: Args) -> None:
 
     This works only once, and only on an agent's host. Save the SecretID: you need it to create other tokens.
     """
-    body = {"BootstrapSecret": resolve_text_argument(args.positional[0]).strip()} if args.positional else {}
+    body = {"BootstrapSecret": _bootstrap_secret(args.positional[0])} if args.positional else {}
     print_row(Api.of(args).put("/v1/acl/bootstrap", body).json(), args)
+
+
+def _bootstrap_secret(argument: str) -> str:
+    """Return the secret. As in Consul, an argument that is not a UUID names a file."""
+    if not re.fullmatch(r"-|@.*|\s*[0-9a-fA-F-]{36}\s*", argument):
+        argument = f"@{argument}"
+    return resolve_text_argument(argument).strip()
 
 
 @commands.add(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 import tempfile
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, redirect_stderr
 from dataclasses import replace
 from pathlib import Path
@@ -20,7 +20,7 @@ from cli.commands.this_host import this_host
 from cli.errors import CliError, UsageError
 from cli.flags import Args
 from cli.output import called_as_consul, note
-from raftstate.model.input_warnings import WarningsTo, lenient, warn
+from raftstate.model.input_warnings import WarningsTo, lenient
 
 if TYPE_CHECKING:
     from node.consul_config.agent import ConsulAgent
@@ -98,23 +98,6 @@ def config_messages(notes: Mapping[str, Sequence[str]], warnings: Sequence[str] 
         yield f"Not needed here: {', '.join(keys)}: {reason}"
     for warning in warnings:
         yield f"Warning: {warning}"
-
-
-def validate_config(parts: Iterable[Mapping[str, Any]]) -> ConsulAgent:
-    """Translate and validate configuration the way `run_consul` does. Raises NodeError."""
-    from node.consul_config.merge import merge
-    from node.consul_config.translate import translate
-    from node.startup.consul_start import ConsulStart
-    from node.startup.join_certificates import usable_certificates
-    from node.tls.https import check_https_files
-
-    agent = translate(merge(parts), this_host(), complete=False)  # flags may supply the rest
-    with tempfile.TemporaryDirectory(prefix="lictor-validate-") as directory:
-        check_https_files(ConsulStart(agent, Path(directory)).write(agent))
-    if agent.joining.tls is not None:
-        usable_certificates(agent, warn)
-    parse_watches(agent)
-    return agent
 
 
 def _run(agent: ConsulAgent, directory: Path, read: Any) -> int:

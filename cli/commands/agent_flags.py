@@ -87,9 +87,9 @@ _HELP_TEXTS = {
 }
 _INACTIVE = {
     "allow-write-http-from": "not supported: use ACLs, or a reverse proxy in front of the API",
-    "check_output_max_size": "not supported, except 4096: set OutputMaxSize on each check",
-    "primary-gateway": "not supported: federate with -retry-join-wan and the servers' addresses",
-    "ui-content-path": "not supported, except /ui/: the web UI is always served there",
+    "check_output_max_size": "no effect: set OutputMaxSize on each check",
+    "primary-gateway": "no effect: federate with -retry-join-wan and the servers' addresses",
+    "ui-content-path": "no effect: the web UI is always served at /ui",
     "disable-host-node-id": "no effect: the node ID is never derived from the host",
     "disable-keyring-file": "no effect: there is no gossip keyring",
     "rejoin": "no effect: an agent always rejoins when it is started",
@@ -105,7 +105,7 @@ _INACTIVE = {
     ),
     **dict.fromkeys(("ui", "ui-dir"), "no effect: the built-in web UI is always served at /ui"),
 }
-"""The help of the flags whose keys are not needed or not supported."""
+"""The help of the flags whose keys have no effect or are not supported."""
 
 
 def _flag(spec: str) -> tuple[str, str, str, Flag]:
@@ -127,6 +127,7 @@ def _number(text: str) -> int:
 _ALL = tuple(map(_flag, _KEYS.split()))
 CONSUL_FLAGS = tuple(sorted((flag for _, _, _, flag in _ALL), key=lambda flag: flag.name in _INACTIVE))
 """The flags in the order of the help: those that do something come first."""
+FLAG_KEYS = {name: key for name, key, _, _ in _ALL}
 
 
 def list_settings(args: Args) -> dict[str, Any]:

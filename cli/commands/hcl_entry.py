@@ -8,7 +8,9 @@ from __future__ import annotations
 
 from typing import Any
 
+from node.input.json_text import LAST_WINS
 from raftstate.acl.hcl import BadSyntax, parse_hcl
+from raftstate.model.input_warnings import warn_if_lenient
 
 _KEYWORDS = {"true": True, "false": False, "null": None}
 
@@ -33,8 +35,16 @@ def _object(entries: list[Any], parent: str) -> dict[str, Any]:
             previous_blocks = result[name] if isinstance(result[name], list) else [result[name]]
             result[name] = [*previous_blocks, _object(value, path)]
         else:
-            raise BadSyntax(f"{path} is given twice")
+            result[name] = _repeated(result[name], _value(value, path), path)
     return result
+
+
+def _repeated(first: Any, second: Any, path: str) -> Any:
+    """Return the value of a repeated key. In an agent's files, lists are joined and the last value wins."""
+    are_lists = isinstance(first, list) and isinstance(second, list)
+    if not warn_if_lenient(f"{path} is given twice; {'the lists are joined' if are_lists else LAST_WINS}"):
+        raise BadSyntax(f"{path} is given twice")
+    return first + second if are_lists else second
 
 
 def _put_labelled(result: dict[str, Any], name: str, labels: tuple[str, ...], value: Any, path: str) -> None:

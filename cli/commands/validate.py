@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from cli.commands.agent_consul import config_messages, validate_config
 from cli.commands.apply_formats import parse_documents
 from cli.commands.apply_plan import merge_states
 from cli.commands.apply_rows import SECTIONS, Row, parse_rows
@@ -16,7 +15,7 @@ from cli.commands.services import service_name
 from cli.errors import EXIT_FAILED, CliError, UsageError
 from cli.flags import Args, Commands, Flag
 from cli.output import echo, note
-from raftstate.model.input_warnings import warn
+from raftstate.model.input_warnings import WarningsTo, lenient, warn
 
 SUFFIXES = (".toml", ".json", ".hcl")
 SHARED_KEYS = {
@@ -81,38 +80,10 @@ def file_problems(path: str, text: str, rows: list[Row]) -> Iterator[str]:
 
 def _is_agent_config(path: str, text: str) -> bool:
     try:
-        return file_type(path, text) == "agent"
+        with lenient(), WarningsTo(lambda _: None):  # they follow when the file is checked
+            return file_type(path, text) == "agent"
     except CliError:
         return False  # the per-file check reports the error
-
-
-def agent_config_problems(texts: Mapping[str, str]) -> Iterator[str]:
-    """Yield the problems in an agent's configuration, and print the keys that are not needed."""
-    from node.consul_config.translate import InvalidConsulConfig
-    from node.errors import ConfigErrors, NodeError
-
-    try:
-        agent = validate_config(
-            parse_object(text, path, "a configuration", may_be_empty=True) for path, text in texts.items()
-        )
-    except ConfigErrors as error:
-        if isinstance(error, InvalidConsulConfig):
-            _print_lines(config_messages(error.notes, error.warnings))
-        yield from error.problems
-    except (CliError, NodeError) as error:
-        yield str(error)
-    else:
-        _print_lines(config_messages(agent.notes, agent.warnings))
-        for number, entry in enumerate(agent.entries):
-            try:
-                _validate_entry(dict(entry))
-            except CliError as error:
-                yield f"config_entries.bootstrap[{number}]: {error}"
-
-
-def _print_lines(lines: Iterator[str]) -> None:
-    for line in lines:
-        echo(line)
 
 
 def _rules_problem(text: str) -> str:
@@ -192,8 +163,8 @@ def validate(args: Args) -> int:
     """Validate cluster.toml, Consul agent configuration, service definitions, configuration entries, ACL rules and
     mesh files.
 
-    For agent configuration, it reports which keys are not needed and why, and which are rejected and what to use
-    instead. lictor agent reports the same at startup.
+    For agent configuration, it reports in one run everything that would stop the agent or differ from Consul, each
+    with its fix. lictor agent reports the same at startup.
     """
     if args.text("config-format", "hcl") not in ("hcl", "json"):
         raise UsageError("lictor validate: -config-format must be hcl or json")
@@ -213,7 +184,9 @@ def validate(args: Args) -> int:
         else:
             warn(f"{path} is empty")
     if args.given("config-format") or any(_is_agent_config(path, text) for path, text in texts.items()):
-        problems += agent_config_problems(texts)
+        from cli.commands.validate_agent import agent_config_problems
+
+        problems += agent_config_problems(texts, _validate_entry)
     else:
         rows: list[Row] = []
         problems += [

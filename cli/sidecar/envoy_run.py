@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import codecs
 import ctypes
+import itertools
 import json
 import os
 import re
@@ -12,7 +13,7 @@ import signal
 import socket
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -119,11 +120,8 @@ class EnvoyRun:
             loop.add_signal_handler(number, self._on_signal)
         with _bootstrap_file(self.plan.bootstrap) as (path, descriptor), tempfile.TemporaryDirectory() as directory:
             self._admin_file = Path(directory) / "admin"
-            command = [
-                self.plan.binary, "--config-path", path, "--use-dynamic-base-id",
-                "--admin-address-path", str(self._admin_file), "--log-level", "warning",
-                "--drain-time-s", str(LISTENER_DRAIN_S), "--drain-strategy", "immediate", *self.plan.arguments,
-            ]  # fmt: skip
+            self._admin_file = Path(_value_of("--admin-address-path", self.plan.arguments) or self._admin_file)
+            command = [self.plan.binary, *command_line(path, str(self._admin_file), self.plan.arguments)]
             try:
                 # Use a separate session, so that Ctrl-C in a terminal does not stop Envoy before it has drained.
                 process = await asyncio.create_subprocess_exec(
@@ -259,3 +257,22 @@ def run_envoy(plan: EnvoyPlan, api: Api) -> int:
     if warning := shared_port_warning(plan.mesh_address, plan.registration["Port"]):
         echo(f"Warning: {warning}")
     return asyncio.run(EnvoyRun(plan, api).run())
+
+
+def command_line(config_path: str, admin_file: str, arguments: Sequence[str]) -> list[str]:
+    """Return Envoy's arguments. It rejects a repeated option, so the user's replace the defaults."""
+    defaults = {
+        ("--config-path", "-c"): (config_path,),
+        ("--use-dynamic-base-id", "--base-id", "--disable-hot-restart", "--restart-epoch"): (),
+        ("--admin-address-path",): (admin_file,),
+        ("--log-level", "-l"): ("warning",),
+        ("--drain-time-s",): (str(LISTENER_DRAIN_S),),
+        ("--drain-strategy",): ("immediate",),
+    }
+    given = {argument.partition(" ")[0] for argument in arguments}  # Envoy also accepts "-l info" as one argument
+    kept = (word for names, value in defaults.items() if given.isdisjoint(names) for word in (names[0], *value))
+    return [*kept, *arguments]
+
+
+def _value_of(option: str, arguments: Sequence[str]) -> str:
+    return next((value for name, value in itertools.pairwise(arguments) if name == option), "")

@@ -258,24 +258,22 @@ def gateway_as_consul(args: Args, kind: str | None = None) -> int:
     if sidecar_flag := next((name for name in _SIDECAR_ONLY_FLAGS if args.given(name)), ""):
         raise UsageError(f"lictor connect envoy: -{sidecar_flag} applies only to sidecars, not to gateways")
     name, proxy_id = args.text("service") or kind, args.text("proxy-id") or os.environ.get("CONNECT_PROXY_ID", "")
+    unused = [f"-{flag}" for flag in _ENVOY_ONLY_FLAGS if args.given(flag)]
+    if (unused or args.rest) and not args.boolean("bootstrap"):
+        note(f"Lictor's gateway does not use Envoy; ignoring {', '.join((*unused, *args.rest))}")
+    if not (proxy_id or args.boolean("register")):
+        proxy_id = _registered_gateway(Api.of(args), kind)
     if args.boolean("bootstrap"):
-        if args.boolean("register") or not proxy_id:
+        if args.boolean("register"):
             raise UsageError(
-                "lictor connect envoy: only a registered gateway has a bootstrap: use -proxy-id instead of -register,"
-                " or omit -bootstrap"
+                "lictor connect envoy: only a registered gateway has a bootstrap, and Envoy cannot run it. In place "
+                "of both commands, run only this one, and omit -bootstrap"
             )
         print(render_bootstrap(Api.of(args), proxy_id, kind))
         return 0
-    unused = [f"-{flag}" for flag in _ENVOY_ONLY_FLAGS if args.given(flag)]
-    if unused or args.rest:
-        note(f"Lictor's gateway does not use Envoy; ignoring {', '.join((*unused, *args.rest))}")
     if args.boolean("expose-servers") and kind == KIND_MESH_GATEWAY:
         note(EXPOSE_SERVERS_NOTE)
     host, number = parse_address(args.text("address"), "-address")
-    if not args.boolean("register") and not proxy_id:
-        raise UsageError(
-            f"lictor connect envoy: -gateway {kind_flag} needs -register, or -proxy-id of a registered gateway"
-        )
     binds = parse_binds(args.texts("bind-address"))
     bind_hosts = {bind_host for bind_host, _ in binds.values()}
     if kind == KIND_MESH_GATEWAY:
@@ -288,3 +286,14 @@ def gateway_as_consul(args: Args, kind: str | None = None) -> int:
     return run_gateway(
         args, name, proxy_id or name, address, deregister_after, kind, registers=args.boolean("register")
     )
+
+
+def _registered_gateway(api: Api, kind: str) -> str:
+    """Return the ID of the agent's only gateway of a kind, as Consul does. Raises UsageError."""
+    ids = [id for id, service in api.get("/v1/agent/services").json().items() if service.get("Kind") == kind]
+    if len(ids) != 1:
+        found = f"several of kind {kind}: {', '.join(ids)}" if ids else f"none of kind {kind}"
+        raise UsageError(
+            f"lictor connect envoy: -gateway needs -register or -proxy-id, because the agent has {found}"
+        )
+    return str(ids[0])

@@ -47,7 +47,14 @@ class GatewayBootstrap(msgspec.Struct, frozen=True):
 
 class _File(msgspec.Struct):
     gateway: GatewayBootstrap = msgspec.field(name="run_lictor_gateway_with_this_bootstrap_file_instead_of_envoy")
-    """If Envoy is started with this file, it exits with an error that quotes this field's name."""
+
+
+_INSTEAD_OF_ENVOY = (
+    "Envoy cannot run this gateway. Run this instead: lictor gateway -bootstrap-file THIS_FILE. In a Nomad job, give "
+    "sidecar_task the driver raw_exec, the command lictor, and the args gateway, -bootstrap-file and "
+    "${NOMAD_SECRETS_DIR}/envoy_bootstrap.json"
+)
+"""Also the name of the file's first field, which Envoy quotes when it exits."""
 
 
 def render_bootstrap(api: Api, instance: str, kind: str) -> str:
@@ -72,7 +79,9 @@ def render_bootstrap(api: Api, instance: str, kind: str) -> str:
         gateway = GatewayBootstrap(instance, kind, flags)
     else:
         gateway = GatewayBootstrap(instance, kind, flags, *_bind_address(instance, config))
-    return msgspec.json.format(msgspec.json.encode(_File(gateway))).decode()
+    note(_INSTEAD_OF_ENVOY)
+    content = {_INSTEAD_OF_ENVOY: True, **msgspec.to_builtins(_File(gateway))}
+    return msgspec.json.format(msgspec.json.encode(content)).decode()
 
 
 def read_bootstrap(path: str) -> GatewayBootstrap:

@@ -27,6 +27,7 @@ import msgspec
 
 from node.backend import Backend, QueryResult
 from node.config.settings import ClusterConfig
+from node.config.trusted_network import trusts_network
 from node.errors import NodeError, PkiError, Refused
 from node.host.files import Unreadable, update_private
 from node.host.text_files import NotText, read_text
@@ -89,8 +90,10 @@ def load_secret(path: str, *, chars_min: int = SECRET_CHARS_MIN) -> str:
 
 
 def _management_secret(config: ClusterConfig) -> str:
-    """Return the initial management token. It may be short in a loopback-only cluster, as in tests."""
-    return load_secret(config.acl_token_file, chars_min=1 if config.is_local else SECRET_CHARS_MIN)
+    """Return the initial management token. It may be short in a loopback-only cluster, or on a trusted network."""
+    return load_secret(
+        config.acl_token_file, chars_min=1 if config.is_local or trusts_network() else SECRET_CHARS_MIN
+    )
 
 
 def hash_secret(secret: str) -> str:

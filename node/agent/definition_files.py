@@ -7,6 +7,20 @@ from typing import Any
 
 from node.agent.definitions import CheckDefinition, ServiceDefinition
 from node.input.consul_json import without_blocks
+from raftstate.model.catalog import STATUSES
+from raftstate.model.input_warnings import warn
+
+ADAPTED_FIELDS = {
+    "token": "a sidecar and the checks within a service are registered with that service's token",
+    "status": "a value other than passing, warning or critical counts as critical, until the check has run",
+    "docker_container_id": "the check runs `docker exec`, so the agent needs that program",
+    "shell": "it has no effect, because args is run without a shell",
+    "http, tcp, udp, grpc, args, h2ping": "of several in one check, only the first in this order is used",
+    "proxy.expose.port": "it has no effect: set listener_port on each path",
+}
+"""Fields that Consul accepts in files, and the warning with which each is adapted."""
+_PRECEDENCE = ("http", "tcp", "udp", "grpc", "args", "h2ping")
+"""Source: ``addCheck`` in Consul's ``agent/agent.go``."""
 
 
 def from_file(row: Mapping[str, Any], kind: type[ServiceDefinition | CheckDefinition]) -> tuple[dict[str, Any], str]:
@@ -22,8 +36,67 @@ def from_file(row: Mapping[str, Any], kind: type[ServiceDefinition | CheckDefini
             fields["Checks"] = value
         else:
             fields[key] = value
-    body: dict[str, Any] = without_blocks(fields, kind)
-    return body, token
+    body = without_blocks(fields, kind)
+    return (_service if kind is ServiceDefinition else _check)(body, token), token
+
+
+def _service(body: dict[str, Any], token: str) -> dict[str, Any]:
+    """Adapt a service, its checks and its sidecar."""
+    body = _without_token(body, token)
+    if _get(body, "kind") == "typical":
+        _pop(body, "kind")
+    for key, value in body.items():
+        if _is(key, "check") and isinstance(value, dict):
+            body[key] = _check(value, token)
+        elif _is(key, "checks") and isinstance(value, list):
+            body[key] = [_check(item, token) if isinstance(item, dict) else item for item in value]
+        elif _is(key, "connect") and isinstance(sidecar := _get(value, "sidecar_service"), dict):
+            others = {name: item for name, item in value.items() if not _is(name, "sidecar_service")}
+            body[key] = others | {"sidecar_service": _service(sidecar, token)}
+    if _pop(_get(_get(body, "proxy"), "expose"), "port"):
+        _warn("proxy.expose.port")
+    return body
+
+
+def _check(body: dict[str, Any], token: str) -> dict[str, Any]:
+    """Adapt a check."""
+    body = _without_token(body, token)
+    if (status := _get(body, "status")) and isinstance(status, str) and status not in STATUSES:
+        _pop(body, "status")
+        _warn("status")
+    if container := _pop(body, "docker_container_id"):
+        if isinstance(args := _pop(body, "args") or _pop(body, "script_args"), list):
+            body["args"] = ["docker", "exec", container, *args]
+        _warn("docker_container_id")
+    if _pop(body, "shell") and not container:
+        _warn("shell")
+    for unused in [name for name in _PRECEDENCE if _get(body, name)][1:]:
+        _pop(body, unused)
+        _warn("http, tcp, udp, grpc, args, h2ping")
+    return body
+
+
+def _without_token(body: dict[str, Any], token: str) -> dict[str, Any]:
+    body = dict(body)
+    if _pop(body, "token") not in (None, "", token):
+        _warn("token")
+    return body
+
+
+def _warn(field: str) -> None:
+    warn(f"{field}: {ADAPTED_FIELDS[field]}")
+
+
+def _is(key: str, field: str) -> bool:
+    return key.replace("_", "").lower() == field.replace("_", "")
+
+
+def _get(table: Any, field: str) -> Any:
+    return next((table[key] for key in table if _is(key, field)), None) if isinstance(table, dict) else None
+
+
+def _pop(table: Any, field: str) -> Any:
+    return next((table.pop(key) for key in table if _is(key, field)), None) if isinstance(table, dict) else None
 
 
 def validation_errors(service: ServiceDefinition) -> Iterator[str]:

@@ -24,6 +24,7 @@ ROLES = (SERVER, CLIENT)
 YEAR_S = 8760 * 3600.0
 LEAF_TTL_S_MIN, LEAF_TTL_S_MAX = 60.0, YEAR_S
 """The allowed range for the lifetime of service certificates."""
+COMMAND_BYTES_MAX = 8 * 1024 * 1024
 ANY_ADDRESS = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 """Wildcard addresses, and the loopback address that local programs connect to instead."""
 
@@ -65,7 +66,7 @@ class RaftTimings(msgspec.Struct, frozen=True):
 class Limits(msgspec.Struct, frozen=True):
     """``[limits]``: requests that exceed one of these are rejected."""
 
-    command_bytes_max: Annotated[int, Setting(4096, 8 * 1024 * 1024)] = 576 * 1024
+    command_bytes_max: Annotated[int, Setting(4096, COMMAND_BYTES_MAX)] = 576 * 1024
     rpc_connections_max: Annotated[int, Setting(8, 1_000_000)] = 8192
     """Open agent connections on a server's RPC port."""
     rpc_inflight_max: Annotated[int, Setting(16, 1_000_000)] = 4096

@@ -95,7 +95,7 @@ def open_data_dir(config: ClusterConfig, node: NodeConfig) -> DataDir:
                 _store(folder, _SECTION, section)  # first, because cluster.toml may keep using the old name
         adopt_state(config.data_dir, node.name, server=node.is_server, others=others)
     if node.is_server and not _holds_state(node.data_dir):
-        _reject_consul_directory(config.data_dir, node.name)
+        reject_consul_directory(config.data_dir, node.name)
     data_dir = DataDir(node.data_dir)
     data_dir.open()
     return data_dir
@@ -158,7 +158,8 @@ def _move(old: Path, target: Path) -> None:
     log.warning("node %s: this host was previously named %s; keeping its state", target.name, old.name)
 
 
-def _reject_consul_directory(directory: Path, name: str) -> None:
+def reject_consul_directory(directory: Path, name: str) -> None:
+    """Raise WrongState if a server's directory holds Consul's data."""
     if consul_files := [part for part in _CONSUL_FILES if (directory / part).exists()]:
         raise WrongState(
             f"{directory} holds Consul data ({', '.join(consul_files)}), which {name} cannot read: choose another "
@@ -177,7 +178,7 @@ def reject_foreign_data(directory: Path, name: str) -> None:
             f"{directory} holds the state of {', '.join(folder.name for folder in states)}, which was configured by "
             "a cluster.toml: start the node with that file (-config), or choose another data_dir"
         )
-    _reject_consul_directory(directory, name)
+    reject_consul_directory(directory, name)
     if unexpected := [item for item in _names(directory) if item not in _EXPECTED_FILES]:
         listing = ", ".join(unexpected[:8])
         log.warning("node %s: starting with empty state in %s, which also contains: %s", name, directory, listing)

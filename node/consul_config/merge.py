@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from node.consul_config.keys import KEYS, TABLES
+from node.consul_config.keys import KEYS, OPEN_TABLES, TABLES
 from raftstate.model.input_warnings import warn
 
 _LISTS = frozenset(name for name, key in KEYS.items() if key.kind in ("list", "tables"))
@@ -49,8 +49,11 @@ def _merged(first: Mapping[str, Any], second: Mapping[str, Any], prefix: str) ->
 
 
 def _canonical_key(name: str, prefix: str) -> str:
-    """Return a key's canonical spelling; Consul's keys are case-insensitive."""
+    """Return a key's canonical spelling; Consul's keys are case-insensitive, and the CA's may be in CamelCase."""
     lower = name.lower()
+    if prefix[:-1] in OPEN_TABLES:
+        known = (key.removeprefix(prefix) for key in KEYS if key.startswith(prefix))
+        return next((key for key in known if key.replace("_", "") == lower.replace("_", "")), name)
     return lower if f"{prefix}{lower}" in KEYS or f"{prefix}{lower}" in TABLES else name
 
 

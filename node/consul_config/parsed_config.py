@@ -6,8 +6,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from node.consul_config.ignored import ignored_settings
-from node.consul_config.keys import HARMLESS, KEYS, KINDS, OLD_NAMES, TABLES
+from node.consul_config.keys import KEYS, KINDS, NO_CLIENT_CERTIFICATES, OLD_NAMES, OPEN_TABLES, TABLES
 from raftstate.model.durations import parse_duration_s
 from raftstate.model.suggestions import most_similar
 
@@ -56,6 +55,10 @@ class ParsedConfig:
         keys = (f"tls.{table}.{name}" for table in (protocol, "defaults"))
         return next((key for key in keys if key in self.values), "")
 
+    def ignore(self, key: str, behavior: str) -> None:
+        """Warn that a key has no effect, and what happens instead."""
+        self.warnings.append(f"{key} has no effect: {behavior}")
+
     def add_error(self, key: str, text: str) -> None:
         """Record an error for a key."""
         self.problems.append(f"{key}: {text}")
@@ -68,12 +71,24 @@ def classify_keys(config: Mapping[str, Any]) -> ParsedConfig:
     for old, name in OLD_NAMES.items():
         if old in flat and flat.setdefault(name, flat[old]) != flat[old]:
             parsed.warnings.append(f"{old} has no effect: {name} is set too, and takes precedence")
-    ignored_keys = dict(ignored_settings(flat))
-    parsed.warnings += [f"{key} has no effect: {behavior}" for key, behavior in ignored_keys.items()]
     for name, value in flat.items():
         if name not in OLD_NAMES:
-            _store(parsed, name, value, warned=name in ignored_keys)
+            _store(parsed, name, value)
+    _warn_of_combinations(parsed, flat)
     return parsed
+
+
+def _warn_of_combinations(parsed: ParsedConfig, flat: Mapping[str, Any]) -> None:
+    """Warn of keys that ask for a protection which other keys leave out."""
+    if not parsed.boolean("acl.enabled"):
+        disabled = "ACLs are disabled, so every request is allowed. Set acl.enabled = true"
+        if parsed.text("acl.default_policy") == "deny":
+            parsed.ignore("acl.default_policy", disabled)
+        if parsed.is_set("acl.tokens.initial_management"):
+            parsed.ignore("acl.tokens.initial_management", disabled)
+    inherits_verify = parsed.boolean("tls.defaults.verify_incoming") and "tls.grpc.verify_incoming" not in flat
+    if inherits_verify and parsed.integer("ports.grpc_tls") > 0:
+        parsed.ignore("tls.defaults.verify_incoming (for gRPC)", NO_CLIENT_CERTIFICATES)
 
 
 def _flatten(table: Mapping[str, Any], prefix: str, parsed: ParsedConfig) -> Iterator[tuple[str, Any]]:
@@ -81,6 +96,8 @@ def _flatten(table: Mapping[str, Any], prefix: str, parsed: ParsedConfig) -> Ite
         path = f"{prefix}{name}"
         if path in KEYS or path in OLD_NAMES:
             yield path, value
+        elif prefix[:-1] in OPEN_TABLES:
+            parsed.notes.setdefault(OPEN_TABLES[prefix[:-1]], []).append(path)
         elif path not in TABLES:
             siblings = [key[len(prefix) :].partition(".")[0] for key in (*KEYS, *OLD_NAMES) if key.startswith(prefix)]
             closest = most_similar(name, siblings)
@@ -101,14 +118,16 @@ def _has_kind(kind: str, value: Any) -> bool:
     return isinstance(value, KINDS[kind][0])
 
 
-def _store(parsed: ParsedConfig, name: str, value: Any, *, warned: bool) -> None:
+def _store(parsed: ParsedConfig, name: str, value: Any) -> None:
     key = KEYS[name]
     if not _has_kind(key.kind, value):
         parsed.add_error(name, f"must be {KINDS[key.kind][1]}")  # without the value, which may be a secret
-    elif key.handling in ("copied", "read"):
+        return
+    if key.handling in ("copied", "read", "read in part"):
         parsed.values[name] = value
-    elif key.handling == "not needed":
-        if not warned:
-            parsed.notes.setdefault(key.text, []).append(name)
-    elif value not in HARMLESS.get(name, (False, 0, "", [], {})):
+    if key.handling in ("read in part", "ignored") and value not in key.harmless:
+        parsed.ignore(name, key.text)
+    elif key.handling == "unsupported" and value not in key.harmless:
         parsed.add_error(name, f"is not supported. Instead: {key.text}")
+    elif key.handling == "not needed":
+        parsed.notes.setdefault(key.text, []).append(name)

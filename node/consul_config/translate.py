@@ -9,7 +9,7 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from node.config.settings import SERVER, is_loopback, name_problem
+from node.config.settings import ANY_ADDRESS, COMMAND_BYTES_MAX, SERVER, is_loopback, name_problem
 from node.config.trusted_network import ADVICE
 from node.consul_config.addresses import BadAddress, default_advertise_address, resolve
 from node.consul_config.agent import ConsulAgent
@@ -28,13 +28,13 @@ DEV = {"server": True, "bind_addr": "127.0.0.1", "ports": {"grpc": 8502}}
 """The defaults of ``-dev``, as in Consul."""
 LOG_LEVELS = {
     "trace": "debug", "debug": "debug", "info": "info", "warn": "warning", "warning": "warning", "err": "error",
-    "error": "error",
+    "error": "error", "off": "error",
 }  # fmt: skip
 TOKEN_CHARS_MIN = 32
 COMMAND_OVERHEAD_BYTES = 64 * 1024
 """Space reserved for a Raft command's overhead, on top of the largest value."""
-_UNBOUNDED = {"limits.http_max_conns_per_client": 1_000_000}
-"""Keys for which 0 or -1 means no limit, and their maximum in Lictor."""
+_UNBOUNDED = ("limits.http_max_conns_per_client", "limits.rpc_handshake_timeout")
+"""Keys for which 0 or -1 means no limit."""
 AUTOPILOT_KEYS = {
     "cleanup_dead_servers": ("CleanupDeadServers", 0, 1),
     "max_trailing_logs": ("MaxTrailingLogs", 1, TRAILING_LOGS_MAX),
@@ -55,11 +55,10 @@ _TOKENS = ("default", "agent", "agent_recovery", "replication", "config_file_ser
 class InvalidConsulConfig(ConfigErrors):
     """The configuration has invalid or unsupported keys."""
 
-    def __init__(self, source: str, problems: list[str], parsed: ParsedConfig) -> None:
+    def __init__(self, source: str, problems: list[str], agent: ConsulAgent) -> None:
         super().__init__(source, problems)
-        self.warnings = parsed.warnings
-        self.notes = parsed.notes
-        """The keys that Lictor does not need, grouped by reason."""
+        self.agent = agent
+        """The translation of the other keys, in which to look for further problems."""
 
 
 def translate(config: Mapping[str, Any], host: Host, *, dev: bool = False, complete: bool = True) -> ConsulAgent:
@@ -71,7 +70,7 @@ def translate(config: Mapping[str, Any], host: Host, *, dev: bool = False, compl
     agent = _Translation(parsed, host, dev=dev, complete=complete).agent()
     if parsed.problems:
         problems = list(dict.fromkeys(parsed.problems))  # one address may serve several ports
-        raise InvalidConsulConfig("the configuration", problems, parsed)
+        raise InvalidConsulConfig("the configuration", problems, agent)
     return agent
 
 
@@ -146,7 +145,21 @@ class _Translation:
     def _copy_direct_keys(self) -> None:
         for name, value in self._parsed.values.items():
             if KEYS[name].handling == "copied" and value not in ("", [], {}):
-                self._set(KEYS[name].text, name, _UNBOUNDED[name] if name in _UNBOUNDED and value <= 0 else value)
+                self._set(KEYS[name].text, name, self._within_bounds(name, value))
+
+    def _within_bounds(self, name: str, value: Any) -> Any:
+        """Return the nearest value that Lictor allows."""
+        key = KEYS[name]
+        if key.bounds is None or key.kind == "map":
+            return value
+        number = self._parsed.seconds(name, "0s") if key.kind == "duration" else value
+        if name in _UNBOUNDED and number <= 0:
+            return key.bounds[1]
+        if (nearest := min(max(number, key.bounds[0]), key.bounds[1])) == number:
+            return value
+        used = format_duration(nearest) if key.kind == "duration" else nearest
+        self._warnings.append(f"{name} is out of range, so {used} is used")
+        return used
 
     @property
     def _datacenter(self) -> str:
@@ -353,11 +366,7 @@ class _Translation:
             if unused_keys := [key for key in self._parsed.values if key.startswith("tls.https.")]:
                 self._parsed.notes.setdefault("HTTPS is not served without ports.https", []).extend(unused_keys)
             return False
-        has_address = self._parsed.is_set("addresses.https")
-        if not has_address and len(self._client_addresses()) > 1:
-            self._parsed.add_error("addresses.https", "is missing: HTTPS needs a single address")
-            return False
-        address = self._address("addresses.https" if has_address else "client_addr", "127.0.0.1")
+        address = self._https_address()
         self._set("node.https_port", "ports.https", port)
         self._set("node.https_address", "addresses.https", address)
         if not is_loopback(address):
@@ -367,7 +376,7 @@ class _Translation:
                 self._set(f"node.https_{name}", source_key, self._path(source_key))
         verify_key = self._parsed.tls_key("verify_incoming")
         if verify_key and self._parsed.boolean(verify_key):
-            if ca_file := self._parsed.tls_key("ca_file"):
+            if ca_file := self._parsed.tls_key("ca_file") or self._parsed.tls_key("ca_path"):
                 self._set("node.https_client_ca_file", ca_file, self._path(ca_file))
             else:
                 self._parsed.add_error(verify_key, "needs tls.https.ca_file, the CA that signs client certificates")
@@ -375,6 +384,21 @@ class _Translation:
             self._set("node.https_cert_file", "tls.https.cert_file", f"tls/{self._node()}-https.pem")
             self._set("node.https_key_file", "tls.https.key_file", f"tls/{self._node()}-https-key.pem")
         return issued_by_node_ca
+
+    def _https_address(self) -> str:
+        """Return the one address for HTTPS: of several, the one that most clients can reach."""
+        key = "addresses.https" if self._parsed.is_set("addresses.https") else "client_addr"
+        try:
+            addresses = resolve(self._parsed.text(key, "127.0.0.1"), self._host.interfaces)
+        except BadAddress as error:
+            self._parsed.add_error(key, str(error))
+            return "127.0.0.1"
+        address = min(addresses, key=lambda item: (item not in ANY_ADDRESS, is_loopback(item)))
+        if len(addresses) > 1:
+            self._warnings.append(
+                f"HTTPS is served on a single address, {address}: set addresses.https to another, or 0.0.0.0 for all"
+            )
+        return address
 
     def _peering_port(self) -> None:
         """As in Consul, a server accepts its peers on the gRPC TLS port. That needs no certificate file."""
@@ -428,17 +452,20 @@ class _Translation:
         key = "acl.tokens.initial_management"
         token = self._parsed.text(key)
         if token and not self._parsed.boolean("acl.enabled"):
-            return ""  # `ignored_settings` warns of it
+            return ""  # `classify_keys` warns of it
         if token and not self._server:
             self._parsed.notes.setdefault("the servers create the first token", []).append(key)
             return ""
         is_local = all(map(is_loopback, (self._address("bind_addr", "0.0.0.0"), *self._client_addresses())))
         if token and len(token) < TOKEN_CHARS_MIN and not is_local:
-            self._parsed.add_error(
-                key,
-                f"must have at least {TOKEN_CHARS_MIN} characters if the host is reachable from the network: "
-                "generate one with uuidgen",
-            )
+            if self._host.trusts_network:
+                self._warnings.append(f"{key} is short enough to be guessed: generate one with uuidgen")
+            else:
+                self._parsed.add_error(
+                    key,
+                    f"must have at least {TOKEN_CHARS_MIN} characters if the host is reachable from the network: "
+                    f"generate one with uuidgen; or, {ADVICE}",
+                )
         return token
 
     def _size_limits(self) -> None:
@@ -446,7 +473,11 @@ class _Translation:
             if self._parsed.integer(key):
                 largest = max(self._parsed.integer(key) + COMMAND_OVERHEAD_BYTES,
                               self._tables["limits"].get("command_bytes_max", 0))  # fmt: skip
-                self._set("limits.command_bytes_max", key, largest)
+                if largest > COMMAND_BYTES_MAX:
+                    self._warnings.append(
+                        f"{key} is out of range, so writes are limited to {COMMAND_BYTES_MAX >> 20} MiB"
+                    )
+                self._set("limits.command_bytes_max", key, min(largest, COMMAND_BYTES_MAX))
 
     def _log_level(self) -> str:
         level = self._parsed.text("log_level", "info").lower()

@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Any
 
 from node.auto_join.resolver import JoinAddresses
 from node.auto_join.sources import describe
-from node.ca.key_ring import KEY_BYTES
 from node.config.file import read_tables
 from node.config.settings import CLIENT, SERVER, ClusterConfig
 from node.config.state_ownership import adopt_state, certified_name, reject_foreign_data
@@ -215,6 +214,7 @@ class ConsulStart:
 
     def _bootstrap(self, servers: tuple[AgentInfo, ...], config: ClusterConfig) -> None:
         """Create the keys of a new cluster. Only `encrypt` without TLS certificates determines the node CA."""
+        from node.ca.key_ring import KEY_BYTES
         from node.tls.certificates import create_directory, ensure_local_pki
         from node.tls.shared_ca import install_shared_ca
 

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import importlib
-import importlib.util
 import logging
 import shutil
 import socket
@@ -31,7 +30,7 @@ from node.dns.answers import served_domains
 from node.dns.server import DnsServer
 from node.errors import NodeError
 from node.host.host_tokens import DNS, token_path
-from node.host.installation import envoy_install_command
+from node.host.installation import envoy_install_command, xds_available
 from node.http.app import create_app, create_runner
 from node.http.context import LOCAL_NAMES, HttpOptions
 from node.http.front.guards import FrontOptions
@@ -289,16 +288,6 @@ class HostServices:
         """Stop all services, last started first."""
         while self._cleanups:
             await self._cleanups.pop()()
-
-
-def xds_available() -> bool:
-    """Whether the packages of the ``envoy`` extra are installed."""
-    try:
-        return importlib.util.find_spec("grpc") is not None and (
-            importlib.util.find_spec("envoy.service.discovery.v3") is not None
-        )
-    except ModuleNotFoundError:
-        return False
 
 
 FREE_BYTES_MIN = 1 << 30

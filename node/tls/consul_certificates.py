@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import functools
 from dataclasses import dataclass
-from pathlib import Path
 
 import msgspec
 from cryptography import x509
@@ -21,7 +20,7 @@ from cryptography.x509 import verification
 from node.config.settings import CLIENT, SERVER
 from node.errors import PkiError
 from node.tls.certificates import certificate_pem
-from node.tls.pem_files import CERTIFICATE, read_key_pair, read_pem
+from node.tls.pem_files import CERTIFICATE, read_cas, read_key_pair, read_pem
 
 _CONTEXT = b"lictor-join-certificate/1\0"
 """Precedes every signed message, so that a signature is useless in any other protocol."""
@@ -104,11 +103,7 @@ class ConsulCertificates:
         return any(name.lower() in accepted for name in names.get_values_for_type(x509.DNSName))
 
     def _roots(self) -> list[x509.Certificate]:
-        path = Path(self.ca)
-        files = sorted(filter(Path.is_file, path.glob("*"))) if path.is_dir() else [path]
-        if not files:
-            raise PkiError(f"{path} has no CA certificate")
-        return [certificate for file in files for certificate in _certificates(read_pem(file, CERTIFICATE))]
+        return _certificates(read_cas(self.ca))
 
     def _verifier(self) -> verification.ClientVerifier:
         """Return a verifier that accepts private CAs, which rarely follow the Web PKI's profile."""

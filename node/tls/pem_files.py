@@ -66,9 +66,17 @@ def read_key_pair(certificate: str | Path, key: str | Path) -> KeyPair:
 
 
 def trust_file(context: ssl.SSLContext, path: str | Path) -> None:
-    """Make a context trust the CA certificates in a file. Raises PkiError."""
-    if not _load_cas(context, read_pem(path, CERTIFICATE)):
+    """Make a context trust the CA certificates in a file or directory. Raises PkiError."""
+    if not _load_cas(context, read_cas(path)):
         raise PkiError(f"{path} is damaged: copy it again")
+
+
+def read_cas(path: str | Path) -> bytes:
+    """Return the PEM certificates in a file, or in the files of a directory. Raises PkiError."""
+    files = sorted(filter(Path.is_file, Path(path).glob("*"))) if Path(path).is_dir() else [path]
+    if not files:
+        raise PkiError(f"{path} is empty")
+    return b"\n".join(read_pem(file, CERTIFICATE) for file in files)
 
 
 def _load_cas(context: ssl.SSLContext, certificates: bytes) -> bool:

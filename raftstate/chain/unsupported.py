@@ -1,8 +1,8 @@
 """Fields of Consul's configuration entries that Lictor does not support. Pure.
 
 Clients send whole entries, so a value is accepted if it is empty or describes what Lictor does anyway. Any other
-value is rejected, so that a setting never appears to be applied. Only user input is checked.
-Replicas skip the check, so that they apply whatever an older release accepted.
+value is rejected, or gets a warning (`IGNORED_FIELDS`), so that a setting never appears to be applied.
+Only user input is checked. Replicas skip the check, so that they apply whatever an older release accepted.
 """
 
 from __future__ import annotations
@@ -27,6 +27,11 @@ PROXY_FIELDS: UnsupportedFields = {
     ),
 }
 """The unsupported fields that service-defaults and proxy-defaults share."""
+IGNORED_FIELDS = frozenset((
+    "CipherSuites", "Limits", "MaxConcurrentRequests", "MaxConnections", "MaxPendingRequests", "MaxRequestHeadersKB",
+    "PassiveHealthCheck", "SanitizeXForwardedClientCert", "TLSMaxVersion", "ValidateClusters",
+))  # fmt: skip
+"""The unsupported fields that get only a warning, because no call is misrouted or allowed without them."""
 NO_SAMENESS_GROUPS = "sameness groups are not supported: name each peer in Peer"
 NO_LOCALITY = "the only supported mode is 'failover', in a service-resolver"
 

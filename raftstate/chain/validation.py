@@ -18,7 +18,8 @@ from raftstate.chain.http_validation import (
 from raftstate.chain.jwt import jwt_problems
 from raftstate.chain.route_filters import cors_problems, cors_warnings, path_modifier_problems
 from raftstate.chain.schema import Duration, NamespacedSchema, Problems, Schema, duration_problems
-from raftstate.chain.unsupported import is_non_default
+from raftstate.chain.unsupported import IGNORED_FIELDS, is_non_default
+from raftstate.model.input_warnings import warn
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.plan import HeaderChange, Match, Redirect
 from raftstate.model.route_filters import Cors, PathModifier
@@ -81,7 +82,11 @@ def input_problems_of(part: Any, at: str = "") -> Problems:
             continue
         fields = _fields(type(item))
         for name, (text, accepted) in item.unsupported_fields.items():
-            if is_non_default(getattr(item, fields[name].name), accepted):
+            if not is_non_default(getattr(item, fields[name].name), accepted):
+                continue
+            if name in IGNORED_FIELDS:
+                warn(f"{_path(where, name)} is stored, but has no effect: {text}")
+            else:
                 yield _path(where, name), text
         yield from _with_prefix(where, item.input_problems())
 

@@ -139,7 +139,7 @@ async def renew(ctx: Context, request: web.Request) -> web.StreamResponse:
 @routes.add("GET", "/v1/session/info/{id:.*}", response=list[SessionRow])
 async def info(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A list containing the session, or an empty list if it does not exist."""
-    return await _sessions_response(ctx, request, "session.info", {"id": _id(request)})
+    return await _sessions_response(ctx, request, "session.info", {"id": path_part(request, "id", "session")})
 
 
 @routes.add("GET", "/v1/session/list", response=list[SessionRow])

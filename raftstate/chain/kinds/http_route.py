@@ -235,7 +235,7 @@ class RouteService(NamespacedSchema, frozen=True):
 
     unsupported_fields = {
         "TLS": ("per-service TLS is not supported: set the certificates on the gateway's listener", ()),
-        "Limits": ("is not supported: set UpstreamConfig.Overrides in the gateway's service-defaults", ()),
+        "Limits": ("set UpstreamConfig.Overrides in the gateway's service-defaults", ()),
     }
 
     required_fields = ("Name",)

@@ -8,6 +8,7 @@ from typing import Any
 from raftstate.chain.kinds.api_gateway import TLS_VERSIONS, hostname_problems
 from raftstate.chain.kinds.definition import EditorHelp, Kind
 from raftstate.chain.schema import Entry, NamespacedSchema, Problems, Schema, count_problems, duplicate_indexes
+from raftstate.model.input_warnings import warn
 from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.model.plan import HTTP_PROTOCOLS, HeaderChange
 from raftstate.model.tls_suites import openssl_names
@@ -15,7 +16,7 @@ from raftstate.model.tls_suites import openssl_names
 ALL = "*"
 """As a service name: every service that has the listener's protocol."""
 _PROTOCOLS = ("tcp", *HTTP_PROTOCOLS)
-_NO_LIMITS = "is not supported: set it in UpstreamConfig of the gateway's service-defaults"
+_NO_LIMITS = "set it in UpstreamConfig of the gateway's service-defaults"
 _PORT = re.compile(r"(?<=.):[0-9]{1,5}\Z")
 _NO_CUSTOM_CERTIFICATES = (
     "to use your own certificates, configure the listeners as an api-gateway: docs/tasks/ingress.md"
@@ -151,7 +152,7 @@ class IngressEntry(Entry, frozen=True):
                     yield at, "'*' cannot be used with TLS, because the certificate must list the hosts"
         for field, value in (self.defaults or {}).items():
             if value:
-                yield f"Defaults.{field}", _NO_LIMITS
+                warn(f"Defaults.{field} is stored, but has no effect: {_NO_LIMITS}")
 
 
 def tls_of(entry: IngressEntry, listener: IngressListener) -> IngressTls | None:

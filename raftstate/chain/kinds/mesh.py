@@ -100,7 +100,7 @@ class MeshEntry(Entry, frozen=True):
     peering: Peering | None = None
 
     unsupported_fields = {
-        "ValidateClusters": ("is specific to Envoy and not supported", ()),
+        "ValidateClusters": ("it is specific to Envoy", ()),
     }
 
 

@@ -100,10 +100,7 @@ class GlobalEntry(Entry, frozen=True):
             if key not in _CONFIG and not key.startswith(_GATEWAY_PREFIXES) and is_non_default(value, ()):
                 similar = most_similar(key[:80], _CONFIG)
                 hint = f" (did you mean {similar!r}?)" if similar else ""
-                if key.startswith("envoy_"):  # Consul would apply it, so the mesh may depend on it
-                    yield at, f"is not supported; known: {', '.join(_ENVOY)}"
-                else:  # Consul allows any key here, for other proxies
-                    warn(f"proxy-defaults: {at} is stored, but has no effect on Lictor's proxies or Envoy{hint}")
+                warn(f"proxy-defaults: {at} is stored, but has no effect on Lictor's proxies or Envoy{hint}")
             if key in _JSON and value and not _is_json(value):
                 yield at, "is not valid JSON"
             if key == "balance_inbound_connections" and is_non_default(value, CONNECTION_BALANCE[1]):

@@ -121,7 +121,7 @@ class DefaultsEntry(Entry, frozen=True):
     unsupported_fields = {
         **PROXY_FIELDS,
         "BalanceInboundConnections": CONNECTION_BALANCE,
-        "MaxRequestHeadersKB": ("is not supported: request headers are always limited to 64 KB", ()),
+        "MaxRequestHeadersKB": ("request headers are always limited to 64 KB", ()),
         "ExternalSNI": ("is not supported: set the service's SNI in a terminating-gateway", ()),
     }
 

@@ -42,9 +42,9 @@ def test_no_flag_is_described_only_by_a_configuration_key() -> None:
 
 
 def test_an_agent_flag_that_does_nothing_is_described_so() -> None:
-    prefixes = {"not needed": "no effect", "unsupported": "not supported"}
+    prefixes = {"not needed": "no effect", "ignored": "no effect", "unsupported": "not supported"}
     for name, key, _, flag in agent_flags._ALL:
-        stated = [prefix for prefix in prefixes.values() if flag.help.startswith(prefix)]
+        stated = [prefix for prefix in dict.fromkeys(prefixes.values()) if flag.help.startswith(prefix)]
         assert stated == ([prefixes[KEYS[key].handling]] if KEYS[key].handling in prefixes else []), name
 
 

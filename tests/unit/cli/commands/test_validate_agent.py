@@ -49,13 +49,38 @@ def test_a_file_with_only_a_misspelled_key_is_reported(tmp_path: Path, capsys: p
 
 def test_rejected_and_unnecessary_settings_are_reported(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "agent.hcl").write_text(AGENT)
-    (tmp_path / "more.json").write_text('{"read_replica": true, "primary_gateways": ["a"], "dns_confg": {}}')
+    (tmp_path / "more.json").write_text('{"read_replica": true, "auto_config": {"enabled": true}, "dns_confg": {}}')
     assert main(["validate", "-quiet", str(tmp_path)]) == 1
     printed = capsys.readouterr()
     assert "performance.raft_multiplier" in printed.out
-    assert [line.partition(":")[0] for line in printed.err.splitlines()] == ["dns_confg", "primary_gateways"]
-    assert "federation through mesh gateways is not supported" in printed.err
+    assert [line.partition(":")[0] for line in printed.err.splitlines()] == ["dns_confg", "auto_config.enabled"]
+    assert "give this agent the servers' `acl` settings" in printed.err
     assert "Warning: read_replica has no effect: every server becomes a voter" in printed.out
+
+
+def test_no_problem_hides_another(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    (tmp_path / "data" / "serf").mkdir(parents=True)
+    (tmp_path / "broken.hcl").write_text("ports {")
+    (tmp_path / "agent.hcl").write_text(f"""
+        server = true bootstrap_expect = 3 data_dir = "{tmp_path}/data" bind_addr = "127.0.0.1" node_name = "a b"
+        recursors = ["not an address"] watches = [{{ type = "key" }}] ui = true ui = true
+        check {{ name = "disk" args = ["df"] interval = "1s" }}
+        config_entries {{ bootstrap {{ kind = "sameness-group" name = "all" }} }}
+    """)
+    assert main(["validate", str(tmp_path)]) == 1
+    printed = capsys.readouterr()
+    for problem in (
+        "broken.hcl",
+        "encrypt: is",
+        "node_name:",
+        "recursors:",
+        "watches[0]",
+        "bootstrap[0]",
+        "ui is given",
+    ):
+        assert printed.err.count(problem) == 1, (problem, printed.err)
+    assert "holds Consul data" in printed.out
+    assert "disk would be rejected" in printed.out
 
 
 def test_the_format_flag_applies_to_any_file_name(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

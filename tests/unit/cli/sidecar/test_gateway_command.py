@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 
 import pytest
@@ -12,6 +13,7 @@ from cli.main import main
 from cli.sidecar.forward_proxy import forward_proxy_from_args
 from cli.sidecar.mesh_gateway import listen_addresses
 from proxy.clusters.external.forward_proxy import ForwardProxy
+from tests.support.fake_agent import LICTOR_VERSION, agent
 
 GATEWAY = ["connect", "envoy", "-gateway"]
 
@@ -29,8 +31,20 @@ GATEWAY = ["connect", "envoy", "-gateway"]
     ],
 )
 def test_unused_flags_are_reported(typed: list[str], said: str, capsys: pytest.CaptureFixture[str]) -> None:
-    assert main([*GATEWAY, *typed]) == 2
+    with agent(lambda *_: (200, b"{}"), LICTOR_VERSION) as fake:
+        assert main([*GATEWAY, *typed, "-http-addr", fake.address]) == 2
     assert said in capsys.readouterr().err
+
+
+def test_the_bootstrap_of_the_only_gateway_names_the_command_to_run(capsys: pytest.CaptureFixture[str]) -> None:
+    gateway = {"ID": "edge", "Kind": "api-gateway"}
+    replies = {"/v1/agent/services": {"edge": gateway, "web": {}}, "/v1/agent/service/edge": gateway}
+    with agent(lambda _, path: (200, json.dumps(replies[path]).encode()), LICTOR_VERSION) as fake:
+        assert main([*GATEWAY, "api", "-bootstrap", "-http-addr", fake.address]) == 0
+    printed = capsys.readouterr()
+    (advice, _), (_, content) = json.loads(printed.out).items()
+    assert "lictor gateway -bootstrap-file" in advice
+    assert (content["id"], advice in printed.err) == ("edge", True)
 
 
 def forward_proxy(**flags: str) -> ForwardProxy | None:

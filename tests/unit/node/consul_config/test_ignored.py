@@ -6,8 +6,7 @@ from typing import Any
 
 import pytest
 
-from node.consul_config.ignored import IGNORED
-from node.consul_config.keys import KEYS
+from node.consul_config.keys import KEYS, RULES
 from tests.unit.node.consul_config.test_translate import agent_of
 
 
@@ -37,5 +36,8 @@ def test_values_that_match_existing_behaviour_get_no_warning() -> None:
     assert agent_of(config, dev=True).warnings == ()
 
 
-def test_every_listed_key_exists() -> None:
-    assert {key for keys in IGNORED.values() for key in keys} <= KEYS.keys()
+def test_no_key_has_two_rules() -> None:
+    names = [spec.partition(":")[0] for group in RULES.values() for specs in group.values() for spec in specs.split()]
+    assert len(names) == len(set(names))
+    assert all(KEYS[name].handling != "copied" for name in names)
+    assert len(KEYS) - len(names) == sum(key.handling == "copied" for key in KEYS.values())

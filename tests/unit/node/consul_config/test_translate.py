@@ -162,8 +162,7 @@ def test_clients_are_served_at_several_addresses() -> None:
     assert (node.http_address, node.http_more_addresses) == ("127.0.0.1", ("10.0.0.5",))
     assert (node.dns_address, node.dns_more_addresses) == ("127.0.0.1", ())
     assert "plain HTTP at 10.0.0.5" in agent.warnings[0]
-    assert "addresses.https: is missing" in problems_of({"client_addr": "127.0.0.1 ::1", "ports": {"https": 1}})
-    agent = agent_of({"client_addr": "{{ GetPrivateIP }}", "ports": {"https": 1}}, dev=True)
+    agent = agent_of({"client_addr": "127.0.0.1 {{ GetPrivateIP }}", "ports": {"https": 1}}, dev=True)
     assert agent.tables["node"]["https_address"] == "10.0.0.5"
 
 
@@ -205,9 +204,7 @@ def test_https_accepts_the_old_and_the_new_form() -> None:
         ({"encrypt": "x"}, "encrypt: must be a key"),
         ({"log_level": "loud"}, "log_level: must be one of"),
         ({"node_name": "a b"}, "node_name: 'a b' must consist of"),
-        ({"snapshot_agent": {"x": 1}}, "lictor snapshot agent"),
         ({"retry_join": ["provider=linode tag_name=x"]}, "retry_join: provider linode is not supported"),
-        ({"connect": {"ca_provider": "vault"}}, "connect.ca_provider: is not supported"),
         ({"service": {"name": "web", "port": "x"}}, "service 'web': "),
         (
             {"bind_addr": "0.0.0.0", "acl": {"enabled": True, "tokens": {"master": "short"}}},

@@ -63,7 +63,7 @@ async def test_agent_responses_match_consul(tmp_path: Path) -> None:
 async def test_other_endpoints_match_consul(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         assert await node.get("/v1/catalog/gateway-services/g") is None
-        assert (await text(node, "GET", "/v1/session/info/none"))[0] == 400
+        assert await node.get("/v1/session/info/none") == []
         assert (await text(node, "PUT", "/v1/txn"))[0] == 400
         status, shown = await text(node, "PUT", "/v1/txn", json=[{"KV": {"Verb": "bogus", "Key": "a"}}])
         assert (status, json.loads(shown)["KnownLeader"]) == (409, True), "what writes nothing is a read"

@@ -60,8 +60,6 @@ def test_a_tcp_listener_routes_to_its_service() -> None:
         ({"TLS": {"TLSMinVersion": "TLSv1_0"}}, "TLS.TLSMinVersion"),
         ({"Listeners": [{"Port": 1, "TLS": {"CipherSuites": ["x"]}, "Services": [{"Name": "a"}]}]}, "CipherSuites"),
         ({"TLS": {"Enabled": True}, "Listeners": [{"Port": 1, "Protocol": "http", "Services": [ANY]}]}, "Hosts"),
-        ({"Defaults": {"MaxConnections": 5}}, "Defaults.MaxConnections"),
-        ({"Listeners": [{"Port": 1, "Services": [{"Name": "a", "MaxConnections": 5}]}]}, "MaxConnections"),
         ({"Listeners": [{"Port": 1, "Services": [{"Name": "a"}, {"Name": "b"}]}]}, "Listeners[0].Services"),
         ({"Listeners": [{"Port": 1, "Services": [{"Name": "a", "Hosts": ["x"]}]}]}, "Hosts"),
         ({"Listeners": [{"Port": 1, "Protocol": "udp", "Services": [{"Name": "a"}]}]}, "Protocol"),

@@ -13,9 +13,6 @@ from raftstate.chain import BadEntry
 @pytest.mark.parametrize(
     ("entry", "field"),
     [
-        ({"TLS": {"Incoming": {"TLSMaxVersion": "TLSv1_2"}}}, "TLS.Incoming.TLSMaxVersion"),
-        ({"tls": {"outgoing": {"cipher_suites": ["X"]}}}, "TLS.Outgoing.CipherSuites"),
-        ({"HTTP": {"SanitizeXForwardedClientCert": True}}, "HTTP.SanitizeXForwardedClientCert"),
         (
             {"HTTP": {"Incoming": {"RequestNormalization": {"PathWithEscapedSlashesAction": "KEEP"}}}},
             "HTTP.Incoming.RequestNormalization.PathWithEscapedSlashesAction",

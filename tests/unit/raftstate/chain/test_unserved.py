@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from raftstate.chain import BadEntry, check_new_entry
+from raftstate.model.input_warnings import WarningsTo
 
 DEFAULTS, GLOBAL, RESOLVER, ROUTER = "service-defaults", "proxy-defaults", "service-resolver", "service-router"
 SPLITTER, ROUTE, GATEWAY = "service-splitter", "http-route", "api-gateway"
@@ -50,7 +51,6 @@ def served(kind: str, entry: dict[str, Any]) -> None:
          "JSONWebKeySet.Remote.JWKSCluster.TLSCertificates.CaCertificateProviderInstance"),
         (INTENTIONS, {"Sources": [{"Name": "a", "Action": "deny", "JWT": {"Providers": [{"Name": "b"}]}}]},
          "Sources[0].JWT"),
-        (DEFAULTS, {"MaxRequestHeadersKB": 96}, "MaxRequestHeadersKB"),
         (DEFAULTS, {"Protocol": "http", "Destination": {"Addresses": "*.a", "Port": 1}}, "Destination.Addresses"),
         (
             DEFAULTS, {"UpstreamConfig": {"Defaults": {"MeshGateway": {"Mode": "far"}}}},
@@ -69,7 +69,6 @@ def served(kind: str, entry: dict[str, Any]) -> None:
         (GLOBAL, {"AccessLogs": {"JSONFormat": "[]"}}, "AccessLogs.JSONFormat"),
         (GLOBAL, {"FailoverPolicy": {"Mode": "order-by-locality"}}, "FailoverPolicy"),
         (GLOBAL, {"PrioritizeByLocality": {"Mode": "failover"}}, "PrioritizeByLocality"),
-        (GLOBAL, {"Config": {"envoy_bootstrap_json_tpl": "{}"}}, "Config['envoy_bootstrap_json_tpl']"),
         (GLOBAL, {"Config": {"envoy_tracing_json": "{"}}, "Config['envoy_tracing_json']"),
         (GLOBAL, {"Config": {"local_request_timeout_ms": "5s"}}, "Config['local_request_timeout_ms']"),
         (GLOBAL, {"Config": {"max_inbound_connections": -1}}, "Config['max_inbound_connections']"),
@@ -102,7 +101,6 @@ def served(kind: str, entry: dict[str, Any]) -> None:
          "Rules[0].Services[0].Filters.TimeoutFilter"),
         (ROUTE, rules({"Name": "a"}, {"Name": "b", "Filters": {"SkipDefaultJWT": True}}),
          "Rules[0].Services[1].Filters.SkipDefaultJWT"),
-        (ROUTE, rules({"Name": "a", "Limits": {"MaxConnections": 5}}), "Rules[0].Services[0].Limits"),
     ],
 )  # fmt: skip
 def test_unsupported_settings_are_rejected_by_field(kind: str, entry: dict[str, Any], field: str) -> None:
@@ -153,3 +151,24 @@ NOTHING = {"MeshGateway": {}, "TransparentProxy": {}, "Expose": {"Checks": False
 )
 def test_supported_and_neutral_settings_are_accepted(kind: str, entry: dict[str, Any]) -> None:
     served(kind, entry)
+
+
+@pytest.mark.parametrize(
+    ("kind", "entry", "field"),
+    [
+        (DEFAULTS, {"MaxRequestHeadersKB": 96}, "MaxRequestHeadersKB"),
+        (GLOBAL, {"Config": {"envoy_bootstrap_json_tpl": "{}"}}, "Config['envoy_bootstrap_json_tpl']"),
+        (ROUTE, rules({"Name": "a", "Limits": {"MaxConnections": 5}}), "Rules[0].Services[0].Limits"),
+        ("ingress-gateway", {"Defaults": {"MaxConnections": 5}}, "Defaults.MaxConnections"),
+        ("ingress-gateway", {"Listeners": [{"Port": 1, "Services": [{"Name": "a", "MaxConnections": 5}]}]},
+         "Services[0].MaxConnections"),
+        ("mesh", {"TLS": {"Incoming": {"TLSMaxVersion": "TLSv1_2"}}}, "TLS.Incoming.TLSMaxVersion"),
+        ("mesh", {"tls": {"outgoing": {"cipher_suites": ["X"]}}}, "TLS.Outgoing.CipherSuites"),
+        ("mesh", {"HTTP": {"SanitizeXForwardedClientCert": True}}, "HTTP.SanitizeXForwardedClientCert"),
+    ],
+)  # fmt: skip
+def test_a_setting_that_neither_routes_nor_protects_is_ignored(kind: str, entry: dict[str, Any], field: str) -> None:
+    warnings: list[str] = []
+    with WarningsTo(warnings.append):
+        served(kind, entry)
+    assert [f"{field} is stored, but has no effect" in warning for warning in warnings] == [True]
