@@ -14,7 +14,7 @@ from importlib.machinery import PathFinder
 from pathlib import Path
 from typing import Literal
 
-ROOT = Path(__file__).resolve().parents[1]
+ROOT = Path(__file__).resolve().parents[2]
 COMMIT_FILE = Path("node", "COMMIT")
 """Holds a placeholder in the repository. ``setup.py`` and ``git archive`` replace it with the commit."""
 

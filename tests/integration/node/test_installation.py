@@ -30,7 +30,7 @@ from tests.support.archives import unpack
 
 BUILD_FILES = (
     *("setup.py", "pyproject.toml", "README.md", ".gitattributes"),
-    *("node/__init__.py", "node/host/installation.py", "node/version.py"),
+    *("node/__init__.py", "node/host/__init__.py", "node/host/installation.py", "node/version.py"),
 )
 
 
@@ -43,7 +43,7 @@ def git(clone: Path, *arguments: str) -> str:
 def clone(tmp_path: Path) -> Path:
     """A repository with the files that take part in a build."""
     root = tmp_path / "clone"
-    (root / "node").mkdir(parents=True)
+    (root / "node" / "host").mkdir(parents=True)
     for name in BUILD_FILES:
         shutil.copy(ROOT / name, root / name)
     (root / COMMIT_FILE).write_text("$Format:%h$\n")
