@@ -25,6 +25,10 @@ from raftstate.model.address import LOOPBACK
 
 _STYLES = {OK: "green", WARNING: "yellow", FAILED: "red", SKIPPED: "dim"}
 DNS_TIMEOUT_S = 3.0
+DNS_ACL_HINT = (
+    "ACLs hide what the agent's DNS token may not read; set one with service:read and node:read: "
+    "lictor acl set-agent-token dns SECRET"
+)
 
 commands = Commands()
 
@@ -120,7 +124,8 @@ def _run_checks(api: Api, config: ClusterConfig | None, node: NodeConfig | None)
         yield from _check_cluster(api, agent_self, is_local=is_local)
         if is_local and (port := agent_self["DebugConfig"]["DNSPort"]):
             address = node.dns_address if node is not None else LOOPBACK
-            yield check_dns(port, ANY_ADDRESS.get(address, address))
+            has_acls = agent_self["DebugConfig"].get("ACLsEnabled", False)
+            yield check_dns(port, ANY_ADDRESS.get(address, address), has_acls=has_acls)
 
 
 def _is_local(api: Api) -> bool:
@@ -210,7 +215,7 @@ def _query(
         yield Finding(name, FAILED, str(error))
 
 
-def check_dns(port: int, address: str) -> Finding:
+def check_dns(port: int, address: str, *, has_acls: bool = False) -> Finding:
     """Check that the agent's DNS resolves the servers."""
     from dnslib import DNSRecord
 
@@ -223,5 +228,6 @@ def check_dns(port: int, address: str) -> Finding:
             "dns", FAILED, f"DNS does not respond at {address}:{port}: {error}", "see the log of the agent"
         )
     if not response.rr:
-        return Finding("dns", WARNING, f"DNS responds at {address}:{port}, but returns no servers", "lictor members")
+        hint = DNS_ACL_HINT if has_acls else "lictor members"
+        return Finding("dns", WARNING, f"DNS responds at {address}:{port}, but returns no servers", hint)
     return Finding("dns", OK, f"DNS responds at {address}:{port}, and resolves the servers")

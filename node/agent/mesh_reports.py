@@ -41,6 +41,7 @@ from node.protocol.reports import (
 )
 from node.proxycfg.leaf import LeafManager
 from node.tasks import Tasks
+from proxy.telemetry.failing_targets import FailingTargets
 from raftstate.model.catalog import CRITICAL, KIND_CONNECT_PROXY, PASSING
 from raftstate.model.sidecar import ProbeResult, Watch
 from raftstate.model.traffic import TappedCall
@@ -70,6 +71,8 @@ class MeshReports:
         self._extra_report: asyncio.Task[None] | None = None
         self._watched = False
         self.access_defaults: AccessDefaults | None = None
+        self.denied_lookups = FailingTargets()
+        """What ACLs hide from this agent's DNS servers."""
         self.token_users: Callable[[], Iterable[TokenUser]] = tuple
         traffic.on_calls, traffic.on_failure = self._queue_calls, self._report_now
 
@@ -159,6 +162,7 @@ class MeshReports:
             self.access_defaults,
             token_users=tuple(self.token_users()),
             sequence=next(self._sequence),
+            denied_lookups=self.denied_lookups.report(time.time()),
         )
 
     def _sidecars(self) -> list[SidecarState]:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import time
 from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Protocol
@@ -25,8 +27,10 @@ from node.queries.prepared_queries import (
     without_ignored_checks,
 )
 from node.reads.live_views import View, Views
+from proxy.telemetry.failing_targets import FailingTargets
 from raftstate.acl import ALLOW_ALL, READ, Authorizer
 from raftstate.model.catalog import InstanceHealth, Node, ServiceInstance
+from raftstate.model.observations import DNS_TOKEN_DENIED, NO_DNS_TOKEN
 from raftstate.model.prepared_query import ServiceQuery
 from raftstate.model.transparent import MeshService
 
@@ -64,9 +68,11 @@ class ViewDirectory:
         views: Views,
         datacenter: str,
         local_node: Node,
+        denied: FailingTargets,
         access: AccessControl | None = None,
     ) -> None:
         self._backend, self._views, self._access = backend, views, access
+        self._denied = denied
         self._datacenter, self._local_node = datacenter.lower(), local_node
         self.only_passing = False
         """Whether instances in warning state are excluded."""
@@ -88,6 +94,17 @@ class ViewDirectory:
         )
         return principal.authorizer
 
+    def _record(self, kind: str, name: str, unreadable: tuple[str, str] | None = None) -> None:
+        """Record a lookup of a service or node. ``unreadable``: the resource for which ACLs hide its answer."""
+        target = f"{kind} {name}"
+        if unreadable is None:
+            self._denied.succeeded(target)  # also with a sidecar's own token, which it tries next
+        elif self._access is not None and CLIENT_AUTHORIZER.get() is None:
+            depend_on(always_stale)  # so that each one is counted
+            reason = DNS_TOKEN_DENIED if self._access.agent_tokens.secret_for("dns") else NO_DNS_TOKEN
+            rule = f'{unreadable[0]} {json.dumps(unreadable[1])} {{ policy = "read" }}'
+            self._denied.failed(target, target, reason, time.time(), rule)
+
     def start(self) -> None:
         """Subscribe to the service names and the nodes."""
         self._services = self._views.acquire("catalog.services")
@@ -102,11 +119,10 @@ class ViewDirectory:
         """Return the registered spelling of a service name, matched case-insensitively."""
         view = await _loaded(self._services)
         spelling = view.memo("by lower case", lambda: {str(key).lower(): str(key) for key in view.rows}).get(name)
-        return (
-            spelling
-            if spelling is not None and (await self._authorizer()).allows("service", spelling, READ)
-            else None
-        )
+        if spelling is not None and not (await self._authorizer()).allows("service", spelling, READ):
+            self._record("service", spelling, ("service", spelling))
+            return None
+        return spelling
 
     async def instances(self, service: str, tag: str, *, connect: bool) -> Instances:
         """Return the usable instances of a service, or of its mesh proxies, optionally filtered by tag.
@@ -121,16 +137,21 @@ class ViewDirectory:
             key = "dns, passing" if self.only_passing else "dns"
             targets = view.mapped(key, self._target)
 
-            def select() -> Instances:
-                return Instances(
-                    target
+            def matching() -> dict[Any, Target]:
+                return {
+                    key: target
                     for key, target in targets.items()
-                    if target is not None
-                    and (not tag or tag in target.tags)
-                    and (visible is None or visible(view.rows[key]))
-                )
+                    if target is not None and (not tag or tag in target.tags)
+                }
 
-            return view.memo((key, tag), select) if visible is None else select()
+            if visible is None:
+                self._record("service", service)
+                return view.memo((key, tag), lambda: Instances(matching().values()))
+            found = matching()
+            shown = Instances(target for key, target in found.items() if visible(view.rows[key]))
+            hidden = _health(view.rows[next(iter(found))]) if found and not shown else None
+            self._record("service", service, _unreadable(hidden, authorizer) if hidden else None)
+            return shown
 
     async def virtual_address(self, service: str) -> str:
         """Return the virtual IPv4 address of a service, given in lower case; empty if it has none."""
@@ -138,7 +159,11 @@ class ViewDirectory:
             authorizer = await self._authorizer()
             depend_on(view.unchanged_check())
             row = view.by_key(MeshService).get(service)
-            return row.address if row is not None and authorizer.allows("service", row.service, READ) else ""
+            if row is None:
+                return ""
+            is_allowed = authorizer.allows("service", row.service, READ)
+            self._record("service", row.name, None if is_allowed else ("service", row.service))
+            return row.address if is_allowed else ""
 
     async def mesh_name(self, service: str) -> str:
         """Return the registered spelling of a service that has or had sidecars; empty for any other."""
@@ -199,7 +224,11 @@ class ViewDirectory:
         """Return a node by name, matched case-insensitively."""
         view = await _loaded(self._nodes)
         row = view.memo("by name", lambda: _by_name(view)).get(name)
-        return row if row is not None and (await self._authorizer()).allows("node", row.node, READ) else None
+        if row is None:
+            return None
+        is_allowed = (await self._authorizer()).allows("node", row.node, READ)
+        self._record("node", row.node, None if is_allowed else ("node", row.node))
+        return row if is_allowed else None
 
     async def reverse_lookup(self, address: str) -> str:
         """Return ``NODE.node`` or ``SERVICE.service`` for the owner of an address; empty if it is unknown."""
@@ -233,6 +262,15 @@ def _visible_to(authorizer: Authorizer) -> Callable[[Any], bool] | None:
         )
 
     return visible
+
+
+def _unreadable(row: InstanceHealth, authorizer: Authorizer) -> tuple[str, str]:
+    """Return the resource because of which an instance is hidden."""
+    return (
+        ("service", row.service.service)
+        if authorizer.allows("node", row.node.node, READ)
+        else ("node", row.node.node)
+    )
 
 
 def _by_name(view: View) -> dict[str, Node]:

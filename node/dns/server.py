@@ -71,6 +71,7 @@ class DnsServer:
             agent.views,
             agent.options.datacenter,
             agent.node_row(),
+            agent.mesh_reports.denied_lookups,
             access,
         )
         self._directory.translate_wan_addrs = agent.options.translate_wan_addrs

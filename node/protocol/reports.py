@@ -24,7 +24,7 @@ from node.protocol.declarations import (
 from raftstate.acl import READ, WRITE
 from raftstate.model.external import ExternalState
 from raftstate.model.intention import ENFORCE
-from raftstate.model.observations import Dependencies, ProxyObservations
+from raftstate.model.observations import TARGETS_MAX, Dependencies, FailureStreak, ProxyObservations
 from raftstate.model.permissive import PlaintextReport
 from raftstate.model.request_tests import MirrorCounts
 from raftstate.model.sidecar import ProbeResult
@@ -179,6 +179,8 @@ class AgentTraffic(_Row, frozen=True):
     """None from agents of older releases."""
     sequence: int = 0
     """Numbers the agent's reports from 1, whichever server gets them; 0 from agents of older releases."""
+    denied_lookups: tuple[FailureStreak, ...] = ()
+    """The services and nodes that ACLs hide from its DNS server. ``sample`` is the rule that is missing."""
 
 
 class AgentProbeRequest(_Row, frozen=True):
@@ -332,7 +334,9 @@ def read_report(data: Any) -> AgentTraffic:
     report = read(data, AgentTraffic)
     if len(report.pairs) > PAIRS_MAX:
         raise BadRequest(f"the traffic report has {len(report.pairs)} pairs; the maximum is {PAIRS_MAX}")
-    return msgspec.structs.replace(report, egress=report.egress[:EGRESS_ROWS_MAX])
+    return msgspec.structs.replace(
+        report, egress=report.egress[:EGRESS_ROWS_MAX], denied_lookups=report.denied_lookups[:TARGETS_MAX]
+    )
 
 
 def read(data: Any, kind: type[T]) -> T:

@@ -65,6 +65,11 @@ def traffic_of(reports: Sequence[tuple[str, AgentTraffic]], silent: Iterable[str
         "Sidecars": sorted(sidecars, key=lambda item: (item["Service"], item["Instance"], item["Node"])),
         "Silent": sorted(silent),
         "Egress": _egress_rows(reports),
+        "DeniedLookups": [
+            {"Node": node, "Streak": msgspec.to_builtins(streak)}
+            for node, report in reports
+            for streak in report.denied_lookups
+        ],
         "DifferingSettings": differences(
             {node: report.access_defaults for node, report in reports if report.access_defaults is not None}
         ),

@@ -12,6 +12,7 @@ import msgspec
 
 from proxy.logs.backlog import LogBacklog
 from raftstate.model.external import STATES_MAX, ExternalState
+from raftstate.model.observations import ProxyObservations
 from raftstate.model.route_traffic import RouteCounts
 from raftstate.model.sidecar import SidecarAck, Watch
 from raftstate.model.traffic import CallerCounts, EjectedInstance, SidecarTraffic, Tap, TappedCall
@@ -117,7 +118,7 @@ class TrafficReports:
             ejected=_compatible_ejections(report.ejected, self._watch),
             plaintext=report.plaintext,
             redirection=report.redirection,
-            observations=report.observations if self._watch.reason_codes else None,
+            observations=_compatible_observations(report.observations, self._watch),
             routes=self._changed_routes(report.routes) if self._watch.reason_codes else (),
             egress=tuple(item for item in report.egress if self._sent_egress.get((item.host, item.port)) != item),
         )
@@ -206,6 +207,13 @@ def _compatible_ejections(ejected: tuple[EjectedInstance, ...], watch: Watch) ->
     if not watch.details:
         return ()
     return ejected if watch.reason_codes else tuple(msgspec.structs.replace(item, cause="") for item in ejected)
+
+
+def _compatible_observations(observations: ProxyObservations, watch: Watch) -> ProxyObservations | None:
+    """Like `_compatible`, for observations."""
+    if not watch.reason_codes:
+        return None
+    return observations if watch.failing_targets else msgspec.structs.replace(observations, failing_targets=())
 
 
 _DEFAULTS = CallerCounts("")

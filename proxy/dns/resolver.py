@@ -12,6 +12,7 @@ import re
 import secrets
 import socket
 import struct
+import time
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
@@ -20,8 +21,10 @@ from dnslib import AAAA, CLASS, QTYPE, RCODE, RR, A, DNSError, DNSLabel, DNSQues
 from proxy.config.configuration import Configuration
 from proxy.logs.limited_log import BurstLog
 from proxy.net.dns_exchange import HEADER_BYTES, exchange_tcp, exchange_udp
+from proxy.telemetry.failing_targets import FailingTargets
 from raftstate.model.address import is_ip
 from raftstate.model.dns_name import CONNECT, QUERY, SERVICE, VIRTUAL, DnsName, parse_name, split_domain
+from raftstate.model.observations import LOOKUP_FAILED, UNKNOWN_MESH_NAME, UNKNOWN_NAME
 from raftstate.model.redirection import RELAY_PRIORITY
 from raftstate.model.transparent import DnsMessage, MeshService, alias_address, ipv6_of, is_virtual
 
@@ -55,8 +58,11 @@ class Resolver:
         on_resolved: Callable[[str, list[bytes]], Awaitable[None]],
         nameservers: Callable[[], Sequence[Server]] = host_nameservers,
         query_agent: Callable[[bytes, bool], Awaitable[DnsMessage]] | None = None,
+        failing: FailingTargets | None = None,
     ) -> None:
         self._query_agent = query_agent
+        self.failing = failing or FailingTargets()
+        """The names that do not resolve."""
         self._config, self._on_resolved, self._nameservers = config, on_resolved, nameservers
         self.serves_ipv6 = False
         """Whether IPv6 connections are intercepted. If not, a service has no AAAA record."""
@@ -73,6 +79,24 @@ class Resolver:
             return query[:2] + bytes((0x80 | query[2] & 0x79, RCODE.FORMERR)) + bytes(8)
         if request.header.opcode:
             return _reply(request, RCODE.NOTIMP)
+        response = await self._resolve(request, query, udp=udp)
+        if response and question.qtype in (QTYPE.A, QTYPE.AAAA):
+            self._record(_text(question.qname), response[3] & 0xF)
+        return response
+
+    def _record(self, host: str, rcode: int) -> None:
+        """Record an outcome by the name's first label, because a client tries each of its search domains."""
+        key = host.partition(".")[0]
+        if rcode == RCODE.NOERROR:
+            self.failing.succeeded(key)
+            return
+        _, domain = split_domain(host, self._config.destinations.config.domains)
+        reason = LOOKUP_FAILED if rcode != RCODE.NXDOMAIN else UNKNOWN_MESH_NAME if domain else UNKNOWN_NAME
+        printable = host.encode("unicode_escape").decode()
+        self.failing.failed(key, printable, reason, time.time(), str(RCODE.get(rcode)))
+
+    async def _resolve(self, request: DNSRecord, query: bytes, *, udp: bool) -> bytes:
+        question = request.q
         settings, host = self._config.destinations.config, _text(question.qname)
         labels, domain = split_domain(host, settings.domains)
         name = self._parse(labels, srv=question.qtype == QTYPE.SRV) if domain else None

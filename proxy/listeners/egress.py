@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import socket
+import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -23,6 +24,7 @@ from proxy.net.tasks import Tasks
 from proxy.net.tcp import LINGER_RESET, with_socket
 from proxy.telemetry.egress import EgressTelemetry
 from raftstate.model.address import host_port
+from raftstate.model.observations import FailureStreak
 from raftstate.model.redirection import is_probe
 from raftstate.model.transparent import (
     LOCAL_HOST,
@@ -216,6 +218,10 @@ class Egress:
     def report(self) -> tuple[EgressCounts, ...]:
         """Return the counts by destination."""
         return self._telemetry.report()
+
+    def failing_targets(self) -> tuple[FailureStreak, ...]:
+        """Return the destinations that accept no connections."""
+        return self._telemetry.failing.report(time.time())
 
     def count_silent(self) -> None:
         """Count the connections on which nothing has been sent yet."""

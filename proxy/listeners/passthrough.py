@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import socket
 from collections.abc import Callable, Sequence
+from time import monotonic
 from typing import Any
 
 from proxy.net.poller import Poller
@@ -19,6 +21,10 @@ def _relay_socket(family: int) -> socket.SocketType:
     sock = socket.SocketType(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_PRIORITY, RELAY_PRIORITY)
     return sock
+
+
+UNANSWERED_S = 1.0
+"""If the client gives up after this long without a connection to the server, the server counts as unreachable."""
 
 
 class Passthrough:
@@ -38,6 +44,8 @@ class Passthrough:
         self._counters: Counters | None = None
         self._is_counted = self._failed = False
         self._sides: list[_Side] = []
+        self._dialed, self._started_at = host, monotonic()
+        self._is_connecting = True
 
     def start(self, poller: Poller, fd: int, peer: tuple[Any, ...], addresses: Sequence[Address]) -> None:
         """Take over an accepted connection, and connect to the first address that accepts. Raises OSError."""
@@ -67,6 +75,12 @@ class Passthrough:
             self._counters.failed += self._failed
             self._counters.active -= not self._sides
 
+    def on_connected(self, error: str = "") -> None:
+        """Record the first outcome of connecting to the server: success, or an error."""
+        if self._is_connecting and self._telemetry is not None:
+            self._telemetry.connected(self._dialed, self.port, error)
+        self._is_connecting = False
+
     def terminate(self) -> None:
         """Reset both sides."""
         for side in self._sides:
@@ -75,6 +89,8 @@ class Passthrough:
     def on_closed(self, side: _Side, *, failed: bool) -> None:
         """Record that one side has ended; ``failed`` if it was never connected."""
         self.count()
+        if self._is_connecting and (waited_s := monotonic() - self._started_at) >= UNANSWERED_S:
+            self.on_connected(f"no response within {waited_s:.0f} s")
         self._sides.remove(side)
         self._failed = self._failed or failed
         if self._counters is not None:
@@ -92,6 +108,10 @@ class _Side(TransportProtocol):
         self.other: _Side | None = None
         self.received_eof = False
         self._relay, self._is_client, self._has_data = relay, is_client, False
+
+    def connection_made(self, transport: Any) -> None:
+        if not self._is_client:
+            self._relay.on_connected()
 
     def data_received(self, data: bytes) -> None:
         if not self._has_data:
@@ -116,6 +136,7 @@ class _Side(TransportProtocol):
             self.other.transport.resume_reading()
 
     def connect_failed(self, error: OSError) -> None:
+        self._relay.on_connected(os.strerror(error.errno) if error.errno else str(error) or "timed out")
         self._end(graceful=False, failed=True)
 
     def connection_lost(self, exc: Exception | None) -> None:

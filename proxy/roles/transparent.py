@@ -19,6 +19,7 @@ from proxy.listeners.transparent import TransparentListener
 from proxy.roles.context import ProxyContext
 from proxy.roles.report import ProxyReport
 from proxy.roles.role import Role
+from raftstate.model.observations import ProxyObservations
 from raftstate.model.redirection import PROBE_INTERVAL_S
 from raftstate.model.request_tests import MirrorCounts
 
@@ -81,7 +82,9 @@ class TransparentRole(Role):
             self._probe = context.tasks.spawn(self._redirection.run(me.bind_port, port))
 
     def report(self) -> ProxyReport:
-        return ProxyReport(egress=self.listener.egress.report(), redirection=self._redirection.state)
+        egress = self.listener.egress
+        observations = ProxyObservations(failing_targets=egress.failing_targets())
+        return ProxyReport(egress=egress.report(), observations=observations, redirection=self._redirection.state)
 
     def mirrored(self) -> tuple[MirrorCounts, ...]:
         return ()

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import logging
 import socket
+import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
+
+import msgspec
 
 from proxy.config.configuration import Configuration
 from proxy.errors import PortUnavailable
@@ -14,7 +17,10 @@ from proxy.listeners.intercepted import InterceptedSockets
 from proxy.listeners.socket_store import SocketStore
 from proxy.net.resolved_names import ResolvedNames
 from proxy.net.tasks import Tasks
+from proxy.roles.report import ProxyReport
+from proxy.telemetry.failing_targets import FailingTargets
 from raftstate.model.address import LOOPBACK
+from raftstate.model.observations import ProxyObservations, merged_observations
 from raftstate.model.transparent import DNS_PORT_KEY, DnsMessage
 
 if TYPE_CHECKING:
@@ -47,6 +53,7 @@ class Interception:
         self._ports = (0, 0)
         """The outbound and DNS ports that were bound last."""
         self._dns: DnsServer | None = None
+        self._unresolved = FailingTargets()
         self._stopped = False
         self._tasks = Tasks("DNS resolver")
 
@@ -78,7 +85,7 @@ class Interception:
             from proxy.dns.resolver import Resolver  # imported late: most sidecars do not need dnslib
             from proxy.dns.server import DnsServer
 
-            resolver = Resolver(self._config, self._remember, query_agent=self._query_agent)
+            resolver = Resolver(self._config, self._remember, query_agent=self._query_agent, failing=self._unresolved)
             resolver.serves_ipv6 = any(sock.family == socket.AF_INET6 for sock in self.sockets.listeners)
             self._dns = DnsServer([sock.dup() for sock in self.sockets.dns], resolver, self._tasks)
 
@@ -125,6 +132,13 @@ class Interception:
     async def _remember(self, name: str, addresses: list[bytes]) -> None:
         if changed := self.names.add(name, addresses):
             await self._share_names(changed)
+
+    def with_unresolved_names(self, report: ProxyReport) -> ProxyReport:
+        """Add the names that keep failing to resolve to a report."""
+        if not (names := self._unresolved.report(time.time())):
+            return report
+        observations = merged_observations([report.observations, ProxyObservations(failing_targets=names)])
+        return msgspec.structs.replace(report, observations=observations)
 
     def stop(self, *, replaced: bool) -> None:
         """Release the listeners for a drain. The resolver continues, unless another process has taken over."""

@@ -250,7 +250,7 @@ class Proxy:
 
     def report(self) -> ProxyReport:
         """Return the full report: errors, states and call counts."""
-        return self._with_mesh_port(self.roles.report())
+        return self._with_mesh_port(self._interception.with_unresolved_names(self.roles.report()))
 
     def status(self) -> ProxyReport:
         """Return a cheaper form of :meth:`report` that omits the calls to external services."""

@@ -7,7 +7,9 @@ import time
 from dataclasses import asdict, dataclass
 
 from proxy.logs.limited_log import BurstLog
+from proxy.telemetry.failing_targets import FailingTargets
 from raftstate.model.address import host_port
+from raftstate.model.observations import EGRESS_FAILED
 from raftstate.model.transparent import BLOCK_REASONS, EGRESS_MAX, EgressCounts
 
 log = logging.getLogger("lictor.proxy.outbound")
@@ -32,6 +34,8 @@ class EgressTelemetry:
     def __init__(self) -> None:
         self._counters: dict[tuple[str, int], Counters] = {}
         self._log = BurstLog(log)
+        self.failing = FailingTargets()
+        """The destinations that accept no connections."""
 
     def _of(self, host: str, port: int) -> Counters:
         key = (host, port) if (host, port) in self._counters or len(self._counters) < EGRESS_MAX else ("", 0)
@@ -44,6 +48,14 @@ class EgressTelemetry:
         counters.active += 1
         counters.last_connection = time.time()
         return counters
+
+    def connected(self, host: str, port: int, error: str = "") -> None:
+        """Record that a connection was established, or why it was not."""
+        target = host_port(host, port)
+        if error:
+            self.failing.failed(target, target, EGRESS_FAILED, time.time(), error)
+        else:
+            self.failing.succeeded(target)
 
     def blocked(self, host: str, port: int, reason: str) -> None:
         """Count and log a connection that is rejected or cut; ``reason`` is a key of ``BLOCK_REASONS``."""

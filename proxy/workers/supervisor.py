@@ -243,7 +243,7 @@ class WorkerGroup:
 
     def report(self) -> ProxyReport:
         """Return the workers' latest reports, merged."""
-        report = self.reports.merged()
+        report = self._interception.with_unresolved_names(self.reports.merged())
         return msgspec.structs.replace(
             report, error="; ".join(filter(None, (self._interception.error, report.error)))
         )

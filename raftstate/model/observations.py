@@ -24,6 +24,14 @@ APP_REGRESSION = "app-regression"
 """The reason code of such a client error if the same requests used to succeed."""
 QUEUED = "queued"
 """The reason code of a second during which a request kept waiting for a connection, because of ``MaxConnections``."""
+UNKNOWN_MESH_NAME, UNKNOWN_NAME, LOOKUP_FAILED = "unknown-mesh-name", "unknown-name", "lookup-failed"
+"""The reason codes of an app's lookup that got NXDOMAIN inside or outside the mesh's domains, or another error."""
+EGRESS_FAILED = "egress-failed"
+"""The reason code of a connection that leaves the mesh and was not established."""
+NO_DNS_TOKEN, DNS_TOKEN_DENIED = "no-dns-token", "dns-token-denied"
+"""The reason codes of a lookup at an agent whose answer ACLs hide, without and with a DNS token."""
+TARGETS_MAX, TARGET_CHARS = 16, 300
+"""How many failing names and addresses one proxy or agent reports, and how long each may be."""
 ERROR_CHARS = 200
 REGRESSION_S = 900.0
 """For how long after a configuration change newly failing requests are attributed to that change."""
@@ -158,6 +166,11 @@ class ProxyObservations(Wire, frozen=True, omit_defaults=True):
     """The process's open file limit, if that is the resource."""
     relay: RelayState | None = None
     """Only from a mesh gateway."""
+    failing_targets: tuple[FailureStreak, ...] = ()
+    """In transparent mode: the names that do not resolve, and the addresses outside the mesh that cannot be reached.
+
+    Sent only if the agent sets ``Watch.failing_targets``.
+    """
 
 
 class UpstreamState(Wire, frozen=True):
@@ -206,7 +219,8 @@ def merged_observations(parts: Iterable[ProxyObservations]) -> ProxyObservations
 
     If there are too many streaks, those that clients cause are dropped first.
     """
-    streaks: dict[tuple[object, ...], FailureStreak] = {}
+    streaks: list[FailureStreak] = []
+    targets: list[FailureStreak] = []
     unbound: dict[str, str] = {}
     files: dict[str, CertificateFile] = {}
     closed: list[ClosedPort] = []
@@ -217,20 +231,28 @@ def merged_observations(parts: Iterable[ProxyObservations]) -> ProxyObservations
         closed += part.closed_ports
         unbound |= part.unbound
         files |= {file.path: file for file in part.files}
-        for failure in part.failures:
-            key = failure.key
-            streaks[key] = failure.merge(streaks[key]) if key in streaks else failure
-    top = sorted(streaks.values(), key=_streak_sort_key)[:STREAKS_MAX]
+        streaks += part.failures
+        targets += part.failing_targets
     by_urgency = sorted(files.values(), key=lambda file: file.expires)
     return ProxyObservations(
-        tuple(top),
+        merged_streaks(streaks, STREAKS_MAX),
         unbound,
         tuple(by_urgency[:FILES_MAX]),
         merged_closed_ports(closed),
         exhausted.resource_error[:ERROR_CHARS],
         exhausted.open_files_max,
         relay,
+        merged_streaks(targets, TARGETS_MAX),
     )
+
+
+def merged_streaks(streaks: Iterable[FailureStreak], limit: int | None = None) -> tuple[FailureStreak, ...]:
+    """Merge the matching streaks of several processes, and return at most ``limit``, the most important first."""
+    merged: dict[tuple[object, ...], FailureStreak] = {}
+    for streak in streaks:
+        key = streak.key
+        merged[key] = streak.merge(merged[key]) if key in merged else streak
+    return tuple(sorted(merged.values(), key=_streak_sort_key)[:limit])
 
 
 def merged_closed_ports(reported: Iterable[ClosedPort]) -> tuple[ClosedPort, ...]:

@@ -468,6 +468,8 @@ class Watch(Wire, frozen=True, omit_defaults=True):
     """
     reason_codes: bool = False
     """Whether the agent accepts reason codes and the other diagnostic fields that agents before 0.4.0 reject."""
+    failing_targets: bool = False
+    """Whether the agent accepts `ProxyObservations.failing_targets`, which agents up to 0.4.0 reject."""
 
 
 class TrustedGateway(Wire, frozen=True, omit_defaults=True):

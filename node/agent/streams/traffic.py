@@ -44,7 +44,9 @@ class TrafficReports:
         """Ask a sidecar for reports."""
         services = {sidecar.service, *sidecar.feed.sent.external_names}
         taps = tuple(tap for tap in self._watch.taps if tap.service in services)
-        sidecar.feed.watch = msgspec.structs.replace(self._watch, taps=taps, details=True, reason_codes=True)
+        sidecar.feed.watch = msgspec.structs.replace(
+            self._watch, taps=taps, details=True, reason_codes=True, failing_targets=True
+        )
 
     def watch(self, watch: Watch) -> None:
         """Change what all sidecars report, and how often."""

@@ -183,6 +183,7 @@ async def self_(ctx: Context, request: web.Request) -> web.StreamResponse:
             "DefaultIntentionPolicy": "allow" if options.default_allow else "deny",
             "LictorVersion": ctx.options.lictor_version,
             "HTTPPort": options.http_port,
+            "ACLsEnabled": ctx.access is not None,
             "DNSPort": options.dns_port,
             "DNSAddrs": [
                 f"{protocol}://{host_port(address, options.dns_port)}"

@@ -84,6 +84,7 @@ class AgentDebugConfig(TypedDict):
     DefaultIntentionPolicy: str
     LictorVersion: str
     HTTPPort: int
+    ACLsEnabled: bool
     DNSPort: int
     DNSAddrs: list[str]
     DataDir: str

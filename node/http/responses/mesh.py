@@ -11,7 +11,7 @@ from node.diagnosis.peerings import PeeringSummary
 from node.diagnosis.problems import Problem
 from node.diagnosis.request import Step
 from raftstate.chain.ingress_paths import IngressPath
-from raftstate.model.observations import Dependencies, ProxyObservations
+from raftstate.model.observations import Dependencies, FailureStreak, ProxyObservations
 from raftstate.model.permissive import PlaintextReport
 from raftstate.model.request_tests import MirrorCounts
 from raftstate.model.sidecar import ProbeResult
@@ -131,6 +131,13 @@ class DifferingSetting(TypedDict):
     Value: str
 
 
+class DeniedLookup(TypedDict):
+    """DNS lookups at one agent whose answers ACLs keep hiding."""
+
+    Node: str
+    Streak: FailureStreak
+
+
 class MeshTraffic(TypedDict):
     """``/v1/mesh/traffic``."""
 
@@ -140,6 +147,7 @@ class MeshTraffic(TypedDict):
     """The nodes whose agents have not reported recently."""
     Egress: NotRequired[list[EgressRow]]
     DifferingSettings: NotRequired[list[DifferingSetting]]
+    DeniedLookups: NotRequired[list[DeniedLookup]]
 
 
 class MeshStatus(TypedDict):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import time
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -126,6 +127,19 @@ async def test_an_alias_leads_to_its_upstream_also_after_a_reload(resolving: Any
     await resolver.respond(DNSRecord.question("v2.api.service.consul").pack(), udp=True)
     assert names.upstream_of(address, ()) == UPSTREAM
     assert ResolvedNames().upstream_of(address, ["api.virtual", UPSTREAM]) == UPSTREAM
+
+
+async def test_names_that_keep_failing_are_reported_but_not_their_search_domains(resolving: Any) -> None:
+    resolver = resolving[0]
+    for name in (
+        "secret.service.consul",
+        "secret.service.consul.corp",
+        "api.service.consul.corp",
+        "api.service.consul",
+    ):
+        await resolver.respond(DNSRecord.question(name).pack(), udp=True)
+    (streak,) = resolver.failing.report(time.time())
+    assert (streak.destination, streak.reason, streak.count) == ("secret.service.consul", "unknown-mesh-name", 2)
 
 
 async def test_forwarded_names_are_remembered(resolving: Any) -> None:

@@ -12,6 +12,7 @@ from proxy.config.configuration import Configuration
 from proxy.control.traffic_reports import TrafficReports
 from proxy.roles.report import ProxyReport
 from raftstate.model.external import STATES_MAX, ExternalState
+from raftstate.model.observations import FailureStreak, ProxyObservations
 from raftstate.model.route_traffic import RouteCounts
 from raftstate.model.sidecar import SidecarAck, Watch
 from raftstate.model.traffic import CallerCounts, EjectedInstance, SidecarTraffic, Tap, TappedCall
@@ -220,3 +221,14 @@ def test_a_released_agent_can_parse_a_full_report(release: Release, parser: str,
     report = to_json(reports.report_if_due(10.0))
     done = subprocess.run(command(released(release), "-c", script), input=report, capture_output=True, check=False)
     assert done.returncode == 0, done.stderr.decode()
+
+
+def test_failing_targets_are_sent_only_to_an_agent_that_accepts_them() -> None:
+    class Unresolved(Counted):
+        def report(self) -> ProxyReport:
+            return ProxyReport(observations=ProxyObservations(failing_targets=(FailureStreak("unknown-name"),)))
+
+    reports = TrafficReports(Unresolved(), 5.0)
+    for is_accepted in (False, True):
+        reports.watch(Watch(10.0, details=True, reason_codes=True, failing_targets=is_accepted))
+        assert (b"FailingTargets" in to_json(reports.report_if_due(10.0))) == is_accepted

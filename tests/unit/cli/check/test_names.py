@@ -40,5 +40,7 @@ def test_the_agents_dns() -> None:
     for address, status in (("10.0.0.1", OK), ("", WARNING)):
         with _dns(address) as port:
             assert check_dns(port, "127.0.0.1").status == status
+    with _dns("") as port:
+        assert "set-agent-token dns" in check_dns(port, "127.0.0.1", has_acls=True).hint
     (closed,) = free_ports(1)
     assert check_dns(closed, "127.0.0.1").status == FAILED

@@ -268,13 +268,23 @@ async def test_dns_returns_what_the_agents_token_may_read(tmp_path: Path) -> Non
                 answer = DNSRecord.parse(data or b"")
                 return answer.header.rcode, len(answer.rr)
 
-            for name in ("web.service.consul.", "n1.node.consul."):
+            def denied() -> list[tuple[str, str, str]]:
+                streaks = node.agent.mesh_reports.report().denied_lookups
+                return [(item.destination, item.reason, item.sample.partition(" {")[0]) for item in streaks]
+
+            for name in ("web.service.consul.", "n1.node.consul.", "absent.service.consul."):
                 assert await asked(name) == (RCODE.NXDOMAIN, 0)
+            assert denied() == [
+                ("service web", "no-dns-token", 'service "web"'),
+                ("node n1", "no-dns-token", 'node "n1"'),
+            ]
             tokens.set("dns", await token_with(node.backend, READ_ALL))
             for name in ("web.service.consul.", "n1.node.consul."):
                 assert await asked(name) == (RCODE.NOERROR, 1)
+            assert denied() == []
             tokens.set("dns", await token_with(node.backend, 'service "web" { policy = "read" }'))
             assert (await asked("web.service.consul."))[1] == 0, "its node may not be seen"
+            assert denied() == [("service web", "dns-token-denied", 'node "n1"')]
         finally:
             await server.stop()
 
