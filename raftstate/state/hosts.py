@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import datetime
 from collections.abc import Iterable
 from typing import Any
 
 from msgspec.structs import replace
 
-from raftstate.model.acl import Token
+from raftstate.model.acl import Token, expired
 from raftstate.model.hosts import Host, StoredJoinToken, host_id_in, host_pattern
 from raftstate.state import acl, catalog, certificate_authority
 from raftstate.state import commands as c
@@ -203,6 +204,13 @@ def keep_hosts(step: Step, replaced: Store) -> None:
     for host in current:
         step.put(step.store.of(Hosts), host, BANS)
     _revoke_credentials(step, (host for host in current if host.expelled_at))
+
+
+def revocations_before(store: Store, time: datetime.datetime) -> list[str]:
+    """Return the revoked serial patterns of the hosts that were expelled before a time."""
+    expelled = (host for host in store.of(Hosts).rows.values() if host.expelled_at and _is_host_id(host.id))
+    patterns = (host_pattern(host.id) for host in expelled if expired(host.expelled_at, time))
+    return [pattern for pattern in patterns if ("serial", "", pattern) in store.revocations.rows]
 
 
 def bans(store: Store) -> ReadResult:

@@ -6,12 +6,14 @@ import socket
 import socketserver
 import ssl
 import struct
+from contextlib import suppress
 from typing import Any
 
 import psutil
 import pytest
 
 from cli.demo.stage import wait_until
+from raftstate.model.hosts import serial_pattern
 from tests.e2e.support_e2e import Mesh
 from tests.e2e.support_envoy import (
     ENVOY,
@@ -138,26 +140,34 @@ def test_a_revoked_certificate_is_rejected_and_its_connection_closed(stage: Mesh
     with echo() as port:
         stand(stage, ENVOY, "store", port)
         public = stage.api().get("/v1/agent/service/store-1-sidecar-proxy").json()["Port"]
-        with connect(public) as live:
-            assert asks(live)
-            stage.lictor("identity", "revoke", "-serial", leaf["SerialNumber"], host=0, quiet=True)
 
-            def refused() -> bool:
-                try:
-                    other = connect(public)
-                except ConnectionError:
-                    return False  # Envoy just then replaces the listener; a refusal comes after the handshake
-                with other:
-                    # It may hear the app's greeting: the handshake goes by the service, the serial by the first byte.
-                    return all(asks(other) in (b"", GREETING) for _ in range(2)) and not asks(other)
+        def accepted() -> bool:
+            with suppress(OSError), connect(public) as other:
+                return all(asks(other) for _ in range(3))
+            return False
 
-            assert wait_until(refused, TIMEOUT_S)
-            assert wait_until(lambda: asks(live) == b"", TIMEOUT_S)
+        for serial in (leaf["SerialNumber"], serial_pattern(leaf["SerialNumber"])):  # one leaf, then its host's
+            assert wait_until(accepted, TIMEOUT_S)
+            with connect(public) as live:
+                assert asks(live)
+                stage.lictor("identity", "revoke", "-serial", serial, host=0, quiet=True)
+
+                def refused() -> bool:
+                    try:
+                        other = connect(public)
+                    except ConnectionError:
+                        return False  # Envoy just then replaces the listener; a refusal comes after the handshake
+                    with other:
+                        # It may hear the greeting: the handshake goes by the service, the serial by the first byte.
+                        return all(asks(other) in (b"", GREETING) for _ in range(2)) and not asks(other)
+
+                assert wait_until(refused, TIMEOUT_S)
+                assert wait_until(lambda: asks(live) == b"", TIMEOUT_S)
+            stage.lictor("identity", "restore", "-serial", serial, host=0, quiet=True)
         # No key is in a file of the sidecar's, nor shown to whoever may read its admin endpoint.
         home = stage.directory / "store-1"
         assert "PRIVATE KEY" not in "".join(path.read_text(errors="replace") for path in home.iterdir())
         assert "PRIVATE KEY" not in envoy_admin(stage, "store-1", "config_dump")
-        stage.lictor("identity", "restore", "-serial", leaf["SerialNumber"], host=0, quiet=True)
 
 
 def streaming(mesh: Mesh) -> set[str]:

@@ -21,6 +21,7 @@ from node.protocol.declarations import call_operator
 from node.protocol.operator_rpcs import RotateRoot
 from raftstate.model.certificates import CAConfig, CARoot, CARoots, Revocation
 from raftstate.model.durations import parse_duration_s
+from raftstate.model.hosts import ANY_SUFFIX, serial_pattern
 from raftstate.model.wire import Wire, from_fields_of
 from raftstate.state import commands
 
@@ -189,6 +190,8 @@ def _value(kind: str, value: str) -> str:
     """Normalize a serial number to lowercase hex bytes separated by colons."""
     if kind != "serial":
         return value
+    if (pattern := value.lower()) == serial_pattern(pattern):  # as `lictor expel` writes it
+        return f"{_value(kind, pattern.removesuffix(ANY_SUFFIX))}:{ANY_SUFFIX}"
     digits = value.replace(":", "").lower()
     if not digits or any(digit not in "0123456789abcdef" for digit in digits) or len(digits) > 64:
         raise BadRequest(f"serial number {value[:80]!r} is not hexadecimal")
