@@ -1,0 +1,77 @@
+"""Builds the container images with Podman, on a base directory and from packages that already exist."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from subprocess import PIPE
+
+from tests.e2e.support_e2e import need
+from tests.hosts.test_containers import PODMAN_SETTINGS
+from tests.support.hosts import Host
+
+ROOT = Path(__file__).resolve().parents[2]
+Podman = Callable[..., str]
+
+
+@contextmanager
+def _mount_namespace() -> Iterator[int]:
+    """Yield a process with mounts of its own. They hold the containers' files, and the cgroup2 that crun needs."""
+    script = "mount -r -t cgroup2 none /sys/fs/cgroup && echo ready && exec cat"
+    with subprocess.Popen(["unshare", "--mount", "sh", "-c", script], stdin=PIPE, stdout=PIPE, text=True) as holder:
+        assert holder.stdout is not None
+        assert holder.stdout.readline() == "ready\n"
+        yield holder.pid
+
+
+@contextmanager
+def built_images(base: Path, packages: Path, directory: Path) -> Iterator[Podman]:
+    """Yield Podman with storage of its own, and both images. The packages take the place of the build stage."""
+    need("crun", "podman")
+    with _mount_namespace() as pid:
+        yield from _built_images(["nsenter", f"--target={pid}", "--mount", "podman"], base, packages, directory)
+
+
+def _built_images(command: list[str], base: Path, packages: Path, directory: Path) -> Iterator[Podman]:
+    (directory / "containers.conf").write_text(PODMAN_SETTINGS["containers.conf"])
+    environment = os.environ | {"CONTAINERS_CONF": str(directory / "containers.conf")}
+    command += ["--storage-driver=overlay", f"--root={directory}/root", f"--tmpdir={directory}/tmp"]
+    command += [f"--runroot={directory}/run"]
+
+    def run(*arguments: str) -> str:
+        done = subprocess.run([*command, *arguments], check=False, env=environment, capture_output=True, text=True)
+        assert done.returncode == 0, f"{arguments}: {done.stdout[-3000:]}{done.stderr[-3000:]}"
+        return done.stdout
+
+    subprocess.run(["tar", "-cf", directory / "base.tar", "-C", base, "."], check=True)
+    run("import", str(directory / "base.tar"), "localhost/base")
+    (directory / "base.tar").unlink()
+    (package,) = packages.glob("lictor_*.deb")
+    (built := directory / "build" / "src" / "dist").mkdir(parents=True)
+    (built / package.name).write_bytes(package.read_bytes())
+    build = ("build", "--isolation=chroot", "--pull-never", "--build-arg=BASE=localhost/base",
+             f"--build-context=build={directory}/build", f"--file={ROOT}/packaging/Containerfile")  # fmt: skip
+    (context := directory / "context" / "packaging").mkdir(parents=True)
+    subprocess.run(["cp", ROOT / "packaging" / "consul-entrypoint", context], check=True)
+    try:
+        run(*build, "--tag=consul", "--target=consul", str(context.parent))
+        run(*build, "--tag=lictor", str(context.parent))
+        yield run
+    finally:
+        run("rm", "--all", "--force", "--volumes", "--time=0")
+        run("rmi", "--all", "--force")
+
+
+def network_of(host: Host) -> str:
+    return f"--network=ns:/proc/{os.getpid()}/root/run/netns/{host.space}"
+
+
+def curl(host: Host, *arguments: str) -> str:
+    return host.run("curl", "-s", "--noproxy", "*", "--max-time", "10", *arguments, check=False).stdout
+
+
+def is_open(client: Host, server: Host, port: int) -> bool:
+    return client.run("bash", "-c", f": </dev/tcp/{server.address}/{port}", check=False).returncode == 0
