@@ -38,7 +38,7 @@ def usable_certificates(
             return certificates
         if joining.secret and agent.server:
             warn(f"{UNVERIFIED}: {error}")
-        elif joining.secret or joining.trusts_network or joining.bootstrap_expect == 1:
+        elif joining.secret or joining.token_file or joining.trusts_network or joining.bootstrap_expect == 1:
             warn(f"the TLS certificates are not used for joining: {error}")
         else:
             raise PkiError(f"the TLS certificates cannot be used: {error}. Without them, {NEEDS_PROOF}") from None
