@@ -1,4 +1,4 @@
-"""The pages of ``docs/reference/`` that are generated from declarations: `PAGES`.
+"""The pages of ``docs/reference/`` that are generated from declarations: `PAGES`; and the `ALERTS`.
 
 ``python -m cli.reference`` regenerates them; a test fails while they differ from the declarations.
 """
@@ -15,6 +15,7 @@ from cli.connection import VARIABLES
 from cli.flags import Command, Flag, synopsis
 from cli.main import TOP_LEVEL_COMMANDS, load
 from cli.reference_consul import consul_page
+from node.diagnosis.reference import alert_rules, codes_page
 
 DOCS = Path(__file__).parents[1] / "docs" / "reference"
 _HEADER = """\
@@ -170,6 +171,9 @@ JSON format. With ACLs enabled, the scraper's token needs `agent:read`.
 
 Metrics that have a Consul equivalent are also exported under Consul's name and unit, so existing dashboards work.
 
+`GET /v1/mesh/status?format=prometheus` serves `lictor_mesh_healthy`, which is 1 while `lictor status -check` passes,
+and `lictor_finding`, which is 1 for each [problem and warning](findings.md).
+
 [examples/monitoring](../../examples/monitoring) has a Prometheus configuration, alert rules and a Grafana dashboard.
 
 ## Nodes
@@ -212,8 +216,15 @@ def metrics_page() -> str:
     return "\n".join([_METRICS, *table, _SIDECARS, "| metric | meaning |", "|---|---|", *sidecars]) + "\n"
 
 
-PAGES = {"commands.md": commands_page, "metrics.md": metrics_page, "consul-settings.md": consul_page}
+PAGES = {
+    "commands.md": commands_page,
+    "metrics.md": metrics_page,
+    "consul-settings.md": consul_page,
+    "findings.md": codes_page,
+}
+ALERTS = DOCS.parents[1] / "examples" / "monitoring" / "findings.yml"
 
 if __name__ == "__main__":
     for name, render in PAGES.items():
         (DOCS / name).write_text(render())
+    ALERTS.write_text(alert_rules())

@@ -10,7 +10,7 @@ from cli.commands.peering import styled_state
 from cli.errors import CliError
 from cli.member_versions import EARLY_RELEASES, UNKNOWN, by_version
 from cli.output import Styled, echo, name_list, one_line, print_table
-from node.diagnosis.causes import is_cluster_cause
+from node.diagnosis.findings import is_cluster_cause
 
 PROBLEMS_MAX = 8
 """How many problems are printed. Those of the cluster and its links are all printed, and so are this many problems

@@ -9,7 +9,8 @@ from cli.commands.rows import Columns, print_if_json, print_rows
 from cli.errors import CliError, Rejected
 from cli.flags import Args, Commands, Flag
 from cli.output import echo, note, one_line, print_table
-from node.diagnosis.datacenters import blocked_remedy
+from node.diagnosis.catalog.cluster import UNBLOCK
+from node.diagnosis.rules.cluster import blocked_replication
 from node.protocol.replication_rpcs import BLOCKED, FAILING, ReplicationStatus
 from raftstate.model.reason_codes import PROMOTION_PENDING
 
@@ -71,10 +72,11 @@ def _conflicts(datacenter: str, replication: ReplicationStatus) -> str:
     names = [one_line(name) for name in replication["Conflicts"]]
     if omitted := replication["ConflictCount"] - len(names):
         names.append(f"and {omitted} more")
+    blocked = blocked_replication(datacenter, replication)
     lines = (
         f"it would overwrite these objects, which differ from those of {replication['PrimaryDatacenter']}:",
         *(f"  {name}" for name in names),
-        f"To unblock it, {blocked_remedy(datacenter, replication)}",
+        f"To unblock it, {blocked.format(UNBLOCK[blocked.case])}",
     )
     return "\n".join(lines)
 

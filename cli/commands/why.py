@@ -13,7 +13,7 @@ from cli.commands.rows import print_if_json
 from cli.errors import UsageError
 from cli.flags import Args, Commands, Flag
 from cli.output import Styled, echo, one_line, print_table
-from node.diagnosis.why import CAUSES, NOTHING, hidden
+from node.diagnosis.findings import CAUSES, NOTHING
 from raftstate.chain.certificate_status import remedy_for
 from raftstate.model.catalog import GATEWAYS
 
@@ -86,7 +86,9 @@ def _explain_ingress(args: Args, service: str) -> int:
     if print_if_json(args, routes):
         return status
     if is_hidden:
-        reason = hidden(f"a gateway that routes to {service}", "service:read on the gateway")
+        from node.diagnosis.catalog.paths import HIDDEN  # imported late: other commands need no catalog
+
+        reason = HIDDEN(what=f"a gateway that routes to {service}", permission="service:read on the gateway")
         echo(Styled(one_line(reason.text), "red"))
         echo(f"To fix it: {reason.remedy}")
         return status

@@ -7,29 +7,34 @@ from collections.abc import Iterator
 
 from cli.upgrade.inventory import Inventory
 from cli.upgrade.rules import Affected, Rule, entries_with, values
-from node.diagnosis import pitfalls
+from node.diagnosis.rules import configuration as rules
 
 
 def _routers_at_gateways(inventory: Inventory) -> Iterator[Affected]:
     evidence = inventory.evidence
-    routed = {(item.service, item.gateway) for item in pitfalls.http_backends(evidence)}
+    routed = {(service, gateway) for gateway, _, service in rules.http_backends(evidence)}
     for service, gateway in sorted(routed):
-        if evidence.lookup("service-router", service):
+        if evidence.declared.lookup("service-router", service):
             yield Affected("service-router", service, f"the gateway {gateway} starts to follow it")
-    for item in pitfalls.partly_denied_routes(evidence, inventory.access):
-        yield Affected(*item.entry, item.text, item.remedy)
+    for item in rules.partly_denied_routes(evidence):
+        yield Affected(item.args["kind"], item.args["name"], item.text, item.remedy)
 
 
 def _wildcard_protocols(inventory: Inventory) -> Iterator[Affected]:
     for gateway, _ in inventory.entries("ingress-gateway"):
-        for port, service in pitfalls.left_out_by_wildcards(inventory.evidence, inventory.access, gateway):
+        for port, service in rules.left_out_by_wildcards(inventory.evidence, gateway):
             change = f"the wildcard on port {port} stops exposing {service}, whose protocol is not the listener's"
             yield Affected("ingress-gateway", gateway, change, f"add a listener with the protocol of {service}")
 
 
 def _forwarded_for(inventory: Inventory) -> Iterator[Affected]:
-    for item in pitfalls.untrusted_forwarders(inventory.evidence, inventory.access):
-        yield Affected(*item.entry, item.text, f"once the servers are upgraded, and before the agents: {item.remedy}")
+    for item in rules.untrusted_forwarders(inventory.evidence):
+        yield Affected(
+            item.args["kind"],
+            item.args["name"],
+            item.text,
+            f"once the servers are upgraded, and before the agents: {item.remedy}",
+        )
 
 
 def _gateway_settings(inventory: Inventory) -> Iterator[Affected]:

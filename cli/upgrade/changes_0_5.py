@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 from cli.upgrade.inventory import Inventory
 from cli.upgrade.rules import Affected, Rule, entries_with, values
+from node.diagnosis.rules.configuration import denied
 from raftstate.chain.destination import stored_destination
 from raftstate.chain.protocols import declared_protocol
 from raftstate.chain.transparent import transparent_proxy_of
@@ -100,10 +101,10 @@ def _plaintext_names(inventory: Inventory) -> Iterator[Affected]:
         if name.lookup == QUERY or (name.lookup in (SERVICE, CONNECT) and name.cluster):
             yield Affected("service", source, f"{calls} if that is a mesh service", "allow them with an intention")
         elif name.lookup in (SERVICE, CONNECT) and name.name in meshed:
-            if inventory.access.allows(source, name.name):
+            if inventory.evidence.allows(source, name.name):
                 yield Affected("service", source, f"{calls}, to the registered port of {name.name}")
             else:
-                denial = inventory.access.denied(source, name.name, calls)
+                denial = denied(inventory.evidence, source, name.name, calls)
                 yield Affected("service", source, denial.text, denial.remedy)
 
 
@@ -117,14 +118,14 @@ def _virtual_addresses(inventory: Inventory) -> Iterator[Affected]:
 
 def _dialed_directly(inventory: Inventory) -> Iterator[Affected]:
     evidence = inventory.evidence
-    everyone = transparent_proxy_of(evidence.lookup("proxy-defaults", "global")).dialed_directly
+    everyone = transparent_proxy_of(evidence.declared.lookup("proxy-defaults", "global")).dialed_directly
     direct = {
         name
         for _, proxy in inventory.sidecars
         for name in [proxy.destination_service_name]
         if everyone
         or proxy.transparent.dialed_directly
-        or transparent_proxy_of(evidence.lookup("service-defaults", name)).dialed_directly
+        or transparent_proxy_of(evidence.declared.lookup("service-defaults", name)).dialed_directly
     }
     proxied = {(row.node.node, proxy.destination_service_id) for row, proxy in inventory.sidecars}
     rows = [row for row in inventory.instances if row.service.service in direct and row.service.port]

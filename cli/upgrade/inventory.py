@@ -11,9 +11,8 @@ import msgspec
 from cli.client import Api, quote
 from cli.errors import Rejected
 from cli.output import note
-from node.diagnosis.access import Access
 from node.diagnosis.evidence import Evidence
-from node.diagnosis.problems import Mesh
+from node.traffic.snapshot import decode_traffic
 from raftstate.chain import stored_kinds
 from raftstate.model.catalog import InstanceHealth, ServiceProxy
 from raftstate.model.intention import Intention
@@ -82,16 +81,12 @@ class Inventory:
         """The entries, intentions and proxies, in the form that the rules of ``lictor status`` use."""
         entries = {(kind, name): entry for kind in stored_kinds() for name, entry in self.entries(kind)}
         return Evidence(
-            Mesh(self.traffic, entries=entries),
-            frozenset(self.services),
+            decode_traffic(self.traffic),
+            entries,
+            services=frozenset(self.services),
             intentions=msgspec.convert(self.read("/v1/connect/intentions") or [], list[Intention]),
             default_allow=self.read("/v1/agent/self")["DebugConfig"].get("DefaultIntentionPolicy") == "allow",
         )
-
-    @cached_property
-    def access(self) -> Access:
-        """Evaluates the cluster's routing and intentions."""
-        return Access(self.evidence)
 
 
 def _without_nulls(value: Any) -> Any:

@@ -5,6 +5,7 @@ Only the agent changes it, on the event loop. Listeners are called with each cha
 
 from __future__ import annotations
 
+import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
@@ -74,6 +75,8 @@ class LocalCheck:
     """Whether it was registered on its own rather than with its service."""
     awaits_first_run: bool = field(default=False)
     """Whether the check has not run since it was loaded from disk, so its status in the catalog still applies."""
+    pending_since: float | None = None
+    """The monotonic time of its registration, for as long as it has only ever been critical."""
 
 
 class LocalState:
@@ -140,10 +143,11 @@ class LocalState:
         service = self.services.get(definition.service_id)
         row = definition.to_row(self.node, service.row if service else None)
         before, critical_since = self.checks.get(definition.check_id), None
+        pending_since = time.monotonic() if row.status == CRITICAL else None
         if before is not None and before.row.service_id == row.service_id:
             row = msgspec.structs.replace(row, status=before.row.status, output=before.row.output)
-            critical_since = before.critical_since
-        check = LocalCheck(definition, row, critical_since, standalone)
+            critical_since, pending_since = before.critical_since, before.pending_since
+        check = LocalCheck(definition, row, critical_since, standalone, pending_since=pending_since)
         if before is not None:
             del self._checks_by_service[before.row.service_id][definition.check_id]
         self.checks[definition.check_id] = check
@@ -169,7 +173,7 @@ class LocalState:
             return False
         check.awaits_first_run = False
         if status != CRITICAL:
-            check.critical_since = None
+            check.critical_since = check.pending_since = None
         elif check.critical_since is None:
             check.critical_since = now
         return self._update_row(check, status, output)

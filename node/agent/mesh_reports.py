@@ -52,6 +52,8 @@ log = logging.getLogger("lictor.agent")
 RETRY_S = 2.0
 UNSUPPORTED_RETRY_S = 60.0
 """Delay after a server rejects a report. Servers of older releases do not accept them."""
+STARTING_S = 60.0
+"""How long a new instance may take to pass its health checks before it counts as down."""
 FORWARD_INTERVAL_S = 0.1
 
 
@@ -179,6 +181,19 @@ class MeshReports:
             ready = worst(row.status for row in checks) != CRITICAL
             expires = leaf.valid_before if leaf is not None else ""
             kind = app.row.kind if (app := self._local.services.get(instance)) is not None else ""
-            state = SidecarState(name, instance, ready, expires, problem[:MESSAGE_CHARS_MAX], kind=kind)
+            starting = self._is_starting(sidecar_id, instance)
+            error = problem[:MESSAGE_CHARS_MAX]
+            state = SidecarState(name, instance, ready, expires, error, kind=kind, starting=starting)
             states.append(self._traffic.with_reported_state(sidecar_id, state))
         return states
+
+    def _is_starting(self, *service_ids: str) -> bool:
+        checks = (
+            check
+            for id in service_ids
+            if id
+            for check in self._local.checks_of(id)
+            if check.definition.type() != "alias"
+        )
+        pending = [check.pending_since for check in checks if check.row.status == CRITICAL]
+        return bool(pending) and all(since is not None and time.monotonic() - since < STARTING_S for since in pending)

@@ -1,4 +1,5 @@
-"""Compares what is declared with what is observed, for ``lictor status`` and ``lictor why``. Pure.
+"""The diagnosis behind ``lictor status``, ``lictor why``, the web UI and the alerts.
 
-`report.diagnose` is the entry point. See ``docs/design/diagnostics.md``.
+`collector` gathers `evidence`, the pure `rules` turn it into `findings` with codes from the `catalog`, and `engine`
+removes the symptoms. See ``docs/design/diagnostics.md``.
 """

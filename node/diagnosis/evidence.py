@@ -1,52 +1,64 @@
-"""Everything that a diagnosis is based on."""
+"""Everything that a diagnosis of the mesh is based on."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from functools import cached_property
-from typing import Any
 
-import msgspec
+from msgspec.structs import replace
 
-from node.diagnosis.problems import Mesh
+from node.diagnosis.clusters import Datacenters, Peerings
+from node.diagnosis.declared import Declared, Key
+from node.diagnosis.instances import InstanceStatus, instance_status
+from node.diagnosis.routing import Routing
 from node.protocol.reports import RouteTraffic
 from node.traffic.older import Entries
-from raftstate.model.catalog import SIDECAR_SUFFIX, InstanceHealth
-from raftstate.model.intention import ENFORCE, Intention
-from raftstate.model.observations import Dependencies, ProxyObservations
+from node.traffic.pairs import Pair
+from node.traffic.snapshot import ProxyState, Traffic
+from proxy.authz import Policy, compile_policy
+from proxy.message.local_reply import APP
+from raftstate.chain.certificate_status import CertificateStatus
+from raftstate.model.catalog import Check, InstanceHealth
+from raftstate.model.exposed_key import ExposedKey
+from raftstate.model.identity import Identity
+from raftstate.model.intention import AUDIT, Intention
+from raftstate.model.observations import APP_CLIENT_ERROR, APP_REGRESSION, INBOUND, FailureStreak
 from raftstate.model.sidecar import ProbeResult
-from raftstate.model.wire import Wire
 
+SUSTAINED_COUNT, SUSTAINED_S = 3, 2.0
+"""A streak is sustained once it has at least this many failures and has lasted at least this long."""
+APP_REJECTIONS = (APP_CLIENT_ERROR, APP_REGRESSION)
 ListenerKey = tuple[str, str, str]
 """The node and instance of a proxy, and the name of one of its listeners or upstreams."""
 
 
-class ProxyState(Wire, frozen=True):
-    """A row of ``Sidecars`` in the mesh's traffic. Servers of older releases omit the fields from ``kind`` on."""
+class Decision(Enum):
+    """What the intentions currently decide about a pair whose calls were denied."""
 
-    service: str
-    instance: str
-    node: str
-    ready: bool
-    intentions: str = ENFORCE
-    kind: str = ""
-    observations: ProxyObservations | None = None
-    dependencies: Dependencies | None = None
-    reports_calls: bool = True
-    connected: bool | None = None
-    redirection: str = ""
-    report_pending: bool = False
-
-    @property
-    def display_name(self) -> str:
-        """The proxy's display name: its instance and node."""
-        return f"{self.instance} on {self.node}"
+    ALLOWED = auto()
+    DENIED = auto()
+    """By the default policy or a wildcard."""
+    DENIED_EXACTLY = auto()
+    """By an intention for just this pair."""
+    PER_REQUEST = auto()
+    PER_REQUEST_WITH_DENY = auto()
+    """By permissions, some of which deny."""
 
 
-def proxies_of(traffic: Mapping[str, Any]) -> list[ProxyState]:
-    """Return the sidecars and gateways in the response of ``/v1/mesh/traffic``."""
-    return msgspec.convert(traffic["Sidecars"], list[ProxyState])
+@dataclass(frozen=True)
+class Servers:
+    """The servers, by node name."""
+
+    names: frozenset[str] = frozenset()
+    lost_quorum: str = ""
+    """Why there is no leader; empty if there is one."""
+    silent_s: Mapping[str, float] = field(default_factory=dict)
+    """For how long the leader has not heard from each Raft peer."""
+    non_voters: frozenset[str] = frozenset()
+    former: frozenset[str] = frozenset()
+    """Servers in the catalog that are down and are not Raft peers, such as those of a restored snapshot."""
 
 
 @dataclass(frozen=True)
@@ -60,63 +72,133 @@ class PathProbe:
 
 @dataclass(frozen=True)
 class Evidence:
-    """The declared and the observed state of the whole mesh."""
+    """The declared and the observed state of the mesh, as far as the request's token may read it."""
 
-    mesh: Mesh
+    traffic: Traffic = field(default_factory=Traffic)
+    entries: Entries = field(default_factory=dict)
+    now: float = 0.0
+    """Seconds since the epoch."""
+    is_complete: bool = False
+    """Whether nothing is hidden and there is a leader, so that what is absent does not exist."""
+    modified: Mapping[Key, int] = field(default_factory=dict)
+    """The ``ModifyIndex`` of each entry."""
+    is_local: bool = False
+    """Whether the whole cluster runs on this machine, as with ``lictor cluster up``."""
+    servers: Servers = Servers()
+    checks: Sequence[Check] = ()
+    """The critical checks and the node warnings."""
     services: frozenset[str] = frozenset()
     """The names in the catalog."""
     instances: Mapping[str, Sequence[InstanceHealth]] = field(default_factory=dict)
-    """The instances of each gateway, and of each needed service for which no agent reports a sidecar."""
-    mesh_endpoints: Mapping[str, Sequence[InstanceHealth]] = field(default_factory=dict)
-    """The mesh endpoints of the same gateways and services."""
+    """The instances of each gateway, each service with a critical check, and each needed one without a sidecar."""
+    endpoints: Mapping[str, Sequence[InstanceHealth]] = field(default_factory=dict)
+    """The sidecars or terminating gateways of the same services."""
+    unchecked_nodes: Sequence[str] = ()
+    """The external nodes whose health checks no agent runs."""
     intentions: Sequence[Intention] = ()
     default_allow: bool = False
+    decisions: Mapping[tuple[str, str], Decision] = field(default_factory=dict)
+    orders: Sequence[CertificateStatus] = ()
+    """The certificates that the servers obtain through ACME."""
+    exposed_keys: Sequence[ExposedKey] | None = None
+    """None if the token may not read certificates and JWT providers."""
+    trusted_clusters: frozenset[str] = frozenset()
+    """The linked clusters whose mesh roots are stored."""
+    datacenters: Datacenters | None = None
+    peerings: Peerings = field(default_factory=Peerings)
+    route_traffic: Mapping[str, Sequence[RouteTraffic]] = field(default_factory=dict)
+    """By gateway. It is collected only while a gateway keeps responding with 5xx."""
     listener_probes: Mapping[ListenerKey, ProbeResult] = field(default_factory=dict)
-    path_probes: Sequence[PathProbe] = ()
     upstream_probes: Mapping[ListenerKey, ProbeResult] = field(default_factory=dict)
     app_probes: Mapping[tuple[str, str], ProbeResult] = field(default_factory=dict)
     """By node and instance."""
-    route_traffic: Mapping[str, Sequence[RouteTraffic]] = field(default_factory=dict)
-    """By gateway. It is collected only while a gateway keeps responding with 5xx."""
-    notes: Sequence[str] = ()
-    """What was left out of the evidence, and why."""
-    unverified: str = ""
-    """Why some entries were left out although they may apply in this datacenter."""
-    trusted_clusters: frozenset[str] = frozenset()
-    """The linked clusters whose mesh roots are stored."""
-
-    @property
-    def entries(self) -> Entries:
-        """The configuration entries."""
-        return self.mesh.entries
-
-    def lookup(self, kind: str, name: str) -> Mapping[str, Any] | None:
-        """Return an entry, or None."""
-        return self.entries.get((kind, name))
+    path_probes: Sequence[PathProbe] = ()
+    omitted: Sequence[str] = ()
+    """What was left out because it does not apply here."""
+    gaps: Sequence[str] = ()
+    """What could not be collected, and why."""
 
     @cached_property
-    def proxies(self) -> list[ProxyState]:
-        """All sidecars and gateways that agents report."""
-        return proxies_of(self.mesh.traffic)
+    def declared(self) -> Declared:
+        """The declared objects."""
+        return Declared(self.entries, self.traffic, self.services, self.orders)
 
     @cached_property
-    def _by_service(self) -> dict[str, list[ProxyState]]:
-        by_service: dict[str, list[ProxyState]] = {}
-        for proxy in self.proxies:
-            by_service.setdefault(proxy.service, []).append(proxy)
-        return by_service
-
-    def proxies_of(self, service: str) -> Sequence[ProxyState]:
-        """Return the sidecars of a service, or the instances of a gateway."""
-        return self._by_service.get(service, ())
+    def routing(self) -> Routing:
+        """The routes, routers, splitters and resolvers."""
+        return Routing(self.entries, self.modified, self.services)
 
     @cached_property
-    def mesh_services(self) -> frozenset[str]:
-        """The services that have a sidecar. Only they match the wildcard of an ingress listener."""
-        return frozenset(
-            name for name in self.services if name + SIDECAR_SUFFIX in self.services or self.proxies_of(name)
+    def policy(self) -> Policy:
+        """The intentions."""
+        return compile_policy(self.intentions, self.default_allow)
+
+    def allows(self, source: str, target: str) -> bool:
+        """Whether any instance of ``source`` may call any instance of ``target``, or the target does not exist."""
+        callees = self.traffic.proxies_of(target)
+        exists = target in self.services or ("service-defaults", target) in self.entries
+        if not exists or any(item.intentions == AUDIT for item in callees):
+            return True
+        return any(
+            self.policy.decide(Identity(service=source, instance=caller), target, callee).allowed
+            for caller in [proxy.instance for proxy in self.traffic.proxies_of(source)] or [""]
+            for callee in [item.instance for item in callees] or [""]
         )
 
-    def names_of(self, kinds: Iterable[str]) -> list[str]:
-        """Return the names of the entries of these kinds."""
-        return sorted({name for kind, name in self.entries if kind in kinds})
+    def upstreams_of(self, source: str) -> set[str]:
+        """Return the services that a service's sidecars call by name."""
+        return {item.service for proxy in self.traffic.proxies_of(source) for item in proxy.needs.upstreams}
+
+    def statuses_of(self, service: str) -> list[InstanceStatus]:
+        """Return the instances of a service or a gateway. One without a sidecar is not part of the mesh."""
+        endpoints = self.endpoints.get(service, ())
+        return [instance_status(row, endpoints, needs_proxy=False) for row in self.instances.get(service, ())]
+
+    @cached_property
+    def pairs_from(self) -> Mapping[str, Sequence[Pair]]:
+        """The pairs by their source."""
+        return _grouped((pair.source, pair) for pair in self.traffic.pairs)
+
+    @cached_property
+    def pairs_to(self) -> Mapping[str, Sequence[Pair]]:
+        """The pairs by their destination."""
+        return _grouped((pair.destination, pair) for pair in self.traffic.pairs)
+
+    @cached_property
+    def streaks(self) -> Sequence[FailureStreak]:
+        """The sustained streaks, each summed over the instances of its proxy, largest first."""
+        merged: dict[tuple[object, ...], FailureStreak] = {}
+        for item in (streak for proxy in self.traffic.proxies for streak in proxy.observed.failures):
+            merged[item.key] = item.merge(merged[item.key]) if item.key in merged else item
+        replies: dict[tuple[str, str, int], list[FailureStreak]] = {}
+        for item in merged.values():
+            if item.direction == INBOUND and item.origin != APP:
+                replies.setdefault((item.source, item.destination, item.status), []).append(item)
+        streaks = (
+            _attributed(item, replies.get((item.source, item.destination, item.status), ()))
+            for item in merged.values()
+            if item.count >= SUSTAINED_COUNT and item.last - item.since >= SUSTAINED_S
+        )
+        return sorted(streaks, key=lambda item: (-item.count, item.reason))
+
+
+def _grouped(pairs: Iterable[tuple[str, Pair]]) -> dict[str, list[Pair]]:
+    groups: dict[str, list[Pair]] = {}
+    for key, pair in pairs:
+        groups.setdefault(key, []).append(pair)
+    return groups
+
+
+def _attributed(streak: FailureStreak, replies: Sequence[FailureStreak]) -> FailureStreak:
+    """Attribute a 4xx to the destination's sidecar if it produced it. To the caller, it looks like the app's."""
+    if streak.reason not in APP_REJECTIONS or 2 * sum(item.count for item in replies) < min(streak.count, 8):
+        return streak
+    reply = max(replies, key=lambda item: item.count)
+    return replace(
+        streak,
+        reason=reply.reason,
+        origin=reply.origin,
+        sample=f"{reply.sample} (from the sidecar of {streak.destination})",
+        entry=reply.entry or streak.entry,
+        succeeded_before=streak.is_regression,
+    )

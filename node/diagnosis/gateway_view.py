@@ -9,8 +9,8 @@ from typing import Any
 
 import msgspec
 
-from node.diagnosis.gateways import listener_label
-from node.diagnosis.objects import FAILING, LISTENER, SERVICE, UNKNOWN, WORKING, ObjectState, object_id
+from node.diagnosis.declared import LISTENER, SERVICE, listener_label, object_id
+from node.diagnosis.findings import FAILING, UNKNOWN, WORKING, ObjectState
 from node.protocol.reports import RouteTraffic
 from node.traffic.merge import quantile_ms
 from node.traffic.route_traffic import summed_traffic

@@ -1,28 +1,28 @@
-"""Finds the entries that route one service's calls to another, so that a problem on that path can name them."""
+"""Where the entries send a service's calls, and which entry or setting may be behind a failure."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+import shlex
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from typing import Any
 
-from node.diagnosis.instance_status import Reason
-from node.diagnosis.problems import protocol_entry
-from node.diagnosis.references import read_command, services_of
-from node.diagnosis.remedies import join_remedies
+from node.diagnosis.declared import Key, parents_of, services_of
+from node.diagnosis.findings import Reason
 from node.traffic.older import Entries
-from proxy.message.local_reply import APP, MALFORMED, UPSTREAM_FAILED
-from raftstate.chain.kinds.service_resolver import SERVICE_RESOLVER
+from proxy.message.local_reply import APP, AUTH_UNAVAILABLE, MALFORMED, UPSTREAM_FAILED
+from raftstate.chain.kinds.request_limits import REQUEST_LIMITS
+from raftstate.chain.kinds.service_resolver import SERVICE_RESOLVER, remote_references
 from raftstate.chain.kinds.service_router import SERVICE_ROUTER
 from raftstate.chain.kinds.service_splitter import SERVICE_SPLITTER
 from raftstate.chain.protocols import declared_protocol
 from raftstate.model.catalog import KIND_INGRESS_GATEWAY
 from raftstate.model.clusters import peer_of, split_qualified_name
 from raftstate.model.observations import INBOUND, INGRESS, REQUESTS_MAX, FailureStreak
+from raftstate.model.request_limits import CLIENT
 from raftstate.model.wording import LISTED_NAMES_MAX, join_names
 
 CHAIN_KINDS = (SERVICE_ROUTER.name, SERVICE_SPLITTER.name, SERVICE_RESOLVER.name)
-Key = tuple[str, str]
-"""The kind and name of an entry."""
+_DEFAULTS = ("service-defaults", "proxy-defaults")
 Request = tuple[str, str]
 """A method and a path."""
 _WRONG_SERVICE_CAUSES = ("denied", "not-registered", "route", "unclear")
@@ -30,17 +30,103 @@ _WRONG_SERVICE_CAUSES = ("denied", "not-registered", "route", "unclear")
 
 
 class Routing:
-    """The routes, routers, splitters and resolvers of a mesh. ``modified``: the ``ModifyIndex`` of each entry."""
+    """The routes, routers, splitters and resolvers of a mesh.
 
-    def __init__(self, entries: Entries, modified: Mapping[Key, int]) -> None:
-        self._entries, self._modified = entries, modified
+    ``modified``: the ``ModifyIndex`` of each entry. ``services``: the names in the catalog.
+    """
+
+    def __init__(self, entries: Entries, modified: Mapping[Key, int], services: Set[str] = frozenset()) -> None:
+        self._entries, self._modified, self._registered = entries, modified, services
+        self._targets: dict[str, list[str]] = {}
         self._routes: dict[str, list[Key]] = {}
         """By gateway."""
         self._destinations: dict[Key, list[str]] = {}
         for (kind, name), entry in entries.items():
-            parents = [parent.get("Name", "") for parent in entry.get("Parents") or ()]
-            for gateway in [name] if kind == KIND_INGRESS_GATEWAY else dict.fromkeys(parents):
+            for gateway in [name] if kind == KIND_INGRESS_GATEWAY else parents_of(entry):
                 self._routes.setdefault(gateway, []).append((kind, name))
+
+    def other_targets(self, service: str) -> dict[str, list[str]]:
+        """Return the other services that a service's router, splitter and resolver send calls to, by entry kind."""
+        others = {key[0]: [name for name in self._services(key) if name != service] for key in self._chain(service)}
+        return {kind: names for kind, names in others.items() if names}
+
+    def targets(self, service: str) -> list[str]:
+        """Return the services that may receive the calls to a service. Services that only redirect are omitted."""
+        if service not in self._targets:
+            queue, destinations = [service], []
+            for name in queue:
+                others = {item for names in self.other_targets(name).values() for item in names}
+                queue += sorted(others.difference(queue))
+                redirect = self._resolver(name).get("Redirect") or {}
+                leaves = redirect.get("Service", "") not in ("", name) or any(
+                    map(redirect.get, ("Datacenter", "Peer"))
+                )
+                if not others or (name in self._registered and not leaves):
+                    destinations.append(name)
+            self._targets[service] = destinations
+        return self._targets[service]
+
+    def remote_targets(self, service: str) -> list[str]:
+        """Return the services in other clusters that a service's resolver selects."""
+        return list(remote_references(self._resolver(service)))
+
+    def failover_targets(self, service: str) -> set[str]:
+        """Return the services that a service's calls may fail over to."""
+        policies = (self._resolver(service).get("Failover") or {}).values()
+        items = [item for policy in policies for item in policy.get("Targets") or [policy]]
+        local = (item for item in items if not any(map(item.get, ("Peer", "Datacenter", "Datacenters"))))
+        return {*self.remote_targets(service), *(item.get("Service", service) for item in local)} if items else set()
+
+    def _resolver(self, service: str) -> Mapping[str, Any]:
+        return self._entries.get((SERVICE_RESOLVER.name, service), {})
+
+    def protocol_entry(self, service: str) -> Key:
+        """Return the entry that may set a service's protocol; empty strings if there is none."""
+        if self._entries.get(("service-defaults", service), {}).get("Protocol"):
+            return "service-defaults", service
+        return ("proxy-defaults", "global") if ("proxy-defaults", "global") in self._entries else ("", "")
+
+    def limits_each_client(self, service: str) -> bool:
+        """Whether a service has a rate limit per client."""
+        limits = self._entries.get((REQUEST_LIMITS.name, service), {}).get("Limits") or ()
+        return any(limit.get("Per", "").lower() == CLIENT for limit in limits)
+
+    def rewrites_requests(self, *services: str) -> bool:
+        """Whether the router or splitter of one of these services changes the path or the headers of requests."""
+        return any(any(_rewrites(self._entries[key])) for name in services for key in self._chain(name))
+
+    def timeout_of(self, streak: FailureStreak) -> tuple[str, str, str] | None:
+        """Return the kind and name of the entry whose timeout most likely expired, and the setting.
+
+        The destination's sidecar applies the timeouts of the defaults, and the caller's proxy those of the routes.
+        """
+        found = [
+            (kind, name, ", ".join(settings[:3]))
+            for kind, name, entry in self._entries_of(streak)
+            if (settings := list(dict.fromkeys(_timeout_settings(entry))))
+        ]
+        return min(found, key=lambda item: (item[0] in _DEFAULTS) != (streak.direction == INBOUND), default=None)
+
+    def forward_auth_of(self, streak: FailureStreak) -> tuple[str, str] | None:
+        """Return the authentication service that failed, and its route; None if none did, or if that is ambiguous."""
+        routes = {
+            auth["Service"]: name
+            for _, name, entry in (self._entries_of(streak) if streak.reason == AUTH_UNAVAILABLE.code else ())
+            for rule in entry.get("Rules") or ()
+            if (auth := (rule.get("Filters") or {}).get("ForwardAuth"))
+        }
+        return routes.popitem() if len(routes) == 1 else None
+
+    def _entries_of(self, streak: FailureStreak) -> Iterator[tuple[str, str, Mapping[str, Any]]]:
+        requests = streak.requests if streak.direction != INBOUND else ()
+        for (kind, name), entry in sorted(self._entries.items()):
+            applies = streak.destination in self._services((kind, name))
+            if "Parents" in entry:
+                applies = applies and streak.source in parents_of(entry) and _may_route(kind, entry, requests)
+            else:
+                applies = applies or name in (streak.destination, "global")
+            if applies:
+                yield kind, name, entry
 
     def path(self, source: str, upstreams: Iterable[str], service: str) -> list[Key]:
         """Return the entries through which a source's calls reach a service, the last modified first.
@@ -101,19 +187,19 @@ class Routing:
             text = f"{text.rstrip('.')}. The protocol of {service} is tcp, so http-route {route} sends it HTTP/1.1"
             remedy = (
                 f"set the protocol that {service} speaks (http, http2 or grpc), or replace http-route {route} with a "
-                f"tcp-route: {read_command(*protocol_entry(service, self._entries))}"
+                f"tcp-route: {_read_command(*self.protocol_entry(service))}"
             )
         elif reason.cause in ("protocol", "errors") and any(item.origin == MALFORMED for item in streaks):
             remedy = self._protocol_remedy(path, service, remedy)
         elif responses or reason.cause in _WRONG_SERVICE_CAUSES:
             suspect = next((key for key in path if effects[key]), None)
-            if suspect is not None and read_command(*suspect) not in remedy:
-                remedy = join_remedies(
-                    f"check that this routing is intended: {read_command(*suspect)}", remedy, "if so: "
-                )
+            if suspect is not None and _read_command(*suspect) not in remedy:
+                remedy = f"check that this routing is intended: {_read_command(*suspect)}; if so: {remedy}"
         sent = requests if request is None else [(request[0], sent_target)] if sent_target else []
         path = [
-            key for key in path if may_route(key[0], self._entries[key], sent if key[0] == "http-route" else requests)
+            key
+            for key in path
+            if _may_route(key[0], self._entries[key], sent if key[0] == "http-route" else requests)
         ]
         unnamed = [key for key in path if " ".join(key) not in text or effects[key]]
         if not unnamed:
@@ -133,16 +219,16 @@ class Routing:
         if not is_invalid or declared_protocol(self._entries, service) != "tcp":
             return ""
         routes = (key for key in path if key[0] == "http-route")
-        return next((key[1] for key in routes if may_route(key[0], self._entries[key], requests)), "")
+        return next((key[1] for key in routes if _may_route(key[0], self._entries[key], requests)), "")
 
     def _protocol_remedy(self, path: Sequence[Key], service: str, remedy: str) -> str:
         """Add the other explanation of a protocol mismatch, a wrong service. The later change comes first."""
         senders = (key for key in path if key[0] != "http-route" and (key[0] not in CHAIN_KINDS or key[1] != service))
         if (sender := next(senders, None)) is None:
             return remedy
-        other = f"if {service} is the wrong service, correct {' '.join(sender)}: {read_command(*sender)}"
-        is_later = self._modified.get(sender, 0) > self._modified.get(protocol_entry(service, self._entries), 0)
-        return join_remedies(other, remedy, "or, ") if is_later else join_remedies(remedy, other, "or, ")
+        other = f"if {service} is the wrong service, correct {' '.join(sender)}: {_read_command(*sender)}"
+        is_later = self._modified.get(sender, 0) > self._modified.get(self.protocol_entry(service), 0)
+        return f"{other}; or, {remedy}" if is_later else f"{remedy}; or, {other}"
 
     def _effect(self, key: Key, service: str, requests: Sequence[Request], *, rewrites: bool) -> str:
         """Describe what a router, splitter or resolver does to these requests on their way to ``service``."""
@@ -174,7 +260,7 @@ class Routing:
         return self._destinations[key]
 
 
-def may_route(kind: str, entry: Mapping[str, Any], requests: Sequence[Request]) -> bool:
+def _may_route(kind: str, entry: Mapping[str, Any], requests: Sequence[Request]) -> bool:
     """Whether an entry may apply to one of the requests, or they are not known."""
     if kind == SERVICE_ROUTER.name:
         return bool(_rules(entry, requests))
@@ -210,11 +296,6 @@ def _may_match(rule: Mapping[str, Any], method: str, target: str) -> bool:
     return method.upper() in methods and path.startswith(prefix) and exact in ("", path)
 
 
-def rewrites_requests(entries: Entries, *services: str) -> bool:
-    """Whether the router or splitter of one of these services changes the path or the headers of requests."""
-    return any(any(_rewrites(entries.get((kind, name), {}))) for kind in CHAIN_KINDS for name in services)
-
-
 def _rewrites(entry: Mapping[str, Any]) -> Iterator[str]:
     """Describe how a router or splitter changes requests. Header values are omitted, because they may be secret."""
     destinations = [route.get("Destination") or {} for route in entry.get("Routes") or ()]
@@ -223,3 +304,16 @@ def _rewrites(entry: Mapping[str, Any]) -> Iterator[str]:
             yield f"rewrites the path to {prefix}"
         if headers := sorted({name for names in (item.get("RequestHeaders") or {}).values() for name in names or ()}):
             yield f"changes the header {join_names(headers)}"
+
+
+def _timeout_settings(value: Any, parent: str = "") -> Iterator[str]:
+    for key, item in value.items() if isinstance(value, Mapping) else ():
+        if isinstance(item, Mapping | list):
+            for part in item if isinstance(item, list) else [item]:
+                yield from _timeout_settings(part, key)
+        elif "timeout" in f"{parent}{key}".lower() and "connect" not in key.lower() and item not in (0, "", "0s"):
+            yield f"{key} {item}"
+
+
+def _read_command(kind: str, name: str) -> str:
+    return f"lictor config read -kind {shlex.quote(kind)} -name {shlex.quote(name)}"

@@ -1,82 +1,213 @@
-"""Explains why calls from one service to another fail, for ``lictor why``. Pure.
-
-The facts come from the catalog, health checks, configuration entries, intentions and revocations, and from a probe
-sent by the caller's sidecar (`proxy.clusters.probe`).
-"""
+"""The answer of ``lictor why``: the first finding on a path, traced to its root cause. Pure."""
 
 from __future__ import annotations
 
-import shlex
-from collections.abc import Iterable, Iterator, Sequence
-from itertools import takewhile
+from collections.abc import Container, Iterable, Iterator, Sequence
+from dataclasses import dataclass
 
-import msgspec
+from msgspec.structs import replace
 
-from node.diagnosis.call_facts import Facts
-from node.diagnosis.instance_status import (
-    InstanceStatus,
-    Reason,
-    blockers,
-    exited_app,
-    health_problem,
-    hung_app,
-    remote_app_remedy,
-)
-from node.diagnosis.probe_reasons import probe_detail, probe_reason
-from node.diagnosis.remedies import ENVOY_ERRORS_REMEDY, limit_remedy, tests_remedy
+from node.diagnosis.catalog import paths as codes
+from node.diagnosis.catalog.cluster import CLOCK_SKEW
+from node.diagnosis.declared import LISTENER, object_id
+from node.diagnosis.engine import Diagnosis, trace
+from node.diagnosis.findings import NOTE, NOTHING, WARNING, Finding, Reason
+from node.diagnosis.instances import InstanceStatus
+from node.diagnosis.path import Path
+from node.diagnosis.rules import paths as rules
+from node.diagnosis.rules.calls import ejection
+from node.diagnosis.rules.gateways import cut_off_gateways
+from node.diagnosis.rules.streaks import concerns, streak_findings
+from node.traffic.merge import time_text
+from node.traffic.snapshot import Traffic
+from raftstate.chain.ingress_paths import IngressPath
 from raftstate.model.clusters import describe_cluster, split_qualified_name
-from raftstate.model.identity import Identity
-from raftstate.model.intention import peer_reference
-from raftstate.model.sidecar import CALLER_HUNG, ProbeResult
-from raftstate.model.suggestions import most_similar
-from raftstate.model.traffic import INJECTED_FAULT
+from raftstate.model.observations import INBOUND, FailureStreak
+from raftstate.model.redirection import UNVERIFIED
+from raftstate.model.sidecar import CALLER_HUNG, CONNECTION_CAUSES, ProbeResult
 
-NOTHING = "nothing"
-CAUSES = {
-    NOTHING: 0,
-    "not-registered": 10,
-    "agent": 11,
-    "sidecar": 12,
-    "upstream": 13,
-    "route": 14,
-    "unhealthy": 15,
-    "revoked": 16,
-    "denied": 17,
-    "clock": 18,
-    "certificate": 19,
-    "port": 20,
-    "app": 21,
-    "unclear": 22,
-    "errors": 23,
-    "limited": 24,
-    "outside": 25,
-    "token": 26,
-    "hidden": 27,
-}
-"""The causes in the order they are checked, each with its exit status for ``lictor why``."""
-
-_LOCAL_ONLY = "its sidecar or agent runs an older release, which rejects calls between clusters"
-ERRORS_MIN = 0.01
-"""The lowest error rate that is reported."""
+PATH_REMEDY = "check the logs of the sidecars and gateways on the path, and that no firewall blocks their ports"
+"""What ``lictor why`` advises if the only other remedy is to run it."""
 
 
-def explain(facts: Facts) -> Reason:
-    """Return the first problem that blocks the calls, on the path from the caller to the application."""
-    if (reason := first_problem(facts)) is not None:
-        return reason
-    if facts.routed_to:
-        return Reason(
-            "route",
-            f"calls to {facts.destination} succeed, but go to {' and '.join(facts.routed_to)}: {facts.routed_by} "
-            "routes them there",
-            f"lictor config chain {shlex.quote(facts.chain)}",
+@dataclass(frozen=True)
+class Answer:
+    """What blocks a path, if anything does."""
+
+    path: Path
+    reason: Reason
+    gates: Sequence[str] = ()
+    """If nothing does: the settings whose outcome depends on the client."""
+    other_failure: str = ""
+    """If nothing does: other calls between the two services that keep failing."""
+
+
+def explain(diagnosis: Diagnosis, path: Path) -> Answer:
+    """Return the root cause of the first thing that blocks the calls, or else what was verified."""
+    path = _with_reports(diagnosis, path)
+    if (finding := next(_on_path(diagnosis, path), None)) is not None:
+        return Answer(path, reason_for(diagnosis, finding, path))
+    if path.routed_to:
+        targets = " and ".join(path.routed_to)
+        finding = codes.ROUTED_ELSEWHERE(
+            service=path.destination, targets=targets, entry=path.routed_by, chain=path.chain
         )
-    return Reason(NOTHING, _success_text(facts))
+        return Answer(path, reason_for(diagnosis, finding))
+    gates, other_failure = [*_gates(diagnosis, path), *path.gates], _other_failure(diagnosis, path)
+    return Answer(path, Reason(NOTHING, _success_text(diagnosis, path, gates, other_failure)), gates, other_failure)
 
 
-def first_problem(facts: Facts) -> Reason | None:
-    """Like `explain`, but return None if the calls succeed, wherever they go."""
-    return next(_reasons(facts), None)
+def reason_for(diagnosis: Diagnosis, finding: Finding, path: Path | None = None) -> Reason:
+    """Describe a finding's root cause, and then its effect. The cause code says where the calls fail."""
+    root, is_upstream = diagnosis.causes.get(finding) or trace([*diagnosis.findings, finding])[finding]
+    if root.cause == finding.cause and not (is_upstream or finding.code.is_vague or root.streak):
+        root = finding  # the same fault, described for this path
+    own_cause = finding.why or "errors"
+    cause = own_cause if is_upstream or finding.why == "errors" else root.why or own_cause
+    text, remedy = root.text, diagnosis.remedy(root, PATH_REMEDY if root.code.next_step else "")
+    if root is not finding and root.text != finding.text:
+        text = f"{text.rstrip('.')}. As a result, {finding.text}"
+    if path is not None and path.callers and path.has_upstream and cause != "limited" and not is_upstream:
+        routing = diagnosis.evidence.routing
+        service = finding.subject.service if finding.subject.source == path.source else path.service
+        streaks = [item for item in diagnosis.evidence.streaks if _is_between(path, item)]
+        entries = routing.path(path.source, [path.destination], service)
+        text, remedy = routing.annotate(
+            entries, service, Reason(cause, text, remedy), streaks, path.request, path.sent_target
+        )
+    return Reason(cause, text, remedy, root.code.id)
+
+
+def _on_path(diagnosis: Diagnosis, path: Path) -> Iterator[Finding]:
+    """Yield the findings that break the calls: from the path's own checks, and those of ``lictor status``."""
+    evidence = diagnosis.evidence
+    yield from rules.blockers(evidence, path)
+    services = path.called_services
+    if path.request is None:  # it may take any of the router's routes
+        services |= evidence.routing.reachable("", [path.destination])
+    reported = list(_between(diagnosis, path.source, services))
+    if path.request is not None:  # only if similar requests fail
+        streaks = (item.streak for item in streak_findings(evidence) if item.severity < WARNING)
+        is_affected = any(item and _is_between(path, item) and _concerns(path, item) for item in streaks)
+        reported = [item for item in reported if (_concerns(path, item.streak) if item.streak else is_affected)]
+    yield from (item for item in reported if item.streak and item.streak.entry)
+    yield from rules.recent_failures(evidence, path)
+    yield from reported
+    yield from at_gateway(diagnosis, path.source, {id for route in path.ingress for id in objects_on(route)})
+    yield from _between(diagnosis, path.source, {route.auth_service for route in path.ingress} - {""})
+
+
+def _between(diagnosis: Diagnosis, source: str, services: Container[str]) -> Iterator[Finding]:
+    """Yield what makes a source's calls to these services fail, worst first. That includes deliberate denials."""
+    for finding in sorted(diagnosis.findings, key=lambda item: item.severity):
+        is_failure = finding.severity < WARNING or (finding.cause == "denied" and bool(finding.failing))
+        if is_failure and finding.subject.source == source and finding.subject.service in services:
+            yield finding
+
+
+def objects_on(route: IngressPath) -> tuple[str, str]:
+    """Return the IDs of an ingress path's listener and route."""
+    listener = object_id(LISTENER, route.gateway, route.listener or f"port {route.port}")
+    return listener, object_id(*route.route.split(" ", 1))
+
+
+def at_gateway(diagnosis: Diagnosis, gateway: str, objects: Container[str]) -> Iterator[Finding]:
+    """Yield the problems of a gateway's listeners or routes that depend on neither host nor destination."""
+    for finding in sorted(diagnosis.findings, key=lambda item: item.severity):
+        is_local = finding.subject.service == diagnosis.causes[finding].root.subject.service == gateway
+        if (
+            finding.subject.object in objects
+            and is_local
+            and finding.severity < WARNING
+            and finding.cause != "certificate"
+        ):
+            yield finding
+
+
+def _is_between(path: Path, streak: FailureStreak) -> bool:
+    return streak.source == path.source and streak.destination in path.called_services
+
+
+def _concerns(path: Path, streak: FailureStreak) -> bool:
+    if path.request is None:
+        return True
+    method, target = path.request
+    return concerns(streak, method, target if streak.direction == INBOUND else path.sent_target or target)
+
+
+def with_older_proxies(path: Path, traffic: Traffic) -> Path:
+    """Mark the instances that cannot make or accept these calls between clusters, and list such callers last."""
+    if not any(item.cluster for item in (*path.callers, *path.callees)):
+        return path
+    # Only an older agent omits ``connected``.
+    older = {proxy.key for proxy in traffic.proxies if proxy.connected is None or proxy.needs.local_only}
+
+    def marked(instances: Iterable[InstanceStatus]) -> list[InstanceStatus]:
+        return [replace(item, local_only=item.key in older) for item in instances]
+
+    if path.is_remote:
+        return replace(path, callers=tuple(sorted(marked(path.callers), key=lambda item: item.local_only)))
+    return replace(path, callees=tuple(marked(path.callees)))
+
+
+def _with_reports(diagnosis: Diagnosis, path: Path) -> Path:
+    """Add what the agents and proxies report about the path's instances."""
+    evidence = diagnosis.evidence
+    path, callers = with_older_proxies(path, evidence.traffic), rules.proxies_of(evidence, path.callers)
+    clocks = {item.subject.node: item.args["output"] for item in diagnosis.findings if item.code is CLOCK_SKEW}
+    ejected = {}
+    for item in (item for proxy in callers for item in proxy.ejected if item.service in path.called_services):
+        text = f"ejected by a sidecar of {path.source} until {time_text(item.until)[11:19]}: {item.reason}"
+        cluster = split_qualified_name(item.service)[1] if path.is_remote else ""
+        ejected[cluster, item.instance] = (
+            f"{text}; {ejection(evidence, path.source, item).remedy}" if item.cause else text
+        )
+    no_jwts = {proxy.key for proxy in evidence.traffic.proxies if proxy.is_older and path.verdict.needs_token}
+    callees = (
+        replace(
+            callee,
+            clock=clocks.get(callee.node, ""),
+            ejected=ejected.get((callee.cluster, callee.id), callee.ejected),
+            jwt_error="its sidecar runs an older release, which cannot verify JWTs"
+            if callee.key in no_jwts
+            else callee.jwt_error,
+        )
+        for callee in path.callees
+    )
+    # An upstream with another name may lead to another cluster.
+    is_redirected = path.is_remote and any(
+        item.service == path.destination for proxy in callers for item in proxy.needs.upstreams
+    )
+    return replace(
+        path,
+        callers=tuple(replace(caller, clock=clocks.get(caller.node, "")) for caller in path.callers),
+        callees=tuple(callees),
+        has_upstream=path.has_upstream or is_redirected,
+    )
+
+
+def _gates(diagnosis: Diagnosis, path: Path) -> Iterator[str]:
+    verdict = path.verdict
+    if verdict.needs_token and not verdict.audited:
+        yield f"JWT in intention {verdict.intention}"
+    elif verdict.by_request and not path.request and not verdict.audited:
+        yield f"permissions of intention {verdict.intention}"
+    if states := {proxy.redirection for proxy in rules.proxies_of(diagnosis.evidence, path.callers)} - {""}:
+        yield "the redirection rules" if UNVERIFIED in states else "that the app runs as a redirected user or cgroup"
+
+
+def _other_failure(diagnosis: Diagnosis, path: Path) -> str:
+    evidence = diagnosis.evidence
+    others = [
+        (item, item.streak) for item in streak_findings(evidence) if item.streak and _is_between(path, item.streak)
+    ]
+    if others:
+        return min(others, key=lambda item: (item[0].severity == NOTE, not item[1].is_regression))[0].text
+    # Only the caller's cluster knows whether the calls use mesh gateways.
+    cut_off = (
+        item for item in cut_off_gateways(evidence.traffic.proxies) if item.subject.cluster == path.callers[0].cluster
+    )
+    return next((item.text for item in cut_off), "")
 
 
 def conclusion(
@@ -91,319 +222,39 @@ def conclusion(
     return f"{text}. But {other_failure}" if other_failure else text
 
 
-def _success_text(facts: Facts) -> str:
-    probed = sum(callee.probe is not None for callee in facts.callees)
-    probe_summary = (
-        f"{probed} of {len(facts.callees)} instances were probed"
+def _success_text(diagnosis: Diagnosis, path: Path, gates: Sequence[str], other_failure: str) -> str:
+    probed = sum(callee.probe is not None for callee in path.callees)
+    detail = (
+        f"{probed} of {len(path.callees)} instances were probed"
         if probed
         else "no instance could be probed from here"
     )
-    subject = f"calls from {facts.source} to {facts.destination}"
-    usable = [callee for callee in facts.receivers if callee.is_usable]
-    if unverified := "; ".join(filter(None, (_unverified_remote_side(facts, usable), _unverified_ejection(facts)))):
-        probe_summary += f". Not verified: {unverified}"
-    failure = facts.other_failure
-    if not failure and facts.remote_problem is not None:
-        failure = f"one of the targets is unavailable: {facts.remote_problem.text}"
-    text = conclusion(subject, facts.gates, failure, probe_summary, is_verified=probed > 0 and not unverified)
-    if usable and (cluster := usable[0].cluster) != split_qualified_name(facts.destination)[1]:
+    usable = [callee for callee in path.receivers if callee.is_usable]
+    if unverified := "; ".join(_unverified(path, usable)):
+        detail += f". Not verified: {unverified}"
+    if not other_failure and path.remote_gap is not None:
+        other_failure = f"one of the targets is unavailable: {path.remote_gap.text}"
+    subject = f"calls from {path.source} to {path.destination}"
+    text = conclusion(subject, gates, other_failure, detail, is_verified=probed > 0 and not unverified)
+    if usable and (cluster := usable[0].cluster) != split_qualified_name(path.destination)[1]:
         text += f". The calls go to {describe_cluster(cluster) if cluster else 'this cluster'}"
-    if facts.active_tests:
-        text += f". But {facts.active_tests}"
-    if not facts.verdict.audited:
-        return text
-    return f"{text}. Audit mode is on" + ("" if facts.verdict.allowed else f"; without it: {_denied(facts).text}")
+    proxies = diagnosis.evidence.traffic.proxies_of(path.destination)
+    text += next((f". But {proxy.active_tests}" for proxy in proxies if proxy.active_tests), "")
+    if path.verdict.audited:
+        text += ". Audit mode is on" + ("" if path.verdict.allowed else f"; without it: {rules.denial(path).text}")
+    return text
 
 
-def _unverified_remote_side(facts: Facts, usable: Sequence[InstanceStatus]) -> str:
-    """Describe what only the other cluster can verify; empty if there is nothing."""
-    if facts.callers and (cluster := facts.callers[0].cluster):
-        return f"the caller's side in {describe_cluster(cluster)}, and the path from there"
-    if usable and (callee := usable[0]).cluster and (facts.request or callee.probe is None or callee.probe.text):
-        return f"the intentions of {describe_cluster(callee.cluster)}"  # a probe is no request, and Envoy ignores it
-    return ""
-
-
-def _unverified_ejection(facts: Facts) -> str:
-    """Describe a failover that depends on Envoy's outlier detection, whose state Envoy does not report."""
-    for callee, probe in _skipped_instances(facts) if facts.uses_envoy else ():
+def _unverified(path: Path, usable: Sequence[InstanceStatus]) -> Iterator[str]:
+    """Describe what only another cluster can verify, and a failover that depends on Envoy's unreported ejections."""
+    if cluster := path.callers[0].cluster:
+        yield f"the caller's side in {describe_cluster(cluster)}, and the path from there"
+    elif usable and (first := usable[0]).cluster and (path.request or first.probe is None or first.probe.text):
+        yield f"the intentions of {describe_cluster(first.cluster)}"  # a probe is no request, and Envoy ignores it
+    for callee, probe in rules.skipped_instances(path) if path.uses_envoy else ():
         if probe.cause and not probe.path_problem:
-            return f"that Envoy has ejected {callee.display_name}; calls may fail each time that it is tried again"
-    return ""
-
-
-def _slow_failover(facts: Facts) -> Iterator[Reason]:
-    """Yield the unresponsive instances that the built-in sidecar's calls fail over from.
-
-    A sidecar does not report the ejection of a whole target, so an instance that is not listed may be ejected too.
-    """
-    for callee, probe in () if facts.uses_envoy else _skipped_instances(facts):
-        if probe.timed_out:
-            reason = probe_reason(facts, callee, probe)
-            delay = "and the instance is ejected" if callee.ejected else "with a delay unless the instance is ejected"
-            yield Reason(reason.cause, f"calls fail over, {delay}: {reason.text}", reason.remedy)
-
-
-def _skipped_instances(facts: Facts) -> Iterator[tuple[InstanceStatus, ProbeResult]]:
-    """Yield the healthy instances of the targets before the one that gets the calls, with their probes."""
-    receivers = facts.receivers
-    for callee in takewhile(lambda callee: callee not in receivers, facts.callees):
-        if callee.is_usable and callee.probe is not None:
-            yield callee, callee.probe
-
-
-def _reasons(facts: Facts) -> Iterator[Reason]:
-    if facts.remote_caller_problem is not None:
-        yield facts.remote_caller_problem
-    if facts.hidden_callers is not None:
-        yield facts.hidden_callers
-    if not facts.callers and facts.is_gateway:
-        text = f"the gateway {facts.source} is not running"
-        yield Reason("not-registered", text, f"on its host: lictor gateway {shlex.quote(facts.source)}")
-    if not facts.callers:
-        yield _unregistered(facts.source, facts.services)
-    yield from _caller_problems(facts)
-    if facts.route_error:
-        yield Reason(
-            "route",
-            f"the configuration entries produce no route to {facts.destination}: {facts.route_error}",
-            f"lictor config chain {shlex.quote(facts.chain)}",
-        )
-    if facts.hidden_callees is not None:
-        yield facts.hidden_callees
-    if not facts.callees and facts.remote_problem is not None:
-        yield facts.remote_problem
-    if not facts.callees and not facts.routed_to and not facts.subset:
-        yield _unregistered(facts.destination, facts.services)
-    if not facts.has_upstream and facts.is_gateway:
-        yield Reason(
-            "route",
-            f"the gateway {facts.source} has no route to {facts.destination}",
-            "write an http-route or tcp-route entry; see docs/tasks/ingress.md",
-        )
-    if not facts.has_upstream:
-        yield Reason(
-            "upstream",
-            f"the sidecar of {facts.source} has no upstream for {facts.destination}",
-            f"restart it with -upstreams {shlex.quote(facts.destination)} in addition to its current upstreams "
-            "(or add the upstream to its registration), and point the application at the address printed by "
-            f"`lictor connect env -service-id {shlex.quote(facts.callers[0].id)}`",
-        )
-    if facts.is_unreadable:
-        yield Reason(
-            "upstream",
-            f"the transparent proxy of {facts.source} cannot route to {facts.destination}: its ACL token lacks "
-            "service:read on that service",
-            f'add this rule to the token\'s policy: service "{facts.destination}" {{ policy = "read" }}',
-        )
-    if facts.uses_envoy and facts.is_external:
-        yield Reason(
-            "upstream",
-            f"the sidecar of {facts.source} is Envoy, which cannot reach external services",
-            "replace it with the built-in sidecar: "
-            f"lictor connect proxy -sidecar-for {shlex.quote(facts.callers[0].id)}",
-        )
-    if not facts.callees:
-        text = f"calls to {facts.destination} are routed to {_target(facts)}, which has no instances"
-        yield Reason("route", text, _empty_target_remedy(facts, facts.subset))
-    yield from _callee_problems(facts, facts.callees)
-    yield from _older_sidecars(facts)
-    if not facts.verdict.allowed and not facts.verdict.audited:
-        yield _denied(facts)
-    if not facts.verdict.audited:
-        yield from _cannot_verify_jwts(facts)
-    yield from _failed_probes(facts, facts.receivers)
-    yield from _slow_failover(facts)
-    yield from _failing_splits(facts)
-    yield from (overflow_reason(facts.source, item.service, item.overflow) for item in facts.recent if item.overflow)
-    yield from _errors(facts)
-    for recent in facts.recent:
-        if recent.limited:
-            yield Reason("limited", f"429: {recent.limited.rstrip('.')}", limit_remedy(recent.limit_entry))
-
-
-def _target(facts: Facts) -> str:
-    """Describe the services, or the subset, that the calls go to."""
-    services = " and ".join(facts.routed_to) or facts.destination
-    return f"subset {facts.subset} of {services}" if facts.subset else services
-
-
-def _empty_target_remedy(facts: Facts, subset: str) -> str:
-    advice = f"check that the Filter of subset {subset} matches an instance's Meta or Tags: " if subset else ""
-    return f"{advice}lictor config chain {shlex.quote(facts.chain)}"
-
-
-def hidden(subject: str, permission: str) -> Reason:
-    """Return the diagnosis for something that is either absent or hidden from the request's token by ACLs."""
-    return Reason(
-        "hidden",
-        f"this token cannot see {subject}: it needs {permission}",
-        "use a token with that permission: -token-file FILE, or LICTOR_HTTP_TOKEN",
-    )
-
-
-def _unregistered(service: str, services: Sequence[str]) -> Reason:
-    suggestion = most_similar(service, services)
-    hint = f"did you mean {suggestion}? Otherwise, " if suggestion else ""
-    if "." in service and not suggestion:
-        hint = "if it is a hostname, no Destination matches it: see docs/tasks/egress-control.md. Otherwise, "
-    return Reason(
-        "not-registered",
-        f"{service} is not registered: the catalog has no instance of it",
-        f"{hint}on its host: lictor services register -name {shlex.quote(service)} -port PORT",
-    )
-
-
-def _caller_problems(facts: Facts) -> Iterator[Reason]:
-    """Yield the first caller's problem, if every caller has one."""
-    reasons = [exited_app(caller) or next(blockers(caller, facts.source), None) for caller in facts.callers]
-    yield from _first_with_count([reason for reason in reasons if reason is not None] if None not in reasons else [])
-
-
-def _older_sidecars(facts: Facts) -> Iterator[Reason]:
-    """Yield a problem if the calls cross clusters, and no sidecar at the local end supports that."""
-    for local, remote in ((facts.callers, facts.callees), (facts.callees, facts.callers)):
-        running = [item for item in local if not (item.agent or item.sidecar)]
-        if running and all(item.local_only for item in running) and all(item.cluster for item in remote):
-            first = running[0]
-            text = f"{first.display_name}: {_LOCAL_ONLY}"
-            yield Reason("sidecar", text, f"upgrade Lictor on {first.node}, and restart the agent and the sidecar")
-
-
-def _failing_splits(facts: Facts) -> Iterator[Reason]:
-    """Yield the problems of each failing part of a traffic split, such as a canary."""
-    for share in facts.shares if len(facts.shares) > 1 else ():
-        callees = facts.active_callees(share)
-        routed = f"{share.percent:g} % of the calls to {facts.destination} are routed to {share.where}"
-        if not callees:
-            yield Reason("route", f"{routed}, which has no instances", _empty_target_remedy(facts, share.subset))
-        for reason in (*_callee_problems(facts, callees), *_failed_probes(facts, callees)):
-            yield Reason(reason.cause, f"{routed}: {reason.text}", reason.remedy)
-
-
-def _errors(facts: Facts) -> Iterator[Reason]:
-    """Yield recent failures of real calls, which probes do not reveal."""
-    for recent in facts.recent:
-        if recent.token:
-            text = f"{recent.service} rejects requests from {facts.source}: {recent.token.rstrip('.')}"
-            lacks_keys = "keys are unavailable" in recent.token
-            remedy = (
-                "fix the jwt-provider that lictor status reports"
-                if lacks_keys
-                else "send a valid JWT with each request"
-            )
-            yield Reason("token", text, f"{remedy}; see docs/tasks/jwt.md")
-        if recent.errors >= ERRORS_MIN * recent.calls > 0:
-            error_rate = f"{100 * recent.errors / recent.calls:.0f} %"
-            command = f"lictor tap {shlex.quote(recent.service)} -status 5xx"
-            remedy = f"check the application's log, and watch the failing requests: {command}"
-            if recent.uses_envoy:
-                remedy = ENVOY_ERRORS_REMEDY
-            remedy = remote_app_remedy(recent.service) or remedy
-            when = "failed in the last few minutes" if recent.is_past else "are failing"
-            yield Reason(
-                "errors",
-                f"{error_rate} of the calls from {facts.source} to {recent.service} "
-                f"{when}; last error: {recent.last_error}",
-                tests_remedy(recent.service) if recent.failure_reason == INJECTED_FAULT else remedy,
-            )
-
-
-def overflow_reason(source: str, destination: str, detail: str) -> Reason:
-    """Return the diagnosis for calls that one of the caller's circuit breakers rejects or delays."""
-    return Reason(
-        "limited",
-        f"calls from {source} to {destination} exceed a circuit breaker limit: {detail}",
-        "find out why so many calls are open, or raise the limit in UpstreamConfig (or in the upstream's "
-        f"registration): lictor config read -kind service-defaults -name {shlex.quote(source)}",
-    )
-
-
-def _callee_problems(facts: Facts, callees: Sequence[InstanceStatus]) -> Iterator[Reason]:
-    """Yield the first callee's problem, if every callee has one that prevents calls."""
-    reasons = []
-    for callee in callees:
-        reason = exited_app(callee) or next(blockers(callee, (facts.routed_to or (facts.destination,))[0]), None)
-        if reason is None and callee.hung:
-            reason = hung_app(callee.display_name, callee.hung)
-        if reason is None and (reason := health_problem(callee, facts.destination)) is not None:
-            outcome = "fail" if all(item.maintenance for item in callees) else "go to the unhealthy ones"
-            text = f"{_target(facts)} has no healthy instance, so calls {outcome}: {reason.text}"
-            reason = msgspec.structs.replace(reason, text=text)
-        if reason is None:
-            return
-        reasons.append(reason)
-    yield from _first_with_count(reasons)
-
-
-def _first_with_count(found: list[Reason]) -> Iterator[Reason]:
-    if found:
-        first = found[0]
-        others = f" (and {len(found) - 1} more with a problem)" if len(found) > 1 else ""
-        yield Reason(first.cause, first.text + others, first.remedy)
-
-
-def _denied(facts: Facts) -> Reason:
-    caller, verdict = Identity.named(facts.source), facts.verdict
-    source = peer_reference(caller.peer, caller.service) if facts.callers[0].cluster else facts.source
-    destination = verdict.service or (facts.routed_to or (facts.destination,))[0]
-    if facts.is_unexported:
-        remedy = f"add {caller.peer} to its Consumers in the exported-services entry"
-        return Reason("denied", f"denied: {destination} is not exported to peer {caller.peer}", remedy)
-    if not verdict.intention:
-        return Reason(
-            "denied",
-            f"denied: no intention allows {source} to call {destination}",
-            f"lictor intentions create -from {shlex.quote(source)} -to {shlex.quote(destination)}",
-        )
-    if verdict.by_request:
-        return Reason(
-            "denied",
-            f"{facts.request or 'the call'} is denied by the permissions of intention {verdict.intention}: "
-            f"{verdict.reason}",
-            f"add a permission to it: lictor intentions get {shlex.join(verdict.intention.split(' => '))}",
-        )
-    flags = " -replace" if verdict.intention == f"{source} => {destination}" else ""
-    return Reason(
-        "denied",
-        f"denied by intention {verdict.intention}",
-        f"lictor intentions create -from {shlex.quote(source)} -to {shlex.quote(destination)}{flags}",
-    )
-
-
-def _cannot_verify_jwts(facts: Facts) -> Iterator[Reason]:
-    """Yield the first callee's problem, if no callee can verify JWTs."""
-    if all(callee.jwt_error for callee in facts.callees):
-        description = f"rejects requests because intention {facts.verdict.intention} requires a JWT"
-        remedy = "upgrade Lictor on {}, and restart the sidecar"
-        yield from _first_with_count(
-            [
-                Reason(
-                    "denied", f"{callee.display_name} {description}: {callee.jwt_error}", remedy.format(callee.node)
-                )
-                for callee in facts.callees
-            ]
-        )
-
-
-def _failed_probes(facts: Facts, callees: Sequence[InstanceStatus]) -> Iterator[Reason]:
-    """Yield the first failed probe, if no probe of a usable instance succeeded."""
-    probed = [callee for callee in callees if callee.probe is not None and not (callee.failing or callee.revoked)]
-    if not probed or any(item.probe is not None and not item.probe.cause for item in probed):
-        return
-    probes = [(item, item.probe) for item in probed if item.probe is not None]
-    for reason in _first_with_count([probe_reason(facts, item, probe) for item, probe in probes]):
-        text = reason.text + (f" ({problem})" if (problem := probes[0][1].path_problem) else "")
-        has_other_target = any(item.is_usable and item not in callees for item in facts.callees)
-        if (
-            facts.uses_envoy
-            and has_other_target
-            and len(facts.shares) == 1
-            and not problem
-            and reason.cause != "denied"
-        ):
-            text += ". Envoy does not fail over from this target until a health check fails"
-        yield Reason(reason.cause, text, reason.remedy)
+            yield f"that Envoy has ejected {callee.display_name}; calls may fail each time that it is tried again"
+            break
 
 
 def instance_problems(statuses: Iterable[InstanceStatus], cause: str) -> list[str]:
@@ -419,12 +270,12 @@ def instance_problems(statuses: Iterable[InstanceStatus], cause: str) -> list[st
             instance.agent,
             instance.sidecar,
             instance.revoked,
-            _LOCAL_ONLY if instance.local_only else "",
+            codes.LOCAL_ONLY if instance.local_only else "",
             instance.hung,
             "it is in maintenance mode" if instance.maintenance is not None and instance.cluster else "",
             f"it is failing health check {failing}" if failing and instance.cluster else failing,
             instance.jwt_error,
-            "; ".join(filter(None, (probe_detail(probe), instance.ejected)))
+            "; ".join(filter(None, (_probe_detail(probe), instance.ejected)))
             if probe is not None and probe.cause not in omitted
             else "",
             probe.path_problem if probe is not None and not probe.cause else "",
@@ -434,3 +285,10 @@ def instance_problems(statuses: Iterable[InstanceStatus], cause: str) -> list[st
         if text := next(filter(None, descriptions), ""):
             problems.append(f"{instance.display_name}: {text}")
     return problems
+
+
+def _probe_detail(probe: ProbeResult) -> str:
+    """Describe a failed probe briefly, with the mesh gateway if the connection through it failed."""
+    is_at_gateway = probe.used_gateway and probe.cause in CONNECTION_CAUSES
+    text = f"through {probe.address}: {probe.text}" if is_at_gateway else probe.text
+    return f"{text} ({probe.path_problem})" if probe.path_problem else text

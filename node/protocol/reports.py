@@ -146,6 +146,8 @@ class SidecarState(_Row, frozen=True):
     """The state of its rules, from `raftstate.model.redirection`."""
     report_pending: bool = False
     """Whether it reports its calls and failures, but has not sent its first report yet."""
+    starting: bool = False
+    """Whether all critical checks of the proxy and its app are new, and have never passed."""
 
 
 class EgressTraffic(_Row, frozen=True):

@@ -9,10 +9,11 @@ from node.backend import ReadMode, Reads
 from raftstate.chain.certificate_status import CertificateStatus, certificate_statuses
 from raftstate.chain.gateway_status import Entries, services_behind
 from raftstate.chain.ingress import INGRESS, wildcard_ports
+from raftstate.chain.ingress_paths import IngressPath, gateways, ingress_paths
 from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
 from raftstate.chain.listener_name import is_listener, listener_service
 from raftstate.model.acme import AcmeCertificate
-from raftstate.model.catalog import GATEWAYS
+from raftstate.model.catalog import GATEWAYS, SIDECAR_SUFFIX
 from raftstate.model.plan import Plan
 
 
@@ -62,3 +63,25 @@ async def wildcard_destinations(backend: Reads, datacenter: str, gateway: str, e
         plan = (await backend.query("discovery.chain", params)).decode(Plan)
         services |= {target.service for target in plan.targets.values() if not is_listener(target.service)}
     return sorted(services)
+
+
+async def _wildcard_candidates(backend: Reads, datacenter: str, entries: Entries) -> list[str]:
+    """Return the services that the ``*`` of an ingress listener can match: those that have a sidecar."""
+    names = set((await backend.query("catalog.services", {}, mode="stale")).value)
+    candidates = {name for name in names if name + SIDECAR_SUFFIX in names}
+    for gateway in gateways(entries):  # a sidecar may be registered under any name
+        candidates.update(await wildcard_destinations(backend, datacenter, gateway, entries))
+    return sorted(candidates & names)
+
+
+async def ingress_routes_to(backend: Reads, datacenter: str, service: str, entries: Entries) -> list[IngressPath]:
+    """Return the ingress routes to a service, including indirect ones through a router, splitter or resolver."""
+    names = await _wildcard_candidates(backend, datacenter, entries)
+    backends = {item for gateway in gateways(entries) for item, _, _ in services_behind(gateway, entries, names)}
+    route_backends = {service}
+    for name in backends - route_backends:
+        params = {"service": name, "datacenter": datacenter}
+        plan = (await backend.query("discovery.chain", params)).decode(Plan)
+        if any(target.service == service for target in plan.targets.values()):
+            route_backends.add(name)
+    return list(ingress_paths(entries, lambda: names, route_backends))

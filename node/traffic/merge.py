@@ -12,7 +12,7 @@ from node.protocol.access_settings import differences
 from node.protocol.reports import AgentTraffic, PairTraffic
 from node.traffic import older
 from node.traffic.caller_side import pairs_by_key, reports_calls
-from node.traffic.pairs import errors_per_s, refusals_per_s
+from node.traffic.pairs import current_rate
 from raftstate.model.clusters import split_qualified_name
 from raftstate.model.external import ExternalState
 from raftstate.model.traffic import LATENCY_BOUNDS_S, merge_requests
@@ -39,6 +39,7 @@ def traffic_of(reports: Sequence[tuple[str, AgentTraffic]], silent: Iterable[str
                 "Ready": sidecar.ready,
                 "ReportsCalls": reports_calls(sidecar),
                 "ReportPending": sidecar.report_pending,
+                "Starting": sidecar.starting,
                 "CertificateExpires": sidecar.certificate_expires,
                 "Trouble": sidecar.error,
                 "Intentions": sidecar.mode,
@@ -155,13 +156,16 @@ def _pair(rows: Sequence[PairTraffic]) -> dict[str, Any]:
     width = max(map(len, latencies), default=0)
     latency = [sum(item) for item in zip(*(row for row in latencies if len(row) == width), strict=True)]
     last_called_row = max(rows, key=lambda row: row.last_call)
-    merged_pair = {
+    last_call = last_called_row.last_call
+    errors_per_s = round(sum(row.errors_per_s for row in rows), 3)
+    refusals_per_s = round(sum(row.refusals_per_s for row in rows), 3)
+    return {
         "Source": last_called_row.source,
         "Destination": last_called_row.destination,
         "Protocol": last_called_row.protocol,
         "CallsPerSecond": round(sum(row.calls_per_s for row in rows), 3),
-        "ErrorsPerSecond": round(sum(row.errors_per_s for row in rows), 3),
-        "RefusalsPerSecond": round(sum(row.refusals_per_s for row in rows), 3),
+        "ErrorsPerSecond": current_rate(errors_per_s, last_failed_row.last_error, last_call),
+        "RefusalsPerSecond": current_rate(refusals_per_s, last_rejected_row.last_refusal, last_call),
         "Active": sum(row.active for row in rows),
         "P50Ms": quantile_ms(latency, 0.5),
         "P99Ms": quantile_ms(latency, 0.99),
@@ -180,10 +184,6 @@ def _pair(rows: Sequence[PairTraffic]) -> dict[str, Any]:
         "LastError": time_text(last_failed_row.last_error),
         "FailedBy": older.failure_text(last_failed_row.failed_by),
         "FailureReason": last_failed_row.failure_reason or older.failure_reason(last_failed_row.failed_by),
-    }
-    return merged_pair | {
-        "ErrorsPerSecond": errors_per_s(merged_pair),
-        "RefusalsPerSecond": refusals_per_s(merged_pair),
     }
 
 

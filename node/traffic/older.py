@@ -1,17 +1,20 @@
-"""Compatibility with proxies and agents of releases before 0.4.0. Pure.
+"""Reason codes for what is reported only as text. Pure.
 
-They ignore some settings, and report causes only as text. This is the only diagnostic module that reads message text.
+Releases before 0.4.0 send no codes, and a health check's output has no field for one. This is the only diagnostic
+module that reads message text.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Mapping
 from typing import Any
 
-from raftstate.chain.kinds.request_limits import REQUEST_LIMITS
-from raftstate.chain.kinds.request_tests import REQUEST_TESTS
+from node.errors import NO_LINK, OTHER_CLUSTER
+from raftstate.chain.flat_plan import UPGRADE
 from raftstate.model.observations import ABANDONED
 from raftstate.model.traffic import CONNECT_FAILED, INJECTED_FAULT, NO_CAUSE, NO_RESPONSE, SERVER_ERROR, RefusalCause
+from raftstate.model.transparent import NOT_ATTACHED
+from raftstate.model.wording import HUNG, KEEPS_SERVING
 
 Entries = Mapping[tuple[str, str], Mapping[str, Any]]
 """Configuration entries by kind and name."""
@@ -31,6 +34,27 @@ _WORDING = (
     (" answered ", " responded with "),
 )
 _REVOKED = "our own identity is revoked: "
+SIDECAR_HUNG, DETACHED, STILL_SERVING, NEEDS_UPGRADE = "hung", "detached", "still-serving", "needs-upgrade"
+UNKNOWN_TO_REMOTE, CLUSTER_REPLACED, NO_JWT_KEYS = "no-link", "other-cluster", "no-keys"
+_STATUS_PHRASES = {
+    HUNG: SIDECAR_HUNG,
+    NOT_ATTACHED: DETACHED,
+    KEEPS_SERVING: STILL_SERVING,
+    UPGRADE: NEEDS_UPGRADE,
+    NO_LINK: UNKNOWN_TO_REMOTE,
+    OTHER_CLUSTER: CLUSTER_REPLACED,
+    "keys are unavailable": NO_JWT_KEYS,
+}
+
+
+def reason_of(text: str) -> str:
+    """Return the reason code for a sidecar's check output, or for the error of a listener, a link or a JWT."""
+    return next((code for phrase, code in _STATUS_PHRASES.items() if phrase in text), "")
+
+
+def is_exact_denial(text: str, source: str, service: str) -> bool:
+    """Whether a sidecar's reason for a denial, which has Consul's format, names an intention for just this pair."""
+    return f"DENY {source} => {service} (" in text
 
 
 def failure_reason(text: str) -> str:
@@ -59,33 +83,3 @@ def refusal(code: str, text: str) -> tuple[str, RefusalCause]:
 def tests_entry(text: str) -> str:
     """Return the name of the last ``request-tests`` entry in the description of a sidecar's tests."""
     return text.rpartition("request-tests ")[2].strip("'")
-
-
-def older_sidecars(sidecars: Iterable[Mapping[str, Any]]) -> Iterator[tuple[str, str]]:
-    """Yield the node and instance of each sidecar that does not report its configuration state."""
-    return ((sidecar["Node"], sidecar["Instance"]) for sidecar in sidecars if _is_older(sidecar))
-
-
-def unapplied_settings(sidecars: Iterable[Mapping[str, Any]], entries: Entries) -> Iterator[tuple[str, str, str]]:
-    """Yield service, node and a message for each sidecar that ignores configured rate limits or request tests.
-
-    Only agents of an older release fail to report their sidecars' configuration state. Newer agents report the
-    settings that an older sidecar ignores.
-    """
-    for sidecar in sidecars:
-        is_older = _is_older(sidecar) and not sidecar["Trouble"] and sidecar.get("Dependencies") is None
-        if is_older and (configured := " and ".join(_configured_kinds(sidecar["Service"], entries))):
-            where = f"{sidecar['Instance']} on {sidecar['Node']}, which runs an older release of Lictor"
-            yield sidecar["Service"], sidecar["Node"], f"{configured}: not applied by {where}"
-
-
-def _is_older(sidecar: Mapping[str, Any]) -> bool:
-    return bool(sidecar["Ready"]) and sidecar.get("Configuration") == "" and sidecar.get("Connected") is not False
-
-
-def _configured_kinds(service: str, entries: Entries) -> Iterator[str]:
-    if entries.get(("service-defaults", service), {}).get("RateLimits"):
-        yield f"RateLimits of service-defaults {service!r}"
-    for kind in (REQUEST_LIMITS.name, REQUEST_TESTS.name):
-        if (kind, service) in entries:
-            yield f"{kind} {service!r}"

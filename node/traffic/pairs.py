@@ -1,19 +1,14 @@
-"""The current failure rates and failure reason of a source-destination pair in ``/v1/mesh/traffic``. Pure.
+"""A source and destination in ``/v1/mesh/traffic``, with their current failure rates. Pure.
 
 The reported rates cover the last ten seconds, so they stay above zero for a while after the last failed call.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from datetime import datetime
-from typing import Any
-
-import msgspec
-
 from node.traffic import older
 from raftstate.model.observations import ABANDONED
-from raftstate.model.traffic import NO_CAUSE, RefusalCause
+from raftstate.model.traffic import NO_CAUSE, Refusal, RefusalCause
+from raftstate.model.wire import Wire
 
 RECOVERY_S = 4.0
 """Calls have recovered if the last call came this long after the last failure (two sidecar reports)."""
@@ -26,72 +21,88 @@ ABANDONED_NOISE = 0.2
 """Below this share of the calls, requests that their clients abandon are not a problem."""
 
 
-def errors_per_s(pair: Mapping[str, Any]) -> float:
-    """Return the current rate of admitted calls that fail."""
-    return _current_rate(float(pair["ErrorsPerSecond"]), pair["LastError"], pair["LastCall"])
+class Time(float):
+    """Seconds since the epoch, decoded from RFC 3339; 0 for never."""
 
 
-def is_noise(pair: Mapping[str, Any], now: float) -> bool:
-    """Whether the errors are only a few requests that their clients abandoned. ``now``: seconds since the epoch."""
-    if failure_reason(pair) != ABANDONED:
-        return False
-    calls, errors = pair["CallsPerSecond"], pair["ErrorsPerSecond"]
-    if not calls or (pair["LastCall"] and now - datetime.fromisoformat(pair["LastCall"]).timestamp() > RECOVERY_S):
-        calls, errors = pair["RecentCalls"], pair["RecentErrors"]  # a stopped client's last calls dominate the rates
-    return bool(errors < ABANDONED_NOISE * calls)
+NEVER = Time()
 
 
-def refusals_per_s(pair: Mapping[str, Any]) -> float:
-    """Return the current rate of rejected calls."""
-    return _current_rate(float(pair["RefusalsPerSecond"]), pair["LastRefusal"], pair["LastCall"])
+class Pair(Wire, frozen=True):
+    """The calls from one service to another."""
+
+    source: str
+    destination: str
+    calls_per_second: float = 0.0
+    errors_per_second: float = 0.0
+    refusals_per_second: float = 0.0
+    recent_calls: int = 0
+    recent_errors: int = 0
+    last_call: Time = NEVER
+    last_error: Time = NEVER
+    last_refusal: Time = NEVER
+    last_audited: Time = NEVER
+    refused_by: Refusal = Refusal()
+    refusal_cause: RefusalCause = NO_CAUSE
+    audited_by: Refusal = Refusal()
+    failed_by: str = ""
+    failure_reason: str = ""
+
+    @property
+    def error_rate(self) -> float:
+        """The admitted calls per second that fail now."""
+        return current_rate(self.errors_per_second, self.last_error, self.last_call)
+
+    @property
+    def refusal_rate(self) -> float:
+        """The calls per second that are rejected now."""
+        return current_rate(self.refusals_per_second, self.last_refusal, self.last_call)
+
+    @property
+    def failure_rate(self) -> float:
+        """The calls per second that fail or are rejected now."""
+        return self.error_rate + self.refusal_rate
+
+    @property
+    def failure(self) -> str:
+        """The reason code of the last failure; empty if it is unknown."""
+        return self.failure_reason or older.failure_reason(self.failed_by)
+
+    @property
+    def refusal(self) -> tuple[str, RefusalCause]:
+        """The reason code of the last rejection, and its cause."""
+        code = self.refused_by.reason or "denied"
+        if self.refusal_cause == NO_CAUSE:
+            return older.refusal(code, self.refused_by.text)
+        return code, self.refusal_cause
+
+    @property
+    def rejected_share(self) -> float:
+        """The share of rejected calls among those that are rejected or succeed; 1 if calls no longer succeed."""
+        successes = self.calls_per_second - self.errors_per_second
+        if successes <= 0 or not self.last_refusal or self.last_refusal - self.last_call > RECOVERY_S:
+            return 1.0
+        return self.refusals_per_second / (self.refusals_per_second + successes)
+
+    def is_active(self, now: float) -> bool:
+        """Whether a call was admitted just now."""
+        return now - self.last_call <= RECOVERY_S
+
+    def is_noise(self, now: float) -> bool:
+        """Whether the errors are only a few requests that their clients abandoned."""
+        calls, errors = self.calls_per_second, self.errors_per_second
+        if not calls or not self.is_active(now):
+            calls, errors = self.recent_calls, self.recent_errors  # a stopped client's last calls dominate the rates
+        return self.failure == ABANDONED and errors < ABANDONED_NOISE * calls
+
+    def refusals_have_stopped(self, now: float) -> bool:
+        """Whether no call was rejected for a while, although the rate still counts some."""
+        return bool(self.refusal_rate) and now - self.last_refusal > _recovery_s(self.refusal_rate)
 
 
-def seconds_since_refusals(pair: Mapping[str, Any], now: float) -> float | None:
-    """Return how long ago calls stopped being rejected; None if it is too early to say that they have."""
-    if not (rate := refusals_per_s(pair)) or not pair["LastRefusal"]:
-        return None
-    since_s = now - datetime.fromisoformat(pair["LastRefusal"]).timestamp()
-    return since_s if since_s > _recovery_s(rate) else None
-
-
-def rejected_share(pair: Mapping[str, Any]) -> float:
-    """Return the share of rejected calls among those that are rejected or succeed; 1 if calls no longer succeed."""
-    successes = pair["CallsPerSecond"] - pair["ErrorsPerSecond"]
-    if successes <= 0 or not pair["LastCall"] or not pair["LastRefusal"]:
-        return 1.0
-    gap = datetime.fromisoformat(pair["LastRefusal"]) - datetime.fromisoformat(pair["LastCall"])
-    if gap.total_seconds() > RECOVERY_S:
-        return 1.0
-    return float(pair["RefusalsPerSecond"] / (pair["RefusalsPerSecond"] + successes))
-
-
-def failing_per_s(pair: Mapping[str, Any]) -> float:
-    """Return the current rate of calls that fail or are rejected."""
-    return errors_per_s(pair) + refusals_per_s(pair)
-
-
-def failure_reason(pair: Mapping[str, Any]) -> str:
-    """Return the reason code of the last failure; empty if it is unknown."""
-    return str(pair.get("FailureReason") or older.failure_reason(pair["FailedBy"]))
-
-
-def refusal_of(pair: Mapping[str, Any]) -> tuple[str, RefusalCause]:
-    """Return the reason code of the last rejection, and its cause."""
-    code, cause = pair["RefusedBy"]["Reason"], msgspec.convert(pair.get("RefusalCause", {}), RefusalCause)
-    return (code, cause) if cause != NO_CAUSE else older.refusal(code, pair["RefusedBy"]["Text"])
-
-
-def overflow_of(pair: Mapping[str, Any]) -> str:
-    """Return which of the caller's circuit breakers is rejecting calls; empty if none is."""
-    code, cause = refusal_of(pair)
-    return cause.detail.removeprefix("has ") if code == "unavailable" and cause.entry and refusals_per_s(pair) else ""
-
-
-def _current_rate(rate: float, failure: str, call: str) -> float:
-    if not rate or not failure or not call:
-        return rate
-    since_s = (datetime.fromisoformat(call) - datetime.fromisoformat(failure)).total_seconds()
-    return 0.0 if since_s > _recovery_s(rate) else rate
+def current_rate(rate: float, last_failure: float, last_call: float) -> float:
+    """Return a rate of failures, or 0 if calls have succeeded for a while since the last one."""
+    return 0.0 if rate and last_failure and last_call - last_failure > _recovery_s(rate) else rate
 
 
 def _recovery_s(rate: float) -> float:

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 import msgspec
 
 from raftstate.model.permissive import PlaintextReport, merged_callers
-
-ADDRESSES_SHOWN = 3
 
 
 def permissive_services(traffic: Mapping[str, Any]) -> list[dict[str, Any]]:
@@ -27,13 +25,3 @@ def permissive_services(traffic: Mapping[str, Any]) -> list[dict[str, Any]]:
         }
         for service, parts in sorted(reports.items())
     ]
-
-
-def permissive_notes(traffic: Mapping[str, Any]) -> Iterator[str]:
-    """Yield a note for ``lictor status`` on each permissive service."""
-    for row in permissive_services(traffic):
-        addresses = [caller["Address"] for caller in row["Callers"]]
-        more = f" and {len(addresses) - ADDRESSES_SHOWN} more" if len(addresses) > ADDRESSES_SHOWN else ""
-        callers = ", ".join(addresses[:ADDRESSES_SHOWN]) + more if addresses else "none seen"
-        text = f"{row['Service']} has permissive mTLS, so plaintext callers bypass intentions: {callers}"
-        yield "; ".join((text, *row["Notes"][:1]))

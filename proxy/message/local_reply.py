@@ -40,6 +40,8 @@ class Reason:
 
 
 BAD_REQUEST: Final = Reason("bad-request", MALFORMED, public=True)
+UNEXPECTED_TLS: Final = Reason("unexpected-tls", MALFORMED, public=True)
+"""The client started a TLS handshake on a connection that carries plain HTTP."""
 HEADER_LIMIT: Final = Reason("header-limit", MALFORMED, public=True)
 """The headers exceed a listener's ``MaxRequestHeadersKB``, which is below the default limit."""
 HEADERS_TIMEOUT: Final = Reason("headers-timeout", TIMEOUT, public=True)

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from node.http.endpoints import mesh_status
+from node.diagnosis.collector import Collector
 from raftstate.chain.kinds import stored_kinds
 from tests.support.advice import command_name, commands_in
 from tests.support.gateways import certificate_for
@@ -99,7 +99,7 @@ async def revoke_the_certificate_of_shop(mesh: SmallMesh) -> None:
 
 
 async def hide_part_of_the_mesh(mesh: SmallMesh) -> None:
-    mesh.patch.setattr(mesh_status, "may_diagnose", lambda _: False)
+    mesh.patch.setattr(Collector, "sees_everything", False)
 
 
 async def fail_the_external_check(mesh: SmallMesh) -> None:
@@ -143,32 +143,30 @@ ALLOWED, SIDECAR, GATEWAY = (
 )
 
 REPAIRS = [
-    Repair("intentions create", STATUS, (NO_INTENTION,), "access.denied", ALLOWED),
-    Repair("intentions create", STATUS, (DENY,), "access.denied", ALLOWED),
-    Repair("intentions create", STATUS, (AUDIT, NO_INTENTION, send()), "problems.allow_remedy", ALLOWED),
-    Repair("intentions create", STATUS, (AUDIT, DENY, send()), "problems.allow_remedy", ALLOWED),
-    Repair("intentions create", WHY, (NO_INTENTION,), "why._denied", ALLOWED),
-    Repair("intentions create", WHY, (DENY,), "why._denied", ALLOWED),
+    Repair("intentions create", STATUS, (NO_INTENTION,), "configuration.ALLOW", ALLOWED),
+    Repair("intentions create", STATUS, (DENY,), "configuration.REPLACE", ALLOWED),
+    Repair("intentions create", STATUS, (AUDIT, NO_INTENTION, send()), "configuration.ALLOW", ALLOWED),
+    Repair("intentions create", STATUS, (AUDIT, DENY, send()), "configuration.REPLACE", ALLOWED),
+    Repair("intentions create", WHY, (NO_INTENTION,), "paths._CREATE", ALLOWED),
+    Repair("intentions create", WHY, (DENY,), "paths._CREATE", ALLOWED),
     Repair(
-        "identity restore", WHY, ("identity revoke -service shop",), "instance_status.blockers", {"revocation shop"}
+        "identity restore", WHY, ("identity revoke -service shop",), "instances.IDENTITY_REVOKED", {"revocation shop"}
     ),
     Repair(
         "identity restore",
         WHY,
         ("identity revoke -service-id web-1",),
-        "instance_status.blockers",
+        "instances.IDENTITY_REVOKED",
         {"revocation web-1"},
     ),
-    Repair(
-        "maint", STATUS, ("maint -enable -service shop-1",), "instance_status.health_problem", {"maintenance shop-1"}
-    ),
-    Repair("maint", STATUS, ("maint -enable",), "instance_status.health_problem", {"maintenance "}),
-    Repair("config delete", STATUS, (FAULT,), "remedies.tests_remedy", {"entry request-tests shop"}),
+    Repair("maint", STATUS, ("maint -enable -service shop-1",), "instances.IN_MAINTENANCE", {"maintenance shop-1"}),
+    Repair("maint", STATUS, ("maint -enable",), "instances.IN_MAINTENANCE", {"maintenance "}),
+    Repair("config delete", STATUS, (FAULT,), "calls._STOP_TEST", {"entry request-tests shop"}),
     Repair(
         "config write",
         STATUS,
         (refer_to_a_missing_certificate,),
-        "entries.missing_entries",
+        "configuration.ENTRY_MISSING",
         {"entry inline-certificate shop"},
         CERTIFICATE,
     ),
@@ -176,7 +174,7 @@ REPAIRS = [
         "config write",
         STATUS,
         (lambda mesh: mesh.start("egress", kind="terminating-gateway"),),
-        "gateways._without_entry",
+        "configuration.GATEWAY_WITHOUT_ENTRY",
         {"entry terminating-gateway egress"},
         EGRESS | {"Services": []},
     ),
@@ -184,25 +182,25 @@ REPAIRS = [
         "config write",
         STATUS,
         (hide_part_of_the_mesh, refer_to_a_missing_certificate),
-        "credentials.missing_references",
+        "configuration.ENTRY_MISSING",
         {"entry inline-certificate shop"},
         CERTIFICATE,
     ),
-    Repair("services register", WHY, (remove("shop"),), "why._unregistered", {"instance shop"}),
-    Repair("gateway", STATUS, (remove("edge"),), "gateways._instances_finding", GATEWAY),
-    Repair("gateway", WHY_GATEWAY, (remove("edge"),), "why._reasons", GATEWAY),
-    Repair("gateway", STATUS, (stop("edge"),), "restart.restart_command", set()),
+    Repair("services register", WHY, (remove("shop"),), "paths._REGISTER", {"instance shop"}),
+    Repair("gateway", STATUS, (remove("edge"),), "configuration.GATEWAY_NOT_RUNNING", GATEWAY),
+    Repair("gateway", WHY_GATEWAY, (remove("edge"),), "configuration.GATEWAY_NOT_RUNNING", GATEWAY),
+    Repair("gateway", STATUS, (stop("edge"),), "instances.restart_command", set()),
     Repair(
         "gateway",
         WHY,
         (remove("shop"), make_shop_external, EGRESS),
-        "instance_status.blockers",
+        "instances.EXTERNAL_GATEWAY_DOWN",
         {"instance egress", "instance egress-sidecar-proxy"},
     ),
-    Repair("connect", STATUS, (stop("shop"),), "restart.restart_command", set()),
-    Repair("connect", STATUS, (stop("web"),), "restart.restart_command", set()),
-    Repair("connect", STATUS, (remove("shop"), register_shop()), "services._service", SIDECAR),
-    Repair("connect", WHY, (remove("shop"), register_shop()), "instance_status.blockers", SIDECAR),
+    Repair("connect", STATUS, (stop("shop"),), "instances.restart_command", set()),
+    Repair("connect", STATUS, (stop("web"),), "instances.restart_command", set()),
+    Repair("connect", STATUS, (remove("shop"), register_shop()), "configuration.SERVICE_NOT_IN_MESH", SIDECAR),
+    Repair("connect", WHY, (remove("shop"), register_shop()), "instances._RESTART", SIDECAR),
 ]
 INSPECTIONS = [
     Inspection("config read", STATUS, (LIMIT, send()), "RequestsPerSecond"),

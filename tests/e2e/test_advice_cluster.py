@@ -20,11 +20,11 @@ from tests.support.promises import PATIENCE_S
 pytestmark = pytest.mark.slow
 
 REPAIRS = {
-    Advice("root_causes._start_command", "cluster up"),
-    Advice("root_causes._start_command", "cluster resume"),
-    Advice("warnings.mesh_warnings", "reload"),
-    Advice("restart.restart_command", "connect envoy"),
-    Advice("why._reasons", "connect proxy"),
+    Advice("cluster._START_LOCAL", "cluster up"),
+    Advice("cluster._START_LOCAL", "cluster resume"),
+    Advice("cluster.CHECKS_NOT_RUN", "reload"),
+    Advice("instances.restart_command", "connect envoy"),
+    Advice("paths.ENVOY_TO_EXTERNAL", "connect proxy"),
 }
 INSPECTIONS = {"check", "logs", "operator raft recover"}
 """What this file covers, for ``tests/gate/test_advice.py``."""

@@ -23,7 +23,7 @@ from tests.support.small_mesh import poll
 
 pytestmark = pytest.mark.slow
 
-REPAIRS = {Advice("instance_status.remote_allow_remedy", "intentions create")}
+REPAIRS = {Advice("calls.ALLOW_CASES", "intentions create")}
 INSPECTIONS = {"sidecars"}
 """What this file covers, for ``tests/gate/test_advice.py``."""
 REDIRECT = {"Service": "api", "Datacenter": "dc2"}

@@ -13,7 +13,7 @@ import pytest
 from msgspec.structs import replace
 
 from cli.main import main
-from node.diagnosis.why import CAUSES
+from node.diagnosis.findings import CAUSES
 from node.links.backend import RemoteBackend
 from node.traffic import view
 from tests.support.advice import Advice, command_name, commands_in
@@ -23,15 +23,14 @@ from tests.support.promises import PATIENCE_S
 pytestmark = pytest.mark.slow
 
 REPAIRS = {
-    Advice("datacenters._link_down", "force-leave"),
-    Advice("root_causes._former_server", "force-leave"),
-    Advice("datacenters._link_down", "operator federation promote"),
-    Advice("datacenters._primary_not_linked", "join"),
-    Advice("datacenters._rejoin_advice", "force-leave"),
-    Advice("datacenters._rejoin_advice", "join"),
-    Advice("datacenters._promotion_advice", "operator federation promote"),
-    Advice("datacenters.blocked_remedy", "operator federation promote"),
-    Advice("datacenters.blocked_remedy", "operator federation replicate"),
+    Advice("cluster.LINK_DOWN", "force-leave"),
+    Advice("cluster._FORCE_LEAVE", "force-leave"),
+    Advice("cluster.PRIMARY_LINK_DOWN", "operator federation promote"),
+    Advice("cluster._JOIN", "join"),
+    Advice("cluster._REJOIN", "force-leave"),
+    Advice("cluster._REJOIN", "join"),
+    Advice("cluster._PROMOTE", "operator federation promote"),
+    Advice("cluster._OVERWRITE", "operator federation replicate"),
 }
 INSPECTIONS = {"operator federation status", "status"}
 """What this file covers, for ``tests/gate/test_advice.py``."""

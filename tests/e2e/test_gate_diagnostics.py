@@ -15,8 +15,8 @@ from typing import Any
 import grpc
 import pytest
 
-from node.diagnosis import failures
-from node.diagnosis.why import CAUSES
+from node.diagnosis import evidence
+from node.diagnosis.findings import CAUSES
 from tests.support.promises import PATIENCE_S
 from tests.support.small_mesh import SmallMesh, poll, route, small_mesh
 
@@ -28,7 +28,7 @@ OLD_PATHS = {"Match": {"HTTP": {"PathPrefix": "/old/"}}, "Destination": {"Prefix
 
 @pytest.fixture
 async def mesh(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[SmallMesh]:
-    monkeypatch.setattr(failures, "SUSTAINED_S", 0.2)
+    monkeypatch.setattr(evidence, "SUSTAINED_S", 0.2)
     monkeypatch.setattr("proxy.telemetry.request_history.RUN_S_MIN", 0.2)
     monkeypatch.setattr("proxy.telemetry.upstream.ABANDONED_MIN_S", 0.05)
     async with small_mesh(tmp_path) as started:

@@ -14,12 +14,13 @@ import pytest
 from cli.commands.tap import format_call
 from cli.commands.top import build_view
 from node.agent.listener_probes import probe_listener
-from node.diagnosis import failures
-from node.diagnosis.evidence import proxies_of
-from node.diagnosis.why import CAUSES
+from node.diagnosis import evidence
+from node.diagnosis.findings import CAUSES
+from node.diagnosis.rules import streaks
 from proxy.listeners.port_history import STEADY_TICKS
 from proxy.telemetry.upstream import ABANDONED_MIN_S
 from raftstate.model.sidecar import GatewayListener, SidecarUpstream
+from tests.support.diagnosis import diagnose
 from tests.support.gateways import certificate_for
 from tests.support.ports import free_ports
 from tests.support.provider import Signer
@@ -30,7 +31,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture
 async def mesh(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[SmallMesh]:
-    monkeypatch.setattr(failures, "SUSTAINED_S", 0.2)
+    monkeypatch.setattr(evidence, "SUSTAINED_S", 0.2)
     async with small_mesh(tmp_path) as running:
         yield running
 
@@ -165,7 +166,7 @@ async def test_why_names_a_missing_provider_of_the_matching_rule(mesh: SmallMesh
 
 
 async def test_an_app_that_rejects_every_request_is_reported_only_for_callers_in_the_mesh(mesh: SmallMesh) -> None:
-    mesh.patch.setattr(failures, "OUTAGE_S", 0.2)
+    mesh.patch.setattr(streaks, "OUTAGE_S", 0.2)
     mesh.app_status = 400
     mesh.keep_sending()
     status = await poll(mesh.status, lambda status: any(" (400 " in note for note in status["Notes"]))
@@ -237,7 +238,7 @@ async def test_why_knows_that_a_wildcard_listener_does_not_match_an_external_ser
 
 
 def has_sustained_failure(traffic: dict[str, Any]) -> bool:
-    return bool(failures.sustained_streaks(proxies_of(traffic)))
+    return bool(diagnose(traffic).evidence.streaks)
 
 
 async def tapped(mesh: SmallMesh, name: str, query: str = "") -> str:

@@ -13,8 +13,9 @@ from typing import Any
 import pytest
 from h2.connection import H2Connection
 
-from node.diagnosis import failures
-from node.diagnosis.why import CAUSES
+from node.diagnosis import evidence
+from node.diagnosis.findings import CAUSES
+from node.diagnosis.rules import streaks
 from tests.support.ports import free_ports
 from tests.support.small_mesh import SmallMesh, poll, route, small_mesh
 
@@ -23,8 +24,8 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture
 async def mesh(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[SmallMesh]:
-    monkeypatch.setattr(failures, "SUSTAINED_S", 0.2)
-    monkeypatch.setattr(failures, "OUTAGE_S", 0.2)
+    monkeypatch.setattr(evidence, "SUSTAINED_S", 0.2)
+    monkeypatch.setattr(streaks, "OUTAGE_S", 0.2)
     async with small_mesh(tmp_path) as started:
         yield started
 
@@ -177,7 +178,7 @@ async def test_scanners_at_an_idle_listener_raise_no_alarm(mesh: SmallMesh) -> N
             writer.close()
         return await mesh.status()
 
-    for _ in range(2 * failures.OUTAGE_COUNT):
+    for _ in range(2 * streaks.OUTAGE_COUNT):
         await scan()
     await mesh.lictor("status")  # waits for current reports
     status = await poll(scan, lambda status: status["Troubles"] or "listener idle" in str(status["Notes"]))

@@ -8,11 +8,13 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
+import aiohttp
 import pytest
 
 from cli.demo.stage import app
-from node.diagnosis import failures
-from node.diagnosis.why import CAUSES
+from node.diagnosis import evidence
+from node.diagnosis.findings import CAUSES
+from node.diagnosis.rules import streaks
 from tests.e2e.support_e2e import running
 from tests.support.ports import free_ports
 from tests.support.small_mesh import SmallMesh, poll, route, small_mesh
@@ -24,8 +26,8 @@ REWRITE = {"Match": {"HTTP": {"PathPrefix": "/"}}, "Destination": {"PrefixRewrit
 
 @pytest.fixture
 async def mesh(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[SmallMesh]:
-    monkeypatch.setattr(failures, "SUSTAINED_S", 0.2)
-    monkeypatch.setattr(failures, "OUTAGE_S", 0.2)
+    monkeypatch.setattr(evidence, "SUSTAINED_S", 0.2)
+    monkeypatch.setattr(streaks, "OUTAGE_S", 0.2)
     async with small_mesh(tmp_path) as started:
         yield started
 
@@ -115,3 +117,30 @@ async def test_a_stopped_tcp_app_is_reported_without_any_call(mesh: SmallMesh) -
         assert (await why(mesh, f"process {process.pid} is stopped", "cron", "db"))[0] == CAUSES["app"]
         process.send_signal(signal.SIGCONT)
         await why(mesh, "nothing is blocking", "cron", "db")
+
+
+async def test_a_caller_that_uses_https_for_an_http_upstream_is_told_so(mesh: SmallMesh) -> None:
+    (port,) = mesh.proxies["web"][0].ports.upstreams.values()
+
+    async def status_after_a_call() -> dict[str, Any]:
+        with pytest.raises(aiohttp.ClientError):
+            await mesh.node.http.get(f"https://127.0.0.1:{port}/cart")
+        return await mesh.status()
+
+    (problem,) = (await poll(status_after_a_call, lambda status: status["Troubles"]))["Troubles"]
+    assert (problem["Code"], "http:// instead of https://" in problem["Remedy"]) == ("unexpected-tls", True)
+    assert (await why(mesh, "TLS handshake"))[0] == CAUSES["errors"]
+
+
+async def test_a_new_service_is_a_warning_while_it_starts_and_a_problem_once_it_has_been_up(mesh: SmallMesh) -> None:
+    await mesh.start("db", mesh.app.port)
+    await mesh.register("db", mesh.app.port, Check={"CheckID": "up", "TTL": "1h"})
+    assert (await mesh.problem("instances of db are starting"))["Severity"] == "warning"
+    assert (await mesh.lictor("status", "-check"))[0] == 0
+    await mesh.node.put("/v1/agent/check/pass/up")
+    await mesh.node.put("/v1/agent/check/fail/up")
+    await mesh.problem("no instance of db is healthy")
+    async with mesh.node.http.get(f"{mesh.node.url}/v1/mesh/status?format=prometheus") as response:
+        gauges = await response.text()
+    assert 'lictor_finding{code="check-failing",severity="problem",service="db"' in gauges
+    assert "\nlictor_mesh_healthy 0" in gauges

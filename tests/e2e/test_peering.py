@@ -24,7 +24,11 @@ from tests.support.ports import free_ports
 
 pytestmark = pytest.mark.slow
 
-REPAIRS = {Advice("peerings._problems", f"peering {name}") for name in ("generate-token", "establish", "delete")}
+REPAIRS = {
+    Advice("cluster._GENERATE", "peering generate-token"),
+    Advice("cluster._ESTABLISH", "peering establish"),
+    Advice("cluster._DELETE_PEERING", "peering delete"),
+}
 """The advised commands that these tests run."""
 
 

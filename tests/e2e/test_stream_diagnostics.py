@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 from h2.connection import H2Connection
 
-from node.diagnosis import failures
+from node.diagnosis import evidence
+from node.diagnosis.rules import streaks
 from proxy.telemetry import request_history
 from tests.support.small_mesh import SmallMesh, poll, route, small_mesh
 
@@ -23,8 +24,8 @@ REQUESTS = {"http/1.1": GET + b"\r\n", "websocket": GET + b"Connection: upgrade\
 
 @pytest.fixture
 async def mesh(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[SmallMesh]:
-    monkeypatch.setattr(failures, "SUSTAINED_S", 0.2)
-    monkeypatch.setattr(failures, "OUTAGE_S", 0.2)
+    monkeypatch.setattr(evidence, "SUSTAINED_S", 0.2)
+    monkeypatch.setattr(streaks, "OUTAGE_S", 0.2)
     monkeypatch.setattr(request_history, "RUN_S_MIN", 0.2)
     async with small_mesh(tmp_path) as started:
         yield started

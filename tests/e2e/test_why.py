@@ -15,7 +15,7 @@ from cli.client import Api
 from cli.main import main
 from cli.sidecar.run import Runner, SidecarPlan
 from cli.sidecar.upstreams import parse_upstreams
-from node.diagnosis.why import CAUSES
+from node.diagnosis.findings import CAUSES
 from node.protocol.reports import AgentTraffic, SidecarState
 from node.traffic import view
 from node.traffic.merge import traffic_of

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 
+from node.diagnosis.reference import all_codes
 from tests.e2e import (
     test_advice,
     test_advice_cluster,
@@ -15,11 +16,11 @@ from tests.support.advice import ROOT, SOURCES, Advice, advice_in, advice_in_sou
 
 IN_OTHER_FILES = {
     Advice("certificate_status.remedy_for", "acme renew"): "tests/hosts/test_acme.py",
-    Advice("instance_status.exited_app", "cluster start"): "tests/e2e/test_cluster_from_file.py",
-    Advice("probe_reasons.probe_reason", "ca rotate"): "tests/e2e/test_future_root.py",
-    Advice("why_remote.no_exported_target", "services export"): "tests/e2e/test_peer_routing.py",
-    Advice("redirection._reason", "connect redirect-traffic"): "tests/hosts/test_permissive.py",
-    Advice("root_causes._node_problems", "operator autopilot health"): "tests/e2e/test_raft_operators.py",
+    Advice("instances.APP_EXITED", "cluster start"): "tests/e2e/test_cluster_from_file.py",
+    Advice("paths.ROOT_NOT_VALID_YET", "ca rotate"): "tests/e2e/test_future_root.py",
+    Advice("paths.TARGET_NOT_EXPORTED", "services export"): "tests/e2e/test_peer_routing.py",
+    Advice("instances.REDIRECTION_MISSING", "connect redirect-traffic"): "tests/hosts/test_permissive.py",
+    Advice("cluster.SERVER_NOT_VOTING", "operator autopilot health"): "tests/e2e/test_raft_operators.py",
 }
 """Commands that need another kind of cluster, with the file that runs them."""
 
@@ -46,10 +47,9 @@ def test_every_repair_belongs_to_a_remedy_that_exists() -> None:
     assert advice_in_source() >= REPAIRS
 
 
-def test_advice_to_run_why_is_typed() -> None:
-    """``lictor why`` can only omit the advice to run it from a `WhyRemedy`."""
-    functions = {item.function for item in advice_in_source() if item.command == "why"}
-    assert functions == {"remedies.why_remedy", "failures._rejection"}, "use node.diagnosis.remedies.why_remedy"
+def test_only_the_next_step_advises_to_run_why() -> None:
+    """``lictor why`` omits that part of a remedy."""
+    assert not [code.id for code in all_codes() if "lictor why" in " ".join((code.remedy, *code.cases.values()))]
 
 
 def test_a_new_remedy_is_noticed() -> None:
@@ -59,10 +59,11 @@ def test_a_new_remedy_is_noticed() -> None:
 
 def test_advised_commands_quote_their_arguments() -> None:
     paths = [path for pattern in SOURCES for path in ROOT.glob(pattern)]
-    unquoted = [f"{path}:{value.lineno}" for path in paths for value in unquoted_in(ast.parse(path.read_text()))]
-    assert not unquoted, "use shlex.quote: names may contain characters that a shell interprets"
+    unquoted = [f"{path}: {value}" for path in paths for value in unquoted_in(ast.parse(path.read_text()))]
+    assert not unquoted, "use !q or shlex.quote: names may contain characters that a shell interprets"
 
 
 def test_an_unquoted_argument_is_noticed() -> None:
     source = 'f"on {node}: lictor why {shlex.quote(a)} {b}; then check {c}"'
-    assert [ast.unparse(item.value) for item in unquoted_in(ast.parse(source))] == ["b"]
+    assert list(unquoted_in(ast.parse(source))) == ["b"]
+    assert list(unquoted_in(ast.parse('"on {node}: lictor why {a!q} {b}; then check {c}"'))) == ["b"]

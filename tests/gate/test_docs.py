@@ -17,7 +17,7 @@ from proxy.clusters import settings as upstream_settings
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
 DOCS = ROOT / "docs"
-GENERATED = (DOCS / "reference/commands.md", DOCS / "reference/metrics.md")
+GENERATED = (DOCS / "reference/commands.md", DOCS / "reference/metrics.md", DOCS / "reference/findings.md")
 FENCE = re.compile(r"^(```|~~~).*?^\1$", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"!?\[[^\]]*\]\(([^)\s]+)\)")
 CODE_SPAN = re.compile(r"`([^`\n]+)`")

@@ -10,7 +10,6 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import dsa, ec, rsa
 
 from node.ca.key_ring import KeyRing
-from node.diagnosis import credentials
 from node.errors import Refused
 from node.protocol.operator_rpcs import SealKey
 from node.queries.gateways import entries_of
@@ -24,6 +23,7 @@ from raftstate.model.exposed_key import ExposedKey
 from raftstate.model.intention import Intention
 from raftstate.state import commands as c
 from tests.support.cluster import cluster
+from tests.support.diagnosis import diagnose
 from tests.support.key_pairs import Pair
 from tests.support.local_backend import LocalBackend
 from tests.support.rpc import eventually
@@ -105,7 +105,7 @@ class Upgraded:
 
     async def advice(self) -> list[str]:
         exposed = (await self.backend.query("config.exposed_keys")).decode(list[ExposedKey])
-        return [text for text, _ in credentials.exposed_keys(exposed, await entries_of(self.backend))]
+        return [item.text for item in diagnose(exposed_keys=exposed, entries=await entries_of(self.backend)).problems]
 
     def snapshot(self) -> bytes:
         with self.backend.machine.snapshot() as chunks:
@@ -177,6 +177,6 @@ def test_certificates_that_a_gateway_cannot_serve_are_reported() -> None:
 def test_status_names_a_certificate_that_does_not_exist() -> None:
     listener = {"Name": "web", "Port": 443, "TLS": {"Certificates": [{"Kind": INLINE, "Name": "site"}]}}
     entries = {("api-gateway", "edge"): {"Listeners": [listener]}}
-    ((text, _),) = credentials.missing_references(entries)
-    assert text == "api-gateway 'edge' refers to inline-certificate 'site', which does not exist"
-    assert not list(credentials.missing_references({**entries, (INLINE, "site"): {}}))
+    (problem,) = diagnose(entries=entries, exposed_keys=()).problems
+    assert problem.text == "api-gateway 'edge' refers to inline-certificate 'site', which does not exist"
+    assert not diagnose(entries={**entries, (INLINE, "site"): {}}, exposed_keys=()).problems

@@ -13,19 +13,21 @@ from cli.main import TOP_LEVEL_COMMANDS, load
 
 ROOT = Path(__file__).resolve().parents[2]
 SOURCES = (
-    "node/diagnosis/*.py",
-    "node/http/endpoints/why*.py",
+    "node/diagnosis/catalog/*.py",
+    "node/diagnosis/rules/*.py",
+    "node/diagnosis/instances.py",
+    "node/diagnosis/routing.py",
     "raftstate/chain/certificate_status.py",
 )
 _COMMAND = re.compile(r"\blictor ([a-z].*?)(?=[;,`]|: |$)")
-_QUOTED = re.compile(r"shlex\.(quote|join)\(.*\)|flags")
+_QUOTED = re.compile(r"shlex\.(quote|join)\(.*\)")
 
 
 class Advice(NamedTuple):
-    """A command that a function names."""
+    """A command that a function, a code or a shared template names."""
 
     function: str
-    """``module.function``"""
+    """``module.name``"""
     command: str
     """Without its arguments."""
 
@@ -58,6 +60,8 @@ def advice_in(node: ast.AST, module: str, function: str = "") -> Iterator[Advice
             return
         case ast.FunctionDef(name=name) | ast.AsyncFunctionDef(name=name):
             function = name
+        case ast.Assign(targets=[ast.Name(id=name)]) if not function:
+            function = name
         case ast.Constant(value=str(value)):
             text = value
         case ast.Tuple(elts=[ast.Constant(value="lictor"), *_] as items):
@@ -68,20 +72,19 @@ def advice_in(node: ast.AST, module: str, function: str = "") -> Iterator[Advice
         yield from advice_in(child, module, function)
 
 
-def unquoted_in(tree: ast.AST) -> Iterator[ast.FormattedValue]:
-    """Yield the values that f-strings insert into a command without shell quoting.
-
-    A variable named ``flags`` holds arguments that are already quoted.
-    """
+def unquoted_in(tree: ast.AST) -> Iterator[str]:
+    """Yield the values that f-strings and templates insert into a command without shell quoting."""
     for node in ast.walk(tree):
-        if not isinstance(node, ast.JoinedStr):
-            continue
+        if isinstance(node, ast.Constant) and isinstance(node.value, str):
+            yield from (
+                name for command in _COMMAND.findall(node.value) for name in re.findall(r"\{(\w+)\}", command)
+            )
         text = ""
-        for part in node.values:
+        for part in node.values if isinstance(node, ast.JoinedStr) else ():
             if isinstance(part, ast.FormattedValue):
                 text += "x"
                 is_argument = any(match.end() == len(text) for match in _COMMAND.finditer(text))
                 if is_argument and not _QUOTED.fullmatch(ast.unparse(part.value)):
-                    yield part
+                    yield ast.unparse(part.value)
             elif isinstance(part, ast.Constant):
                 text += str(part.value)

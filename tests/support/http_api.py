@@ -90,8 +90,8 @@ class TestCa:
 class SigningBackend(LocalBackend):
     """LocalBackend with a CA, and a switch that makes the cluster unreachable."""
 
-    def __init__(self, ca: TestCa) -> None:
-        super().__init__()
+    def __init__(self, ca: TestCa, node: str = "local") -> None:
+        super().__init__(node)
         self.ca = ca
         self.away: Exception | None = None
         """While set, writes and signings fail with it."""

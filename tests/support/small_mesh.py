@@ -21,7 +21,7 @@ from cli.sidecar.run import Runner
 from cli.sidecar.upstreams import parse_upstreams
 from node.server import mesh_traffic
 from node.traffic import view
-from tests.support.http_api import Node, serving
+from tests.support.http_api import Node, SigningBackend, TestCa, serving
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 from tests.support.reserved_plan import with_reserved_ports
@@ -195,7 +195,10 @@ async def small_mesh(directory: Path) -> AsyncIterator[SmallMesh]:
         patch.setattr(mesh_traffic, "WATCHED_INTERVAL_S", 0.1)
         patch.setattr(mesh_traffic, "CACHE_TTL_S", 0.05)
         patch.setattr("cli.sidecar.status_lines.echo", lambda _: None)  # or it would mix with the output of commands
-        node = await stack.enter_async_context(serving(directory, heartbeat_s=0.1))
+        backend = SigningBackend(TestCa(), "n1")  # it attributes the agent's reports to this node
+        stack.push_async_callback(backend.close)
+        await backend.use_root()
+        node = await stack.enter_async_context(serving(directory, backend=backend, heartbeat_s=0.1))
         patch.setenv("LICTOR_HTTP_ADDR", node.url)
         mesh = SmallMesh(node, stack, patch)
         await mesh.app.start()

@@ -407,7 +407,7 @@ WAYS = [
     Way("wrong-port", wrong_port, "calls to cart are failing; last error: cart-1 did not accept", "registered port"),
     Way("check-fails", rows(Status="critical", Output="503 from the database"),
         "no instance of service-3 is healthy: service-3-1 on host-3 is failing health", "lictor health service-3"),
-    Way("sidecar-ends", sidecar_ends, "nobody can call cart: the sidecar of cart-1 on client-2 is down", "connect"),
+    Way("sidecar-ends", sidecar_ends, "nobody can call cart: cart-1 on client-2 has no running sidecar", "connect"),
     Way("maintenance", in_maintenance, "db-1 on client-2 is in maintenance mode: new disk", "lictor maint -disable"),
     Way("no-intention", intention_deleted, "web to api are denied: no intention", "intentions create web api"),
     Way("denied", writes(TO_API, {"Action": "deny"}, TO_API, again=ALLOW), "web to api are denied: the intention",

@@ -6,12 +6,15 @@ import contextlib
 
 from aiohttp import web
 
+from node.diagnosis.collector import RESTRICTED
+from node.diagnosis.collector.mesh import collect_mesh
+from node.diagnosis.engine import Diagnosis
 from node.diagnosis.gateway_view import GatewayViews
+from node.diagnosis.objects import object_states
 from node.errors import NoLeader, Refused, Unsupported
 from node.http.context import Context
-from node.http.endpoints.mesh_status import RESTRICTED, report_of
+from node.http.endpoints.mesh_status import collector_of
 from node.http.errors import HttpError
-from node.http.evidence import may_diagnose, route_traffic
 from node.http.options import path_part
 from node.http.respond import filtered_by_acls, json_response
 from node.protocol.declarations import call_operator
@@ -70,13 +73,15 @@ async def _gateway_response(ctx: Context, only: str) -> web.StreamResponse:
     gateway_views = [
         views.view(kind, name, await _external_services(ctx, kind, name)) for name, kind in kinds.items()
     ]
-    return json_response(gateway_views[0] if only else gateway_views, headers=filtered_by_acls(not may_diagnose(ctx)))
+    return json_response(
+        gateway_views[0] if only else gateway_views, headers=filtered_by_acls(not collector_of(ctx).sees_everything)
+    )
 
 
 async def _gateway_kinds(ctx: Context, entries: Entries) -> dict[str, str]:
     """Return the kind of each gateway that has an entry or is registered, sorted by name."""
-    proxies = (await ctx.mesh.read())[1]["Sidecars"]
-    registered = {row["Service"]: row["Kind"] for row in proxies if row.get("Kind") in ALL_GATEWAYS}
+    proxies = (await collector_of(ctx).traffic()).proxies
+    registered = {proxy.service: proxy.kind for proxy in proxies if proxy.kind in ALL_GATEWAYS}
     return dict(sorted((registered | {name: kind for kind, name in entries if kind in ALL_GATEWAYS}).items()))
 
 
@@ -90,10 +95,13 @@ async def _external_services(ctx: Context, kind: str, gateway: str) -> list[str]
 async def _views(ctx: Context, entries: Entries, gateway: str) -> GatewayViews:
     """Collect the states and the traffic of one gateway, or of all."""
     services = sorted((await ctx.backend.query("catalog.services", {}, mode="stale")).raw)
-    traffic = await route_traffic(ctx, gateway)
+    collector = collector_of(ctx)
+    traffic = await collector.route_traffic(gateway)
     if ctx.backend.contact().known_leader:
         with contextlib.suppress(NoLeader):
-            objects = (await report_of(ctx, probe=False)).objects
+            objects = list(object_states(Diagnosis((await collect_mesh(collector))[0])).values())
             acme = await certificate_statuses_of(ctx.unfiltered, entries)
-            return GatewayViews(entries, services, objects, "" if may_diagnose(ctx) else RESTRICTED, acme, traffic)
+            return GatewayViews(
+                entries, services, objects, "" if collector.sees_everything else RESTRICTED, acme, traffic
+            )
     return GatewayViews(entries, services, unverified="there is no leader", traffic=traffic)

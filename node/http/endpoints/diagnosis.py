@@ -19,7 +19,9 @@ from node.traffic.history import ServiceHistory
 routes = Routes("diagnosis")
 
 
-def _add(path: str, handler: str, access: Access, response: Any, summary: str, *, group: str = "") -> None:
+def _add(
+    path: str, handler: str, access: Access, response: Any, summary: str, *, group: str = "", text: str = ""
+) -> None:
     """Add a GET route. ``handler`` is ``MODULE.FUNCTION`` in this package; ``group`` defaults to the module."""
     module, name = handler.split(".")
     loaded: Handler | None = None
@@ -30,7 +32,9 @@ def _add(path: str, handler: str, access: Access, response: Any, summary: str, *
             loaded = getattr(await asyncio.to_thread(importlib.import_module, f"{__package__}.{module}"), name)
         return await loaded(ctx, request)
 
-    routes.table.append(Route(("GET",), path, handle, group or module, name, summary, access, response=response))
+    routes.table.append(
+        Route(("GET",), path, handle, group or module, name, summary, access, response=response, text=text)
+    )
 
 
 _add(
@@ -39,6 +43,7 @@ _add(
     FILTER,
     MeshStatus,
     "Counts of servers, agents, services and sidecars, and current problems. Works without a leader",
+    text="text/plain",
 )
 _add(
     "/v1/mesh/why",
@@ -49,7 +54,7 @@ _add(
 )
 _add(
     "/v1/mesh/outside/{service}",
-    "ingress.outside",
+    "why.outside",
     BODY,
     list[IngressRouteStatus],
     "The ingress routes to a service by gateway, listener and route, each with any problem that blocks it",

@@ -32,11 +32,12 @@ def prometheus_name(name: str) -> str:
 
 def prometheus(descriptions: Mapping[str, str], samples: Iterable[Sample]) -> str:
     """Return all metrics as Prometheus text. ``descriptions`` has the description of each gauge."""
-    lines = [*_gauge_lines(descriptions, samples), *_counter_lines(), *_timing_lines()]
+    lines = [*gauge_lines(descriptions, samples), *_counter_lines(), *_timing_lines()]
     return "\n".join(lines) + "\n"
 
 
-def _gauge_lines(descriptions: Mapping[str, str], samples: Iterable[Sample]) -> Iterator[str]:
+def gauge_lines(descriptions: Mapping[str, str], samples: Iterable[Sample]) -> Iterator[str]:
+    """Yield gauges as Prometheus text."""
     by_name: dict[str, list[Sample]] = defaultdict(list)
     for sample in samples:
         by_name[sample.name].append(sample)

@@ -15,15 +15,13 @@ from node.http.responses.catalog import HealthRow
 from node.http.shapes import health_shape
 from node.queries.gateways import certificate_statuses_of, entries_of, gateways_to, wildcard_destinations
 from raftstate.chain.certificate_status import status_field
-from raftstate.chain.gateway_status import KINDS_WITH_STATUS, Entries, services_behind, status
+from raftstate.chain.gateway_status import KINDS_WITH_STATUS, services_behind, status
 from raftstate.chain.ingress import INGRESS
-from raftstate.chain.ingress_paths import IngressPath, gateways, ingress_paths
 from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
 from raftstate.chain.kinds.api_gateway import API_GATEWAY
 from raftstate.chain.kinds.terminating_gateway import TERMINATING_GATEWAY
-from raftstate.model.catalog import SIDECAR_SUFFIX, InstanceHealth
+from raftstate.model.catalog import InstanceHealth
 from raftstate.model.external import GatewayLink
-from raftstate.model.plan import Plan
 
 routes = Routes("gateways", read=FILTER)
 
@@ -92,28 +90,6 @@ async def _problems(ctx: Context) -> dict[str, list[str]]:
         if row["Trouble"]:
             problems.setdefault(row["Service"], []).append(f"{row['Instance']} on {row['Node']}: {row['Trouble']}")
     return problems
-
-
-async def _wildcard_candidates(ctx: Context, entries: Entries) -> list[str]:
-    """Return the services that the ``*`` of an ingress listener can match: those that have a sidecar."""
-    names = set((await ctx.unfiltered.query("catalog.services", {}, mode="stale")).value)
-    candidates = {name for name in names if name + SIDECAR_SUFFIX in names}
-    for gateway in gateways(entries):  # a sidecar may be registered under any name
-        candidates.update(await wildcard_destinations(ctx.unfiltered, ctx.datacenter, gateway, entries))
-    return sorted(candidates & names)
-
-
-async def ingress_routes_to(ctx: Context, service: str, entries: Entries) -> list[IngressPath]:
-    """Return the ingress routes to a service, including indirect ones through a router, splitter or resolver."""
-    names = await _wildcard_candidates(ctx, entries)
-    backends = {item for gateway in gateways(entries) for item, _, _ in services_behind(gateway, entries, names)}
-    route_backends = {service}
-    for name in backends - route_backends:
-        params = {"service": name, "datacenter": ctx.datacenter}
-        plan = (await ctx.unfiltered.query("discovery.chain", params)).decode(Plan)
-        if any(target.service == service for target in plan.targets.values()):
-            route_backends.add(name)
-    return list(ingress_paths(entries, lambda: names, route_backends))
 
 
 @routes.add(

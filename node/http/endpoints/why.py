@@ -1,31 +1,33 @@
-"""``GET /v1/mesh/why``: the first problem that blocks calls between two services (Lictor extension)."""
+"""``GET /v1/mesh/why`` and ``/v1/mesh/outside``: what blocks calls or ingress routes (Lictor extensions)."""
 
 from __future__ import annotations
 
 import asyncio
 
 from aiohttp import web
+from msgspec.structs import replace
 
 from node.access.permissions import Permission, intention_permission
-from node.diagnosis.call_facts import Facts
-from node.diagnosis.instance_status import Reason
-from node.diagnosis.remedies import without_why
-from node.diagnosis.request import parse_url
-from node.diagnosis.why import CAUSES, instance_problems
+from node.diagnosis.collector import RESTRICTED
+from node.diagnosis.collector.path import End
+from node.diagnosis.findings import CAUSES, Reason
+from node.diagnosis.ingress import parse_url
+from node.diagnosis.inquiry import IngressInquiry, explain_calls
+from node.diagnosis.why import instance_problems
 from node.errors import Refused
 from node.http.context import Context
 from node.http.endpoints.intentions import resolve_reference
-from node.http.endpoints.mesh_status import RESTRICTED, report_of
-from node.http.endpoints.why_calls import diagnose_calls
-from node.http.endpoints.why_names import called_service
-from node.http.endpoints.why_remote import locate
-from node.http.endpoints.why_url import explain_url
+from node.http.endpoints.mesh_status import collector_of
 from node.http.errors import BadRequest
-from node.http.evidence import may_diagnose
 from node.http.permit import require_permissions
-from node.http.respond import json_response
-from node.http.responses.mesh import InstanceProbe, Why
+from node.http.respond import filtered_by_acls, json_response
+from node.http.responses.mesh import IngressRouteStatus, InstanceProbe, Why
+from node.queries.gateways import entries_of, ingress_routes_to
+from node.traffic.egress import ExternalServices
 from raftstate.acl import READ
+from raftstate.acl.rules import INTENTION
+from raftstate.model.clusters import split_qualified_name
+from raftstate.model.dns_name import CONNECT, SERVICE, VIRTUAL, parse_name, split_domain
 from raftstate.model.wire import from_fields_of
 
 PARAMETERS = frozenset({"source", "destination", "method", "path", "url", "dc", "datacenter", "token"})
@@ -45,47 +47,87 @@ async def why(ctx: Context, request: web.Request) -> web.StreamResponse:
     path, method = query.get("path", ""), query.get("method", "").upper()
     if path and not path.startswith("/"):
         raise BadRequest("path must begin with /")
-    called = await called_service(ctx, query["destination"])
-    source, destination = await asyncio.gather(
-        resolve_reference(ctx, query["source"]), resolve_reference(ctx, called)
-    )
-    (caller, _), (callee, _) = await locate(ctx, source[0]), await locate(ctx, destination[0])
-    permissions = (Permission("service", READ, caller), Permission("service", READ, callee))
-    require_permissions(request, *permissions, intention_permission(callee, READ))
+    called = await _called_service(ctx, query["destination"])
+    source, destination = await asyncio.gather(_end(ctx, query["source"]), _end(ctx, called))
+    permissions = (Permission("service", READ, source.service), Permission("service", READ, destination.service))
+    require_permissions(request, *permissions, intention_permission(destination.service, READ))
+    if source.cluster and destination.cluster:
+        raise BadRequest("the source or the destination must be in this cluster")
     request_line = (method or "GET", path or "/") if path or method else None
-    facts, reason = await diagnose_calls(ctx, source, destination, request_line)
+    answer = await explain_calls(collector_of(ctx), source, destination, request_line)
+    found = answer.path
     probes = tuple(
         from_fields_of(InstanceProbe, callee.probe, instance=callee.id, node=callee.node)
-        for callee in facts.callees
+        for callee in found.callees
         if callee.probe is not None
     )
-    visible = (*(() if facts.hidden_callers else facts.callers), *(() if facts.hidden_callees else facts.callees))
-    problems = instance_problems(visible, reason.cause)
-    return _respond(reason, tried=probes, troubles=problems)
+    visible = (*(() if found.caller_gap else found.callers), *(() if found.callee_gap else found.callees))
+    return _respond(answer.reason, tried=probes, troubles=instance_problems(visible, answer.reason.cause))
+
+
+async def _end(ctx: Context, reference: str) -> End:
+    """Resolve an instance, ``api``, ``api@dc2`` or ``api@eu.peer``. A local service takes precedence."""
+    name, instance = await resolve_reference(ctx, reference)
+    service, cluster = split_qualified_name(name)
+    if not cluster or (await ctx.backend.query("intentions.resolve", {"reference": name})).value.get("Exists"):
+        return End(name, instance)
+    return End(service, instance, "" if cluster == ctx.datacenter.lower() else cluster)
+
+
+async def _called_service(ctx: Context, name: str) -> str:
+    """Return the service behind ``api.service.consul`` or ``HOST[:PORT]``; otherwise the name itself."""
+    if "." not in name or "@" in name or name in (await ctx.backend.query("catalog.services")).value:
+        return name
+    host, _, port = name.lower().partition(":")
+    host = host.rstrip(".")
+    labels, domain = split_domain(host, ctx.agent.options.dns_domains)
+    if domain and (parsed := parse_name(labels, ctx.datacenter)) and parsed.lookup in (SERVICE, CONNECT, VIRTUAL):
+        return parsed.key
+    external = ExternalServices(await entries_of(ctx.backend))
+    ports = [int(port)] if port.isdecimal() and len(port) <= 5 else [] if port else external.ports
+    return next(filter(None, (external.service_of({"Host": host, "Port": item}) for item in ports)), name)
 
 
 async def _explain_url(ctx: Context, text: str, method: str) -> web.StreamResponse:
-    """Explain one request to a gateway."""
-    if not may_diagnose(ctx):
+    collector = collector_of(ctx)
+    if not collector.sees_everything:
         raise Refused(f"Permission denied: {RESTRICTED}", http_status=403)
     try:
         url = parse_url(text)
     except ValueError as error:
         raise BadRequest(f"url is invalid: {error}") from None
-
-    await ctx.mesh.refresh()
-    report = await report_of(ctx)
-
-    async def explain_calls(gateway: str, service: str, request: tuple[str, str], sent: str) -> tuple[Facts, Reason]:
-        return await diagnose_calls(
-            ctx, (gateway, ""), (service, ""), request, include_jwt=False, sent_target=sent, problems=report.problems
-        )
-
-    steps, reason = await explain_url(ctx, url, method, report, explain_calls)
+    steps, reason = await (await IngressInquiry.start(collector)).explain_url(url, method)
     return _respond(reason, tried=(), troubles=[], steps=tuple(steps))
 
 
 def _respond(reason: Reason, **details: object) -> web.StreamResponse:
-    """Return the response. A problem that ``lictor status`` found may advise ``lictor why``, which has just run."""
-    remedy = without_why(reason.remedy)
-    return json_response(from_fields_of(Why, reason, status=CAUSES[reason.cause], remedy=remedy, **details))
+    return json_response(from_fields_of(Why, reason, status=CAUSES[reason.cause], **details))
+
+
+async def outside(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """The ingress routes to a service by gateway, listener and route, each with any problem that blocks it."""
+    service = request.match_info["service"]
+    require_permissions(request, Permission("service", READ, service), intention_permission(service, READ))
+    entries = await entries_of(ctx.unfiltered)
+    all_routes = await ingress_routes_to(ctx.unfiltered, ctx.datacenter, service, entries)
+    routes = [
+        route
+        if all(ctx.may_read(kind, route.auth_service) for kind in ("service", INTENTION))
+        else replace(route, auth_service="")
+        for route in all_routes
+        if ctx.may_read("service", route.gateway)
+    ]
+    results = await (await IngressInquiry.start(collector_of(ctx))).explain_routes(routes, entries) if routes else []
+    rows = [
+        from_fields_of(
+            IngressRouteStatus,
+            route,
+            status=CAUSES[reason.cause],
+            gates=gates,
+            cause=reason.cause,
+            text=reason.text,
+            remedy=reason.remedy,
+        )
+        for route, (reason, gates) in zip(routes, results, strict=True)
+    ]
+    return json_response(rows, headers=filtered_by_acls(len(routes) < len(all_routes)))

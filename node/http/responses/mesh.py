@@ -4,12 +4,8 @@ from __future__ import annotations
 
 from typing import NotRequired, TypedDict
 
-from node.diagnosis.datacenters import DatacenterRow
-from node.diagnosis.instance_status import Reason
-from node.diagnosis.objects import ObjectState
-from node.diagnosis.peerings import PeeringSummary
-from node.diagnosis.problems import Problem
-from node.diagnosis.request import Step
+from node.diagnosis.clusters import DatacenterRow, PeeringSummary
+from node.diagnosis.findings import ObjectState, Problem, Reason, Step
 from raftstate.chain.ingress_paths import IngressPath
 from raftstate.model.observations import Dependencies, FailureStreak, ProxyObservations
 from raftstate.model.permissive import PlaintextReport
@@ -81,6 +77,8 @@ class SidecarState(TypedDict):
     """False for Envoy. Traffic to its service then includes only HTTP requests sent by Lictor's proxies."""
     ReportPending: NotRequired[bool]
     """Whether it has just connected to its agent, and has not sent its first report yet."""
+    Starting: NotRequired[bool]
+    """Whether it or its application was registered less than a minute ago, and has not become healthy yet."""
     CertificateExpires: str
     Trouble: str
     Intentions: str

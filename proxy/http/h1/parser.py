@@ -23,7 +23,7 @@ from proxy.http.h1.head_rewriter import (
 from proxy.http.h1.scanner import HeadScanner
 from proxy.http.options import HEAD_BYTES_MAX, HttpOptions
 from proxy.message.headers import Field
-from proxy.message.local_reply import BAD_REQUEST, HEADER_LIMIT, OUT_OF_MEMORY
+from proxy.message.local_reply import BAD_REQUEST, HEADER_LIMIT, OUT_OF_MEMORY, UNEXPECTED_TLS
 from proxy.mux.flow import MemoryBudget
 from proxy.net.channel import Data
 
@@ -31,6 +31,8 @@ SLICE_BYTES: Final = 16 * 1024
 """Bytes parsed at a time; limits what pipelined requests and an incomplete head can hold."""
 FIELD_BYTES: Final = 128
 """Memory overhead of a header, in addition to its bytes."""
+_TLS_HANDSHAKE: Final = b"\x16\x03"
+"""The first bytes of a TLS handshake record (RFC 8446, 5.1)."""
 _SPLITS_MAX: Final = 64
 """How many possible ends of a chunked body are tried in one read."""
 _CHUNKED_HEAD: Final = b"PUT / HTTP/1.1\r\ntransfer-encoding: chunked\r\n\r\n"
@@ -200,7 +202,11 @@ class RequestParser:
             self._upgrade(parser, data[upgrade.args[0] :])
         except HttpParserError as error:
             text = self._head_text if in_head and self._message is None and not self._rewritten else None
-            if self._error is None and text is not None and may_be_rewritten(str(error), is_request=True):
+            if text == b"" and bytes(data[:2]) == _TLS_HANDSHAKE:
+                self._reject(
+                    BadRequest(400, "this port expects plain HTTP, but received a TLS handshake", UNEXPECTED_TLS)
+                )
+            elif self._error is None and text is not None and may_be_rewritten(str(error), is_request=True):
                 completed = self._complete_before + len(self.messages) - before
                 text += bytes(data)
                 self._head_text = b""

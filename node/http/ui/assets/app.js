@@ -203,7 +203,7 @@ onStatus(({ Troubles, Unverified, UnverifiedCalls }) => {
   const lost = Troubles.find(({ Cause }) => Cause === "quorum");
   remedy = lost?.Remedy ?? "";
   setQuorumLost(lost?.Text ?? "");
-  const problemCount = Troubles.filter(({ Level }) => Level < 2).length;
+  const problemCount = Troubles.filter(({ Level }) => Level < 3).length;
   const verdict = Unverified || UnverifiedCalls?.length ? "No problem found" : "All is well";
   const text = problemCount ? plural(problemCount, "problem") : Troubles.length ? plural(Troubles.length, "warning") : access.cut ? "" : verdict;
   const more = problemCount && Troubles.length > problemCount ? `, ${plural(Troubles.length - problemCount, "warning")}` : "";

@@ -31,7 +31,7 @@ NOT_NEEDED = {
     "cli.client": "commands and Consul's watches only",
     "importlib.metadata": "0.7 MiB with zipfile",
     "frozenlist._frozenlist": "1 MiB with libstdc++",
-    "node.diagnosis.report": "over 1 MiB with its rules; comes with the first diagnosis",
+    "node.diagnosis.engine": "over 1 MiB with its rules; comes with the first diagnosis",
     "node.auto_join.sources": "comes with retry_join",
     "node.consul_fallback.client": "comes with consul_fallback",
     "node.dns.datacenters": "comes with the first name in another cluster",

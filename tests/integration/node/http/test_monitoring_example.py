@@ -13,6 +13,7 @@ import pytest
 import node.http.endpoints.table
 import node.server.node
 import node.startup.host_services
+from node.diagnosis.reference import alert_rules
 from node.http.endpoints.exposition import Sample, prometheus, prometheus_name
 from node.http.endpoints.metrics import HELP_TEXTS
 from proxy.telemetry.metric_names import HELP
@@ -42,6 +43,10 @@ CONSUL = {
     "consul_txn_apply",
 }  # fmt: skip
 """What the dashboard in Consul's repository asks for (grafana/consul-server-monitoring.json)."""
+
+
+def test_the_alerts_for_findings_are_those_of_the_catalog() -> None:
+    assert (EXAMPLE / "findings.yml").read_text() == alert_rules(), "run python -m cli.reference"
 
 
 def test_consuls_dashboard_has_its_metrics_from_the_start() -> None:

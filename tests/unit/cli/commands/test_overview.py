@@ -7,7 +7,7 @@ import json
 import pytest
 
 from cli.commands.overview import PROBLEMS_MAX, problem_lines
-from node.diagnosis.problems import DEGRADED, REFUSED, STOPPED, Problem, worst_first
+from node.diagnosis.findings import DEGRADED, REFUSED, STOPPED, Problem, worst_first
 from raftstate.model.wire import to_json
 
 

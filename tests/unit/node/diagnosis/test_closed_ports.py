@@ -5,10 +5,9 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from node.diagnosis.evidence import Evidence
-from node.diagnosis.problems import Mesh, Problem
-from node.diagnosis.report import diagnose
+from node.diagnosis.findings import Problem
 from raftstate.model.observations import ClosedPort, ProxyObservations
+from tests.support.diagnosis import diagnose
 from tests.ui import meshes
 
 MOVED = ClosedPort("web", 8443, 8444, had_traffic=True)
@@ -22,7 +21,7 @@ def problems(*by_instance: ClosedPort) -> list[Problem]:
         for number, closed in enumerate(by_instance)
     ]
     entries = {("api-gateway", "edge"): {"Listeners": [{"Name": "web", "Port": 8444, "Protocol": "http"}]}}
-    report = diagnose(Evidence(Mesh({"Pairs": [], "Sidecars": sidecars, "Silent": []}, entries=entries)))
+    report = diagnose({"Sidecars": sidecars}, entries=entries, is_complete=True)
     return [problem for problem in report.problems if problem.cause == "port"]
 
 

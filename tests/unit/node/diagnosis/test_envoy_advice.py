@@ -5,34 +5,39 @@ from __future__ import annotations
 import time
 from typing import Any
 
+import msgspec
 import pytest
 
-from node.diagnosis.call_facts import Facts, RecentCalls
-from node.diagnosis.failures import failures
-from node.diagnosis.instance_status import blockers, instance_status
-from node.diagnosis.problems import Problem
-from node.diagnosis.why import explain
+from node.diagnosis.findings import Finding
+from node.diagnosis.instances import instance_status
+from node.diagnosis.path import Path
+from node.diagnosis.rules.instances import cannot_call
+from node.diagnosis.rules.streaks import sustained_failures
 from node.traffic.merge import time_text
 from proxy.message import local_reply
-from raftstate.model.observations import APP_REGRESSION, OUTBOUND, FailureStreak
+from raftstate.model.observations import APP_REGRESSION, OUTBOUND, FailureStreak, ProxyObservations
+from tests.support.diagnosis import diagnose
 from tests.ui import meshes
 from tests.unit.node.diagnosis.test_problems import app, found, sidecar
-from tests.unit.node.diagnosis.test_why import API, WEB
+from tests.unit.node.diagnosis.test_why import API, WEB, explain
 
 
 def test_a_disconnected_envoy_is_to_be_killed_before_another_one_starts() -> None:
-    (reason,) = blockers(instance_status(app("api"), [sidecar("api", output="it has disconnected")]), "api")
+    reason = cannot_call(instance_status(app("api"), [sidecar("api", output="it has disconnected")]), "api")
+    assert reason is not None
     assert reason.remedy.index("kill it") < reason.remedy.index("lictor connect envoy")
 
 
-def rejection(status: int, pair: dict[str, Any], envoy_services: set[str]) -> Problem:
+def rejection(status: int, pair: dict[str, Any], envoy_services: set[str]) -> Finding:
     now = time.time()
     streak = FailureStreak(
         reason=APP_REGRESSION, origin=local_reply.APP, direction=OUTBOUND, listener="api", source="web",
         destination="api", status=status, count=11, attempts=11, since=now - 4, last=now, sample="GET /items/1",
     )  # fmt: skip
-    (failure,) = failures([streak], [pair], {}, now, envoy_services)
-    return failure.problem
+    web = meshes.sidecar("web") | {"Observations": msgspec.to_builtins(ProxyObservations((streak,)))}
+    envoys = [meshes.sidecar(name) | {"ReportsCalls": False} for name in envoy_services]
+    (finding,) = sustained_failures(diagnose(meshes.traffic([pair], [web, *envoys])).evidence)
+    return finding
 
 
 def denied(age_s: float = 0.0) -> dict[str, Any]:
@@ -54,8 +59,9 @@ def test_other_rejections_may_come_from_envoy_or_the_application(status: int, ag
 
 @pytest.mark.parametrize("uses_envoy", [False, True])
 def test_why_advises_tap_only_without_envoy(uses_envoy: bool) -> None:
-    recent = RecentCalls("api", 10.0, 5.0, last_error="503 server-error", uses_envoy=uses_envoy)
-    remedy = explain(Facts("web", "api", callers=(WEB,), callees=(API,), recent=(recent,))).remedy
+    api = meshes.sidecar("api") | {"ReportsCalls": not uses_envoy}
+    traffic = meshes.traffic([meshes.pair("web", "api", 10.0, errors=5.0)], [api])
+    remedy = explain(Path("web", "api", callers=(WEB,), callees=(API,)), traffic=traffic).remedy
     assert ("lictor tap" in remedy, "is running" in remedy) == (not uses_envoy, uses_envoy)
 
 

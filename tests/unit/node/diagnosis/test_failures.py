@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from node.diagnosis.failures import concerns
+from node.diagnosis.rules.streaks import concerns
 from proxy.message.head import RequestHead
 from proxy.message.headers import Headers
 from proxy.message.local_reply import APP, DENIED

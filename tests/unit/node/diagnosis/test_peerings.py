@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
-from node.diagnosis.peerings import Peerings
-from node.diagnosis.problems import STOPPED, Problem
+from node.diagnosis.clusters import Peerings
+from node.diagnosis.findings import STOPPED
 from raftstate.model.peering import TERMINATED, Peering
+from tests.support.diagnosis import diagnose
+from tests.ui import meshes
 
 
 def test_a_terminated_peering_replaces_the_problems_of_its_services() -> None:
-    other = Problem("not-registered", STOPPED, "not linked", service="api@us.peer")
-    symptoms = [
-        Problem("not-registered", STOPPED, "not linked", service=f"{name}@eu.peer", callers=("web",))
-        for name in ("api", "db")
-    ]
+    upstreams = [{"Name": name, "Service": name} for name in ("api@eu.peer", "db@eu.peer", "api@us.peer")]
+    web = meshes.sidecar("web") | {"Dependencies": {"Upstreams": upstreams}}
+    failing = meshes.refused("web", "api@eu.peer", 1.0) | {"RefusedBy": {"Reason": "unavailable"}}
     peerings = Peerings([Peering(id="1", name="eu", state=TERMINATED)])
-    kept, cause = peerings.merged_with([*symptoms, other])
-    assert (kept, cause.cause, cause.level, cause.callers) == (other, "peering-terminated", STOPPED, ("web",))
+    cause, kept = diagnose(meshes.traffic([failing], [web]), peerings=peerings, is_complete=True).problems
+    assert (cause.cause, cause.level, cause.callers) == ("peering-terminated", STOPPED, ("web",))
     assert "api@eu.peer and db@eu.peer" in cause.text
+    assert (kept.cause, kept.service) == ("not-registered", "api@us.peer")

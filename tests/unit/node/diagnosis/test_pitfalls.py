@@ -7,12 +7,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from node.diagnosis.access import Access
-from node.diagnosis.evidence import Evidence
-from node.diagnosis.pitfalls import untrusted_forwarders
-from node.diagnosis.problems import INFO, Mesh
+from node.diagnosis.findings import WARNING
+from node.diagnosis.rules.configuration import untrusted_forwarders
 from raftstate.model.intention import Intention
 from raftstate.model.observations import Dependencies, UpstreamState
+from tests.support.diagnosis import diagnose
 from tests.ui import meshes
 from tests.unit.node.diagnosis.test_report import report
 
@@ -35,7 +34,7 @@ def warnings(entries: Any, *intentions: Intention) -> list[Any]:
 @pytest.mark.parametrize("kind", CHAINS)
 def test_a_service_that_a_gateway_reaches_but_may_not_call_is_a_warning(kind: str) -> None:
     (one,) = warnings({(kind, "shop"): CHAINS[kind]}, Intention("*", "*", action="deny"))
-    assert (one.level, one.object, one.service) == (INFO, "http-route/r", "admin")
+    assert (one.level, one.object, one.service) == (WARNING, "http-route/r", "admin")
     assert f"routes to shop, whose {kind} selects admin: calls from edge to admin are denied" in one.text
     assert one.remedy.endswith("lictor intentions create edge admin")
 
@@ -95,6 +94,6 @@ def test_a_caller_that_counts_as_one_client(per: str, trusted: list, upstream: s
         meshes.sidecar("edge") | {"Kind": "api-gateway"},
         meshes.sidecar("shop"),
     ]
-    evidence = Evidence(Mesh(meshes.traffic([], proxies), entries=entries), default_allow=True)
-    found = [one.text for one in untrusted_forwarders(evidence, Access(evidence))]
+    evidence = diagnose(meshes.traffic([], proxies), entries=entries, default_allow=True).evidence
+    found = [one.text for one in untrusted_forwarders(evidence)]
     assert ["requests from front as one client" in text for text in found] == [True] * is_named

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import time
 from collections.abc import Iterable
 from typing import Any
@@ -10,9 +9,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from node.diagnosis.problems import DEGRADED, INFO, REFUSED, STOPPED, Mesh, Problem
-from node.diagnosis.remedies import PATH_REMEDY, join_remedies, limit_remedy, without_why
-from node.diagnosis.root_causes import find_problems
+from node.diagnosis.evidence import Decision, Servers
+from node.diagnosis.findings import DEGRADED, REFUSED, STOPPED, WARNING, Problem
 from raftstate.model.catalog import (
     CRITICAL,
     KIND_CONNECT_PROXY,
@@ -26,7 +24,7 @@ from raftstate.model.catalog import (
 )
 from raftstate.model.clusters import cluster_of, qualified_name
 from raftstate.model.request_tests import MirrorCounts
-from raftstate.model.wire import to_json
+from tests.support.diagnosis import diagnose
 from tests.ui import meshes
 
 
@@ -59,8 +57,7 @@ def found(
     pairs: Iterable[dict[str, Any]] = (), instances: Iterable[InstanceHealth] = (), **more: Any
 ) -> list[Problem]:
     """Return what is wrong in a mesh."""
-    more = {"now": time.time(), "traffic": meshes.traffic(list(pairs))} | more
-    return find_problems(Mesh(instances=tuple(instances), **more))
+    return diagnose(more.pop("traffic", None) or meshes.traffic(list(pairs)), instances, **more).problems
 
 
 def test_a_healthy_mesh_has_no_problems() -> None:
@@ -104,7 +101,7 @@ def test_limits_that_an_older_agent_cannot_enforce_are_reported() -> None:
     entries = {("service-defaults", "api"): {"RateLimits": {"InstanceLevel": {"RequestsPerSecond": 5}}}}
     traffic = {"Pairs": [], "Sidecars": rows, "Silent": []}
     (one,) = found(traffic=traffic, entries=entries)
-    assert (one.cause, one.level, one.service, one.node) == ("older", INFO, "api", "n1")
+    assert (one.cause, one.level, one.service, one.node) == ("older", WARNING, "api", "n1")
     assert one.text.startswith("RateLimits of service-defaults 'api': not applied by ")
     assert found(traffic=traffic, entries={("service-defaults", "api"): {"Protocol": "http"}}) == []
 
@@ -113,7 +110,7 @@ def test_a_limit_that_rejects_requests_is_reported_with_its_location() -> None:
     text = "web makes too many requests to api: the limit is 10 requests a second in all, by request-limits 'api'."
     why = {"Reason": "limited", "IntentionID": "", "Text": text}
     (one,) = found([meshes.refused("web", "api", 5.0) | {"RefusedBy": why}])
-    assert (one.cause, one.level, one.service, one.text) == ("limited", INFO, "api", text[:-1])
+    assert (one.cause, one.level, one.service, one.text) == ("limited", WARNING, "api", text[:-1])
     assert one.remedy == "if the limit is too low, raise it: lictor config read -kind request-limits -name api"
     cause = {"Detail": "", "Entry": ["service-defaults", "it's, by me"]}
     (one,) = found([meshes.refused("web", "api", 5.0) | {"RefusedBy": why, "RefusalCause": cause}])
@@ -204,10 +201,10 @@ def test_services_in_a_failure_cycle_are_reported() -> None:
 def test_a_sidecar_that_is_down_is_distinguished_from_a_dead_app() -> None:
     (one,) = found((), [app("db"), sidecar("db", output="the sidecar has disconnected")])
     assert (one.cause, one.level) == ("sidecar", STOPPED)
-    assert one.text.startswith("nobody can call db: the sidecar of db-1 on n1 is down")
+    assert one.text.startswith("nobody can call db: db-1 on n1 has no running sidecar")
     assert "lictor connect" in one.remedy
     (one,) = found((), [app("web", port=0), sidecar("web", output="the sidecar has disconnected")])
-    assert one.text.startswith("web cannot reach its upstreams: the sidecar of web-1 on n1 is down")
+    assert one.text.startswith("web cannot reach its upstreams: web-1 on n1 has no running sidecar")
 
 
 def test_maintenance_is_distinguished_from_failure() -> None:
@@ -220,7 +217,7 @@ def test_maintenance_is_distinguished_from_failure() -> None:
 
 def test_an_external_service_needs_no_sidecar() -> None:
     (one,) = found((), [app("ntp"), app("ntp", "n2", output="timeout")])
-    assert (one.cause, one.level) == ("unhealthy", DEGRADED)
+    assert (one.cause, one.level) == ("unhealthy", WARNING)
     assert one.text.startswith(
         "1 of 2 instances of ntp are unavailable: ntp-1 on n2 is failing health check 'http': timeout"
     )
@@ -237,12 +234,13 @@ def test_an_unresponsive_agent_is_one_problem_for_all_its_services() -> None:
 def test_loss_of_quorum_comes_first_and_its_servers_are_not_reported_separately() -> None:
     down = [Check(f"s{n}", SERF_HEALTH, status=CRITICAL) for n in (2, 3)]
     lost = "2 of 3 servers are down: s2, s3"
-    servers = frozenset(("s1", "s2", "s3"))
+    names = frozenset(("s1", "s2", "s3"))
+    servers = Servers(names)
     traffic = meshes.traffic([meshes.refused("web", "api", 99.0)]) | {"Silent": ["s2", "s3"]}
-    first, second = found(lost_quorum=lost, servers=servers, checks=down, traffic=traffic)
+    first, second = found(servers=Servers(names, lost), checks=down, traffic=traffic)
     assert (first.cause, second.cause) == ("quorum", "denied")
     assert first.text.startswith(lost)
-    assert [one.node for one in found(servers=servers, silent_servers=frozenset({"s3"}))] == ["s3"]
+    assert [one.node for one in found(servers=Servers(names, silent_s={"s3": 9.0}))] == ["s3"]
     (one,) = found(servers=servers, checks=down[:1])
     assert (one.cause, one.level) == ("server", DEGRADED)
     assert one.text == "server s2 is down; the cluster is still available, and needs 2 of 3 servers for quorum"
@@ -254,7 +252,7 @@ def test_loss_of_quorum_comes_first_and_its_servers_are_not_reported_separately(
 def test_a_rejection_clears_with_its_cause() -> None:
     old = meshes.refused("web", "api", 0.0)
     assert [one.cause for one in found([old])] == ["denied"]
-    assert found([old], allowed=frozenset({("web", "api")})) == []
+    assert found([old], decisions={("web", "api"): Decision.ALLOWED}) == []
     assert found([old], now=time.time() + 3600) == []
     assert found([unavailable("web", "db", 0.0)]) == [], "nobody calls now, and it has an instance again"
 
@@ -271,7 +269,7 @@ def test_an_ejected_instance_is_reported_unless_its_service_is_failing() -> None
     out = [{"Service": "api", "Instance": "api-2", "Reason": "answered 500 too often in a row", "Until": until}]
     sidecars = [meshes.sidecar(name) | {"LeftOut": out} for name in ("cart", "web")]
     (one,) = found(traffic=meshes.traffic([meshes.pair("web", "api", 9.0, 5.0)], sidecars))
-    assert (one.cause, one.level, one.service) == ("left-out", DEGRADED, "api")
+    assert (one.cause, one.level, one.service) == ("left-out", WARNING, "api")
     assert one.text.startswith("api-2 answered 500 too often in a row: it is temporarily ejected by cart and web")
     (one,) = found(traffic=meshes.traffic([meshes.pair("web", "api", 9.0, 5.0, errors=9.0)], sidecars))
     assert one.cause == "errors"
@@ -314,8 +312,8 @@ def test_calls_that_failed_before_a_failover_are_not_failing(
     resolver = {"Name": "api", "Failover": {"*": {"Targets": [{"Peer": "eu"}]}} if has_failover else None}
     times = {"LastCall": meshes.time_text(12.0), "LastRefusal": meshes.time_text(age_s)}
     (one,) = found([unavailable("web", "api", 2.0) | times], entries={("service-resolver", "api"): resolver})
-    assert ("Calls from web are failing" in one.text) == is_failing
-    assert (one.level, "failover" in one.text) == ((STOPPED, False) if is_failing else (DEGRADED, True))
+    assert one.callers == (("web",) if is_failing else ())
+    assert (one.level, "failover" in one.text) == ((STOPPED, False) if is_failing else (WARNING, True))
 
 
 @pytest.mark.parametrize(
@@ -331,31 +329,16 @@ def test_a_failover_target_that_serves_calls_is_named(target: dict[str, str], na
     }
     served = meshes.pair("web", name, 5.0, 3.0) | {"LastCall": meshes.time_text(0.0)}
     (one,) = found([failed, served], entries=entries)
-    assert (one.level, one.text.rpartition(". ")[2]) == (DEGRADED, f"New calls fail over to {name}")
+    assert (one.level, one.text.rpartition(". ")[2]) == (WARNING, f"New calls fail over to {name}")
     for change in ({"LastCall": meshes.time_text(6.0)}, {"Source": "cron"}, {"Destination": "db"}):
         assert [item.level for item in found([failed, served | change], entries=entries)] == [STOPPED]
-
-
-def test_why_does_not_advise_itself() -> None:
-    (one,) = found([unavailable("web", "api", 1.0)])
-    assert (one.remedy, "firewall" in without_why(one.remedy)) == ("lictor why web api", True)
-    assert json.loads(to_json(one))["Remedy"] == "lictor why web api"
-    joined = join_remedies("check the route", join_remedies("check its log", one.remedy, "to test it: "), "if so: ")
-    assert joined == "check the route; if so: check its log; to test it: lictor why web api"
-    assert without_why(joined) == "check the route; if so: check its log"
-
-
-def test_a_name_does_not_change_which_advice_why_omits() -> None:
-    assert without_why(limit_remedy(("http-route", "lictor why not"))).endswith("-name 'lictor why not'")
-    (one,) = found([unavailable("web", "a; b", 1.0)])
-    assert without_why(one.remedy) == PATH_REMEDY
 
 
 def test_warnings_come_last() -> None:
     clock = Check("n1", f"{NODE_WARNING}clock", status="warning", output="the clock of n1 is 9 s behind")
     traffic = meshes.traffic([meshes.audited("web", "api", 2.0)], [meshes.sidecar("api", trouble="no certificate")])
     rows = found(checks=[clock], traffic=traffic | {"Silent": ["n7"]})
-    assert {one.level for one in rows} == {INFO}
+    assert {one.level for one in rows} == {WARNING}
     assert sorted(one.cause for one in rows) == ["audited", "sidecar", "silent", "warning"]
 
 
@@ -369,7 +352,7 @@ def test_unreachable_external_services_and_expiring_certificates_are_reported() 
     assert (refused.level, refused.service) == (DEGRADED, "bank")
     assert "): bank.example:443: Connection refused" in refused.text
     (ending,) = outside(CertificateExpires="2001-01-01T00:00:00Z")
-    assert (ending.level, "its certificate expires on 2001-01-01" in ending.text) == (INFO, True)
+    assert (ending.level, "its certificate expires on 2001-01-01" in ending.text) == (WARNING, True)
 
 
 def test_injected_faults_and_mirrors_are_reported_with_comparisons_and_drop_reasons() -> None:
@@ -391,7 +374,7 @@ def test_injected_faults_and_mirrors_are_reported_with_comparisons_and_drop_reas
             mirror_s=0.08,
         )
     )
-    assert (one.cause, one.level, one.service) == ("tested", INFO, "api")
+    assert (one.cause, one.level, one.service) == ("tested", WARNING, "api")
     assert one.text == (
         "api: all requests are copied to next, by request-tests 'api'; next responded to 8 mirrored requests, "
         "75 % with the same status "

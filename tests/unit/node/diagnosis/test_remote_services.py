@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from cli.commands.overview import status_lines
-from node.diagnosis.remote_services import remote_service
 from node.diagnosis.routing import Routing
+from tests.support.diagnosis import diagnose
+from tests.ui import meshes
 
 
 def test_a_resolver_is_not_named_for_an_upstream_to_a_peer() -> None:
@@ -15,7 +16,9 @@ def test_a_resolver_is_not_named_for_an_upstream_to_a_peer() -> None:
 
 
 def test_the_remedy_for_an_unknown_peer_covers_replicated_entries() -> None:
-    assert "Peerings are not replicated" in remote_service("db@us.peer", (), "", 1).finding.remedy
+    web = meshes.sidecar("web") | {"Dependencies": {"Upstreams": [{"Name": "db", "Service": "db@us.peer"}]}}
+    (problem,) = diagnose({"Sidecars": [web]}, is_complete=True).problems
+    assert "Peerings are not replicated" in problem.remedy
 
 
 def test_unverified_calls_are_not_declared_well() -> None:

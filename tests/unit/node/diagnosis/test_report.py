@@ -7,18 +7,21 @@ from typing import Any
 import msgspec
 import pytest
 
-from node.diagnosis.evidence import Evidence, PathProbe, ProxyState
-from node.diagnosis.problems import Mesh
-from node.diagnosis.reachability import stalled_paths
-from node.diagnosis.report import Report, diagnose
+from node.diagnosis.collector.mesh import stalled_paths
+from node.diagnosis.engine import Diagnosis
+from node.diagnosis.evidence import PathProbe
+from node.diagnosis.findings import ObjectState
+from node.diagnosis.objects import object_states
 from node.protocol.reports import RouteTraffic
 from node.traffic.merge import time_text
+from node.traffic.snapshot import ProxyState
 from raftstate.chain.flat_plan import flat_plan
 from raftstate.chain.kinds import stored_kinds
 from raftstate.model.catalog import InstanceHealth, Node, ServiceInstance
 from raftstate.model.observations import Dependencies, FailureStreak, ProxyObservations, UpstreamState
 from raftstate.model.plan import Plan
 from raftstate.model.sidecar import ProbeResult
+from tests.support.diagnosis import diagnose
 from tests.ui import meshes
 
 GATEWAY = {"Listeners": [{"Name": "web", "Port": 80, "Protocol": "http"}]}
@@ -29,7 +32,7 @@ def route(parent: str = "edge", service: str = "shop") -> dict[tuple[str, str], 
     return {("http-route", "r"): {"Parents": [{"Name": parent}], "Rules": [{"Services": [{"Name": service}]}]}}
 
 
-def report(entries: Any = None, failure: FailureStreak | None = None, error: str = "", **changes: Any) -> Report:
+def report(entries: Any = None, failure: FailureStreak | None = None, error: str = "", **changes: Any) -> Diagnosis:
     """Diagnose a gateway that routes to one service."""
     edge = {
         "Kind": "api-gateway",
@@ -41,14 +44,18 @@ def report(entries: Any = None, failure: FailureStreak | None = None, error: str
         "Sidecars": [meshes.sidecar("edge", "n1") | edge, meshes.sidecar("shop", "n1")],
         "Silent": [],
     }
-    mesh = Mesh(traffic, entries={("api-gateway", "edge"): GATEWAY} | route() | (entries or {}))
     running = InstanceHealth(Node("n1", address="10.0.0.1"), ServiceInstance("n1", "edge", "edge"), ())
     known: dict[str, Any] = {
         "services": frozenset(("edge", "shop")),
         "instances": {"edge": [running]},
         "default_allow": True,
+        "entries": {("api-gateway", "edge"): GATEWAY} | route() | (entries or {}),
     }
-    return diagnose(Evidence(mesh, **(known | changes)))
+    return diagnose(traffic, is_complete=True, **(known | changes))
+
+
+def objects(diagnosis: Diagnosis) -> list[ObjectState]:
+    return list(object_states(diagnosis).values())
 
 
 def streak(reason: str, origin: str, status: int, attempts: int = 20) -> FailureStreak:
@@ -59,7 +66,7 @@ def streak(reason: str, origin: str, status: int, attempts: int = 20) -> Failure
 def test_a_working_mesh_is_healthy_and_an_older_sidecar_is_only_a_note() -> None:
     found = report()
     assert (found.is_healthy, found.problems, len(found.notes)) == (True, [], 1)
-    assert [one.id for one in found.objects] == [
+    assert [one.id for one in objects(found)] == [
         "api-gateway/edge",
         "http-route/r",
         "listener/edge/web",
@@ -69,7 +76,7 @@ def test_a_working_mesh_is_healthy_and_an_older_sidecar_is_only_a_note() -> None
 
 @pytest.mark.parametrize("kind", stored_kinds())
 def test_an_entry_of_any_kind_has_a_state(kind: str) -> None:
-    assert f"{kind}/x" in {one.id for one in report({(kind, "x"): {}}).objects}
+    assert f"{kind}/x" in {one.id for one in objects(report({(kind, "x"): {}}))}
 
 
 @pytest.mark.parametrize(
@@ -85,7 +92,7 @@ def test_the_root_cause_comes_first(change: dict[str, Any], culprit: str, words:
     found = report(**change)
     assert (found.is_healthy, found.problems[0].object) == (False, culprit)
     assert words in found.problems[0].remedy
-    assert next(one for one in found.objects if one.id == "http-route/r").state == "failing"
+    assert next(one for one in objects(found) if one.id == "http-route/r").state == "failing"
 
 
 def test_a_missing_service_of_a_terminating_gateway_is_to_be_defined_as_external() -> None:
@@ -102,7 +109,7 @@ def test_a_wildcard_listener_needs_only_services_with_a_sidecar() -> None:
         **{("service-defaults", name): {"Protocol": "http"} for name in ("shop", "stopped", "external")},
     }
     found = report(entries, services=frozenset(("edge", "shop", "stopped", "stopped-sidecar-proxy", "external")))
-    (needs,) = (one.needs for one in found.objects if one.id == "listener/all/81")
+    (needs,) = (one.needs for one in objects(found) if one.id == "listener/all/81")
     assert needs == ("service/shop", "service/stopped")
 
 
@@ -126,7 +133,7 @@ def test_a_route_with_errors_is_reported_although_its_listener_has_few(errors_pe
     (one,) = found.problems
     assert (one.object, found.is_healthy) == ("http-route/r", False)
     assert f"{100 * errors_per_s:.0f} % of the requests to http-route r" in one.text
-    assert next(item.state for item in found.objects if item.id == one.object) == state
+    assert next(item.state for item in objects(found) if item.id == one.object) == state
     assert report(route_traffic=traffic).is_healthy  # the streak has ended
 
 
@@ -134,7 +141,7 @@ def test_a_failing_route_adds_no_problem_if_another_explains_it() -> None:
     traffic = {"edge": [RouteTraffic("web", "r", calls_per_s=1.0, errors_per_s=1.0)]}
     found = report(failure=streak("server-error", "app", 500, attempts=500), route_traffic=traffic)
     assert [one.object for one in found.problems] == ["listener/edge/web"]
-    assert [one.id for one in found.objects if one.state == "failing"] == ["http-route/r"]
+    assert [one.id for one in objects(found) if one.state == "failing"] == ["http-route/r"]
 
 
 def test_a_failure_with_an_unknown_reason_is_reported_with_its_sample() -> None:
@@ -181,7 +188,7 @@ def test_a_sidecar_that_a_probe_does_not_reach_fails_its_service(cause: str, is_
     edge, shop = (ProxyState(name, f"{name}-1", "n1", ready=True) for name in ("edge", "shop"))
     found = report(path_probes=[PathProbe(edge, shop, ProbeResult(cause, "no response", "10.0.0.1:20000"))])
     assert found.is_healthy == is_healthy
-    assert [one.id for one in found.objects if one.state == "failing"] == (
+    assert [one.id for one in objects(found) if one.state == "failing"] == (
         [] if is_healthy else ["http-route/r", "service/shop"]
     )
 
@@ -192,8 +199,8 @@ def test_a_failed_probe_explains_the_calls_that_reach_no_instance() -> None:
     traffic = {"Pairs": [pair], "Sidecars": [meshes.sidecar(name, "n1") for name in ("edge", "shop")], "Silent": []}
     edge, shop = (ProxyState(name, f"{name}-1", "n1", ready=True) for name in ("edge", "shop"))
     probe = PathProbe(edge, shop, ProbeResult("timeout", "no response", "10.0.0.1:20000"))
-    (symptom,) = diagnose(Evidence(Mesh(traffic))).problems
-    (cause,) = diagnose(Evidence(Mesh(traffic), path_probes=[probe])).problems
+    (symptom,) = diagnose(traffic).problems
+    (cause,) = diagnose(traffic, path_probes=[probe]).problems
     assert (symptom.cause, cause.cause, cause.failing_per_second) == ("unclear", "port", 4.0)
     assert cause.remedy.startswith("allow traffic from n1 to 10.0.0.1:20000")
 
@@ -202,20 +209,20 @@ def test_a_failed_probe_explains_the_calls_that_reach_no_instance() -> None:
 def test_only_a_path_whose_calls_have_just_stopped_is_probed(idle_s: int, is_probed: bool) -> None:
     pair = {"Source": "web", "Destination": "shop", "LastCall": time_text(1000.0)}
     traffic = {"Pairs": [pair], "Sidecars": [meshes.sidecar(name, "n1") for name in ("web", "shop")], "Silent": []}
-    assert bool(stalled_paths(Evidence(Mesh(traffic, now=1000.0 + idle_s)))) == is_probed
+    assert bool(stalled_paths(diagnose(traffic, now=1000.0 + idle_s).evidence)) == is_probed
 
 
 def test_a_route_fails_under_a_listener_without_a_certificate() -> None:
     tls = {"Certificates": [{"Kind": "inline-certificate", "Name": "missing"}]}
     found = report({("api-gateway", "edge"): {"Listeners": [GATEWAY["Listeners"][0] | {"TLS": tls}]}})
-    state = next(one for one in found.objects if one.id == "http-route/r")
+    state = next(one for one in objects(found) if one.id == "http-route/r")
     assert (state.state, state.because) == ("failing", "inline-certificate/missing")
 
 
 def test_a_service_that_was_called_on_demand_may_be_retired() -> None:
     needs = msgspec.to_builtins(Dependencies((UpstreamState("old.virtual", "old", on_demand=True),)))
     traffic = {"Pairs": [], "Sidecars": [meshes.sidecar("web", "n1") | {"Dependencies": needs}], "Silent": []}
-    assert diagnose(Evidence(Mesh(traffic), frozenset(("web",)))).is_healthy
+    assert diagnose(traffic, is_complete=True, services=frozenset(("web",))).is_healthy
 
 
 def test_two_destinations_for_one_host_are_reported() -> None:
@@ -235,5 +242,5 @@ def test_the_remedy_for_a_protocol_change_says_how_to_fix_it() -> None:
 @pytest.mark.parametrize(("is_pending", "words"), [(True, "first report"), (False, "Envoy or an older release")])
 def test_a_sidecar_that_has_just_started_is_not_called_envoy(is_pending: bool, words: str) -> None:
     sidecar = meshes.sidecar("web") | {"Dependencies": {}, "ReportPending": is_pending}
-    (note,) = diagnose(Evidence(Mesh(meshes.traffic([], [sidecar])), frozenset(("web",)), default_allow=True)).notes
+    (note,) = diagnose(meshes.traffic([], [sidecar]), is_complete=True, services=frozenset(("web",))).notes
     assert words in note

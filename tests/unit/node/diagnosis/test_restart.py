@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from node.diagnosis.instance_status import InstanceStatus, blockers
-from node.diagnosis.restart import restart_command
+from node.diagnosis.evidence import Decision
+from node.diagnosis.instances import InstanceStatus, restart_command
+from node.diagnosis.rules.instances import cannot_call
 from raftstate.model.catalog import ENVOY_NOTE, Check, InstanceHealth, Node, ServiceInstance, ServiceProxy
 from raftstate.model.wording import HUNG
 from tests.ui import meshes
@@ -38,18 +39,19 @@ def test_the_restart_command_matches_the_original_start(
 
 
 def test_a_hung_sidecar_is_to_be_killed_before_another_one_starts() -> None:
-    (reason,) = blockers(InstanceStatus("web-1", "n1", sidecar=f"no response; {HUNG}", restart="start"), "web")
+    reason = cannot_call(InstanceStatus("web-1", "n1", sidecar=f"no response; {HUNG}", restart="start"), "web")
+    assert reason is not None
     assert reason.remedy == "resume its process, or kill it and then run on n1: start"
 
 
 def test_no_plain_intention_is_advised_where_it_would_override_permissions() -> None:
     pairs = [meshes.refused("web", "api", 5.0)]
     assert "intentions create" in found(pairs)[0].remedy
-    assert "intentions create" not in found(pairs, per_request=frozenset({("web", "api")}))[0].remedy
+    assert "intentions create" not in found(pairs, decisions={("web", "api"): Decision.PER_REQUEST})[0].remedy
 
 
 def test_an_existing_deny_intention_has_to_be_replaced() -> None:
     pairs = [meshes.refused("web", "api", 5.0)]
     assert found(pairs)[0].remedy.endswith("lictor intentions create web api")
-    remedy = found(pairs, explicitly_denied=frozenset({("web", "api")}))[0].remedy
+    remedy = found(pairs, decisions={("web", "api"): Decision.DENIED_EXACTLY})[0].remedy
     assert remedy.endswith("lictor intentions create -replace web api")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from node.diagnosis.route_errors import server_errors
+from node.diagnosis.rules.streaks import server_errors
 from proxy.http.counters import RouteCounters
 from raftstate.model.observations import INGRESS, FailureStreak
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from node.diagnosis.instance_status import Reason
+from node.diagnosis.findings import Reason
 from node.diagnosis.routing import Routing
 from raftstate.model.observations import INGRESS, FailureStreak
 

@@ -8,12 +8,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from node.diagnosis.evidence import Evidence, proxies_of
-from node.diagnosis.mesh_gateways import relay_findings
-from node.diagnosis.problems import Mesh
-from node.diagnosis.report import Report, diagnose
+from node.diagnosis.engine import Diagnosis
+from node.diagnosis.rules.gateways import cut_off_gateways
 from node.proxycfg.transparent import shared_addresses
 from node.traffic.merge import time_text
+from node.traffic.snapshot import decode_traffic
 from raftstate.model.observations import (
     ClusterRelay,
     Dependencies,
@@ -24,18 +23,21 @@ from raftstate.model.observations import (
 )
 from raftstate.model.sidecar import ProbeResult
 from raftstate.model.transparent import AMBIGUOUS, DirectInstance, MeshService, upstream_name
+from tests.support.diagnosis import diagnose
 from tests.ui import meshes
 
 
-def report(pair: dict[str, Any], *streaks: FailureStreak, probe: ProbeResult | None = None) -> Report:
+def report(pair: dict[str, Any], *streaks: FailureStreak, probe: ProbeResult | None = None) -> Diagnosis:
     """Diagnose a mesh in which web calls api."""
     web = meshes.sidecar("web", "n1") | {
         "Observations": msgspec.to_builtins(ProxyObservations(streaks)),
         "Dependencies": msgspec.to_builtins(Dependencies((UpstreamState("api", "api"),))),
     }
-    mesh = Mesh({"Pairs": [pair], "Sidecars": [web, meshes.sidecar("api", "n1")], "Silent": []}, now=time.time())
+    traffic = {"Pairs": [pair], "Sidecars": [web, meshes.sidecar("api", "n1")], "Silent": []}
     probes = {("n1", web["Instance"], "api"): probe or ProbeResult()}
-    return diagnose(Evidence(mesh, frozenset(("web", "api")), default_allow=True, upstream_probes=probes))
+    return diagnose(
+        traffic, is_complete=True, services=frozenset(("web", "api")), default_allow=True, upstream_probes=probes
+    )
 
 
 def calls(failing_percent: float, reason: str = "abandoned") -> dict[str, Any]:
@@ -63,8 +65,8 @@ def test_a_call_to_a_shared_address_is_reported_with_the_address_and_its_service
     assert not shared_addresses("b", [a, MeshService("b", "240.0.0.2", instances=(own,))])
     upstream = UpstreamState(upstream_name("b", AMBIGUOUS), "b", shared_addresses("b", [a, b, c]), on_demand=True)
     web = meshes.sidecar("web", "n1") | {"Dependencies": msgspec.to_builtins(Dependencies((upstream,)))}
-    mesh = Mesh({"Pairs": [], "Sidecars": [web, meshes.sidecar("b", "n1")], "Silent": []}, now=time.time())
-    (problem,) = diagnose(Evidence(mesh, frozenset(("web", "b")), default_allow=True)).problems
+    traffic = {"Pairs": [], "Sidecars": [web, meshes.sidecar("b", "n1")], "Silent": []}
+    (problem,) = diagnose(traffic, is_complete=True, services=frozenset(("web", "b")), default_allow=True).problems
     assert "192.0.2.1:6379 (a and b); 192.0.2.9 (b and c)" in problem.text
     assert not any(text in problem.text for text in (AMBIGUOUS, "192.0.2.2", "192.0.2.10"))
     assert "b.virtual.consul" in problem.remedy
@@ -93,5 +95,5 @@ def test_all_mesh_gateways_that_are_cut_off_are_named() -> None:
     relay = RelayState(0, (ClusterRelay("dc2", 1, 1, False, 0, 0, "timed out"),))
     observed = {"Observations": msgspec.to_builtins(ProxyObservations(relay=relay))}
     rows = [meshes.sidecar("mesh-gateway", node) | observed for node in ("n1", "n2")]
-    (finding,) = relay_findings("mesh-gateway", list(proxies_of({"Sidecars": rows})))
+    (finding,) = cut_off_gateways(decode_traffic({"Sidecars": rows}).proxies)
     assert ("on n1" in finding.text, "on n2" in finding.text) == (True, True)

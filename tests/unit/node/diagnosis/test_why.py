@@ -2,21 +2,44 @@
 
 from __future__ import annotations
 
+import shlex
 from typing import Any
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
-from node.diagnosis.call_facts import Facts, RecentCalls, Share, Verdict
-from node.diagnosis.evidence import ProxyState
-from node.diagnosis.instance_status import InstanceStatus
-from node.diagnosis.remote_services import with_older_proxies
-from node.diagnosis.why import CAUSES, explain, hidden, instance_problems
+from node.diagnosis import why
+from node.diagnosis.catalog.paths import HIDDEN
+from node.diagnosis.findings import CAUSES, Reason
+from node.diagnosis.instances import InstanceStatus
+from node.diagnosis.path import Path, Share, Verdict
+from node.diagnosis.why import instance_problems, with_older_proxies
+from node.traffic.snapshot import ProxyState, Traffic
+from raftstate.model.catalog import NODE_WARNING, Check
 from raftstate.model.observations import Dependencies
 from raftstate.model.sidecar import ProbeResult
+from tests.support.diagnosis import diagnose
+from tests.ui import meshes
 
 WEB, API = InstanceStatus("web-1", "n1"), InstanceStatus("api-1", "n2", probe=ProbeResult(address="10.0.0.2:20000"))
 CLOCK = "the clock of n2 is 900 s behind the servers'"
+
+
+def explain(path: Path, **evidence: Any) -> Reason:
+    return why.explain(diagnose(**evidence), path).reason
+
+
+def _explain(fields: dict[str, Any]) -> Reason:
+    """Explain the calls from web to api. ``pair`` and ``checks`` are evidence about the mesh."""
+    fields = {"source": "web", "destination": "api", "callers": (WEB,), "callees": (API,)} | fields
+    pairs, checks = [fields.pop("pair")] if "pair" in fields else [], fields.pop("checks", ())
+    return explain(Path(**fields), traffic=meshes.traffic(pairs), checks=checks)
+
+
+def _rejected(reason: str, text: str, *entry: str) -> dict[str, Any]:
+    rejection = {"RefusedBy": {"Reason": reason, "Text": text}, "RefusalCause": {"Entry": entry}}
+    return {"pair": meshes.refused("web", "api", 5.0) | rejection}
 
 
 def _api(**changes: Any) -> tuple[InstanceStatus, ...]:
@@ -32,7 +55,12 @@ BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
     # (cause, facts, words of the first line, words of the remedy)
     ("not-registered", {"callers": ()}, "web is not registered", "services register -name web"),
     ("not-registered", {"callees": (), "services": ("apis",)}, "api is not registered", "did you mean apis"),
-    ("hidden", {"callees": (), "hidden_callees": hidden("api", "node:read")}, "it needs node:read", "use a token"),
+    (
+        "hidden",
+        {"callees": (), "callee_gap": HIDDEN(what="api", permission="node:read")},
+        "it needs node:read",
+        "use a token",
+    ),
     (
         "agent",
         {"callers": (InstanceStatus("web-1", "n1", agent="no heartbeat"),)},
@@ -75,7 +103,7 @@ BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
     ("denied", {"verdict": Verdict(False, "web => api")}, "denied by intention web => api", "-replace"),
     (
         "denied",
-        {"verdict": Verdict(False, "web => api", True, "no permission covers it"), "request": "GET /x"},
+        {"verdict": Verdict(False, "web => api", True, "no permission covers it"), "request": ("GET", "/x")},
         "GET /x is denied by the permissions of intention web => api",
         "intentions get web api",
     ),
@@ -85,7 +113,12 @@ BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
         "api-1 on n2 rejects requests because intention web => api requires a JWT: its sidecar is older",
         "upgrade Lictor on n2",
     ),
-    ("clock", {"callees": _tried("expired-certificate", clock=CLOCK)}, CLOCK, "NTP"),
+    (
+        "clock",
+        {"callees": _tried("expired-certificate"), "checks": [Check("n2", f"{NODE_WARNING}clock", output=CLOCK)]},
+        CLOCK,
+        "NTP",
+    ),
     ("certificate", {"callees": _tried("expired-certificate", "it has expired")}, "it has expired", "lictor check"),
     ("certificate", {"callees": _tried("certificate", "is not valid yet")}, "is not valid yet", "lictor check"),
     (
@@ -98,40 +131,36 @@ BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
     ("app", {"callees": _tried("unusable-answer", "it reset")}, "sent web no valid response: it reset", "-name api"),
     (
         "errors",
-        {"recent": (RecentCalls("api", 50.0, 49.0, last_error="api-1 answered 500"),)},
+        {"pair": meshes.pair("web", "api", 50.0, errors=49.0)},
         "98 % of the calls from web to api are failing; last error: api-1 answered 500",
         "lictor tap api -status 5xx",
     ),
     (
         "errors",
-        {"recent": (RecentCalls("api", 4.0, 2.0, is_past=True, last_error="api-1 answered 500"),)},
+        {"pair": meshes.pair("web", "api", 4.0, errors=2.0) | {"CallsPerSecond": 0.0, "ErrorsPerSecond": 0.0}},
         "50 % of the calls from web to api failed in the last few minutes; last error: api-1 answered 500",
         "lictor tap api -status 5xx",
     ),
     (
         "limited",
-        {
-            "recent": (
-                RecentCalls(
-                    "api",
-                    50.0,
-                    limited="web makes too many requests to api: 5 a second, by request-limits 'api'.",
-                    limit_entry=("request-limits", "api"),
-                ),
-            )
-        },
+        _rejected(
+            "limited",
+            "web makes too many requests to api: 5 a second, by request-limits 'api'.",
+            "request-limits",
+            "api",
+        ),
         "429: web makes too many requests to api: 5 a second, by request-limits 'api'",
         "lictor config read -kind request-limits -name api",
     ),
     (
         "token",
-        {"recent": (RecentCalls("api", 50.0, token="its token has expired."),)},
+        _rejected("token", "its token has expired."),
         "api rejects requests from web: its token has expired",
         "docs/tasks/jwt.md",
     ),
     (
         "token",
-        {"recent": (RecentCalls("api", 50.0, token="cannot verify the token: its issuer's keys are unavailable"),)},
+        _rejected("token", "cannot verify the token: its issuer's keys are unavailable"),
         "keys are unavailable",
         "fix the jwt-provider",
     ),
@@ -153,7 +182,7 @@ BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
 
 @pytest.mark.parametrize(("cause", "facts", "words", "remedy"), BROKEN)
 def test_the_cause_is_named(cause: str, facts: dict[str, Any], words: str, remedy: str) -> None:
-    found = explain(Facts(**{"source": "web", "destination": "api", "callers": (WEB,), "callees": (API,)} | facts))
+    found = _explain(facts)
     assert found.cause == cause, found
     assert words in found.text
     assert remedy in found.remedy
@@ -163,7 +192,7 @@ def test_every_cause_is_covered() -> None:
     assert {row[0] for row in BROKEN} == set(CAUSES) - {"nothing"}
 
 
-def _with_failover(*probe_causes: str, **fields: Any) -> Facts:
+def _with_failover(*probe_causes: str, **fields: Any) -> Path:
     """Return facts with one target for each cause, in the datacenters dc1, dc2 and so on."""
     callees = tuple(
         InstanceStatus("api-1", f"n@dc{n}", cluster=f"dc{n}", probe=ProbeResult(cause, cause))
@@ -171,7 +200,7 @@ def _with_failover(*probe_causes: str, **fields: Any) -> Facts:
     )
     targets = tuple(frozenset({(item.node, item.id)}) for item in callees)
     share = Share(100.0, "api", frozenset().union(*targets), failover=targets)
-    return Facts("web", "api", callers=(WEB,), callees=callees, shares=(share,), **fields)
+    return Path("web", "api", callers=(WEB,), callees=callees, shares=(share,), **fields)
 
 
 @pytest.mark.parametrize(
@@ -243,8 +272,8 @@ def test_a_denial_names_the_failover_service() -> None:
 
 def test_one_good_instance_suffices() -> None:
     callees = (*_api(failing="'http': 503"), *_tried("refused"), API)
-    assert explain(Facts("web", "api", callers=(WEB,), callees=callees)).cause == "nothing"
-    both = explain(Facts("web", "api", callers=(WEB,), callees=callees[:1] * 2))
+    assert explain(Path("web", "api", callers=(WEB,), callees=callees)).cause == "nothing"
+    both = explain(Path("web", "api", callers=(WEB,), callees=callees[:1] * 2))
     assert "and 1 more with a problem" in both.text
 
 
@@ -253,7 +282,7 @@ def test_a_partial_failure_is_reported_even_though_other_calls_succeed() -> None
     there = Share(5, "subset v2 of api", frozenset({("n3", "api-2")}))
 
     def found(*canary: InstanceStatus, share: Share = there) -> str:
-        reason = explain(Facts("web", "api", callers=(WEB,), callees=(API, *canary), shares=(most, share)))
+        reason = explain(Path("web", "api", callers=(WEB,), callees=(API, *canary), shares=(most, share)))
         return f"{reason.cause}: {reason.text}"
 
     led = "5 % of the calls to api are routed to subset v2 of api"
@@ -268,19 +297,19 @@ def test_a_partial_failure_is_reported_even_though_other_calls_succeed() -> None
 
 def test_calls_go_to_no_instance_whose_check_fails() -> None:
     callees = (*_api(failing="'http': 503"), *_tried("refused", "Connection refused"))
-    found = explain(Facts("web", "api", callers=(WEB,), callees=callees))
+    found = explain(Path("web", "api", callers=(WEB,), callees=callees))
     assert (found.cause, "Connection refused" in found.text) == ("port", True)
 
 
 def test_a_caller_with_a_problem_hides_no_cause_of_the_others() -> None:
     callers = (InstanceStatus("web-0", "n1", sidecar="it has ended"), WEB)
-    assert explain(Facts("web", "api", callers=callers, callees=(API,), verdict=Verdict(False))).cause == "denied"
-    assert explain(Facts("web", "api", callers=callers[:1], callees=(API,))).cause == "sidecar"
+    assert explain(Path("web", "api", callers=callers, callees=(API,), verdict=Verdict(False))).cause == "denied"
+    assert explain(Path("web", "api", callers=callers[:1], callees=(API,))).cause == "sidecar"
 
 
 def test_no_intention_blocks_a_call_in_audit_mode() -> None:
     def found(verdict: Verdict) -> str:
-        reason = explain(Facts("web", "api", callers=(WEB,), callees=(API,), verdict=verdict))
+        reason = explain(Path("web", "api", callers=(WEB,), callees=(API,), verdict=verdict))
         assert reason.cause == "nothing"
         return reason.text
 
@@ -301,11 +330,11 @@ def test_problems_of_individual_instances_are_reported_once() -> None:
         ({"callees": _api(probe=None)}, "no instance could be probed"),
         ({"callers": (InstanceStatus("web", "", cluster="peer:us"),)}, "the caller's side in peer us"),
         ({"callees": _tried("", "not a Lictor sidecar", cluster="dc2")}, "the intentions of datacenter dc2"),
-        ({"callees": _api(cluster="dc2"), "request": "GET /"}, "the intentions of datacenter dc2"),
+        ({"callees": _api(cluster="dc2"), "request": ("GET", "/")}, "the intentions of datacenter dc2"),
     ],
 )
 def test_an_unverified_call_is_not_declared_unblocked(changes: dict[str, Any], unverified: str) -> None:
-    reason = explain(Facts("web", "api", **{"callers": (WEB,), "callees": (API,)} | changes))
+    reason = explain(Path("web", "api", **{"callers": (WEB,), "callees": (API,)} | changes))
     assert (reason.cause, "nothing is blocking" in reason.text) == ("nothing", False)
     assert unverified in reason.text
 
@@ -315,12 +344,11 @@ def test_an_unverified_call_is_not_declared_unblocked(changes: dict[str, Any], u
     [
         {"callees": _api(cluster="peer:eu", failing="'http'")},
         {"callees": _tried("revoked", cluster="peer:eu")},
-        {"recent": (RecentCalls("api@eu.peer", 10, 10),)},
+        {"pair": meshes.pair("web", "api@eu.peer", 10.0, errors=10.0)},
     ],
 )
 def test_the_remedy_for_a_remote_service_is_in_its_cluster(changes: dict[str, Any]) -> None:
-    facts = Facts("web", "api@eu.peer", **{"callers": (WEB,), "callees": _api(cluster="peer:eu")} | changes)
-    remedy = explain(facts).remedy
+    remedy = _explain({"destination": "api@eu.peer", "callees": _api(cluster="peer:eu")} | changes).remedy
     assert ("peer eu" in remedy, "lictor" in remedy) == (True, False)
 
 
@@ -330,17 +358,47 @@ def test_callers_that_support_other_clusters_send_the_probes() -> None:
         ProxyState("web", "old-sidecar", "n1", True, dependencies=Dependencies(local_only=True), connected=True),
         ProxyState("web", "new", "n1", True, dependencies=Dependencies(), connected=True),
     ]
+    traffic = Traffic(proxies=tuple(proxies))
     callers = tuple(InstanceStatus(proxy.instance, "n1") for proxy in proxies)
-    facts = Facts("web", "api", callers=callers, callees=(InstanceStatus("api-1", "n2", cluster="dc2"),))
-    marked = with_older_proxies(facts, proxies)
-    assert (marked.callers[0].id, explain(marked).cause) == ("new", "nothing")
+    facts = Path("web", "api", callers=callers, callees=(InstanceStatus("api-1", "n2", cluster="dc2"),))
+    marked = with_older_proxies(facts, traffic)
+    reports = {"Sidecars": msgspec.to_builtins(proxies)}
+    assert (marked.callers[0].id, explain(facts, traffic=reports).cause) == ("new", "nothing")
     assert len(instance_problems(marked.callers, "nothing")) == 2
-    assert "older release" in explain(with_older_proxies(replace(facts, callers=callers[:1]), proxies)).text
+    assert "older release" in explain(replace(facts, callers=callers[:1]), traffic=reports).text
     local = replace(facts, callees=(InstanceStatus("api-1", "n2"),))
-    assert with_older_proxies(local, proxies) == local
+    assert with_older_proxies(local, traffic) == local
 
 
 def test_a_root_that_is_not_valid_yet_needs_a_rotation() -> None:
-    facts = Facts("web", "api", callers=(WEB,), callees=_tried("certificate"), root_valid_from="2099-01-01T00:00:00Z")
+    facts = Path("web", "api", callers=(WEB,), callees=_tried("certificate"), root_valid_from="2099-01-01T00:00:00Z")
     assert "not valid until 2099" in explain(facts).text
     assert "lictor ca rotate" in explain(facts).remedy
+
+
+def _unreachable(destination: str, **evidence: Any) -> tuple[str, str]:
+    """Return the remedies of ``status`` and ``why`` for calls that reach no instance, although a probe does."""
+    rejection = {"RefusedBy": {"Reason": "unavailable", "Text": "timed out"}}
+    diagnosis = diagnose(meshes.traffic([meshes.refused("web", destination, 1.0) | rejection]), **evidence)
+    path = Path("web", destination, callers=(WEB,), callees=(API,))
+    return diagnosis.problems[0].remedy, why.explain(diagnosis, path).reason.remedy
+
+
+@pytest.mark.parametrize("destination", ["api", "a; b"])
+def test_why_does_not_advise_itself_and_admits_that_it_found_no_cause(destination: str) -> None:
+    of_status, of_why = _unreachable(destination)
+    assert of_status == f"the evidence does not show the cause; lictor why web {shlex.quote(destination)}"
+    assert of_why == f"the evidence does not show the cause; {why.PATH_REMEDY}"
+
+
+def test_a_name_does_not_change_which_advice_why_omits() -> None:
+    assert _explain(_rejected("limited", "429", "http-route", "lictor why not")).remedy.endswith("'lictor why not'")
+
+
+def test_a_failure_is_followed_to_the_upstream_that_causes_it() -> None:
+    down = meshes.pair("api", "db", 9.0, errors=9.0) | {"FailureReason": "connect-failed", "FailedBy": "db-1 refused"}
+    traffic = meshes.traffic([meshes.pair("web", "api", 9.0, errors=9.0), down])
+    reason = explain(Path("web", "api", callers=(WEB,), callees=(API,)), traffic=traffic)
+    assert (reason.cause, reason.code) == ("errors", "app-not-listening")
+    assert reason.text.startswith("100 % of the calls to db are failing; last error: db-1 refused. As a result, ")
+    assert reason.remedy.endswith("lictor catalog instances db")

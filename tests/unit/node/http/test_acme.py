@@ -11,7 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from cli.main import main
-from node.diagnosis.why import CAUSES
+from node.diagnosis.findings import CAUSES
 from raftstate.chain.key_material import field_of
 from raftstate.model.acme import AcmeCertificate
 from raftstate.state.commands import SetAcmeCertificate

@@ -11,9 +11,8 @@ from typing import Any
 import pytest
 
 from cli.main import main
-from node.diagnosis.instance_status import Reason
-from node.diagnosis.why import CAUSES, NOTHING
-from node.http.endpoints import ingress
+from node.diagnosis.findings import CAUSES, NOTHING, Reason
+from node.diagnosis.inquiry import IngressInquiry
 from tests.support.acl import ROOT, ask, guarded, token_with
 from tests.support.http_api import serving
 
@@ -139,11 +138,11 @@ async def test_why_advises_no_route_to_a_service_that_a_gateway_only_mirrors_to_
 async def test_a_route_is_blocked_by_its_authentication_service(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def diagnose_calls(ctx: Any, source: Any, to: tuple[str, str], *_: Any, **__: Any) -> tuple[Any, Reason]:
-        facts = SimpleNamespace(gates=(), other_failure="")
-        return facts, Reason("denied", "login denies edge", "") if to[0] == "login" else Reason(NOTHING, "", "")
+    async def behind(_inquiry: IngressInquiry, _gateway: str, service: str) -> Any:
+        reason = Reason("denied", "login denies edge") if service == "login" else Reason(NOTHING, "")
+        return SimpleNamespace(gates=(), reason=reason)
 
-    monkeypatch.setattr(ingress, "diagnose_calls", diagnose_calls)
+    monkeypatch.setattr(IngressInquiry, "behind", behind)
     shop = {"Services": [{"Name": "shop"}]}
     admin = {"Matches": [{"Path": {"Match": "prefix", "Value": "/admin"}}], **shop}
     rules = [shop, {**admin, "Filters": {"ForwardAuth": {"Service": "login"}}}]

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from node.diagnosis.egress import blocked_egress
+from node.diagnosis.findings import REFUSED, WARNING, Problem
 from node.protocol.reports import AgentTraffic, EgressTraffic
 from node.traffic.egress import egress_effects, learned_egress
 from node.traffic.egress_ledger import EgressLedger
@@ -14,6 +14,7 @@ from node.traffic.ledger import KEEP_S
 from node.traffic.merge import traffic_of
 from proxy.authz import compile_policy
 from raftstate.model.transparent import MESH_ONLY, EgressCounts
+from tests.support.diagnosis import diagnose
 
 CLOSED = {("mesh", "mesh"): {"TransparentProxy": {"MeshDestinationsOnly": True}}}
 NOW = 1e9
@@ -91,11 +92,17 @@ def test_the_effects_of_closing_and_of_routing_through_a_gateway() -> None:
 
 def test_a_blocked_connection_is_a_problem_until_it_is_allowed_or_old() -> None:
     traffic = {"Egress": rows(("a.example", 25), blocked=1, last_blocked=NOW, blocked_by=MESH_ONLY)}
-    (problem,) = blocked_egress(traffic, CLOSED, NOW)
+
+    def problems(entries: Any, now: float) -> list[Problem]:
+        found = diagnose(traffic, entries=entries, now=now, is_complete=True).problems
+        return [problem for problem in found if problem.cause == "egress"]
+
+    (problem,) = problems(CLOSED, NOW)
+    assert (problem.level, problems(CLOSED, NOW + 30)[0].level) == (REFUSED, WARNING)
     assert "from web to a.example:25 were blocked" in problem.text
     linked = learned_egress(traffic["Egress"], {}, (), "egress").entries
     for entries, now in (({}, NOW), (CLOSED | linked, NOW), (CLOSED, NOW + 3600)):
-        assert not list(blocked_egress(traffic, entries, now))
+        assert not problems(entries, now)
 
 
 def test_a_token_that_cannot_read_the_external_service_is_predicted() -> None:

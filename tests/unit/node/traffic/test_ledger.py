@@ -7,7 +7,6 @@ import pytest
 from node.protocol.reports import PAIRS_MAX, AgentTraffic, PairTraffic
 from node.traffic.ledger import KEEP_S, Ledger
 from node.traffic.merge import traffic_of
-from node.traffic.pairs import refusals_per_s
 from raftstate.model.traffic import CallerCounts, Refusal, SidecarTraffic
 
 AT = 1_800_000_000.0
@@ -122,6 +121,6 @@ def test_past_rejections_do_not_reappear(per_s: int) -> None:
                               last_refusal=AT + min(now, 3.0))  # fmt: skip
         ledger.record("api-1", "api", report(counts), now)
         (pair,) = traffic_of([("n1", AgentTraffic(tuple(ledger.rows(AT + now))))], ())["Pairs"]
-        refused.append(refusals_per_s(pair) > 0)
+        refused.append(pair["RefusalsPerSecond"] > 0)
     assert refused.index(False, 2) < 20
     assert not any(refused[refused.index(False, 2) :]), refused

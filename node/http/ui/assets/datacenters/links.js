@@ -47,7 +47,7 @@ function replication({ Replication, Primary, LagMs }) {
   return h("p", {}, health(...(REPLICATION[Replication] ?? ["warning", Replication])), ` from ${Primary}, `, h("span", { class: "lag" }, lag));
 }
 
-export const problem = ({ Level, Text, Remedy }) => h("li", { class: Level < 2 ? "bad" : "warn" }, h("div", {}, h("p", {}, Text), h("p", { class: "remedy" }, withCommands(Remedy))));
+export const problem = ({ Level, Text, Remedy }) => h("li", { class: Level < 3 ? "bad" : "warn" }, h("div", {}, h("p", {}, Text), h("p", { class: "remedy" }, withCommands(Remedy))));
 
 export function duration(milliseconds) {
   const seconds = Math.floor(milliseconds / 1000);

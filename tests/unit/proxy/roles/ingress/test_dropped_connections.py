@@ -8,13 +8,15 @@ from contextlib import suppress
 from typing import Any
 
 import pytest
+from msgspec import to_builtins
 from msgspec.structs import replace
 
-from node.diagnosis.failures import failures
 from tests.integration.proxy.roles.ingress.test_shared_ports import TLS, connected, get, routes, tcp_route
 from tests.support.apps import serving_http
+from tests.support.diagnosis import diagnose
 from tests.support.gateways import Mirror, certificate_for, gateway
 from tests.support.sidecars import Mesh
+from tests.ui import meshes
 
 BALANCED = {"TrustedProxies": ["127.0.0.1"], "ProxyProtocol": {"Accept": True}}
 PASSTHROUGH = {"Protocol": "tcp", "Hostname": "a.example", "TLS": {"Mode": "passthrough"}}
@@ -35,7 +37,8 @@ def problems(edge: Any, **changes: Any) -> list[str]:
     """Return the problems that the gateway's one streak causes once it has lasted ten seconds."""
     (streak,) = edge.member.sidecar.report().observations.failures
     lasting = replace(streak, since=streak.last - 10, **changes)
-    return [f"{item.problem.text}; {item.problem.remedy}" for item in failures([lasting], [], {}, streak.last)]
+    gateway = meshes.sidecar("edge") | {"Observations": {"Failures": [to_builtins(lasting)]}}
+    return [f"{item.text}; {item.remedy}" for item in diagnose({"Sidecars": [gateway]}).problems]
 
 
 @pytest.mark.parametrize(

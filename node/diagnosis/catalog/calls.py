@@ -1,0 +1,320 @@
+"""The codes for calls that fail, from the traffic counters and from the failure streaks that proxies report."""
+
+from __future__ import annotations
+
+from node.diagnosis.catalog import ALL_CALLS, CALLS, OBJECT, SERVICE, UPSTREAM, WHOLE_SERVICE
+from node.diagnosis.catalog.configuration import (
+    ALLOW,
+    BROKEN_GATEWAY,
+    BY_PEERING,
+    DENIAL,
+    IF_INTENDED,
+    INTENTION_DENIES,
+    INTENTION_MISSING,
+    MISSING_SERVICE,
+    NO_TARGET,
+    READ_ENTRY,
+    REPLACE,
+)
+from node.diagnosis.catalog.instances import (
+    APP_HUNG,
+    BY_EXHAUSTION,
+    EGRESS_REMEDY,
+    ENVOY_REJECTED,
+    EXTERNAL_UNREACHABLE,
+    SIDECAR_UNREACHABLE,
+    UNAVAILABLE,
+)
+from node.diagnosis.findings import DEGRADED, NOTE, REFUSED, STOPPED, WARNING, Code
+from raftstate.model.transparent import LOCAL_HOST, MESH_ONLY, NO_UPSTREAM, UNKNOWN_ADDRESS, UNREADABLE
+
+WHY = "lictor why {source!q} {service!q}"
+RAISE_LIMIT = {"": "if the limit is too low, raise it: " + READ_ENTRY, "unknown": "if the limit is too low, raise it"}
+START_APP = (
+    "start the application, and check that it listens on the registered port and that no firewall blocks that port: "
+    "lictor catalog instances {service!q}"
+)
+EXTERNAL_TLS = "if it expects TLS, set its CAFile and SNI; otherwise " + EGRESS_REMEDY
+ALLOW_CASES = {
+    "": ALLOW,
+    "exact": REPLACE,
+    "permissions": "to allow these calls, add a permission to the intention that applies: lictor intentions match "
+    "{service!q}",
+    "from-peer": "to allow these calls, export {service} to {peer} and run: lictor intentions create {arguments!q}",
+    "to-peer": "the operator of peer {peer} must allow {source} from this cluster, in the intentions of {name}",
+    "to-datacenter": "to allow these calls: lictor intentions create {arguments!q}",
+}
+"""How to allow calls. A plain intention would override permissions, and open every path."""
+_WATCH_5XX = "check the application's log, and watch the failing requests: lictor tap {service!q} -status 5xx"
+_STOP_TEST = "to stop the test early: lictor config delete -kind request-tests -name {name!q}"
+_ELSEWHERE = {
+    "remote": "check {remote_name} and its log in {place}",
+    "envoy": "check that the application is running and listens on its registered port, and check its log and "
+    "Envoy's log",
+}
+"""The remedies for a service whose calls cannot be tapped here."""
+_ERRORS = "{share} of the {which} {when}{last_error}"
+_EVIDENCE = ": {evidence}"
+_CHECK_LISTENER = (
+    "check that the listener's Protocol, ProxyProtocol, TLS and certificates are what its clients expect"
+)
+_OVERLOADED = "find the clients that hold the connections, or run more instances of the gateway"
+_CHECK_PATH = "check that the host of {instance} and {processes} are up, and that no firewall blocks the path"
+
+_BY_OUTAGE = [
+    *BY_EXHAUSTION,
+    (WHOLE_SERVICE, [*UNAVAILABLE, APP_HUNG, SIDECAR_UNREACHABLE, *MISSING_SERVICE, ENVOY_REJECTED]),
+    (CALLS, NO_TARGET),
+    BY_PEERING,
+]
+_NO_INSTANCE = [*_BY_OUTAGE, (SERVICE, [SIDECAR_UNREACHABLE, *MISSING_SERVICE, *UNAVAILABLE])]
+_BY_INTENTION = (CALLS, [INTENTION_MISSING, INTENTION_DENIES])
+_DENIED = "calls from {callers} to {service} are denied: {reason}"
+
+# fmt: off
+CALLS_DENIED = Code("calls-denied", "denied", REFUSED, _DENIED, cases=ALLOW_CASES, explained_by=[_BY_INTENTION])
+CALLS_DENIED_BY_RULE = Code(
+    "calls-denied-by-rule", "denied", WARNING, _DENIED, cases=ALLOW_CASES,
+    explained_by=[_BY_INTENTION], is_deliberate=True,
+)
+REQUESTS_DENIED = Code("requests-denied", "denied", WARNING, _DENIED, cases=ALLOW_CASES)
+CALLS_WERE_DENIED = Code(
+    "calls-were-denied", "denied", WARNING,
+    "calls from {callers} to {service} are denied, but none was made in the last {age}: {reason}",
+    cases=ALLOW_CASES, explained_by=[_BY_INTENTION],
+)
+_DENIALS = [CALLS_DENIED, CALLS_DENIED_BY_RULE, REQUESTS_DENIED]
+TARGET_DENIED = Code(
+    "route-target-denied", "denied", WARNING, DENIAL, ALLOW, explained_by=[_BY_INTENTION, (CALLS, _DENIALS)]
+)
+CALLS_AUDITED = Code(
+    "calls-audited", "audited", WARNING,
+    "calls from {source} to {service} are allowed only by audit mode: {reason}", cases=ALLOW_CASES,
+)
+JWT_REJECTED = Code(
+    "jwt-rejected", "denied", REFUSED,
+    "{service} rejects requests from {source}: {reason}",
+    "send a valid JWT with each request; see docs/tasks/jwt.md",
+    {"no-keys": "fix the jwt-provider that lictor status reports; see docs/tasks/jwt.md"}, why="token",
+)
+RATE_LIMITED = Code("rate-limited", "limited", WARNING, "{reason}", cases=RAISE_LIMIT, is_deliberate=True)
+CIRCUIT_BREAKER = Code(
+    "circuit-breaker", "limited", STOPPED,
+    "calls from {source} to {service} exceed a circuit breaker limit: {limit}",
+    "find out why so many calls are open, or raise the limit in UpstreamConfig (or in the upstream's registration): "
+    "lictor config read -kind service-defaults -name {source!q}",
+    explained_by=[(CALLS, [])],
+)
+CALLER_REVOKED = Code(
+    "caller-revoked", "unclear", STOPPED,
+    "{service} cannot reach its upstreams: its identity is revoked: {reason}",
+    next_step="lictor why {source!q} {destination!q}",
+)
+CALLS_FAILED_OVER = Code(
+    "calls-failed-over", "unclear", WARNING,
+    "calls from {source} could not reach any instance of {service}: {reason}. {outcome}",
+    explained_by=_NO_INSTANCE, next_step=WHY,
+)
+CALLS_NOT_ACCEPTED = Code(
+    "calls-not-accepted", "unclear", DEGRADED,
+    "{share} of the calls from {source} to {service} are not accepted by an instance: {reason}",
+    explained_by=_NO_INSTANCE, next_step=WHY, is_vague=True,
+)
+NO_INSTANCE_REACHED = Code(
+    "no-instance-reached", "unclear", STOPPED,
+    "calls from {callers} cannot reach any instance of {service}: {reason}",
+    explained_by=_NO_INSTANCE, next_step=WHY, is_vague=True,
+)
+_REJECTIONS = [CALLS_NOT_ACCEPTED, NO_INSTANCE_REACHED, CIRCUIT_BREAKER]
+
+TIMEOUT = Code(
+    "timeout-exceeded", "timeout", STOPPED,
+    "{calls} exceed a timeout ({setting} in {kind} {name})" + _EVIDENCE,
+    "find out why {service} is slow, or raise the timeout: " + READ_ENTRY,
+    explained_by=[*_BY_OUTAGE, (UPSTREAM, None), (ALL_CALLS, [])],
+)
+STREAM_CUT = Code(
+    "stream-timeout", "timeout", STOPPED,
+    "{calls} are cut during their response by a timeout ({setting} in {kind} {name})" + _EVIDENCE,
+    "raise the timeout, which also applies to streamed responses: " + READ_ENTRY,
+    explained_by=[*_BY_OUTAGE, (ALL_CALLS, [])],
+)
+AUTH_UNAVAILABLE = Code(
+    "auth-service-unavailable", "errors", STOPPED,
+    "{calls} fail" + _EVIDENCE,
+    "check the log of the authentication service {service}, which may be hung or slow; to review ForwardAuth: "
+    + READ_ENTRY,
+    explained_by=[*_BY_OUTAGE, (ALL_CALLS, _REJECTIONS)],
+)
+_APP_FAILS = [
+    *_BY_OUTAGE, (SERVICE, [APP_HUNG]), (UPSTREAM, None),
+    (CALLS, [TIMEOUT, STREAM_CUT, AUTH_UNAVAILABLE, CIRCUIT_BREAKER]),
+]
+APP_NOT_LISTENING = Code(
+    "app-not-listening", "errors", STOPPED, _ERRORS, START_APP, _ELSEWHERE,
+    explained_by=[*_BY_OUTAGE, (SERVICE, [APP_HUNG])],
+)
+EXTERNAL_CALLS_FAIL = Code(
+    "external-calls-failing", "errors", STOPPED, _ERRORS,
+    explained_by=[(SERVICE, [EXTERNAL_UNREACHABLE]), *_APP_FAILS], next_step=WHY,
+)
+APP_NOT_RESPONDING = Code(
+    "app-not-responding", "errors", STOPPED, _ERRORS,
+    "unless clients disconnected early, the application may be hung, or a firewall may block its port: check its log "
+    "and the firewall, or restart it; to watch its calls: lictor tap {service!q}",
+    _ELSEWHERE, _APP_FAILS,
+)
+APP_ERRORS = Code(
+    "app-errors", "errors", STOPPED, _ERRORS, _WATCH_5XX,
+    _ELSEWHERE | {
+        "other": "check the application's log, and watch its calls: lictor tap {service!q}",
+        "protocol": "check the application's log, and that it speaks the protocol that {kind} {name} declares: "
+        + READ_ENTRY,
+        "external": EXTERNAL_TLS,
+    },
+    _APP_FAILS,
+)
+FAULT_INJECTED = Code(
+    "fault-injected", "errors", WARNING, _ERRORS, _STOP_TEST, _ELSEWHERE, is_deliberate=True, removes_entry=True
+)
+_FAILING_CALLS = [APP_NOT_LISTENING, EXTERNAL_CALLS_FAIL, APP_NOT_RESPONDING, APP_ERRORS]
+INSTANCE_EJECTED = Code(
+    "instance-ejected", "left-out", WARNING,
+    "{instance} {reason}: it is temporarily ejected by {callers}, and calls go to the other instances",
+    _WATCH_5XX, _ELSEWHERE | {"path": _CHECK_PATH, "remote-path": _CHECK_PATH + "; also check any mesh gateways"},
+    explained_by=[(SERVICE, [*UNAVAILABLE, APP_HUNG, *_FAILING_CALLS])],
+)
+INSTANCE_SILENT = Code(
+    "instance-unresponsive", "left-out", WARNING, INSTANCE_EJECTED.text, cases=INSTANCE_EJECTED.cases,
+    explained_by=[(SERVICE, UNAVAILABLE)],
+)
+REQUEST_TESTS = Code(
+    "request-tests-active", "tested", WARNING, "{service}: {description}", _STOP_TEST, removes_entry=True
+)
+MIRROR_UNREACHABLE = Code(
+    "mirror-unreachable", "tested", WARNING, "{service}: {description}", next_step="lictor why {service!q} {mirror!q}"
+)
+_ALLOW_EGRESS = {
+    MESH_ONLY: "to allow them, define an external service for each destination; see docs/tasks/egress-control.md",
+    LOCAL_HOST: "if the app has its own network namespace, list the port in the sidecar's -pass flag (the agent's "
+    "port only if ACLs are enabled, or the app can rewrite its own intentions); with redirect-traffic, call a "
+    "service's virtual address instead of the sidecar's or the agent's port",
+    UNREADABLE: "to allow them, add an intention, and add this to the policy of the token of {source}: {rules}",
+    UNKNOWN_ADDRESS: "start the service's sidecar, or grant the token of {source} service:read on it",
+    NO_UPSTREAM: "check that the agent of {source} is running and can reach a server",
+}
+EGRESS_BLOCKED = Code(
+    "egress-blocked", "egress", REFUSED,
+    "connections from {source} to {destinations} were blocked: {reason}", _ALLOW_EGRESS[MESH_ONLY], _ALLOW_EGRESS,
+)
+
+_BY_OBJECT = (OBJECT, [*BROKEN_GATEWAY, *UNAVAILABLE])
+_STREAK = [*_BY_OUTAGE, _BY_OBJECT, (ALL_CALLS, [*_REJECTIONS, TIMEOUT]), (ALL_CALLS, [])]
+_CHANGE = [_BY_OBJECT, (OBJECT, [])]
+HEADER_LIMIT = Code(
+    "header-limit", "limited", STOPPED,
+    "{calls} exceed the listener's MaxRequestHeadersKB in {kind} {name}" + _EVIDENCE,
+    "raise the limit, or send smaller headers: " + READ_ENTRY, explained_by=_CHANGE,
+)
+PROTOCOL_CHANGED = Code(
+    "protocol-changed", "protocol", STOPPED,
+    "{calls} fail since the protocol of {changed} changed" + _EVIDENCE,
+    "restore the previous Protocol in {kind} {name}, or update the clients to use the new one; " + IF_INTENDED
+    + ". To review it: " + READ_ENTRY,
+    {"deleted": "restore the previous Protocol in service-defaults {changed}, or update the clients to use the new "
+     "one; " + IF_INTENDED},
+    _CHANGE,
+)
+ENTRY_CHANGED = Code(
+    "entry-changed", "", STOPPED,
+    "{calls} fail since {kind} {name} {change}" + _EVIDENCE,
+    f"{IF_INTENDED}. To review it: {READ_ENTRY}", {"deleted": "write the {kind} again; " + IF_INTENDED}, _CHANGE,
+)
+UNEXPECTED_TLS = Code(
+    "unexpected-tls", "protocol", STOPPED,
+    "{calls} start a TLS handshake (HTTPS) where plain HTTP is expected" + _EVIDENCE,
+    "make {source} call {service} with http:// instead of https://: the sidecars already encrypt the calls",
+    explained_by=[(CALLS, [])],
+)
+NOT_HTTP = Code(
+    "not-http", "protocol", STOPPED,
+    "{calls} are not valid HTTP{declared}" + _EVIDENCE,
+    'if {service} does not speak HTTP, set Protocol = "tcp" in a service-defaults entry for it',
+    explained_by=[*_BY_OUTAGE, (CALLS, [UNEXPECTED_TLS, PROTOCOL_CHANGED]), (CALLS, [])],
+)
+NOT_FORWARDABLE = Code(
+    "requests-not-forwardable", "protocol", STOPPED,
+    "{calls} are rejected, although such requests succeeded before" + _EVIDENCE,
+    "review the route's service and filters, and the protocol of {service}",
+    explained_by=[*_STREAK, (CALLS, [PROTOCOL_CHANGED, NOT_HTTP])],
+)
+HANDSHAKES_FAIL = Code(
+    "handshakes-failing", "protocol", STOPPED, "{calls} fail" + _EVIDENCE, _CHECK_LISTENER,
+    {
+        "proxy-protocol": "enable the PROXY protocol at the load balancer, or review the listener's ProxyProtocol "
+        "and TrustedProxies",
+        "unknown-sni": "check that clients send an SNI that matches the Hostname of a listener on this port",
+        "too-many-connections": _OVERLOADED,
+        "too-many-handshakes": _OVERLOADED,
+    },
+    [*_BY_OUTAGE, _BY_OBJECT, (OBJECT, [])],
+)
+_BY_DENIAL = (CALLS, [*_DENIALS, JWT_REJECTED, INTENTION_MISSING, INTENTION_DENIES])
+_PROXY_REJECTS = "{calls} are rejected by a proxy, although such requests succeeded before" + _EVIDENCE
+INTENTION_REJECTS = Code(
+    "intention-rejects-requests", "denied", STOPPED, _PROXY_REJECTS, ALLOW_CASES["permissions"],
+    explained_by=[_BY_DENIAL, *_STREAK],
+)
+JWT_REJECTS = Code(
+    "jwt-rejects-requests", "token", STOPPED, _PROXY_REJECTS,
+    "send a valid JWT, or review the JWT requirements of the route and the intentions: lictor intentions match "
+    "{service!q}",
+    explained_by=[_BY_DENIAL, *_STREAK],
+)
+FILTER_REJECTS = Code(
+    "filter-rejects-requests", "", STOPPED, _PROXY_REJECTS, "review the filters of the listener and the route",
+    explained_by=[_BY_DENIAL, *_STREAK], next_step="`lictor why URL` lists them",
+)
+APP_REJECTS = Code(
+    "app-rejects-requests", "errors", STOPPED,
+    "{calls} are rejected by {origin}{before}" + _EVIDENCE,
+    "check the log of {service}",
+    {"400": "check the log of {service}; a port that expects TLS responds to plain HTTP with 400"},
+    [*_STREAK, (ALL_CALLS, [ENTRY_CHANGED, PROTOCOL_CHANGED, NOT_HTTP, INTENTION_REJECTS, JWT_REJECTS])],
+)
+_UNANSWERED = [*_STREAK, (SERVICE, [APP_HUNG, *_FAILING_CALLS]), (CALLS, [CIRCUIT_BREAKER]), (UPSTREAM, None)]
+NO_RESPONSE = Code(
+    "no-response", "errors", STOPPED,
+    "{calls} get no response" + _EVIDENCE,
+    "{service} or its sidecar may be hung or stopped, or a firewall may block a port: check their logs and the "
+    "firewall, or restart them",
+    explained_by=_UNANSWERED, is_vague=True,
+)
+NO_REMOTE_RESPONSE = Code(
+    "no-remote-response", "errors", STOPPED, NO_RESPONSE.text, _ELSEWHERE["remote"],
+    explained_by=_UNANSWERED, next_step="to test the path between the clusters: " + WHY, is_vague=True,
+)
+_NAMED_STREAKS = [
+    AUTH_UNAVAILABLE, HEADER_LIMIT, PROTOCOL_CHANGED, ENTRY_CHANGED, UNEXPECTED_TLS, NOT_HTTP, NOT_FORWARDABLE,
+    HANDSHAKES_FAIL, INTENTION_REJECTS, JWT_REJECTS, FILTER_REJECTS,
+]
+CALLS_FAIL = Code(
+    "calls-failing", "failures", STOPPED, "{calls} fail" + _EVIDENCE,
+    explained_by=[*_NO_INSTANCE, *_STREAK, (ALL_CALLS, _NAMED_STREAKS)], next_step=WHY, is_vague=True,
+)
+UNROUTED_CALLS_FAIL = Code(
+    "unrouted-calls-failing", "failures", STOPPED, CALLS_FAIL.text, "check the log of {service}",
+    explained_by=[*_STREAK, (OBJECT, _NAMED_STREAKS)], is_vague=True,
+)
+ROUTE_ERRORS = Code(
+    "route-errors", "errors", STOPPED,
+    "{share} of the requests to http-route {route} at listener {listener} of the gateway {service} are failing",
+    "watch the failing requests: lictor tap {service!q} -status 5xx",
+    explained_by=[
+        *_BY_OUTAGE, _BY_OBJECT,
+        (SERVICE, [*_FAILING_CALLS, *_REJECTIONS, *_NAMED_STREAKS, *_DENIALS, TIMEOUT]),
+        (SERVICE, [CALLS_FAIL, UNROUTED_CALLS_FAIL]),
+    ],
+    is_vague=True,
+)
+CLIENT_ERRORS = Code("client-errors", "errors", NOTE, "{calls} {outcome}, which may be harmless" + _EVIDENCE)

@@ -1,0 +1,231 @@
+"""The codes for servers, agents, and links to other clusters."""
+
+from __future__ import annotations
+
+from node.diagnosis.catalog import ANYWHERE, CLUSTER, NODE
+from node.diagnosis.findings import DEGRADED, NOTE, STOPPED, UNVERIFIED, WARNING, Code
+
+_START = "on {node}: systemctl start lictor-agent"
+_START_LOCAL = "start its agent, or in a local cluster: lictor cluster up; if paused: lictor cluster resume"
+_RECOVER = "if their disks are lost: lictor operator raft recover -help"
+_FORCE_LEAVE = (
+    "if it is gone, or belongs to the cluster whose snapshot was restored here: lictor force-leave {node!q}"
+)
+_AGENT_LOG = "if it is running, check its log and port 8300"
+_PROMOTE = "lictor operator federation promote -datacenter {secondary!q}"
+_OR_PROMOTE = "; or, to continue without {primary}, make {secondary} a primary: " + _PROMOTE
+_FEDERATION_STATUS = "lictor operator federation status -datacenter {secondary!q}"
+_REPLICATION = "replication from {primary} to datacenter {secondary}"
+_REJOIN = (
+    "it has a new cluster ID, so run in {unchanged}: lictor force-leave -wan {changed!q}; then run in {changed}: "
+    "lictor join -wan ADDRESS; if"
+)
+_REPAIR_LINK = {
+    "": "check that the servers of {name} are running, and the network between those of {own} and {addresses}. If",
+    "nat": "check that the servers of {name} are running, and that they can reach those of {own}: {name} has "
+    "dialable = false, so it opens the connections. If",
+    "no-link": "if {own} has joined recently, {name} has not learned of it yet: restore the links from {name} to the "
+    "other datacenters. If {own} was rebuilt or recovered from a lost quorum, " + _REJOIN,
+    "other-cluster": "if {name} was recovered from a lost quorum, " + _REJOIN,
+}
+_LINK_DOWN = (
+    "the link from {own} to datacenter {name} has been down for {duration}: {error}. Requests for {name} fail"
+)
+_OVERWRITE = (
+    "copy the objects that you need to {primary}, then overwrite the rest: lictor operator federation replicate "
+    "-replace -datacenter {secondary!q}"
+)
+UNBLOCK = {
+    "": _OVERWRITE,
+    "replicated": "find out which copy is newer, because an outdated one brings back revoked access. If {primary} "
+    "has lost changes from before {last_success}Z, when {secondary} last replicated, overwrite its objects with "
+    "those of {secondary}: " + _PROMOTE + "; otherwise, " + _OVERWRITE,
+}
+"""The options of a secondary whose replication is blocked."""
+_DELETE_PEERING = "lictor peering delete -name {name!q}"
+_ESTABLISH = "lictor peering establish -name {name!q} -peering-token @FILE"
+_GENERATE = "lictor peering generate-token -name {name!q}"
+
+
+def _link_cases(otherwise: str) -> dict[str, str]:
+    ending = " {name} was rebuilt or will not come back, " + otherwise
+    return {case: start + ending for case, start in _REPAIR_LINK.items()} | {"reported": "{fix}"}
+
+
+def _peer_again(remedy: str) -> dict[str, str]:
+    """Return a remedy for each side of a peering. AGAIN stands for the way to establish it again."""
+    dialer = "get a new token from the peer, then run: " + _ESTABLISH
+    return {"": remedy.replace("AGAIN", _GENERATE), "dialer": remedy.replace("AGAIN", dialer)}
+
+
+# fmt: off
+NOT_VERIFIED = Code("not-verified", "unknown", UNVERIFIED, "{reason}")
+NOT_EXAMINED = Code("not-examined", "unknown", NOTE, "{reason}")
+QUORUM_LOST = Code(
+    "quorum-lost", "quorum", STOPPED,
+    "{reason}. Writes will fail until a majority of the servers is running; mesh traffic is not affected",
+    "on each of them: systemctl start lictor-agent; " + _RECOVER, {"local": f"{_START_LOCAL}; {_RECOVER}"},
+)
+SERVER_DOWN = Code(
+    "server-down", "server", WARNING,
+    "server {node} is down; the cluster is still available, and needs {quorum} of {servers} servers for quorum",
+    _START, {"local": _START_LOCAL},
+    explained_by=[(ANYWHERE, [QUORUM_LOST])],
+)
+SERVER_NOT_VOTING = Code(
+    "server-not-voting", "non-voter", WARNING,
+    "server {node} does not vote yet, so it does not count toward the quorum",
+    "do not stop another server until this succeeds: lictor operator autopilot health",
+)
+SERVER_REMOVED = Code(
+    "server-removed", "server", WARNING,
+    "server {node} is down and is not a Raft peer, so it does not count toward the quorum",
+    f"{_FORCE_LEAVE}; otherwise, {_START}", {"local": f"{_FORCE_LEAVE}; otherwise, {_START_LOCAL}"},
+)
+AGENT_DOWN = Code(
+    "agent-down", "agent", WARNING,
+    "the agent on {node} is not responding, so its services are marked critical: {output}",
+    f"{_START}; {_AGENT_LOG}", {"local": f"{_START_LOCAL}; {_AGENT_LOG}"},
+)
+NODE_DOWN = [AGENT_DOWN, SERVER_DOWN, SERVER_REMOVED]
+AGENT_SILENT = Code(
+    "agent-silent", "silent", WARNING,
+    "the agent on {node} has not reported recently, so the traffic of its sidecars is unknown",
+    "check its log on {node}",
+    explained_by=[(NODE, NODE_DOWN), (ANYWHERE, [QUORUM_LOST])],
+)
+CLOCK_SKEW = Code(
+    "clock-skew", "warning", WARNING, "{node}: {output}",
+    "correct that host's clock, preferably with NTP", why="clock"
+)
+HOST_WARNING = Code("host-warning", "warning", WARNING, "{node}: {output}", "on {node}: lictor check")
+CHECKS_NOT_RUN = Code(
+    "external-checks-not-run", "warning", WARNING,
+    "no agent runs the health checks of {nodes}: {reason}",
+    'set external_checks = "on" for an agent in cluster.toml, then on its host: lictor reload',
+)
+SETTINGS_DIFFER = Code("access-settings-differ", "access-settings", DEGRADED, "on {nodes}, {effect}", "{fix}")
+
+LINK_DOWN = Code(
+    "link-down", "link-down", STOPPED, _LINK_DOWN,
+    cases=_link_cases("run in {own}: lictor force-leave -wan {name!q}"),
+)
+PRIMARY_LINK_DOWN = Code(
+    "primary-link-down", "link-down", STOPPED,
+    _LINK_DOWN + ". Because it is the primary, replication and writes of ACLs, entries and intentions fail too",
+    cases=_link_cases("make {own} the primary: lictor operator federation promote -datacenter {own!q}"),
+)
+LINK_ONE_WAY = Code(
+    "link-one-way", "link-one-way", STOPPED,
+    "{blocked} can connect to datacenter {caller}, but {caller} cannot connect to {blocked}: {error}. Requests from "
+    "{caller} to {blocked} fail, and {blocked} misses changes to the federation",
+    "open the RPC port of the servers of {blocked} to those of {caller}. If {blocked} is behind NAT, set "
+    "advertise_addr_wan on its servers, or federation.dialable = false if no port is forwarded",
+)
+LINK_IMPOSSIBLE = Code(
+    "link-impossible", "link-impossible", WARNING,
+    "{own} and datacenter {name} both have dialable = false, so neither can connect to the other. Requests for "
+    "{name} fail{effect}",
+    "forward the RPC port to the servers of one of them, and replace federation.dialable with advertise_addr_wan "
+    "there",
+)
+LINK_DEGRADED = Code(
+    "link-degraded", "link-degraded", WARNING,
+    "{own} cannot reach {down} of the {total} servers of datacenter {name}: {servers}{effect}",
+    "check the network between them, and the servers: lictor status -datacenter {name!q}",
+)
+WAN_JOIN_FAILING = Code(
+    "wan-join-failing", "wan-join", STOPPED,
+    "retry_join_wan has not succeeded on {server} of datacenter {own}: {error}",
+    "if the error names a fix, apply it; the join is retried automatically. Otherwise, check the addresses in "
+    "retry_join_wan (federation.retry_join), that those servers are running and reachable, and that both "
+    "datacenters have the same encrypt key (federation.key_file). Delete the addresses of removed datacenters. "
+    "Consul's servers cannot be joined: see docs/getting-started/migrate-from-consul.md",
+)
+FALLBACK_DOWN = Code(
+    "consul-fallback-down", "link-consul-fallback", STOPPED,
+    "requests for the datacenters that still run Consul fail: {error}",
+    "start that agent, or correct consul_fallback; remove the setting once every datacenter has moved",
+)
+FALLBACK_DATACENTER_DOWN = Code(
+    "consul-datacenter-down", "link-consul-fallback", STOPPED,
+    "requests for datacenter {name}, which consul_fallback lists, fail: {error}",
+    "check the Consul servers of {name}. If it has moved to Lictor, federate it with retry_join_wan",
+)
+_NO_LINK = [(CLUSTER, [PRIMARY_LINK_DOWN, LINK_ONE_WAY, LINK_IMPOSSIBLE, WAN_JOIN_FAILING])]
+_JOIN = (
+    "{secondary} has no link to {primary}: it never joined, or one of them was removed with force-leave. {hint}To "
+    "link them, run on a server of {secondary}: lictor join -wan ADDRESS"
+)
+_RETRIED = "correct that error; replication is retried automatically. To check: " + _FEDERATION_STATUS
+PRIMARY_NOT_LINKED = Code(
+    "primary-not-linked", "replication-failing", DEGRADED,
+    _REPLICATION + " is failing, and {age}: {error}. Writes of ACLs, entries and intentions fail too{join_error}",
+    _JOIN, {"replicated": _JOIN + _OR_PROMOTE},
+    explained_by=_NO_LINK,
+)
+REPLICATION_FAILING = Code(
+    "replication-failing", "replication-failing", DEGRADED,
+    _REPLICATION + " is failing, and {age}: {error}",
+    _RETRIED, {"replicated": _RETRIED + _OR_PROMOTE},
+    explained_by=_NO_LINK,
+)
+REPLICATION_BLOCKED = Code(
+    "replication-blocked", "replication-blocked", DEGRADED,
+    _REPLICATION + " is blocked: it would overwrite {conflicts} object(s) of {secondary} that differ from those of "
+    "{primary}",
+    cases={
+        case: "list them (with ACLs, use a token of {secondary}): " + f"{_FEDERATION_STATUS}; {options}"
+        for case, options in UNBLOCK.items()
+    },
+    explained_by=_NO_LINK,
+)
+REPLICATION_BEHIND = Code(
+    "replication-behind", "replication-lag", DEGRADED,
+    _REPLICATION + " {progress}, so {secondary} may enforce outdated ACLs and intentions",
+    "check the bandwidth and the load on both leaders: " + _FEDERATION_STATUS,
+    explained_by=_NO_LINK,
+)
+
+_STOP_COPY = "stop the copy, or delete the peering there. To switch to it, "
+PEER_HAS_COPY = Code(
+    "peer-has-copy", "peering-copy", DEGRADED,
+    "a copy of the peer {name} is running (server {server}, cluster {cluster_id}), for example from a restored "
+    "backup. This cluster ignores it, and keeps to the original",
+    _STOP_COPY + "establish the peering in the copy with a token from: " + _GENERATE,
+    {"dialer": _STOP_COPY + "generate a token in the copy, then run: " + _ESTABLISH},
+)
+CLUSTER_IS_COPY = Code(
+    "cluster-is-copy", "peering-is-copy", STOPPED,
+    "the peer {name} ignores this cluster, because it is a copy of the cluster that {name} follows",
+    cases=_peer_again(_DELETE_PEERING + "; or to replace the original: AGAIN"),
+)
+PEERING_DOWN = Code(
+    "peering-down", "peering-down", STOPPED,
+    "the link to the peer {name} has been down for {duration}: {error}. Changes to its services do not arrive",
+    cases=_peer_again(
+        "check that its servers are running, and that {dialers} can connect to {addresses}. If it is gone: "
+        + _DELETE_PEERING + "; if it was rebuilt: AGAIN"
+    ),
+)
+PEERING_TERMINATED = Code(
+    "peering-terminated", "peering-terminated", DEGRADED,
+    "the peer {name} has deleted the peering: its services cannot be discovered or called",
+    cases=_peer_again(_DELETE_PEERING + "; or to peer again: AGAIN"),
+)
+PEERING_EXPIRED = Code(
+    "peering-token-expired", "peering-expired", WARNING,
+    "the token of the peering {name} has expired without being used",
+    f"{_GENERATE}; or run: {_DELETE_PEERING}",
+)
+PEER_CHANGED = Code(
+    "peer-changed", "peering-changed", DEGRADED,
+    "the peer {name} has changed, but that cannot be stored: {error}",
+    cases=_peer_again("AGAIN"),
+)
+PEER_TRUST_DOMAIN = Code(
+    "peer-trust-domain", "peering-trust-domain", WARNING,
+    "the peer {name} has this cluster's own trust domain, {trust_domain}: services can be discovered, but not called "
+    "through the mesh",
+    "bootstrap one of the two clusters without cluster.trust_domain (connect.ca_config.cluster_id)",
+)

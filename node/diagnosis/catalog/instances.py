@@ -1,0 +1,172 @@
+"""The codes for instances and their proxies."""
+
+from __future__ import annotations
+
+from node.diagnosis.catalog import CALLER, NODE, PROXY, SERVICE, WHOLE_SERVICE
+from node.diagnosis.catalog.cluster import NODE_DOWN
+from node.diagnosis.findings import DEGRADED, FAILING, NOTE, STOPPED, UNKNOWN, UNVERIFIED, WARNING, Code
+
+EGRESS_REMEDY = (
+    "check the external service, its settings in the terminating-gateway entry, and any -forward-proxy flags; see "
+    "docs/tasks/egress.md"
+)
+_ATTACHES = ". Its sidecar is running and attaches automatically; if not, read its log"
+_CHECK_LOG = "check the application's log on {node}, then "
+_RESTART = {
+    "": "on {node}: {restart}",
+    "unregistered": "on {node}: lictor connect -name {service!q} -service-id {id!q}, with -upstreams for the "
+    "services that it calls, or with -transparent -- COMMAND",
+    # A second process would be rejected while this one is connected.
+    "hung": "resume its process, or kill it and then run on {node}: {restart}",
+    # A frozen Envoy disconnects, but keeps its ports and shares them with a new one.
+    "envoy": "if its Envoy process is stopped or hung, kill it first (kill -9); then run on {node}: {restart}",
+}
+_REAUTHORIZE = "on {node}: restart it with a valid ACL token, or restore the permissions of the token that it used"
+
+# fmt: off
+OUT_OF_FILES = Code(
+    "proxy-out-of-files", "sidecar", STOPPED,
+    "{proxy} is out of file descriptors, so new connections hang or fail: its limit is {limit}",
+    "on {node}: find the clients that hold its connections, or raise its open file limit (LimitNOFILE in its systemd "
+    "unit, or ulimit -Hn) and restart it",
+)
+OUT_OF_RESOURCES = Code(
+    "proxy-out-of-resources", "sidecar", STOPPED,
+    "{proxy} cannot accept or open connections: {error}",
+    "on {node}: check the free memory, fs.file-max and fs.epoll.max_user_watches",
+)
+EXHAUSTED = [OUT_OF_FILES, OUT_OF_RESOURCES]
+BY_EXHAUSTION = [(SERVICE, EXHAUSTED), (CALLER, EXHAUSTED)]
+INSTANCE_AGENT_DOWN = Code(
+    "instance-agent-down", "agent", STOPPED,
+    "{id} runs on {node}, whose agent is not responding: {output}",
+    "start the agent on {node}; if it is running, check its log and that it can reach the servers on port 8300",
+    explained_by=[(NODE, NODE_DOWN)],
+)
+TOKEN_REJECTED = Code(
+    "sidecar-token-rejected", "sidecar", STOPPED,
+    "the sidecar of {instance} no longer receives configuration: {error}", _REAUTHORIZE,
+)
+GATEWAY_TOKEN_REJECTED = Code(
+    "gateway-token-rejected", "sidecar", STOPPED,
+    "the gateway {instance} no longer receives configuration: {error}. It {effect}", _REAUTHORIZE, state=UNKNOWN,
+)
+APP_DETACHED = Code(
+    "app-detached", "app", STOPPED,
+    "the application {instance} is down: {output}",
+    "on {node}: start the container" + _ATTACHES,
+    {"netns": "on {node}: create the network namespace and start the application in it" + _ATTACHES},
+)
+APP_EXITED = Code(
+    "app-exited", "app", STOPPED,
+    "the application {instance} is down: it is failing health check {check}. Its sidecar is not running either (a "
+    "sidecar that starts the application also exits with it)",
+    _CHECK_LOG + "start it again with its sidecar{command}; in a local cluster: lictor cluster start {id!q}",
+    {"nomad": _CHECK_LOG + "restart its allocation: nomad alloc restart"},
+)
+SIDECAR_DOWN = Code("sidecar-down", "sidecar", STOPPED, "{instance} has no running sidecar: {output}", cases=_RESTART)
+GATEWAY_DOWN = Code("gateway-down", "sidecar", STOPPED, "{instance}: {output}", cases=_RESTART)
+IDENTITY_REVOKED = Code(
+    "identity-revoked", "revoked", STOPPED,
+    "the identity of {id} is revoked: {revocation}", "lictor identity restore {flags!q}",
+)
+APP_HUNG = Code(
+    "app-hung", "app", STOPPED, "the application {instance} is not responding: {evidence}", "resume or restart it"
+)
+IN_MAINTENANCE = Code(
+    "in-maintenance", "unhealthy", STOPPED,
+    "{instance} is in maintenance mode{reason}",
+    "when maintenance is finished, on {node}: lictor maint -disable -service {id!q}",
+    {
+        "node": "when maintenance is finished, on {node}: lictor maint -disable",
+        "remote": "when maintenance is finished, in {place}: lictor maint -disable [-service ID]",
+    },
+)
+CHECK_FAILING = Code(
+    "check-failing", "unhealthy", STOPPED,
+    "{instance} is failing health check {check}",
+    "fix the application or its health check: lictor health {service!q}",
+    {
+        "remote": "fix {id} in {place}",
+        "proxy": "its proxy has not refreshed this check: read its log on {node}",
+        "external": "check {id} on its host; to see which agent runs the health check: lictor catalog external",
+    },
+    explained_by=[(PROXY, EXHAUSTED)],  # a proxy needs a connection to refresh its TTL check
+)
+UNAVAILABLE = [
+    INSTANCE_AGENT_DOWN, TOKEN_REJECTED, GATEWAY_TOKEN_REJECTED, APP_DETACHED, APP_EXITED, SIDECAR_DOWN, GATEWAY_DOWN,
+    IN_MAINTENANCE, CHECK_FAILING,
+]
+"""The reasons for which the catalog does not offer an instance to callers."""
+
+EXTERNAL_GATEWAY_DOWN = Code(
+    "terminating-gateway-down", "outside", STOPPED,
+    "{service} is an external service, and its terminating gateway {gateway} is not running",
+    "on its host: lictor gateway -kind terminating {gateway!q}",
+)
+EXTERNAL_WITHOUT_GATEWAY = Code(
+    "no-terminating-gateway", "outside", STOPPED,
+    "{service} is an external service, and no running terminating gateway serves it",
+    "add {service} to a terminating-gateway entry and start that gateway; see docs/tasks/egress.md",
+)
+EXTERNAL_UNREACHABLE = Code(
+    "external-service-unreachable", "outside", DEGRADED,
+    "external service {service} (reported by {gateways}): {error}", EGRESS_REMEDY, state=FAILING,
+)
+EXTERNAL_CERTIFICATE_EXPIRES = Code(
+    "external-certificate-expires", "outside", WARNING,
+    "external service {service} (reported by {gateways}): its certificate expires on {date}", EGRESS_REMEDY,
+)
+SIDECAR_UNREACHABLE = Code(
+    "sidecar-unreachable", "port", STOPPED,
+    "calls from {callers} cannot reach the sidecar of {instances}: {error} from {address}{failover}",
+    "allow traffic from {caller_node} to {address}, and check that its host is up",
+    explained_by=[*BY_EXHAUSTION, (NODE, NODE_DOWN), (WHOLE_SERVICE, [*UNAVAILABLE, APP_HUNG])],
+)
+ENVOY_REJECTED = Code(
+    "envoy-rejected-configuration", "", STOPPED,
+    "the Envoy of {instance} does not apply part of its configuration: {error}",
+    "correct what the error names; Envoy's output and the agent's log on {node} have the details",
+)
+REDIRECTION_LOOP = Code(
+    "redirection-loop", "sidecar", STOPPED,
+    "the redirection rules of {instance} send the sidecar's own connections back to it, because they do not exempt "
+    "its user",
+    "run the sidecar as another user than the app, and outside -app-cgroup; name that user in -proxy-uid, or with "
+    "Nomad in the uid of the transparent_proxy block, and replace the allocation",
+)
+REDIRECTION_MISSING = Code(
+    "redirection-missing", "sidecar", STOPPED,
+    "the redirection rules of {instance} are missing or use other ports, so its traffic does not pass through its "
+    "transparent sidecar",
+    "on {node}: sudo lictor connect redirect-traffic -proxy-id {id!q} -app-uid USER; with Nomad, replace the "
+    "allocation",
+)
+REDIRECTION_UNVERIFIED = Code(
+    "redirection-unverified", "unknown", UNVERIFIED, "the redirection rules of {instances} have not been checked"
+)
+SETTINGS_NOT_APPLIED = Code(
+    "settings-not-applied", "older", WARNING,
+    "{settings}: not applied by {instance}, which runs an older release of Lictor",
+    "upgrade that host, and restart its sidecars",
+)
+PROXIES_DISCONNECTED = Code(
+    "proxies-disconnected", "unknown", NOTE,
+    "the proxies of {names} are not verified: no process is connected to the agent",
+)
+AGENTS_TOO_OLD = Code(
+    "agents-too-old", "unknown", NOTE,
+    "the upstreams and listeners on {names} are not verified: an older release does not report them",
+)
+REPORTS_PENDING = Code(
+    "reports-pending", "unknown", NOTE,
+    "the proxies of {names} have just connected, and have not sent their first report yet",
+)
+FAILURES_NOT_REPORTED = Code(
+    "failures-not-reported", "unknown", NOTE,
+    "the proxies of {names} do not report their own failures: they are Envoy or an older release",
+)
+PERMISSIVE = Code(
+    "permissive-mtls", "warning", NOTE,
+    "{service} has permissive mTLS, so plaintext callers bypass intentions: {addresses}{note}",
+)

@@ -1,0 +1,419 @@
+"""Collects the evidence about the whole mesh, from the catalog, the servers and the agents."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
+
+import msgspec
+
+from node.config.settings import is_loopback
+from node.diagnosis.clusters import Datacenters, Peerings
+from node.diagnosis.collector import CONCURRENT_READS, RESTRICTED, Collector
+from node.diagnosis.declared import without_local_datacenter
+from node.diagnosis.evidence import Decision, Evidence, Servers
+from node.diagnosis.rules.cluster import LAST_CONTACT_MAX_S
+from node.diagnosis.rules.streaks import server_errors
+from node.errors import BadRequest, NodeError, NoLeader, NoPath
+from node.federation.api import UP
+from node.protocol.declarations import call_operator
+from node.protocol.external_rpcs import NO_AGENT, ExternalNode, ListExternal
+from node.protocol.operator_rpcs import GetAutopilotHealth, GetFederation
+from node.protocol.peering_rpcs import peer_links
+from node.protocol.replication_rpcs import ReplicationStatus, replication_status
+from node.queries.gateways import certificate_statuses_of, entries_with_indexes
+from node.queries.server_names import SERVER_SERVICE
+from node.traffic.pairs import Pair
+from node.traffic.snapshot import ProxyState, Traffic
+from proxy.authz import compile_policy
+from raftstate.model.catalog import (
+    ALL_GATEWAYS,
+    CRITICAL,
+    KIND_CONNECT_PROXY,
+    NODE_WARNING,
+    SERF_HEALTH,
+    SIDECAR_SUFFIX,
+    WARNING,
+    CatalogNode,
+    CatalogService,
+    Check,
+    InstanceHealth,
+)
+from raftstate.model.certificates import CARoots
+from raftstate.model.clusters import split_qualified_name
+from raftstate.model.durations import parse_duration_s
+from raftstate.model.exposed_key import ExposedKey
+from raftstate.model.identity import Identity
+from raftstate.model.intention import DENY, Intention
+from raftstate.model.peering import Peering
+from raftstate.model.sidecar import PROBE_TARGETS_MAX
+from raftstate.model.wording import join_names
+
+TIMEOUT_S, REPLICATION_TIMEOUT_S = 1.5, 3.0
+"""Timeouts after which the servers of this datacenter, and of another, count as unreachable."""
+FAILED_NODES_MAX = 100
+"""Maximum number of unresponsive nodes whose services are examined."""
+SERVICES_PER_READ = 100
+"""A larger read would block the server's event loop long enough to delay Raft heartbeats."""
+IDLE_S_MIN, IDLE_S_MAX, PATHS_MAX = 4.0, 60.0, 16
+"""A path is probed if the time since its last call is in this range; but only so many are."""
+NO_SERVER = "the servers have no leader, or this agent cannot reach them"
+LINKS_RESTRICTED = "federation links and replication were not checked either, which operator:read would allow"
+
+
+@dataclass(frozen=True)
+class Census:
+    """What ``lictor status`` counts."""
+
+    servers: int = 0
+    agents: int = 0
+    services: int = 0
+    external_nodes: int = 0
+    is_filtered: bool = False
+    """Whether ACLs hid anything."""
+
+
+async def lost_quorum(collector: Collector) -> str:
+    """Return why there is no leader, or an empty string. Raises NoPath."""
+    if collector.backend.contact().known_leader:
+        return ""
+    try:
+        async with asyncio.timeout(TIMEOUT_S):
+            await collector.unfiltered.query("catalog.datacenters")
+    except NoLeader as error:
+        return str(error).removeprefix("No cluster leader: ")
+    except NoPath:
+        raise  # nothing is known about the leader of an unreachable datacenter
+    except (NodeError, TimeoutError):
+        return NO_SERVER
+    return ""
+
+
+async def collect_mesh(collector: Collector, no_leader: str = "", *, probe: bool = False) -> tuple[Evidence, Census]:
+    """Return the evidence, except that about links. ``no_leader``: the result of `lost_quorum`.
+
+    ``probe``: test listeners, upstreams, applications, and paths whose calls have stalled.
+    """
+    is_local = is_loopback(collector.agent.options.address)
+    evidence, census = Evidence(is_local=is_local, servers=Servers(lost_quorum=no_leader)), Census()
+    try:
+        async with asyncio.timeout(TIMEOUT_S if no_leader else None):
+            evidence, census = await _catalog(collector, evidence)
+    except (NodeError, TimeoutError):
+        if not no_leader:
+            raise
+    if no_leader or not collector.sees_everything:
+        return replace(evidence, gaps=["there is no leader" if no_leader else RESTRICTED]), census
+    evidence = await _declared(collector, await _without_remote_entries(collector, evidence))
+    return (await _with_probes(collector, evidence) if probe else evidence), census
+
+
+async def _catalog(collector: Collector, evidence: Evidence) -> tuple[Evidence, Census]:
+    """Add what any token may get a part of: the catalog, the checks, the traffic and the entries."""
+    backend, no_leader = collector.backend, evidence.servers.lost_quorum
+    server_rows, agents, services, critical, warnings, traffic = await asyncio.gather(
+        backend.query("catalog.service", {"service": SERVER_SERVICE}, mode="stale"),
+        backend.query("health.agents", {}, mode="stale"),
+        backend.query("catalog.services", {}, mode="stale"),
+        backend.query("health.state", {"state": CRITICAL}, mode="stale"),
+        backend.query("health.state", {"state": WARNING}, mode="stale"),
+        collector.traffic(),
+    )
+    checks, names = critical.decode(list[Check]), frozenset(services.raw)
+    servers = Servers(frozenset(row.node for row in server_rows.decode(list[CatalogService])), no_leader)
+    (instances, endpoints), decisions, (evidence, external) = await asyncio.gather(
+        _unhealthy_services(collector, checks),
+        _decisions(collector, traffic.pairs),
+        _from_leader(collector, replace(evidence, servers=servers), checks),
+    )
+    servers = evidence.servers
+    evidence = replace(
+        evidence,
+        traffic=traffic,
+        services=names,
+        checks=[*checks, *(item for item in warnings.decode(list[Check]) if item.check_id.startswith(NODE_WARNING))],
+        instances=instances,
+        endpoints=endpoints,
+        unchecked_nodes=[node.node for node in external if any(check.why == NO_AGENT for check in node.checks)],
+        decisions=decisions,
+        default_allow=collector.default_allow,
+        now=time.time(),
+    )
+    census = Census(
+        len(servers.names),
+        len({item.node for item in agents.decode(list[Check])} - servers.names - servers.former),
+        len(names - {SERVER_SERVICE} - {name + SIDECAR_SUFFIX for name in names}),
+        len(external),
+        services.filtered or critical.filtered or agents.filtered or collector.view.filtered,
+    )
+    return evidence, census
+
+
+async def _from_leader(
+    collector: Collector, evidence: Evidence, checks: Sequence[Check]
+) -> tuple[Evidence, list[ExternalNode]]:
+    """Add the entries and the Raft peers, and return the external nodes, if there is a leader."""
+    if evidence.servers.lost_quorum:
+        return evidence, []
+
+    async def exposed_keys() -> list[ExposedKey] | None:
+        may_read = collector.may_read("mesh")
+        return (
+            await collector.newer_rows(collector.unfiltered, "config.exposed_keys", ExposedKey) if may_read else None
+        )
+
+    servers, external, (entries, modified), keys = await asyncio.gather(
+        _with_raft_peers(collector, evidence.servers, checks),
+        _external_nodes(collector),
+        entries_with_indexes(collector.backend),
+        exposed_keys(),
+    )
+    orders = await certificate_statuses_of(collector.unfiltered, entries) if keys is not None else ()
+    entries = without_local_datacenter(entries, collector.datacenter)
+    return replace(
+        evidence, servers=servers, entries=entries, modified=modified, exposed_keys=keys, orders=orders
+    ), external
+
+
+async def _with_raft_peers(collector: Collector, servers: Servers, checks: Iterable[Check]) -> Servers:
+    """Add the leader's view of the servers. It notices a failure before their checks turn critical."""
+    try:
+        async with asyncio.timeout(TIMEOUT_S):
+            health = await call_operator(collector.unfiltered, GetAutopilotHealth())
+    except (NodeError, TimeoutError):
+        return servers
+    rows = [row for row in health["Servers"] if collector.may_read("node", row["Name"])]
+    silent_s = {row["Name"]: parse_duration_s(row["LastContact"]) for row in rows}
+    down = {check.node for check in checks if check.check_id == SERF_HEALTH}
+    former = (servers.names & down).difference(silent_s) if rows else frozenset()
+    # force-leave removes a server from the catalog, but not from Raft.
+    names = (servers.names - former) | {name for name, seconds in silent_s.items() if seconds > LAST_CONTACT_MAX_S}
+    return Servers(names, "", silent_s, frozenset(row["Name"] for row in rows if not row["Voter"]), former)
+
+
+async def _external_nodes(collector: Collector) -> list[ExternalNode]:
+    try:
+        async with asyncio.timeout(TIMEOUT_S):
+            nodes = msgspec.convert(await call_operator(collector.unfiltered, ListExternal()), list[ExternalNode])
+    except (NodeError, TimeoutError):
+        return []
+    return [node for node in nodes if collector.may_read("node", node.node)]
+
+
+Rows = dict[str, list[InstanceHealth]]
+
+
+async def _unhealthy_services(collector: Collector, checks: Sequence[Check]) -> tuple[Rows, Rows]:
+    """Return the instances and the sidecars of each service that has a critical instance or a critical sidecar."""
+    names = {check.service_name for check in checks if check.service_name}
+    for node in [check.node for check in checks if check.check_id == SERF_HEALTH][:FAILED_NODES_MAX]:
+        result = await collector.backend.query("catalog.node", {"node": node}, mode="stale")
+        if result.raw is not None:
+            names |= {service.service for service in result.decode(CatalogNode).services.values()}
+    instances: Rows = {}
+    sidecars: Rows = {}
+
+    async def read(services: Sequence[str]) -> None:
+        for start in range(0, len(services), SERVICES_PER_READ):
+            params = {"services": services[start : start + SERVICES_PER_READ]}
+            for row in (await collector.backend.query("health.services", params, mode="stale")).decode(
+                list[InstanceHealth]
+            ):
+                if row.service.kind == KIND_CONNECT_PROXY and row.service.proxy is not None:
+                    sidecars.setdefault(row.service.proxy.destination_service_name, []).append(row)
+                else:
+                    instances.setdefault(row.service.service, []).append(row)
+
+    await read(sorted(names - {SERVER_SERVICE}))
+    await read(sorted(sidecars.keys() - names))
+    return instances, sidecars
+
+
+async def _decisions(collector: Collector, pairs: Iterable[Pair]) -> dict[tuple[str, str], Decision]:
+    """Evaluate the intentions for the pairs whose calls were denied or audited."""
+    sources: dict[str, list[str]] = {}
+    for pair in pairs:
+        if pair.last_refusal or pair.last_audited:
+            sources.setdefault(pair.destination, []).append(pair.source)
+    decisions = {}
+    for service, names in sources.items():
+        params = {"by": "destination", "name": service, "instance": "*"}
+        rows = (await collector.unfiltered.query("intentions.match", params, mode="stale")).decode(list[Intention])
+        if any(Identity.named(source).peer for source in names):
+            rows += await collector.peer_intentions(service, "*")
+        policy = compile_policy(rows, collector.default_allow)
+        for source in names:
+            result = policy.decide(caller := Identity.named(source), service, "")
+            row, decision = result.intention, Decision.ALLOWED if result.allowed else Decision.DENIED
+            if result.permissions:
+                denies = any(permission.action == DENY for permission in result.permissions)
+                decision = Decision.PER_REQUEST_WITH_DENY if denies else Decision.PER_REQUEST
+            elif not result.allowed and row and (row.source_name, row.destination_name) == (caller.service, service):
+                decision = Decision.DENIED_EXACTLY
+            decisions[source, service] = decision
+    return decisions
+
+
+async def _without_remote_entries(collector: Collector, evidence: Evidence) -> Evidence:
+    """Omit the replicated entries that only another datacenter uses, or may use if it could not be checked."""
+    declared = evidence.declared
+    gateways = declared.names_of(*ALL_GATEWAYS)
+    needed = {*gateways, *replace(declared, traffic=Traffic()).users}
+    if not (missing := {name for name in needed - evidence.services if not split_qualified_name(name)[1]}):
+        return evidence
+    remote, unchecked = await collector.shared_services()
+    if not (remote or unchecked):
+        return evidence
+    omitted = [
+        f"the gateway {name} is registered in {join_names(places)} but not here, so it and its routes are not checked"
+        for name in gateways
+        if name in missing and (places := [place for place, services in remote.items() if name in services])
+    ]
+    omitted += (
+        f"datacenter {name} could not be checked, so a gateway or service that is missing here may run there"
+        for name in unchecked
+    )
+    unknown = missing.difference(*remote.values(), evidence.traffic.by_service) if unchecked else set()
+    entries, gaps = declared.without_remote([*remote.values(), unknown]), []
+    if entries != declared.without_remote(remote.values()):
+        names = join_names(sorted(unknown))
+        gaps = [f"{join_names(unchecked)} could not be checked for what is not registered here: {names}"]
+    return replace(evidence, entries=entries, omitted=omitted, gaps=gaps)
+
+
+async def _declared(collector: Collector, evidence: Evidence) -> Evidence:
+    """Add what is needed to verify the declared objects."""
+    unreported = evidence.declared.users.keys() - evidence.traffic.by_service.keys()
+    names = sorted({*(name for _, name in evidence.declared.gateways), *unreported})
+    instances, endpoints, intentions = await asyncio.gather(
+        _health(collector, "health.service", names),
+        _health(collector, "health.connect", names),
+        collector.unfiltered.query("intentions.list", {}, mode="stale"),
+    )
+    trusted = await collector.linked_trust() if any("@" in name for name in unreported) else ()
+    return replace(
+        evidence,
+        is_complete=True,
+        instances={**evidence.instances, **instances},
+        endpoints={**evidence.endpoints, **endpoints},
+        intentions=intentions.decode(list[Intention]),
+        trusted_clusters=frozenset(row.cluster for row in trusted),
+        route_traffic=await collector.route_traffic() if server_errors(evidence.streaks) else {},
+    )
+
+
+async def _health(collector: Collector, query: str, names: Sequence[str]) -> Rows:
+    by_service: Rows = {}
+    for start in range(0, len(names), CONCURRENT_READS):
+        batch = names[start : start + CONCURRENT_READS]
+        results = await asyncio.gather(
+            *(collector.unfiltered.query(query, {"service": name}, mode="stale") for name in batch)
+        )
+        by_service |= {name: item.decode(list[InstanceHealth]) for name, item in zip(batch, results, strict=True)}
+    return by_service
+
+
+async def _with_probes(collector: Collector, evidence: Evidence) -> Evidence:
+    running = [
+        proxy for proxy in evidence.traffic.proxies if proxy.ready and proxy.node not in evidence.traffic.silent
+    ]
+    listeners, upstreams, apps, paths = await asyncio.gather(
+        collector.probe_listeners(proxy for proxy in running if proxy.kind),
+        collector.probe_upstreams(running),
+        collector.probe_apps(proxy.key for proxy in running if not proxy.kind),
+        asyncio.gather(*(collector.probe_path(*path) for path in stalled_paths(evidence))),
+    )
+    path_probes = [result for results in paths for result in results]
+    return replace(
+        evidence, listener_probes=listeners, upstream_probes=upstreams, app_probes=apps, path_probes=path_probes
+    )
+
+
+def stalled_paths(evidence: Evidence) -> list[tuple[ProxyState, Sequence[ProxyState]]]:
+    """Return the callers to probe from, one per host, each with the sidecars of a destination.
+
+    If packets are dropped, calls hang for a long time and the destination never sees them. So a path is probed once
+    its calls have stopped arriving.
+    """
+    traffic = evidence.traffic
+    idle_s = {
+        (pair.source, pair.destination): evidence.now - pair.last_call for pair in traffic.pairs if pair.last_call
+    }
+    streaks = (streak for proxy in traffic.proxies for streak in proxy.observed.failures)
+    failing = [(item.source, item.destination) for item in streaks if item.destination and not 0 < item.status < 500]
+    recent = sorted((pair for pair, seconds in idle_s.items() if seconds < IDLE_S_MAX), key=idle_s.__getitem__)
+
+    def running(service: str) -> list[ProxyState]:
+        return [proxy for proxy in traffic.proxies_of(service) if proxy.ready and proxy.node not in traffic.silent]
+
+    paths: list[tuple[ProxyState, Sequence[ProxyState]]] = []
+    for source, destination in dict.fromkeys((*failing, *recent)):
+        if idle_s.get((source, destination), IDLE_S_MIN) >= IDLE_S_MIN and (callees := running(destination)):
+            paths += [
+                (caller, callees[:PROBE_TARGETS_MAX])
+                for caller in {item.node: item for item in running(source)}.values()
+            ]
+    return paths[:PATHS_MAX]
+
+
+async def with_links(collector: Collector, evidence: Evidence) -> Evidence:
+    """Add the state of the links to other datacenters and to peers, or else why it cannot be read."""
+    has_leader, gaps = not evidence.servers.lost_quorum, list[str]()
+    datacenters, peerings = None, Peerings()
+    try:
+        async with asyncio.timeout(None if has_leader else TIMEOUT_S):
+            if collector.sees_everything or collector.may_read("operator"):
+                datacenters, gaps = await _datacenters(collector, has_leader=has_leader)
+            else:
+                gaps = [LINKS_RESTRICTED]
+    except (NodeError, TimeoutError) as error:
+        gaps = [f"the links to other datacenters cannot be read: {error}"]
+    try:
+        async with asyncio.timeout(None if has_leader else TIMEOUT_S):
+            backend = collector.unfiltered
+            if collector.may_read("peering") and (
+                stored := await collector.newer_rows(backend, "peering.list", Peering)
+            ):
+                roots = (await backend.query("connect.roots", mode="stale")).decode(CARoots)
+                peerings = Peerings(stored, await peer_links(backend), roots.trust_domain)
+    except (NodeError, TimeoutError) as error:
+        gaps.append(f"the peerings cannot be read: {error}")
+    return replace(
+        evidence, datacenters=datacenters, peerings=peerings, gaps=[*evidence.gaps, *(gaps if has_leader else ())]
+    )
+
+
+async def _datacenters(collector: Collector, *, has_leader: bool) -> tuple[Datacenters | None, list[str]]:
+    """Return None if the server runs a release without federation.
+
+    Without a leader, replication is left out: it has stopped, and the missing leader is the cause to report.
+    With one, it is always read: a secondary without links is known only from the replicated state.
+    """
+    try:
+        federation = await call_operator(collector.unfiltered, GetFederation())
+    except BadRequest:
+        return None, []
+    if not has_leader:
+        return Datacenters(federation), []
+    own = federation["Datacenter"]
+    names = [own, *(link["Datacenter"] for link in federation["Links"] if link["State"] == UP)]
+    statuses = await asyncio.gather(*(_replication(collector, "" if name == own else name) for name in names))
+    replication = {name: status for name, status in zip(names, statuses, strict=True) if isinstance(status, dict)}
+    gaps = [f"the state of replication cannot be read: {statuses[0]}"] if isinstance(statuses[0], str) else []
+    spellings = {name.lower(): name for name in (own, *(link["Datacenter"] for link in federation["Links"]))}
+    for status in replication.values():  # replication uses lowercase names
+        status["PrimaryDatacenter"] = spellings.get(status["PrimaryDatacenter"], status["PrimaryDatacenter"])
+    return Datacenters(
+        federation, replication, await collector.fallback_errors() if collector.fallback_errors else {}
+    ), gaps
+
+
+async def _replication(collector: Collector, datacenter: str) -> ReplicationStatus | str | None:
+    """Return the status, or the error that prevented reading it; None if the server does not support replication."""
+    try:
+        async with asyncio.timeout(REPLICATION_TIMEOUT_S):
+            return await replication_status(collector.unfiltered.at(datacenter))
+    except (NodeError, TimeoutError) as error:
+        return str(error) or "timed out"

@@ -1,0 +1,473 @@
+"""Collects the evidence about one path: the instances at both ends, the routing, the intentions and the probes."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any
+
+import msgspec
+
+from node.diagnosis.collector import Collector
+from node.diagnosis.collector.remote import (
+    hidden_instances,
+    no_exported_target,
+    remote_callees,
+    remote_caller_gap,
+    splits_for_peer,
+    with_peer_exports,
+)
+from node.diagnosis.ingress import limit_gates, route_gates
+from node.diagnosis.instances import InstanceStatus, gateways_among, instance_status, proxied_id
+from node.diagnosis.path import Path, Share, Verdict
+from node.diagnosis.why import with_older_proxies
+from node.protocol.reports import AgentProbeRequest
+from node.proxycfg.traffic import endpoints_of, mode_of
+from node.proxycfg.transparent import outbound_port
+from node.queries.gateways import entries_of, ingress_routes_to
+from node.traffic.egress import ExternalServices
+from node.traffic.older import Entries
+from node.traffic.snapshot import ProxyState
+from proxy.authz import JwtVerifier, Policy, Request, compile_policy
+from proxy.message.head import RequestView
+from proxy.message.headers import NO_HEADERS
+from raftstate.chain.destination import stored_destination
+from raftstate.chain.ingress_paths import IngressPath, filter_services
+from raftstate.chain.kinds.request_tests import REQUEST_TESTS
+from raftstate.model.catalog import (
+    CRITICAL,
+    ENVOY_NOTE,
+    GATEWAYS,
+    KIND_CONNECT_PROXY,
+    InstanceHealth,
+)
+from raftstate.model.certificates import Revocation
+from raftstate.model.clusters import peer_of, qualified_name, service_key
+from raftstate.model.filter import BadFilter
+from raftstate.model.identity import Identity
+from raftstate.model.intention import ALLOW_JWT, AUDIT, Intention, without_jwt
+from raftstate.model.peering import ExportedSplit
+from raftstate.model.plan import Plan, ResolverNode, RouterNode, SplitterNode, Target
+from raftstate.model.sidecar import PROBE_TARGETS_MAX, Endpoint
+from raftstate.state.intentions import describe
+
+
+@dataclass(frozen=True)
+class _Split:
+    """One leg of a traffic split. ``targets`` has its primary target, then the failover targets."""
+
+    percent: float
+    targets: tuple[Target, ...]
+
+
+def _local_splits(exported: Sequence[ExportedSplit]) -> list[_Split]:
+    """Return the splits that a peer is given, with their targets in this cluster."""
+    total = sum(split.weight for split in exported)
+    return [
+        _Split(
+            100 * split.weight / total,
+            tuple(
+                Target("", item.service, subset=item.subset, filter=item.filter, only_passing=item.only_passing)
+                for item in split.targets
+            ),
+        )
+        for split in exported
+        if split.weight
+    ]
+
+
+@dataclass(frozen=True)
+class End:
+    """One end of a path."""
+
+    service: str
+    instance: str = ""
+    """Empty for all instances."""
+    cluster: str = ""
+
+
+class PathCollector:
+    """Collects the evidence for the calls from one end to another, of which at least one is in this cluster."""
+
+    def __init__(self, collector: Collector, source: End, destination: End, request: tuple[str, str] | None) -> None:
+        self._collector, self._source, self._destination, self._request_line = collector, source, destination, request
+        self._revocations: tuple[Revocation, ...] = ()
+        self._entries: Entries = {}
+        """Unfiltered."""
+
+    async def collect(self, *, includes_clients: bool = True, sent_target: str = "") -> Path:
+        """Return the path, with probe results if there is anything to probe. `Path` describes the arguments."""
+        source, destination, cluster = self._source.service, self._destination.service, self._destination.cluster
+        datacenter = self._collector.datacenter
+        catalog, revocations, entries = await asyncio.gather(
+            self._collector.backend.query("catalog.services"),
+            self._rows("connect.revocations", tuple[Revocation, ...]),
+            entries_of(self._collector.unfiltered),
+        )
+        self._revocations, self._entries = revocations, entries
+        names: dict[str, Any] = catalog.value
+        is_gateway = any((kind, source) in self._entries for kind in GATEWAYS)
+        routes = (
+            await ingress_routes_to(self._collector.unfiltered, datacenter, destination, self._entries)
+            if is_gateway
+            else ()
+        )
+        ingress = tuple(route for route in routes if route.gateway == source)
+        caller_gap = None
+        if self._source.cluster:  # nothing is known about its side, and its own cluster has routed the call
+            callers, sidecars = [InstanceStatus(source, "", cluster=self._source.cluster)], list[InstanceHealth]()
+            plan = Plan(destination)
+            identity = Identity(
+                source, self._source.instance, cluster=self._source.cluster, peer=peer_of(self._source.cluster)
+            )
+            caller_gap = await remote_caller_gap(self._collector, identity)
+        else:
+            callers, sidecars, _ = await self._statuses(source, self._source.instance)
+            cluster = cluster or _upstream_cluster(sidecars, destination, datacenter)
+            params = {"datacenter": datacenter, **({"cluster": cluster} if cluster else {})}
+            plan = await self._rows("discovery.chain", Plan, service=destination, **params)
+            plan = await with_peer_exports(self._collector, plan)
+        splits, routed_by = self._splits(plan)
+        if (peer := peer_of(self._source.cluster)) and (
+            exported := await splits_for_peer(self._collector, destination, peer)
+        ):
+            if any(split.weight and split.targets for split in exported):
+                splits, routed_by = _local_splits(exported), f"the resolver or splitter of {destination}"
+            else:
+                caller_gap = caller_gap or await no_exported_target(self._collector, destination, peer)
+        # Failover targets come last.
+        targets = list(
+            dict.fromkeys(
+                [split.targets[0] for split in splits] + [item for split in splits for item in split.targets]
+            )
+        )
+        callees: list[InstanceStatus] = []
+        callees_by_target: dict[Target, frozenset[tuple[str, str]]] = {}
+        endpoints: dict[tuple[str, str], Endpoint] = {}
+        ports: set[int] = set()
+        remote_gap = None
+        hidden_targets = []
+        for target in targets:
+            if target.cluster:
+                remote = await remote_callees(self._collector, target)
+                callees += remote.statuses
+                endpoints |= remote.endpoints
+                callees_by_target[target] = frozenset(remote.endpoints)
+                remote_gap = remote_gap or remote.gap
+                continue
+            statuses, proxies, apps = await self._statuses(target.service, self._destination.instance)
+            hidden_targets.append(hidden_instances(self._collector, target.service, statuses, names))
+            ports |= {app.service.port for app in apps}
+            try:
+                matching = {
+                    (endpoint.node, endpoint.service_id): endpoint for endpoint in endpoints_of(proxies, target)
+                }
+            except BadFilter as error:
+                plan = msgspec.structs.replace(plan, error=f"subset {target.subset}: {error}")
+                break
+            endpoints |= matching
+            target_callees = [instance for instance in statuses if not target.filter or instance.key in matching]
+            callees += target_callees
+            callees_by_target[target] = frozenset(item.key for item in target_callees)
+        services = tuple(dict.fromkeys(qualified_name(target.service, target.cluster) for target in targets))
+        # Splits or failover may add other services.
+        routed_to = () if any(target.service == destination for target in targets) else services
+        active = _active_targets(splits, callees, callees_by_target)
+        keys = {key for target in active for key in callees_by_target.get(target, ())}
+        local_callees = [callee for callee in callees if not callee.cluster and callee.key in keys]
+        if keys and not local_callees:  # the other cluster's intentions decide, and the probes reveal the result
+            caller, verdict = "", Verdict()
+        else:
+            service = next((target.service for target in active if not target.cluster), destination)
+            caller, verdict = await self._verdict(service, callers, local_callees)
+        clusters = {split.targets[0].cluster for split in splits}
+        only_cluster = clusters.pop() if len(clusters) == 1 else ""
+        callers.sort(key=lambda item: item.id != caller)  # this caller sends the probes
+        path = Path(
+            qualified_name(source, self._source.cluster),
+            qualified_name(destination, cluster if routed_to else only_cluster),
+            services=tuple(names),
+            callers=tuple(callers),
+            is_gateway=is_gateway,
+            has_upstream=self._mirrors(destination)
+            or (
+                bool(ingress) or destination in filter_services(source, self._entries)
+                if is_gateway
+                else not sidecars
+                or any(_has_upstream(row, destination, ports, cluster, datacenter) for row in sidecars)
+                or await self._is_transparent(sidecars)
+            ),
+            route_error=plan.error,
+            routed_to=routed_to,
+            routed_by=routed_by,
+            subset=targets[0].subset if len(targets) == 1 else "",
+            callees=tuple(callees),
+            is_external=any(endpoint.gateway for endpoint in endpoints.values()),
+            shares=tuple(
+                Share(
+                    split.percent,
+                    split.targets[0].description,
+                    frozenset().union(*(callees_by_target.get(item, ()) for item in split.targets)),
+                    split.targets[0].subset,
+                    tuple(callees_by_target.get(item, frozenset()) for item in split.targets)
+                    if len(split.targets) > 1
+                    else (),
+                )
+                for split in (splits if not self._destination.instance else ())
+            ),
+            verdict=verdict,
+            remote_gap=remote_gap,
+            caller_gap=caller_gap or hidden_instances(self._collector, source, callers, names),
+            callee_gap=None if any(item.is_usable for item in callees) else next(filter(None, hidden_targets), None),
+            root_valid_from=self._root_valid_from(),
+            is_unexported=await self._is_unexported(destination),
+            request=self._request_line,
+            sent_target=sent_target,
+            includes_clients=includes_clients,
+            ingress=ingress if includes_clients else (),
+            gates=self._gates(
+                ingress if includes_clients else (), [source] * is_gateway + list(routed_to or [destination])
+            ),
+            uses_envoy=bool(sidecars)
+            and all(any(check.notes == ENVOY_NOTE for check in row.checks) for row in sidecars),
+        )
+        if path.is_remote:  # the probes must come from a caller that supports other clusters
+            await self._collector.view.refresh()
+            path = with_older_proxies(path, await self._collector.traffic())
+        return await self._with_probes(path, endpoints)
+
+    async def _rows(self, query: str, kind: Any, **params: Any) -> Any:
+        return (await self._collector.backend.query(query, params)).decode(kind)
+
+    # Instances
+
+    async def _statuses(
+        self, service: str, instance: str
+    ) -> tuple[list[InstanceStatus], list[InstanceHealth], list[InstanceHealth]]:
+        """Return a service's instances (as `InstanceStatus`), their sidecars, and their catalog rows.
+
+        ``instance`` selects a single instance. For an external service, its terminating gateways are returned in
+        place of the instances and sidecars.
+        """
+        from proxy.identity.peer import Revoked  # imports cryptography, which most agents have already loaded
+
+        apps, proxies = await asyncio.gather(
+            self._instances_of(service), self._rows("health.connect", list[InstanceHealth], service=service)
+        )
+        if instance:
+            apps = [row for row in apps if row.service.id == instance]
+        rows = apps
+        if gateways := gateways_among(proxies, service):
+            rows = [row for name in gateways for row in await self._instances_of(name)]
+        instance_keys = {(row.node.node, row.service.id) for row in rows}
+        proxies = [row for row in proxies if (row.node.node, proxied_id(row)) in instance_keys]
+        revoked = Revoked(self._revocations)
+        statuses = [
+            msgspec.structs.replace(
+                instance_status(row, proxies), revoked=revoked.reason(Identity(row.service.service, row.service.id))
+            )
+            for row in rows
+        ]
+        if rows and revoked.reason(Identity(service=rows[0].service.service)):
+            statuses = [msgspec.structs.replace(item, service_revoked=True) for item in statuses]
+        if not rows and not instance and stored_destination((await self._defaults(service))[0]):
+            statuses = [InstanceStatus(service, "", lacks_gateway=True, external=True)]
+        if any(item.lacks_gateway for item in statuses):
+            linked_to = tuple(ExternalServices(await entries_of(self._collector.backend)).gateways_of(service))
+            statuses = [msgspec.structs.replace(item, linked_to=linked_to) for item in statuses]
+        return statuses, proxies, apps
+
+    async def _is_transparent(self, sidecars: Sequence[InstanceHealth]) -> bool:
+        """Whether any of the caller's sidecars is in transparent mode, and so needs no declared upstream."""
+        defaults, proxy_defaults = await self._defaults(self._source.service)
+        proxies = filter(None, (row.service.proxy for row in sidecars))
+        if any(outbound_port(proxy, defaults, proxy_defaults) for proxy in proxies):
+            return True
+        # A sidecar that runs its app in a network namespace is transparent whatever its registration specifies.
+        keys = {(row.node.node, proxied_id(row)) for row in sidecars}
+
+        async def reports() -> list[ProxyState]:
+            return [
+                proxy for proxy in (await self._collector.traffic()).proxies if proxy.key in keys and proxy.connected
+            ]
+
+        if not await reports() and any(row.status() != CRITICAL for row in sidecars):
+            await self._collector.view.refresh()  # it has just started
+        return any(proxy.transparent for proxy in await reports())
+
+    def _root_valid_from(self) -> str:
+        bundle = self._collector.agent.leaves.roots()
+        start = next((root.not_before for root in bundle.roots if root.active), "") if bundle else ""
+        return start if start and datetime.fromisoformat(start).timestamp() > time.time() else ""
+
+    async def _is_unexported(self, service: str) -> bool:
+        peer = peer_of(self._source.cluster)
+        return (
+            bool(peer)
+            and peer not in (await self._collector.unfiltered.query("exports.consumers", {"service": service})).value
+        )
+
+    async def _instances_of(self, service: str) -> list[InstanceHealth]:
+        rows: list[InstanceHealth] = await self._rows("health.service", list[InstanceHealth], service=service)
+        return [row for row in rows if row.service.kind != KIND_CONNECT_PROXY]
+
+    # Routing and intentions
+
+    def _mirrors(self, destination: str) -> bool:
+        """Whether the caller's proxies mirror requests to the destination."""
+        entry = self._entries.get((REQUEST_TESTS.name, self._source.service))
+        return entry is not None and destination in REQUEST_TESTS.references(entry)
+
+    def _gates(self, ingress: Iterable[IngressPath], limited: Iterable[str]) -> tuple[str, ...]:
+        keys = dict.fromkeys((route.gateway, route.listener, route.route, route.service) for route in ingress)
+        return (
+            *(gate for key in keys for gate in route_gates(self._entries, *key)),
+            *limit_gates(self._entries, *limited),
+        )
+
+    def _splits(self, plan: Plan) -> tuple[list[_Split], str]:
+        """Return where the calls go, and the entry that routes them there."""
+        destination = self._destination.service
+        if plan.error or not plan.nodes:
+            return [_Split(100.0, (Target("", destination),))], ""
+        from proxy.router.routes import route_of  # imported late: agents do not route requests
+
+        request = (
+            RequestView(self._request_line[0].encode(), self._request_line[1].encode(), NO_HEADERS)
+            if self._request_line is not None
+            else None
+        )
+        route = route_of(plan, request)
+        name = route.next_node if route is not None else plan.start
+        node = plan.nodes[name]
+        routed_by = "router" if isinstance(plan.nodes[plan.start], RouterNode) else "resolver"
+        if isinstance(node, SplitterNode):
+            resolvers = [(split.weight, plan.nodes[split.next_node]) for split in node.splits if split.weight]
+            routed_by = "router" if routed_by == "router" else "splitter"
+        else:
+            resolvers = [(100.0, node)]
+        splits = [
+            _Split(percent, tuple(plan.targets[id] for id in (item.target, *item.failover)))
+            for percent, item in resolvers
+            if isinstance(item, ResolverNode)
+        ]
+        return splits, f"service-{routed_by} {destination}"
+
+    async def _verdict(
+        self, service: str, callers: Sequence[InstanceStatus], callees: Sequence[InstanceStatus]
+    ) -> tuple[str, Verdict]:
+        """Return a caller's ID and its verdict: the first that allows a call, or else the first denial.
+
+        Intentions may name individual instances, so the decision for an instance can differ from its service's.
+        """
+        working_callers = [item.id for item in callers if item.is_running] or [item.id for item in callers]
+        cluster, peer = self._source.cluster, peer_of(self._source.cluster)
+        audited = not peer and mode_of(*await self._defaults(service)) == AUDIT
+        first_denial: tuple[str, Verdict] | None = None
+        for callee in [item.id for item in callees[:PROBE_TARGETS_MAX]] or [""]:
+            rows = await self._rows(
+                "intentions.match", list[Intention], by="destination", name=service, instance=callee or "*"
+            )
+            if peer:
+                rows = await self._collector.peer_intentions(service, callee or "*")
+            policy, older_policy = self._policy(rows), self._policy(map(without_jwt, rows))
+            for caller in working_callers[:PROBE_TARGETS_MAX] or [self._source.instance]:
+                source = Identity(self._source.service, caller, cluster=cluster, peer=peer)
+                decision = policy.decide(source, service, callee)
+                if decision.permissions and self._request_line is not None:
+                    request = Request.of(*self._request_line)
+                    decision = policy.decide_request(source, service, callee, request)
+                    needs_token = not older_policy.decide_request(source, service, callee, request).allowed
+                else:
+                    needs_token = any(permission.action == ALLOW_JWT for permission in decision.permissions)
+                intention_name = describe(decision.intention) if decision.intention is not None else ""
+                reason = decision.reason.rpartition(": ")[2]
+                verdict = Verdict(
+                    decision.allowed,
+                    intention_name,
+                    bool(decision.permissions),
+                    reason,
+                    needs_token,
+                    audited,
+                    service,
+                )
+                if verdict.allowed:
+                    return caller, verdict
+                first_denial = first_denial or (caller, verdict)
+        assert first_denial is not None  # there is at least one pair
+        return first_denial
+
+    def _policy(self, rows: Iterable[Intention]) -> Policy:
+        return compile_policy(rows, self._collector.default_allow, JwtVerifier(assumes_valid=True))
+
+    async def _defaults(self, service: str) -> list[Any]:
+        """Return the service's ``service-defaults`` and the ``proxy-defaults``; None for a missing entry."""
+        keys = ({"kind": "service-defaults", "name": service}, {"kind": "proxy-defaults", "name": "global"})
+        return [
+            item.value
+            for item in await asyncio.gather(*(self._collector.backend.query("config.get", key) for key in keys))
+        ]
+
+    # Probes
+
+    async def _with_probes(self, path: Path, endpoints: dict[tuple[str, str], Endpoint]) -> Path:
+        """Return the path with the results of probes from the first caller that can send them."""
+        caller = next((item for item in path.callers if not (item.agent or item.sidecar or item.cluster)), None)
+        targets = [
+            endpoints[callee.node, callee.id]
+            for callee in path.callees
+            if callee.key in endpoints and callee.is_running
+        ][:PROBE_TARGETS_MAX]
+        if caller is None or not targets:
+            return path
+        keys = tuple((service_key(item.service, item.cluster), item.node, item.service_id) for item in targets)
+        outcomes, apps = await asyncio.gather(
+            self._collector.send_probes(
+                AgentProbeRequest(caller.node, self._source.service, caller.id, keys), self._collector.backend
+            ),
+            self._collector.probe_apps(
+                (item.node, item.service_id) for item in targets if not (item.gateway or item.cluster)
+            ),
+        )
+        probes = {
+            (qualified_name(item.node, item.cluster), item.service_id): outcome
+            for item, outcome in zip(targets, outcomes, strict=False)
+        }
+        callees = [
+            msgspec.structs.replace(callee, probe=probes.get(key), hung=apps[key].text if key in apps else "")
+            for callee in path.callees
+            for key in [callee.key]
+        ]
+        return msgspec.structs.replace(path, callees=tuple(callees))
+
+
+def _active_targets(
+    splits: Iterable[_Split], callees: Iterable[InstanceStatus], keys: Mapping[Target, frozenset[tuple[str, str]]]
+) -> list[Target]:
+    """Return each split's first target with a usable instance, or all of its targets if none has one."""
+    usable = {callee.key for callee in callees if callee.is_usable}
+    active: list[Target] = []
+    for split in splits:
+        active += [target for target in split.targets if usable.intersection(keys.get(target, ()))][
+            :1
+        ] or split.targets
+    return active
+
+
+def _upstream_cluster(sidecars: Iterable[InstanceHealth], service: str, datacenter: str) -> str:
+    """Return the cluster in which these sidecars call a service; the local one if any upstream is for that."""
+    upstreams = (item for row in sidecars if row.service.proxy is not None for item in row.service.proxy.upstreams)
+    return min((item.cluster(datacenter) for item in upstreams if item.destination_name == service), default="")
+
+
+def _has_upstream(sidecar: InstanceHealth, service: str, ports: set[int], cluster: str, datacenter: str) -> bool:
+    """Whether a sidecar has an upstream for a service in a cluster, by name or by port."""
+    proxy = sidecar.service.proxy
+    return proxy is None or any(
+        (upstream.destination_name or upstream.upstream_name) == service or (upstream.destination_port or -1) in ports
+        for upstream in proxy.upstreams
+        if upstream.cluster(datacenter) == cluster
+    )

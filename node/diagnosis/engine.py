@@ -1,0 +1,180 @@
+"""Runs the rules, traces each finding to its root cause, and lists the root causes, worst first. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property
+from typing import NamedTuple
+
+from node.diagnosis.catalog import UPSTREAM
+from node.diagnosis.evidence import Evidence
+from node.diagnosis.findings import (
+    NOTE,
+    STOPPED,
+    UNVERIFIED,
+    WARNING,
+    Code,
+    Finding,
+    Problem,
+    Reason,
+    Relation,
+    worst_first,
+)
+from node.diagnosis.rules import RULES, calls, cluster, configuration, gateways, instances, streaks  # noqa: F401 - they register
+from raftstate.model.clusters import split_qualified_name
+from raftstate.model.wording import join_names
+
+NOTES_MAX = 20
+NO_CAUSE = "the evidence does not show the cause"
+
+
+class Cause(NamedTuple):
+    """The root cause of a finding, which may be the finding itself."""
+
+    root: Finding
+    is_upstream: bool = False
+    """Whether the failure has spread from other calls."""
+
+
+def trace(findings: Sequence[Finding]) -> dict[Finding, Cause]:
+    """Return each finding's root cause, by following what the catalog says explains it.
+
+    Of findings that explain each other, the earliest is the cause.
+    """
+    indexes: dict[Relation, dict[tuple[Code | None, Hashable], list[Finding]]] = {}
+    parents: dict[Finding, Cause] = {}
+
+    def candidates(symptom: Finding) -> Iterator[Cause]:
+        for relation, codes in symptom.code.explained_by:
+            if relation not in indexes:
+                index = indexes[relation] = {}
+                for finding in findings:
+                    for key in relation.cause_keys(finding):
+                        index.setdefault((finding.code, key), []).append(finding)
+                        index.setdefault((None, key), []).append(finding)
+            for key in relation.symptom_keys(symptom.subject):
+                for code in (None,) if codes is None else codes or (symptom.code,):
+                    yield from (Cause(item, relation is UPSTREAM) for item in indexes[relation].get((code, key), ()))
+
+    def root_of(finding: Finding) -> Cause:
+        is_upstream = False
+        while (parent := parents.get(finding)) is not None:
+            finding, is_upstream = parent.root, is_upstream or parent.is_upstream
+        return Cause(finding, is_upstream)
+
+    for symptom in reversed(findings):
+        if parent := next((item for item in candidates(symptom) if root_of(item.root).root is not symptom), None):
+            parents[symptom] = parent
+    return {finding: root_of(finding) for finding in findings}
+
+
+@dataclass(frozen=True)
+class Diagnosis:
+    """The findings about a mesh."""
+
+    evidence: Evidence
+
+    @cached_property
+    def findings(self) -> Sequence[Finding]:
+        """All that the rules have found, symptoms included."""
+        return [finding for rule in RULES for finding in rule(self.evidence)]
+
+    @cached_property
+    def causes(self) -> dict[Finding, Cause]:
+        """The root cause of each finding."""
+        return trace(self.findings)
+
+    @cached_property
+    def _listed(self) -> list[tuple[Finding, list[Finding]]]:
+        """Each root cause with its symptoms. It has their severity and their failing calls."""
+        groups: dict[tuple[Code, str], list[Finding]] = {}
+        for finding, (root, _) in self.causes.items():
+            groups.setdefault((root.code, root.group or root.text), []).append(finding)
+        listed = []
+        for members in groups.values():
+            roots = [item for item in members if self.causes[item].root is item]
+            symptoms = [item for item in members if self.causes[item].root is not item]
+            counted = [item for item in symptoms if not roots[0].code.is_deliberate or self.causes[item].is_upstream]
+            failing: dict[tuple[str, str], float] = {}
+            for pair, rate in (pair for item in members for pair in item.failing.items()):
+                failing[pair] = max(rate, failing.get(pair, 0.0))  # counters and streaks report the same calls
+            sources = tuple(sorted({item.subject.source for item in roots} - {""}))
+            severity = min(item.severity for item in (*roots, *counted))
+            listed.append((replace(roots[0], severity=severity, failing=failing, sources=sources), symptoms))
+        return listed
+
+    @cached_property
+    def problems(self) -> list[Problem]:
+        """The problems and warnings: one for each root cause, worst first."""
+        problems = (self._problem(*item) for item in self._listed if item[0].severity <= WARNING)
+        return worst_first(problems, {finding.code.id for finding in self.findings if finding.code.is_vague})
+
+    @property
+    def notes(self) -> list[str]:
+        """What could not be observed, and what may be harmless."""
+        notes = (finding for finding, _ in self._listed if finding.severity == NOTE)
+        return ["; ".join(filter(None, (note.text, note.remedy))) for note in notes][:NOTES_MAX]
+
+    @property
+    def unverified(self) -> str:
+        """Why a part of the mesh was not examined; empty if all of it was."""
+        return "; ".join(finding.text for finding in self.findings if finding.severity == UNVERIFIED)
+
+    @property
+    def unverified_calls(self) -> list[str]:
+        """The upstreams from an Envoy to another cluster, whose calls no proxy here reports."""
+        envoys = (proxy for proxy in self.evidence.traffic.proxies if proxy.ready and not proxy.reports_calls)
+        pairs = {(proxy.service, item.service) for proxy in envoys for item in proxy.needs.upstreams}
+        return sorted(" to ".join(pair) for pair in pairs if split_qualified_name(pair[1])[1])[:NOTES_MAX]
+
+    @property
+    def is_healthy(self) -> bool:
+        """Whether the whole mesh was examined, and has no problem. Warnings and notes do not count."""
+        return not self.unverified and all(finding.severity >= WARNING for finding, _ in self._listed)
+
+    def _problem(self, finding: Finding, symptoms: Iterable[Finding]) -> Problem:
+        subject, text, remedy = finding.subject, finding.text, self.remedy(finding)
+        callers = tuple(sorted({source for source, _ in finding.failing if source}))
+        lost = {item.subject.service for item in symptoms if item.severity < WARNING and not item.subject.source}
+        if not (subject.service or subject.object) and (lost := lost - {""}):
+            text += f". Unreachable as a result: {join_names(sorted(lost))}"
+        is_named = any(f"{{{name}}}" in finding.code.text for name in ("source", "callers", "calls"))
+        others = [name for name in callers if not (is_named and name in finding.sources)]
+        if finding.severity < WARNING:
+            if others:
+                extent = "Calls" if finding.severity == STOPPED else "Some calls"
+                text += f". {extent} from {join_names(others)} are failing"
+            text, remedy = self._with_routing(
+                finding, Reason(finding.cause, text, remedy), callers or finding.sources
+            )
+        return Problem(
+            finding.cause,
+            int(finding.severity),
+            text,
+            remedy,
+            subject.service,
+            subject.source if len(finding.sources) == 1 else "",
+            subject.node,
+            callers,
+            round(sum(finding.failing.values()), 3),
+            subject.object,
+            finding.code.id,
+            finding.severity.label,
+        )
+
+    def remedy(self, finding: Finding, next_step: str | None = None) -> str:
+        """Return a finding's complete remedy. ``next_step`` replaces the advice to run ``lictor why``."""
+        code, datacenters = finding.code, self.evidence.datacenters
+        parts = [NO_CAUSE if code.is_vague else "", finding.remedy]
+        parts.append(finding.format(code.next_step) if next_step is None else "" if finding.remedy else next_step)
+        if code.removes_entry and datacenters is not None and (others := datacenters.sharing()):
+            parts.append(f"entries are replicated, so that change also applies in {join_names(others)}")
+        return "; ".join(filter(None, parts))
+
+    def _with_routing(self, finding: Finding, reason: Reason, callers: Sequence[str]) -> tuple[str, str]:
+        """Add the entries that route a problem's failing calls to its text and remedy."""
+        evidence, service = self.evidence, finding.subject.service
+        keys = (key for name in callers for key in evidence.routing.path(name, evidence.upstreams_of(name), service))
+        own = [item for item in evidence.streaks if item.source in callers and item.destination == service]
+        return evidence.routing.annotate(evidence.routing.by_recency(keys), service, reason, own)

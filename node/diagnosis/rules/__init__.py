@@ -1,0 +1,49 @@
+"""The rules: pure functions from the evidence to findings.
+
+A rule reports all that it sees. It never looks at another rule's findings: the catalog says what explains what.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from node.diagnosis.evidence import Evidence
+from node.diagnosis.findings import Finding
+from raftstate.model.suggestions import nearest
+
+Rule = Callable[[Evidence], Iterable[Finding]]
+RULES: list[Rule] = []
+
+
+def rule(function: Rule) -> Rule:
+    """Register a rule that holds for any evidence, even if ACLs hide a part of it."""
+    RULES.append(function)
+    return function
+
+
+def complete_rule(function: Rule) -> Rule:
+    """Register a rule that runs only on complete evidence, because it concludes something from what is absent."""
+    RULES.append(lambda evidence: function(evidence) if evidence.is_complete else ())
+    return function
+
+
+def percent(share: float) -> str:
+    """Format a fraction as a percentage."""
+    return f"{share * 100:.0f} %"
+
+
+def duration(seconds: float) -> str:
+    """Format a duration in its largest sensible unit."""
+    whole = int(seconds)
+    return f"{whole} s" if whole < 120 else f"{whole // 60} min" if whole < 7200 else f"{whole // 3600} h"
+
+
+def one_line(text: str) -> str:
+    """Collapse line breaks and repeated spaces."""
+    return " ".join(text.split())
+
+
+def suggestion(name: str, known: Iterable[str]) -> str:
+    """Return the start of a remedy that suggests the nearest known name; empty if none is near."""
+    closest = nearest(name, known)
+    return f"did you mean {closest}? Otherwise, " if closest else ""

@@ -1,0 +1,284 @@
+"""The rules for the traffic counters: calls that are rejected or fail, ejections, tests and blocked egress."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from node.diagnosis.catalog import calls as codes
+from node.diagnosis.declared import SERVICE, object_id
+from node.diagnosis.evidence import Decision, Evidence
+from node.diagnosis.findings import DEGRADED, REFUSED, STOPPED, WARNING, Finding, Severity
+from node.diagnosis.rules import complete_rule, duration, percent, rule
+from node.diagnosis.rules.instances import DEPENDS_ON_FAILOVER
+from node.traffic import older
+from node.traffic.egress import ExternalServices, destination_of
+from node.traffic.pairs import Pair
+from node.traffic.snapshot import Ejection
+from raftstate.model import traffic
+from raftstate.model.catalog import GATEWAYS
+from raftstate.model.clusters import describe_cluster, peer_of, split_qualified_name
+from raftstate.model.identity import Identity
+from raftstate.model.intention import peer_reference
+from raftstate.model.observations import ABANDONED
+from raftstate.model.request_tests import merged_mirror_counts
+from raftstate.model.transparent import BLOCK_REASONS, MESH_ONLY
+from raftstate.model.wording import join_names
+
+ERRORS_MIN, FAILING_SHARE = 0.01, 0.2
+"""A lower share of errors than the first is ignored. From the second on, the service counts as failing."""
+RECENT_S = 900.0
+"""For how long a past denial is a warning, provided that it would be repeated."""
+REPORTED_S = 15.0
+"""Maximum delay between a call and its sidecar's report."""
+UNVERIFIED_S = 60.0
+"""How long a blocked connection is reported if the entries do not show whether it would still be blocked."""
+UPSTREAM_RATIO_MIN = 0.5
+"""A service's errors may come from an upstream if at least this many calls to the upstream fail per error."""
+
+
+def severity_of(share: float) -> Severity:
+    """Return the severity of a problem that fails this share of the calls."""
+    return STOPPED if share >= FAILING_SHARE else DEGRADED
+
+
+def failing_upstreams(evidence: Evidence, service: str, errors_per_s: float) -> tuple[str, ...]:
+    """Return the services to which enough of a service's calls fail to explain its own errors, worst first."""
+    pairs = sorted(evidence.pairs_from.get(service, ()), key=lambda pair: -pair.failure_rate)
+    enough = (pair for pair in pairs if pair.failure_rate and pair.failure_rate >= UPSTREAM_RATIO_MIN * errors_per_s)
+    return tuple(pair.destination for pair in enough if pair.destination != service)
+
+
+def location_of(evidence: Evidence, service: str) -> dict[str, Any]:
+    """Return the case and the arguments for a service in another cluster or behind Envoy; nothing for others."""
+    name, cluster = split_qualified_name(service)
+    if cluster:
+        return {"case": "remote", "remote_name": name, "place": describe_cluster(cluster)}
+    return {"case": "envoy"} if evidence.traffic.uses_envoy(service) else {}
+
+
+def how_to_allow(source: str, destination: str, decision: Decision | None) -> dict[str, Any]:
+    """Return the case and the arguments of the remedy that allows calls. The destination's cluster decides."""
+    (name, cluster), caller = split_qualified_name(destination), Identity.named(source)
+    flags = ("-replace",) if decision is Decision.DENIED_EXACTLY else ()
+    if decision in (Decision.PER_REQUEST, Decision.PER_REQUEST_WITH_DENY):
+        return {"case": "permissions"}
+    if peer := peer_of(cluster):
+        return {"case": "to-peer", "peer": peer, "name": name}
+    if cluster:
+        return {"case": "to-datacenter", "arguments": (*flags, "-datacenter", cluster, source, name)}
+    if caller.peer:
+        arguments = (*flags, peer_reference(caller.peer, caller.service), destination)
+        return {"case": "from-peer", "peer": caller.peer, "arguments": arguments}
+    if caller.cluster:
+        return {"case": "to-datacenter", "arguments": (*flags, caller.service, destination)}
+    return {"case": "exact" if flags else ""}
+
+
+def _is_gateway(evidence: Evidence, service: str) -> bool:
+    is_running = any(proxy.kind in GATEWAYS for proxy in evidence.traffic.proxies_of(service))
+    return is_running or any((kind, service) in evidence.entries for kind in GATEWAYS)
+
+
+@rule
+def denied_calls(evidence: Evidence) -> Iterator[Finding]:
+    """The calls that the intentions deny, or would deny without audit mode.
+
+    They are a problem only while they are being made, and only if no rule asks for it.
+    """
+    for pair in evidence.traffic.pairs:
+        source, service = pair.source, pair.destination
+        decision = evidence.decisions.get((source, service))
+        if decision is Decision.ALLOWED or not (pair.last_refusal or pair.last_audited):
+            continue
+        args = how_to_allow(source, service, decision) | {"source": source, "service": service}
+        if evidence.now - pair.last_audited < RECENT_S and pair.last_call - pair.last_audited < REPORTED_S:
+            yield codes.CALLS_AUDITED(reason=pair.audited_by.text, **args)
+        if pair.refusal[0] != "denied":
+            continue
+        args |= {"group": f"{service} {pair.refused_by.intention_id or source}", "reason": pair.refused_by.text}
+        age_s = evidence.now - pair.last_refusal
+        if pair.refusal_rate:
+            code = codes.CALLS_DENIED_BY_RULE if decision is Decision.DENIED_EXACTLY else codes.CALLS_DENIED
+            is_exposed = decision is Decision.PER_REQUEST and _is_gateway(evidence, source)  # to scanners
+            if decision is Decision.PER_REQUEST_WITH_DENY or is_exposed:
+                code = codes.REQUESTS_DENIED
+            yield code(rate=pair.refusal_rate, **args)
+        elif pair.last_refusal > pair.last_call and age_s < RECENT_S and _may_still_call(evidence, source, service):
+            yield codes.CALLS_WERE_DENIED(age=duration(age_s), **args)
+
+
+def _may_still_call(evidence: Evidence, source: str, service: str) -> bool:
+    proxies = evidence.traffic.proxies_of(source)
+    if not proxies or any(proxy.dependencies is None for proxy in proxies):
+        return True
+    return bool({service, "*"} & evidence.routing.reachable(source, evidence.upstreams_of(source)))
+
+
+@rule
+def rejected_calls(evidence: Evidence) -> Iterator[Finding]:
+    """The calls that are rejected for another reason than an intention."""
+    for pair in evidence.traffic.pairs:
+        if not pair.refusal_rate:
+            continue
+        # An occasional expired JWT is normal, and so is any number from the internet.
+        is_normal = pair.refusal_rate <= pair.calls_per_second or _is_gateway(evidence, pair.source)
+        if not (pair.refusal[0] == "token" and is_normal) and (finding := rejection(evidence, pair)):
+            yield finding
+
+
+def rejection(evidence: Evidence, pair: Pair) -> Finding | None:
+    """Describe a pair's last rejection, unless an intention caused it."""
+    (code, cause), source, service = pair.refusal, pair.source, pair.destination
+    text, detail, rate = pair.refused_by.text.rstrip("."), cause.detail.rstrip("."), pair.refusal_rate
+    args: dict[str, Any] = {"source": source, "service": service}
+    if code == "denied":
+        return None
+    if code == "limited":
+        entry: dict[str, Any] = (
+            {"kind": cause.entry[0], "name": cause.entry[-1]} if cause.entry else {"case": "unknown"}
+        )
+        return codes.RATE_LIMITED(rate=rate, reason=text, **entry, **args)
+    if code == "token":
+        return codes.JWT_REJECTED(rate=rate, case=older.reason_of(text), reason=text, **args)
+    if code == "revoked":
+        return codes.CALLER_REVOKED(
+            rate=rate, source=source, service=source, related=(service,), destination=service, reason=detail
+        )
+    if cause.entry:
+        share = rate / (rate + pair.calls_per_second)
+        return codes.CIRCUIT_BREAKER(severity_of(share), rate=rate, limit=cause.detail.removeprefix("has "), **args)
+    args |= {"reason": detail, "related": tuple(evidence.routing.targets(service))}
+    if (share := pair.rejected_share) < 1:
+        return codes.CALLS_NOT_ACCEPTED(severity_of(share), rate=rate, share=percent(share), **args)
+    if outcome := _failover(evidence, pair):
+        return codes.CALLS_FAILED_OVER(outcome=outcome, **args)
+    return codes.NO_INSTANCE_REACHED(rate=rate, group=detail, **args)  # one cause may affect several upstreams
+
+
+def _failover(evidence: Evidence, pair: Pair) -> str:
+    """Describe the failover of a pair's calls; empty if there is no sign of one.
+
+    A call that a failover target serves is counted for that target, so the pair never shows a recovery. For TCP calls
+    to another cluster, which no proxy here reports, the only sign is that the failures have stopped.
+    """
+    targets = evidence.routing.failover_targets(pair.destination)
+    others = (item for item in evidence.pairs_from[pair.source] if item.destination in targets)
+    if serving := sorted(
+        item.destination for item in others if item.is_active(evidence.now) and not item.failure_rate
+    ):
+        return f"New calls fail over to {join_names(serving)}"
+    if targets and pair.refusals_have_stopped(evidence.now):
+        return f"The last one failed {evidence.now - pair.last_refusal:.0f} s ago. {DEPENDS_ON_FAILOVER}"
+    return ""
+
+
+@rule
+def failing_calls(evidence: Evidence) -> Iterator[Finding]:
+    """The admitted calls that fail. The text covers all callers of a service, but each may have another cause."""
+    for service, pairs in evidence.pairs_to.items():
+        calls, errors = sum(pair.calls_per_second for pair in pairs), sum(pair.error_rate for pair in pairs)
+        last = max(pairs, key=lambda pair: pair.last_error)
+        for pair in pairs:
+            if pair.error_rate >= ERRORS_MIN * pair.calls_per_second > 0 and not pair.is_noise(evidence.now):
+                yield call_errors(evidence, pair, last, errors / calls, f"calls to {service}", "are failing")
+
+
+def call_errors(evidence: Evidence, pair: Pair, last: Pair, share: float, which: str, when: str) -> Finding:
+    """Describe a pair's errors. ``last``: the pair with the latest error of those that ``which`` describes."""
+    service, reason = pair.destination, last.failure
+    is_external = any(item.service == service for proxy in evidence.traffic.proxies for item in proxy.external)
+    code, (kind, name), case = codes.APP_ERRORS, evidence.routing.protocol_entry(service), "other"
+    if reason == traffic.INJECTED_FAULT:
+        code, name = codes.FAULT_INJECTED, service
+    elif reason in (traffic.CONNECT_FAILED, traffic.NO_RESPONSE, ABANDONED):
+        code = codes.APP_NOT_LISTENING if reason == traffic.CONNECT_FAILED else codes.APP_NOT_RESPONDING
+        code = codes.EXTERNAL_CALLS_FAIL if is_external else code
+    elif reason == traffic.INVALID_RESPONSE:
+        case = "external" if is_external else "protocol" if kind else case
+    elif reason == traffic.SERVER_ERROR:
+        case = ""
+    return code(
+        WARNING if code.is_deliberate else severity_of(share),
+        rate=pair.error_rate,
+        source=pair.source,
+        service=service,
+        object=object_id(SERVICE, service),
+        upstreams=failing_upstreams(evidence, service, pair.error_rate),
+        share=percent(share),
+        which=which,
+        when=when,
+        last_error=last.failed_by and f"; last error: {last.failed_by}",
+        kind=kind,
+        name=name,
+        **{"case": case} | location_of(evidence, service),
+    )
+
+
+@rule
+def ejected_instances(evidence: Evidence) -> Iterator[Finding]:
+    """The instances that their callers have ejected."""
+    for proxy in evidence.traffic.proxies:
+        yield from (ejection(evidence, proxy.service, item) for item in proxy.ejected if item.until > evidence.now)
+
+
+def ejection(evidence: Evidence, source: str, item: Ejection) -> Finding:
+    """Describe an ejection. If calls did not reach the instance, the remedy is about the path."""
+    args, is_silent = location_of(evidence, item.service), item.cause == traffic.UNRESPONSIVE
+    if is_silent or item.cause == traffic.UNREACHABLE:
+        args["case"] = "remote-path" if split_qualified_name(item.service)[1] else "path"
+    return (codes.INSTANCE_SILENT if is_silent else codes.INSTANCE_EJECTED)(
+        group=f"{item.service} {item.instance} {item.reason}",
+        source=source,
+        service=item.service,
+        instance=item.instance,
+        reason=item.reason,
+        processes="its sidecar" if is_silent else "its application and sidecar",
+        **args,
+    )
+
+
+@rule
+def request_tests(evidence: Evidence) -> Iterator[Finding]:
+    """Active fault injection and mirroring, with the results of the mirrored requests."""
+    for service, proxies in evidence.traffic.by_service.items():
+        if testing := [proxy for proxy in proxies if proxy.active_tests]:
+            first = testing[0]
+            totals = merged_mirror_counts([counts for proxy in testing for counts in proxy.mirrored])
+            description = "; ".join((first.active_tests, *(item.description for item in totals)))
+            if silent := [
+                item.service for item in totals if item.no_response and not (item.same_status or item.other_status)
+            ]:
+                yield codes.MIRROR_UNREACHABLE(service=service, description=description, mirror=silent[0])
+            else:  # a gateway applies its services' entries
+                name = first.tests_entry or older.tests_entry(first.active_tests)
+                yield codes.REQUEST_TESTS(service=service, description=description, name=name)
+
+
+@complete_rule
+def blocked_egress(evidence: Evidence) -> Iterator[Finding]:
+    """The connections that transparent sidecars have blocked, and would block again. Past ones are a warning."""
+    rows = [row for row in evidence.traffic.egress if row.last_blocked and evidence.now - row.last_blocked < RECENT_S]
+    external = ExternalServices(evidence.entries if rows else {})
+    blocked: dict[tuple[str, str], list[tuple[str, str, float]]] = {}
+    for row in rows:
+        target, age_s = {"Host": row.host, "Port": row.port}, evidence.now - row.last_blocked
+        service, destination = external.service_of(target), destination_of(target)
+        if row.blocked_by == MESH_ONLY:
+            is_current = external.mesh_only and not external.gateways_of(service)
+        else:
+            is_current = row.blocked_by in codes.EGRESS_BLOCKED.cases and age_s < UNVERIFIED_S
+        if is_current:
+            unknown = f"(read access to the service that has an instance at {destination})"
+            acl_rule = f'service "{service}" {{ policy = "read" }}' if service else unknown
+            blocked.setdefault((row.source, row.blocked_by), []).append((destination, acl_rule, age_s))
+    for (source, reason), items in blocked.items():
+        destinations, acl_rules, ages_s = zip(*items, strict=True)
+        yield codes.EGRESS_BLOCKED(
+            REFUSED if min(ages_s) < REPORTED_S else WARNING,
+            case=reason,
+            source=source,
+            destinations=destinations,
+            reason=BLOCK_REASONS[reason],
+            rules=" ".join(sorted(set(acl_rules))),
+        )

@@ -1,0 +1,239 @@
+"""The rules for servers, agents, and links to other clusters."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+from typing import Any
+
+from node.diagnosis.catalog import cluster as codes
+from node.diagnosis.evidence import Evidence
+from node.diagnosis.findings import DEGRADED, STOPPED, WARNING, Finding
+from node.diagnosis.rules import duration, one_line, rule
+from node.federation.api import UP
+from node.protocol import access_settings
+from node.protocol.external_rpcs import NO_AGENT
+from node.protocol.operator_rpcs import LinkStatus
+from node.protocol.peering_rpcs import state_of
+from node.protocol.replication_rpcs import BLOCKED, FAILING, ReplicationStatus
+from node.traffic import older
+from raftstate.model import peering
+from raftstate.model.catalog import CRITICAL, NODE_WARNING, SERF_HEALTH
+from raftstate.model.clusters import cluster_of
+
+LAST_CONTACT_MAX_S = 3.0
+"""A server counts as down when the leader has not heard from it for this long."""
+RESTART_S = 60.0
+"""A server that has been down for less may just be restarting."""
+LAG_MS_MAX = 30_000
+"""Replication counts as far behind above this lag."""
+
+
+@rule
+def gaps(evidence: Evidence) -> Iterator[Finding]:
+    """What the collector could not read, or left out."""
+    yield from (codes.NOT_VERIFIED(reason=reason) for reason in evidence.gaps)
+    yield from (codes.NOT_EXAMINED(reason=reason) for reason in evidence.omitted)
+
+
+@rule
+def nodes(evidence: Evidence) -> Iterator[Finding]:
+    """Servers and agents that are down. A server is a problem if it stays down, and no other may fail."""
+    servers, case = evidence.servers, "local" if evidence.is_local else ""
+    if servers.lost_quorum:
+        yield codes.QUORUM_LOST(case=case, reason=servers.lost_quorum)
+    critical = {
+        item.node: item for item in evidence.checks if (item.check_id, item.status) == (SERF_HEALTH, CRITICAL)
+    }
+    silent = {name for name, seconds in servers.silent_s.items() if seconds > LAST_CONTACT_MAX_S}
+    down, voters = silent | (critical.keys() & servers.names), servers.names - servers.non_voters
+    quorum = len(voters) // 2 + 1
+    for node in sorted(down):
+        is_risk = (
+            node in voters and len(voters - down) <= quorum and servers.silent_s.get(node, RESTART_S) >= RESTART_S
+        )
+        yield codes.SERVER_DOWN(
+            DEGRADED if is_risk else WARNING, case=case, node=node, quorum=quorum, servers=len(voters)
+        )
+    yield from (codes.SERVER_NOT_VOTING(node=node) for node in sorted(servers.non_voters - down))
+    for node, check in critical.items():
+        if node in servers.former:
+            yield codes.SERVER_REMOVED(case=case, node=node)
+        elif node not in servers.names:
+            yield codes.AGENT_DOWN(case=case, node=node, output=one_line(check.output))
+    yield from (codes.AGENT_SILENT(node=node) for node in evidence.traffic.silent)
+
+
+@rule
+def hosts(evidence: Evidence) -> Iterator[Finding]:
+    """What agents report about their hosts, and the external nodes that none of them checks."""
+    for check in evidence.checks:
+        if check.check_id.startswith(NODE_WARNING):
+            code = codes.CLOCK_SKEW if check.check_id == f"{NODE_WARNING}clock" else codes.HOST_WARNING
+            yield code(node=check.node, output=one_line(check.output))
+    if names := sorted(evidence.unchecked_nodes):
+        yield codes.CHECKS_NOT_RUN(node=names[0], nodes=names, reason=NO_AGENT)
+
+
+@rule
+def differing_settings(evidence: Evidence) -> Iterator[Finding]:
+    """The access settings in which agents differ from the servers. Stricter ones are only warnings."""
+    by_setting: dict[tuple[str, str], list[str]] = {}
+    for row in evidence.traffic.differing_settings:
+        by_setting.setdefault((row.setting, row.value), []).append(row.node)
+    for (setting, value), names in sorted(by_setting.items()):
+        effect, fix = access_settings.describe(setting, value)
+        yield codes.SETTINGS_DIFFER(
+            WARNING if value == "deny" else DEGRADED, nodes=sorted(names), effect=effect, fix=fix
+        )
+
+
+@rule
+def links(evidence: Evidence) -> Iterator[Finding]:
+    """The links from this datacenter to the others, and to those that still run Consul."""
+    if (datacenters := evidence.datacenters) is None:
+        return
+    federation, own = datacenters.federation, datacenters.federation["Datacenter"]
+    replication = datacenters.replication.get(own)
+    primary = replication["PrimaryDatacenter"] if replication else ""
+    for link in federation["Links"]:
+        name, is_down = link["Datacenter"], link["State"] != UP
+        cluster = name if is_down else ""
+        if not (link["Dialable"] or federation["Dialable"]):
+            effect = ", and so does replication, because it is the primary" if name == primary else ""
+            yield codes.LINK_IMPOSSIBLE(
+                STOPPED if effect else WARNING, cluster=cluster, own=own, name=name, effect=effect
+            )
+        elif link["InboundOnly"] and not link.get("Remedy") and _link_error(link) != older.UNKNOWN_TO_REMOTE:
+            yield codes.LINK_ONE_WAY(cluster=cluster, caller=own, blocked=name, error=link["LastError"])
+        elif link["ReturnError"]:
+            yield codes.LINK_ONE_WAY(cluster=cluster, caller=name, blocked=own, error=link["ReturnError"])
+        elif is_down:
+            yield _link_down(own, link, is_primary=name == primary)
+        elif down := [f"{item['Name']} ({item['Address']})" for item in link["Servers"] if item["State"] != UP]:
+            total = len(link["Servers"])
+            has_lost_quorum = not link["KnownLeader"] and 2 * len(down) >= total
+            effect = ". It has no leader, so its writes and all but stale reads fail" if has_lost_quorum else ""
+            yield codes.LINK_DEGRADED(
+                STOPPED if effect else WARNING,
+                own=own,
+                name=name,
+                down=len(down),
+                total=total,
+                servers=down,
+                effect=effect,
+            )
+    # A secondary that has lost its links has more to fix than the join. With links, the addresses are probably old.
+    is_cut_off = not federation["Links"] and replication is not None and _was_replicating(replication)
+    if federation["JoinError"] and not is_cut_off and all(link["State"] == UP for link in federation["Links"]):
+        severity, cluster = (WARNING, "") if federation["Links"] else (STOPPED, primary)
+        yield codes.WAN_JOIN_FAILING(
+            severity, cluster=cluster, server=federation["Server"], own=own, error=federation["JoinError"]
+        )
+    linked = {link["Datacenter"].lower() for link in federation["Links"]}
+    for name, error in datacenters.fallback_errors.items():
+        if name.lower() not in linked:
+            yield (codes.FALLBACK_DATACENTER_DOWN if name else codes.FALLBACK_DOWN)(name=name, error=error)
+
+
+def _link_error(link: LinkStatus) -> str:
+    return older.reason_of(link["LastError"])
+
+
+def _link_down(own: str, link: LinkStatus, *, is_primary: bool) -> Finding:
+    name, reason = link["Datacenter"], _link_error(link)
+    changed, unchanged = (own, name) if reason == older.UNKNOWN_TO_REMOTE else (name, own)
+    return (codes.PRIMARY_LINK_DOWN if is_primary else codes.LINK_DOWN)(
+        case="reported" if link.get("Remedy") else reason or ("" if link["Dialable"] else "nat"),
+        cluster=name,
+        own=own,
+        name=name,
+        duration=duration(link["DownForMs"] / 1000),
+        error=link["LastError"] or "no server has responded yet",
+        addresses=[server["Address"] for server in link["Servers"]] or "them",
+        changed=changed,
+        unchanged=unchanged,
+        fix=link.get("Remedy"),
+    )
+
+
+def _was_replicating(status: ReplicationStatus) -> bool:
+    return status["State"] == FAILING and status["LagMs"] is not None
+
+
+@rule
+def replication(evidence: Evidence) -> Iterator[Finding]:
+    """Replication into this datacenter, or from it."""
+    if (datacenters := evidence.datacenters) is None:
+        return
+    own, join_error = datacenters.federation["Datacenter"], datacenters.federation["JoinError"]
+    linked = {link["Datacenter"].lower() for link in datacenters.federation["Links"]}
+    for name, status in datacenters.replication.items():
+        primary, lag_ms = status["PrimaryDatacenter"], status["LagMs"]
+        if own not in (name, primary):
+            continue
+        args: dict[str, Any] = {"cluster": primary if name == own else "", "primary": primary, "secondary": name}
+        if status["State"] == BLOCKED:
+            yield blocked_replication(name, status, args["cluster"])
+        elif status["State"] == FAILING:
+            age = "has never succeeded" if lag_ms is None else f"last succeeded {duration(lag_ms / 1000)} ago"
+            args |= {"case": "" if lag_ms is None else "replicated", "age": age, "error": status["LastErrorMessage"]}
+            if name == own and primary.lower() not in linked:
+                hint = "Check primary_datacenter, which cannot name a datacenter that still runs Consul. "
+                yield codes.PRIMARY_NOT_LINKED(
+                    join_error=join_error and f". retry_join_wan is failing: {join_error}",
+                    hint="" if status["Epoch"] else hint,  # after a promotion, the setting is ignored
+                    **args,
+                )
+            else:
+                yield codes.REPLICATION_FAILING(**args)
+        elif lag_ms is None or lag_ms > LAG_MS_MAX:
+            progress = (
+                "has not finished its initial sync" if lag_ms is None else f"is {duration(lag_ms / 1000)} behind"
+            )
+            yield codes.REPLICATION_BEHIND(progress=progress, **args)
+
+
+def blocked_replication(name: str, status: ReplicationStatus, cluster: str = "") -> Finding:
+    """Return the finding for a secondary whose replication is blocked."""
+    return codes.REPLICATION_BLOCKED(
+        case="replicated" if status["LastSuccess"] else "",
+        cluster=cluster,
+        primary=status["PrimaryDatacenter"],
+        secondary=name,
+        conflicts=status["ConflictCount"],
+        last_success=status["LastSuccess"][:19],
+    )
+
+
+@rule
+def peerings(evidence: Evidence) -> Iterator[Finding]:
+    """The state of each peering."""
+    for row in evidence.peerings.stored:
+        link = evidence.peerings.links.get(row.id)
+        state = state_of(row, link)
+        args: dict[str, Any] = {
+            "case": "dialer" if row.dials else "",
+            "cluster": cluster_of(peer=row.name),
+            "name": row.name,
+        }
+        for copy in link.get("Copies", ()) if link is not None else ():
+            yield codes.PEER_HAS_COPY(server=copy["Server"], cluster_id=copy["ClusterID"], **args)
+        if link is not None and link.get("IsCopy"):
+            yield codes.CLUSTER_IS_COPY(**args)
+        elif state == peering.FAILING and link is not None:
+            down = partial(
+                codes.PEERING_DOWN, duration=duration(link["DownForMs"] / 1000), error=link["LastError"], **args
+            )
+            if row.dials and row.remote is not None:
+                yield down(dialers="this cluster's servers", addresses=row.remote.addresses)
+            else:
+                yield down(dialers="they", addresses=row.external_addresses or "the servers of this cluster")
+        elif state == peering.TERMINATED:
+            yield codes.PEERING_TERMINATED(**args)
+        elif state == peering.PENDING and not row.dials and row.secret_expires_at <= evidence.now:
+            yield codes.PEERING_EXPIRED(**args)
+        elif link is not None and link["Up"] and link["LastError"]:
+            yield codes.PEER_CHANGED(error=link["LastError"], **args)
+        elif row.is_established and row.trust_domain.lower() == evidence.peerings.trust_domain.lower():
+            yield codes.PEER_TRUST_DOMAIN(trust_domain=row.trust_domain, **args)

@@ -1,0 +1,288 @@
+"""The rules for instances, and for what their proxies report about themselves."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
+from typing import Any
+
+from node.diagnosis.catalog import configuration
+from node.diagnosis.catalog import instances as codes
+from node.diagnosis.declared import SERVICE, object_id
+from node.diagnosis.evidence import Evidence
+from node.diagnosis.findings import DEGRADED, STOPPED, WARNING, Finding, first_of
+from node.diagnosis.instances import NODE_MAINTENANCE, InstanceStatus
+from node.diagnosis.rules import complete_rule, one_line, rule
+from node.traffic import older
+from node.traffic.merge import time_text
+from node.traffic.snapshot import ProxyState
+from raftstate.chain.kinds.request_limits import REQUEST_LIMITS
+from raftstate.chain.kinds.request_tests import REQUEST_TESTS
+from raftstate.model.catalog import ALL_GATEWAYS, GATEWAYS, SIDECAR_CHECK
+from raftstate.model.clusters import describe_cluster
+from raftstate.model.permissive import merged_callers
+from raftstate.model.redirection import LOOP, MISSING, UNVERIFIED
+from raftstate.model.wording import join_names
+
+EXPIRY_WARNING_S = 7 * 86400.0
+"""How long before an external service's certificate expires to warn about it."""
+DEPENDS_ON_FAILOVER = "Until an instance is reachable, calls depend on the failover targets"
+_NOT_UP_YET = (codes.APP_EXITED, codes.APP_DETACHED, codes.SIDECAR_DOWN, codes.GATEWAY_DOWN, codes.CHECK_FAILING)
+"""What an instance looks like while it starts."""
+
+
+def cannot_call(instance: InstanceStatus, service: str, *, is_gateway: bool = False) -> Finding | None:
+    """Return what prevents an instance from making or receiving any call."""
+    args, reason = _about(instance, service), older.reason_of(instance.sidecar)
+    if instance.agent:
+        return codes.INSTANCE_AGENT_DOWN(output=instance.agent, **args)
+    if instance.lacks_gateway and instance.linked_to:
+        return codes.EXTERNAL_GATEWAY_DOWN(gateway=instance.linked_to[0], **args)
+    if instance.lacks_gateway:
+        return codes.EXTERNAL_WITHOUT_GATEWAY(**args)
+    if instance.acl_token:
+        return codes.TOKEN_REJECTED(error=instance.acl_token, **args)
+    if reason == older.DETACHED:
+        case = "netns" if instance.namespace[:1] == ("-netns",) else ""
+        return codes.APP_DETACHED(case=case, output=instance.sidecar, **args)
+    is_hung = reason == older.SIDECAR_HUNG
+    if instance.sidecar and instance.failing and not (instance.maintenance or is_hung or is_gateway):
+        case, command = "nomad" if instance.id.startswith("_nomad-") else "", f": {instance.restart}"
+        return codes.APP_EXITED(
+            case=case, check=instance.failing, command=command if instance.namespace else "", **args
+        )
+    if instance.sidecar:
+        case = (
+            "unregistered" if not instance.restart else "hung" if is_hung else "envoy" if instance.uses_envoy else ""
+        )
+        code = codes.GATEWAY_DOWN if is_gateway else codes.SIDECAR_DOWN
+        return code(case=case, output=instance.sidecar, restart=instance.restart, **args)
+    if instance.revoked:
+        flags = ("-service", service) if instance.service_revoked else ("-service-id", instance.id)
+        return codes.IDENTITY_REVOKED(revocation=instance.revoked, flags=flags, **args)
+    return None
+
+
+def unhealthy(instance: InstanceStatus, service: str) -> Finding | None:
+    """Return why an instance whose sidecar runs does not serve calls well."""
+    args = _about(instance, service) | {"place": describe_cluster(instance.cluster)}
+    if instance.hung:
+        return codes.APP_HUNG(evidence=instance.hung, **args)
+    if (check := instance.maintenance) is not None:
+        case = "remote" if instance.cluster else "node" if check.check_id == NODE_MAINTENANCE else ""
+        reason = "" if instance.cluster else f": {one_line(check.notes) or 'no reason given'}"
+        return codes.IN_MAINTENANCE(case=case, reason=reason, **args)
+    if instance.failing:
+        case = "proxy" if instance.failing_check == SIDECAR_CHECK else "external" if instance.external else ""
+        return codes.CHECK_FAILING(case="remote" if instance.cluster else case, check=instance.failing, **args)
+    return None
+
+
+def _about(instance: InstanceStatus, service: str) -> dict[str, Any]:
+    return {"service": service, "node": instance.node, "id": instance.id, "instance": instance.display_name}
+
+
+@rule
+def unavailable_instances(evidence: Evidence) -> Iterator[Finding]:
+    """The services and gateways with instances that are down.
+
+    This is only a warning while other instances serve, or while the instances start. Failing calls raise it.
+    """
+    reporting_nodes = {proxy.node for proxy in evidence.traffic.proxies}
+    for service, rows in evidence.instances.items():
+        kind = next((row.service.kind for row in rows if row.service.kind in ALL_GATEWAYS), "")
+        statuses = evidence.statuses_of(service)
+        down = [item for item in statuses if not item.is_usable]
+        if not down:
+            continue
+        down.sort(key=lambda item: (bool(item.agent), not item.failing, item.key))
+        reported = {proxy.key: proxy.starting for proxy in evidence.traffic.proxies_of(service)}
+        findings = {item.key: _unavailable(item, service, kind) for item in down}
+        # A proxy that its agent has not reported yet was registered a moment ago.
+        starting = {
+            item.key
+            for item in down
+            if findings[item.key].code in _NOT_UP_YET
+            and reported.get(item.key, bool(item.restart) and item.node in reporting_nodes)
+        }
+        first = min(down, key=lambda item: item.key in starting)
+        finding, name = findings[first.key], f"the gateway {service}" if kind else service
+        finding = replace(finding, subject=replace(finding.subject, object=object_id(kind or SERVICE, service)))
+        has_port = any(row.service.port for row in rows)
+        if first.key in starting:
+            yield replace(finding, severity=WARNING).within(
+                f"{len(down)} of {len(statuses)} instances of {name} are starting"
+            )
+        elif len(down) < len(statuses):
+            state = "down" if kind else "unavailable"
+            yield replace(finding, severity=WARNING).within(
+                f"{len(down)} of {len(statuses)} instances of {name} are {state}"
+            )
+        elif kind and first.agent:  # it may still be serving
+            yield configuration.GATEWAY_UNVERIFIED(object=finding.subject.object, **_about(first, service))
+        elif kind:
+            yield finding if first.acl_token else finding.within(f"{name} is down")
+        elif has_port and (remote := evidence.routing.remote_targets(service)):
+            context = f"no local instance of {service} is available, so calls depend on {join_names(remote)}"
+            yield replace(finding, severity=WARNING).within(context)
+        else:
+            impact = f"nobody can call {service}"
+            if finding.cause == "unhealthy" or older.reason_of(first.acl_token) == older.STILL_SERVING:
+                impact = f"no instance of {service} is healthy"  # sidecars still call them
+            elif finding.cause == "sidecar" and not has_port:
+                impact = f"{service} cannot reach its upstreams"
+            yield replace(finding, others=len(down) - 1).within(impact)
+
+
+def _unavailable(instance: InstanceStatus, service: str, gateway_kind: str) -> Finding:
+    if gateway_kind and instance.acl_token and not instance.agent:
+        is_ingress = gateway_kind in GATEWAYS
+        effect = "serves its last known routes for as long as it runs" if is_ingress else "rejects calls"
+        return codes.GATEWAY_TOKEN_REJECTED(
+            DEGRADED if is_ingress else STOPPED, error=instance.acl_token, effect=effect, **_about(instance, service)
+        )
+    finding = cannot_call(instance, service, is_gateway=bool(gateway_kind)) or unhealthy(instance, service)
+    assert finding is not None  # it is not usable
+    return finding
+
+
+@rule
+def hung_applications(evidence: Evidence) -> Iterator[Finding]:
+    """The applications that their agents have found stopped or hung."""
+    for proxies in evidence.traffic.by_service.values():
+        probes = [(proxy, evidence.app_probes.get(proxy.key)) for proxy in proxies]
+        hung = [(proxy, probe) for proxy, probe in probes if probe is not None and probe.cause]
+        severity = STOPPED if len(hung) == len(proxies) else DEGRADED
+        if hung:
+            yield first_of([codes.APP_HUNG(severity, evidence=probe.text, **_of(proxy)) for proxy, probe in hung])
+
+
+def _of(proxy: ProxyState) -> dict[str, Any]:
+    id = object_id(proxy.kind or SERVICE, proxy.service)
+    return {"service": proxy.service, "node": proxy.node, "object": id, "instance": proxy.display_name}
+
+
+@rule
+def exhausted_proxies(evidence: Evidence) -> Iterator[Finding]:
+    """The proxies that have run out of file descriptors, or of another resource of their host."""
+    return filter(None, map(exhaustion, evidence.traffic.by_service.values()))
+
+
+def exhaustion(proxies: Sequence[ProxyState]) -> Finding | None:
+    """Return the finding for the first of these proxies that has run out of a resource, if any."""
+    exhausted = [proxy for proxy in proxies if proxy.observed.resource_error]
+    findings = [
+        (codes.OUT_OF_FILES if proxy.observed.open_files_max else codes.OUT_OF_RESOURCES)(
+            STOPPED if len(exhausted) == len(proxies) else DEGRADED,
+            proxy=f"the {'gateway' if proxy.kind else 'sidecar of'} {proxy.display_name}",
+            limit=proxy.observed.open_files_max,
+            error=proxy.observed.resource_error,
+            **_of(proxy),
+        )
+        for proxy in exhausted
+    ]
+    return first_of(findings) if findings else None
+
+
+@rule
+def unreachable_sidecars(evidence: Evidence) -> Iterator[Finding]:
+    """The sidecars that probes did not reach, for example because a firewall drops packets."""
+    timed_out = [probe for probe in evidence.path_probes if probe.result.cause == "timeout"]
+    for probe in timed_out:
+        service = probe.callee.service
+        instances = sorted({item.callee.display_name for item in timed_out if item.callee.service == service})
+        is_total = len(instances) == len(evidence.traffic.proxies_of(service))
+        yield codes.SIDECAR_UNREACHABLE(
+            STOPPED if is_total else DEGRADED,
+            group=service,
+            rate=0.0,
+            service=service,
+            source=probe.caller.service,
+            object=object_id(SERVICE, service),
+            other_nodes=(probe.callee.node,),
+            instances=instances,
+            error=probe.result.text,
+            address=probe.result.address,
+            caller_node=probe.caller.node,
+            failover=f". {DEPENDS_ON_FAILOVER}" if is_total and evidence.routing.failover_targets(service) else "",
+        )
+
+
+@rule
+def redirection(evidence: Evidence) -> Iterator[Finding]:
+    """The rules that redirect traffic to transparent sidecars, according to the sidecars' own probes."""
+    yield from filter(None, map(wrong_redirection, evidence.traffic.proxies))
+    if names := [proxy.display_name for proxy in evidence.traffic.proxies if proxy.redirection == UNVERIFIED]:
+        yield codes.REDIRECTION_UNVERIFIED(instances=names)
+
+
+def wrong_redirection(proxy: ProxyState) -> Finding | None:
+    """Return what is wrong with a sidecar's redirection rules."""
+    code = {LOOP: codes.REDIRECTION_LOOP, MISSING: codes.REDIRECTION_MISSING}.get(proxy.redirection)
+    return (
+        code(source=proxy.service, node=proxy.node, instance=proxy.display_name, id=proxy.instance) if code else None
+    )
+
+
+@rule
+def proxy_errors(evidence: Evidence) -> Iterator[Finding]:
+    """The errors that proxies report, and the settings that those of an older release ignore without one."""
+    for proxy in evidence.traffic.proxies:
+        args, service = _of(proxy) | {"object": ""}, proxy.service
+        if proxy.error or not proxy.ready:
+            yield configuration.PROXY_ERROR(error=one_line(proxy.error) or "it is not ready", **args)
+        elif proxy.is_older and proxy.dependencies is None:
+            kinds = [
+                kind for kind in (REQUEST_LIMITS.name, REQUEST_TESTS.name) if (kind, service) in evidence.entries
+            ]
+            if evidence.declared.has_setting("service-defaults", service, "RateLimits"):
+                kinds.insert(0, "RateLimits of service-defaults")
+            if kinds:
+                yield codes.SETTINGS_NOT_APPLIED(settings=[f"{kind} {service!r}" for kind in kinds], **args)
+
+
+@rule
+def external_services(evidence: Evidence) -> Iterator[Finding]:
+    """The external services that their gateways cannot reach, or whose certificates expire soon."""
+    gateways: dict[tuple[str, str, str], set[str]] = {}
+    for proxy in evidence.traffic.proxies:
+        for item in proxy.external:
+            if item.error or 0 < item.certificate_expires < evidence.now + EXPIRY_WARNING_S:
+                date = "" if item.error else time_text(item.certificate_expires)[:10]
+                gateways.setdefault((item.service, item.error, date), set()).add(proxy.instance)
+    for (service, error, date), names in gateways.items():
+        code = codes.EXTERNAL_UNREACHABLE if error else codes.EXTERNAL_CERTIFICATE_EXPIRES
+        yield code(
+            service=service, object=object_id(SERVICE, service), gateways=sorted(names), error=error, date=date
+        )
+
+
+@complete_rule
+def unobserved(evidence: Evidence) -> Iterator[Finding]:
+    """The proxies that report less detail than this release's proxies do."""
+
+    def services(proxies: Iterable[ProxyState]) -> list[str]:
+        return sorted({proxy.service for proxy in proxies})
+
+    ready = [proxy for proxy in evidence.traffic.proxies if proxy.ready]
+    connected = [proxy for proxy in ready if proxy.connected is not False]
+    unreported = [proxy for proxy in connected if proxy.dependencies is not None and proxy.observations is None]
+    notes = {
+        codes.PROXIES_DISCONNECTED: services(proxy for proxy in ready if proxy.connected is False),
+        codes.AGENTS_TOO_OLD: sorted({proxy.node for proxy in connected if proxy.dependencies is None}),
+        codes.REPORTS_PENDING: services(proxy for proxy in unreported if proxy.report_pending),
+        codes.FAILURES_NOT_REPORTED: services(proxy for proxy in unreported if not proxy.report_pending),
+    }
+    return (code(names=names) for code, names in notes.items() if names)
+
+
+@complete_rule
+def permissive_services(evidence: Evidence) -> Iterator[Finding]:
+    """The services that accept plaintext, and who still calls them that way."""
+    for service, proxies in sorted(evidence.traffic.by_service.items()):
+        if reports := [(proxy.instance, proxy.plaintext) for proxy in proxies if proxy.plaintext]:
+            callers = merged_callers(caller for _, report in reports for caller in report.callers)
+            note = next((f"; {instance}: {report.note}" for instance, report in reports if report.note), "")
+            yield codes.PERMISSIVE(
+                service=service, addresses=[item.address for item in callers] or "none seen", note=note
+            )

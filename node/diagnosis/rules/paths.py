@@ -1,0 +1,270 @@
+"""The rule of ``lictor why``: what stands in the way of the calls on one path, from the caller to the application."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from itertools import takewhile
+from typing import Any
+
+from node.diagnosis.catalog import configuration
+from node.diagnosis.catalog import paths as codes
+from node.diagnosis.evidence import Decision, Evidence
+from node.diagnosis.findings import Finding, first_of
+from node.diagnosis.instances import InstanceStatus
+from node.diagnosis.path import Path
+from node.diagnosis.rules import suggestion
+from node.diagnosis.rules.calls import ERRORS_MIN, RECENT_S, call_errors, how_to_allow, rejection
+from node.diagnosis.rules.configuration import envoy_rejection, unusable_upstream
+from node.diagnosis.rules.instances import cannot_call, exhaustion, unhealthy, wrong_redirection
+from node.traffic import older
+from node.traffic.snapshot import ProxyState
+from raftstate.model.clusters import describe_cluster, qualified_name, split_qualified_name
+from raftstate.model.identity import Identity
+from raftstate.model.intention import peer_reference
+from raftstate.model.observations import ANY_SERVICE
+from raftstate.model.redirection import LOOP
+from raftstate.model.sidecar import CALLER_HUNG, NOT_RELAYED, RELAY_TIMEOUT, ProbeResult
+
+_CERTIFICATE_CAUSES = (
+    "certificate", "expired-certificate", "untrusted-certificate", "no-certificate", "trust-domain",
+    "peer-rejects-us",
+)  # fmt: skip
+_PROBE_CODES = {
+    **dict.fromkeys(_CERTIFICATE_CAUSES, codes.PROBE_CERTIFICATE),
+    **dict.fromkeys(
+        ("refused", "closed", "lost", "plain-text", "tls", "tls-version", "wrong-identity"), codes.PROBE_UNREACHABLE
+    ),
+    **dict.fromkeys((NOT_RELAYED, RELAY_TIMEOUT), codes.PROBE_NOT_RELAYED),
+    "timeout": codes.PROBE_TIMEOUT,
+    "no-gateway": codes.PROBE_NO_MESH_GATEWAY,
+    "revoked": codes.PROBE_REVOKED,
+    "denied": codes.PROBE_DENIED,
+    CALLER_HUNG: codes.PROBE_CALLER_HUNG,
+    "no-descriptors": codes.PROBE_CALLER_EXHAUSTED,
+    "too-many-streams": codes.PROBE_LIMITED,
+    "app-down": codes.PROBE_APP_DOWN,
+    "unusable-answer": codes.PROBE_APP_INVALID,
+}
+"""By the cause in a probe's result. The next two tables override it."""
+_REMOTE_PROBE_CODES = {
+    **dict.fromkeys(_CERTIFICATE_CAUSES, codes.PROBE_REMOTE_CERTIFICATE),
+    **dict.fromkeys(("app-down", "unusable-answer"), codes.PROBE_REMOTE_APP),
+    "peer-rejects-us": codes.PROBE_REMOTE_DISTRUSTS,
+}
+_EXTERNAL_PROBE_CODES = {"app-down": codes.PROBE_EXTERNAL_DOWN, "unusable-answer": codes.PROBE_EXTERNAL_INVALID}
+
+
+def proxies_of(evidence: Evidence, instances: Sequence[InstanceStatus]) -> list[ProxyState]:
+    """Return the reports of these instances' proxies."""
+    keys = {item.key for item in instances}
+    return [proxy for proxy in evidence.traffic.proxies if proxy.key in keys]
+
+
+def blockers(evidence: Evidence, path: Path) -> Iterator[Finding]:
+    """Yield what blocks the calls. Only the first is valid: each check assumes that the earlier ones have passed."""
+    callers = proxies_of(evidence, path.callers)
+    yield from _reported_by_proxies(evidence, path, callers)
+    yield from _caller_faults(path)
+    yield from _routing_faults(path, callers)
+    yield from _callee_faults(path, path.callees)
+    for local, remote in ((path.callers, path.callees), (path.callees, path.callers)):
+        running = [item for item in local if item.is_running]
+        if running and all(item.local_only for item in running) and all(item.cluster for item in remote):
+            yield codes.SIDECAR_LOCAL_ONLY(instance=running[0].display_name, node=running[0].node)
+    if not path.verdict.audited:
+        if not path.verdict.allowed:
+            yield denial(path)
+        if all(callee.jwt_error for callee in path.callees):
+            first = path.callees[0]
+            finding = codes.JWT_UNSUPPORTED(
+                instance=first.display_name, node=first.node, intention=path.verdict.intention, error=first.jwt_error
+            )
+            yield replace(finding, others=len(path.callees) - 1)
+    yield from _failed_probes(path, path.receivers)
+    # A sidecar does not report the ejection of a whole target, so an instance that is not listed may be ejected too.
+    for callee, probe in () if path.uses_envoy else skipped_instances(path):
+        if probe.timed_out:
+            delay = "and the instance is ejected" if callee.ejected else "with a delay unless the instance is ejected"
+            yield _probe_finding(path, callee, probe).within(f"calls fail over, {delay}")
+    for share in path.shares if len(path.shares) > 1 else ():
+        callees = path.active_callees(share)
+        routed = f"{share.percent:g} % of the calls to {path.destination} are routed to {share.where}"
+        if not callees:
+            yield _empty_target(path, routed, share.subset)
+        yield from (item.within(routed) for item in (*_callee_faults(path, callees), *_failed_probes(path, callees)))
+    for proxy in proxies_of(evidence, [item for item in path.callers if item.is_running]):
+        upstreams = (item for item in proxy.needs.upstreams if item.service == path.destination)
+        yield from filter(None, (unusable_upstream(evidence, proxy, item) for item in upstreams))
+
+
+def _reported_by_proxies(evidence: Evidence, path: Path, callers: Sequence[ProxyState]) -> Iterator[Finding]:
+    """Yield what the proxies at either end report about themselves. Probes and health checks would mislead."""
+    for proxy in callers:
+        if proxy.redirection == LOOP or not _declares_upstream(proxy, path.destination):  # that needs no rules
+            yield from filter(None, [wrong_redirection(proxy)])
+    yield from filter(None, [exhaustion([*callers, *proxies_of(evidence, path.callees)])])
+    for proxy in callers:
+        used = {ANY_SERVICE, *(item.name for item in proxy.needs.upstreams if item.service == path.destination)}
+        yield from (envoy_rejection(proxy, error) for error in proxy.needs.config_errors if error.upstream in used)
+    for proxy in proxies_of(evidence, path.receivers):
+        errors = (error for error in proxy.needs.config_errors if error.source in (ANY_SERVICE, path.source))
+        yield from (envoy_rejection(proxy, error) for error in errors)
+
+
+def _declares_upstream(proxy: ProxyState, service: str) -> bool:
+    return any(item.service == service and not item.on_demand for item in proxy.needs.upstreams)
+
+
+def _caller_faults(path: Path) -> Iterator[Finding]:
+    if path.caller_gap is not None:
+        yield path.caller_gap
+    if not path.callers:
+        yield (
+            configuration.GATEWAY_NOT_RUNNING(service=path.source)
+            if path.is_gateway
+            else _unregistered(path, path.source)
+        )
+    findings = [item for caller in path.callers if (item := cannot_call(caller, path.source))]
+    if len(findings) == len(path.callers):
+        yield first_of(findings)
+
+
+def _routing_faults(path: Path, callers: Sequence[ProxyState]) -> Iterator[Finding]:
+    destination = path.destination
+    args: dict[str, Any] = {"source": path.source, "service": destination, "id": path.callers[0].id}
+    if path.route_error:
+        yield codes.CHAIN_INVALID(error=path.route_error, chain=path.chain, **args)
+    if path.callee_gap is not None:
+        yield path.callee_gap
+    if not path.callees and path.remote_gap is not None:
+        yield path.remote_gap
+    if not path.callees and not path.routed_to and not path.subset:
+        yield _unregistered(path, destination)
+    if not path.has_upstream:
+        yield (codes.NO_GATEWAY_ROUTE if path.is_gateway else codes.NO_UPSTREAM)(**args)
+    if any(destination in proxy.needs.unreadable and not _declares_upstream(proxy, destination) for proxy in callers):
+        yield codes.SERVICE_UNREADABLE(**args)
+    if path.uses_envoy and path.is_external:
+        yield codes.ENVOY_TO_EXTERNAL(**args)
+    if not path.callees:
+        yield _empty_target(path, f"calls to {destination} are routed to {_target(path)}", path.subset)
+
+
+def _unregistered(path: Path, service: str) -> Finding:
+    hint = suggestion(service, path.services)
+    return codes.NOT_REGISTERED(
+        case="hostname" if "." in service and not hint else "", service=service, suggestion=hint
+    )
+
+
+def _target(path: Path) -> str:
+    services = " and ".join(path.routed_to) or path.destination
+    return f"subset {path.subset} of {services}" if path.subset else services
+
+
+def _empty_target(path: Path, routed: str, subset: str) -> Finding:
+    return codes.TARGET_EMPTY(case=subset and "subset", routed=routed, subset=subset, chain=path.chain)
+
+
+def _callee_faults(path: Path, callees: Sequence[InstanceStatus]) -> Iterator[Finding]:
+    """Yield the first callee's fault, if every callee has one."""
+    findings = [
+        item for callee in callees if (item := cannot_call(callee, path.service) or unhealthy(callee, path.service))
+    ]
+    if callees and len(findings) == len(callees):
+        finding, outcome = (
+            first_of(findings),
+            "fail" if all(item.maintenance for item in callees) else "go to the unhealthy ones",
+        )
+        context = f"{_target(path)} has no healthy instance, so calls {outcome}"
+        yield finding.within(context) if finding.cause == "unhealthy" else finding
+
+
+def denial(path: Path) -> Finding:
+    """Describe why the intentions deny the calls."""
+    caller, verdict = Identity.named(path.source), path.verdict
+    source = peer_reference(caller.peer, caller.service) if path.callers[0].cluster else path.source
+    service, intention = verdict.service or path.service, verdict.intention
+    if path.is_unexported:
+        return codes.NOT_EXPORTED(service=service, peer=caller.peer)
+    if not intention:
+        return codes.NO_INTENTION(caller=source, service=service)
+    if verdict.by_request:
+        request = " ".join(path.request or ["the call"])
+        return codes.DENIED_BY_PERMISSIONS(
+            request=request, intention=intention, reason=verdict.reason, pair=intention.split(" => ")
+        )
+    case = "exact" if intention == f"{source} => {service}" else ""
+    return codes.DENIED_BY_INTENTION(case=case, intention=intention, caller=source, service=service)
+
+
+def skipped_instances(path: Path) -> Iterator[tuple[InstanceStatus, ProbeResult]]:
+    """Yield the healthy instances of the targets before the one that gets the calls, with their probes."""
+    receivers = path.receivers
+    for callee in takewhile(lambda callee: callee not in receivers, path.callees):
+        if callee.is_usable and callee.probe is not None:
+            yield callee, callee.probe
+
+
+def _failed_probes(path: Path, callees: Sequence[InstanceStatus]) -> Iterator[Finding]:
+    """Yield the first failed probe, if no probe of a usable instance succeeded."""
+    probes = [(item, item.probe) for item in callees if item.probe is not None and not (item.failing or item.revoked)]
+    if probes and all(probe.cause for _, probe in probes):
+        callee, probe = probes[0]
+        note = f" ({probe.path_problem})" if probe.path_problem else ""
+        has_other_target = any(item.is_usable and item not in callees for item in path.callees)
+        if path.uses_envoy and has_other_target and len(path.shares) == 1 and not note and probe.cause != "denied":
+            note = ". Envoy does not fail over from this target until a health check fails"
+        yield replace(_probe_finding(path, callee, probe, note), others=len(probes) - 1)
+
+
+def _probe_finding(path: Path, callee: InstanceStatus, probe: ProbeResult, note: str = "") -> Finding:
+    overrides = _REMOTE_PROBE_CODES if callee.cluster else _EXTERNAL_PROBE_CODES if path.is_external else {}
+    code = overrides.get(probe.cause) or _PROBE_CODES.get(probe.cause, codes.PROBE_FAILED)
+    if probe.cause in _CERTIFICATE_CAUSES and path.root_valid_from:
+        code = codes.ROOT_NOT_VALID_YET
+    args: dict[str, Any] = {"case": callee.cluster and "remote", "kind": "service-defaults", "name": path.service}
+    if probe.cause == "denied" and callee.cluster:
+        service = callee.service or split_qualified_name(path.service)[0]
+        decision = Decision.DENIED_EXACTLY if older.is_exact_denial(probe.text, path.source, service) else None
+        args |= how_to_allow(path.source, qualified_name(service, callee.cluster), decision)
+    return code(
+        source=path.source,
+        service=path.service,
+        other_nodes=(*(caller.node for caller in path.callers), callee.node),
+        instance=callee.display_name,
+        address=probe.address,
+        error=probe.text + note,
+        place=describe_cluster(callee.cluster),
+        valid_from=path.root_valid_from,
+        **args,
+    )
+
+
+def recent_failures(evidence: Evidence, path: Path) -> Iterator[Finding]:
+    """Yield the failures of real calls in the last few seconds or, without any calls, in the last few minutes."""
+    pairs = [
+        pair
+        for pair in evidence.pairs_from.get(path.source, ())
+        if pair.destination in (path.routed_to or [path.destination])
+    ]
+    limited: list[Finding] = []
+    for pair in pairs:
+        code, cause = pair.refusal
+        is_last = pair.last_refusal > max(pair.last_call, evidence.now - RECENT_S)
+        if (code == "token" and path.includes_clients and (pair.refusal_rate or is_last)) or (
+            code == "unavailable" and cause.entry and pair.refusal_rate
+        ):
+            yield from filter(None, [rejection(evidence, pair)])
+        elif code == "limited" and pair.refusal_rate:
+            limited += filter(None, [rejection(evidence, pair)])
+    for pair in pairs:
+        calls, errors, when = pair.calls_per_second, pair.error_rate, "are failing"
+        if not calls:
+            calls, errors, when = pair.recent_calls, pair.recent_errors, "failed in the last few minutes"
+        if errors >= ERRORS_MIN * calls > 0 and not pair.is_noise(evidence.now):
+            yield call_errors(
+                evidence, pair, pair, errors / calls, f"calls from {path.source} to {pair.destination}", when
+            )
+    yield from (finding.within("429") for finding in limited)
