@@ -449,6 +449,26 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "<share> of the <which> <when><last_error>", action: "lictor status shows the details; to stop the test early: lictor config delete -kind request-tests -name <name>"}
+      - alert: LictorFindingMeshNameUnknown
+        expr: 'lictor_finding{code="mesh-name-unknown", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "<source> keeps looking up <target>, which does not resolve", action: "lictor status shows the details; <suggestion>correct the name in the app's configuration, or register the service"}
+      - alert: LictorFindingLookupFailed
+        expr: 'lictor_finding{code="lookup-failed", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "<source> cannot resolve <target>: <error>", action: "lictor status shows the details; check the agent for a name in the mesh, and the servers in the host's /etc/resolv.conf for any other"}
+      - alert: LictorFindingDnsTokenMissing
+        expr: 'lictor_finding{code="dns-token-missing", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "DNS lookups of <targets> on {{ $labels.node }} get NXDOMAIN, because ACLs are enabled and its agent has no DNS token", action: "lictor status shows the details; give that agent a DNS token with service:read and node:read; see docs/tasks/acl.md"}
+      - alert: LictorFindingEgressFailed
+        expr: 'lictor_finding{code="egress-failed", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "connections from <source> to <target>, outside the mesh, fail: <error>", action: "lictor status shows the details; check that the destination is up, its address in the app's configuration, and the firewalls in between"}
       - alert: LictorFindingEgressBlocked
         expr: 'lictor_finding{code="egress-blocked", severity="problem"}'
         for: 1m

@@ -21,7 +21,7 @@ from node.diagnosis.findings import (
     Relation,
     worst_first,
 )
-from node.diagnosis.rules import RULES, calls, cluster, configuration, gateways, instances, streaks  # noqa: F401 - they register
+from node.diagnosis.rules import RULES, calls, cluster, configuration, gateways, instances, streaks, targets  # noqa: F401 - they register
 from raftstate.model.clusters import split_qualified_name
 from raftstate.model.wording import join_names
 
@@ -109,6 +109,12 @@ class Diagnosis:
         """The problems and warnings: one for each root cause, worst first."""
         problems = (self._problem(*item) for item in self._listed if item[0].severity <= WARNING)
         return worst_first(problems, {finding.code.id for finding in self.findings if finding.code.is_vague})
+
+    @property
+    def problems_and_notes(self) -> list[Problem]:
+        """`problems`, followed by the notes in the same form."""
+        notes = [self._problem(*item) for item in self._listed if item[0].severity == NOTE]
+        return [*self.problems, *notes[:NOTES_MAX]]
 
     @property
     def notes(self) -> list[str]:

@@ -24,7 +24,7 @@ from raftstate.model.catalog import Check, InstanceHealth
 from raftstate.model.exposed_key import ExposedKey
 from raftstate.model.identity import Identity
 from raftstate.model.intention import AUDIT, Intention
-from raftstate.model.observations import APP_CLIENT_ERROR, APP_REGRESSION, INBOUND, FailureStreak
+from raftstate.model.observations import APP_CLIENT_ERROR, APP_REGRESSION, INBOUND, FailureStreak, merged_streaks
 from raftstate.model.sidecar import ProbeResult
 
 SUSTAINED_COUNT, SUSTAINED_S = 3, 2.0
@@ -177,9 +177,23 @@ class Evidence:
         streaks = (
             _attributed(item, replies.get((item.source, item.destination, item.status), ()))
             for item in merged.values()
-            if item.count >= SUSTAINED_COUNT and item.last - item.since >= SUSTAINED_S
+            if is_sustained(item)
         )
         return sorted(streaks, key=lambda item: (-item.count, item.reason))
+
+    @cached_property
+    def failing_targets(self) -> Mapping[str, Sequence[FailureStreak]]:
+        """By service: the sustained failures to resolve a name, or to connect to an address outside the mesh."""
+        return {
+            service: list(filter(is_sustained, merged_streaks(streaks)))
+            for service, proxies in self.traffic.by_service.items()
+            if (streaks := [streak for proxy in proxies for streak in proxy.observed.failing_targets])
+        }
+
+
+def is_sustained(streak: FailureStreak) -> bool:
+    """Whether a streak is more than a momentary failure."""
+    return streak.count >= SUSTAINED_COUNT and streak.last - streak.since >= SUSTAINED_S
 
 
 def _grouped(pairs: Iterable[tuple[str, Pair]]) -> dict[str, list[Pair]]:

@@ -25,6 +25,7 @@ from raftstate.model.link import Link
 
 if TYPE_CHECKING:
     from node.consul_fallback.client import ConsulFallback
+    from node.diagnosis.events import EventLog
 
 LOCAL_NAMES = "*"
 """An entry in the allowed hosts that matches any name without a dot, such as a container's name."""
@@ -119,6 +120,8 @@ class Context:
     """Set if the request is for another datacenter. The backends and ``access`` are then that datacenter's, and
     even ``unfiltered`` returns only what the request's token may read there."""
     other_datacenters: RemoteHandler | None = None
+    finding_events: dict[str, EventLog] = field(default_factory=dict)
+    """By datacenter. Only that of ``home`` is used."""
     home: Context = field(init=False, repr=False, compare=False)
     """The unfiltered context of this agent's own datacenter."""
     backend: Reads = field(init=False)

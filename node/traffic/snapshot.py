@@ -11,7 +11,7 @@ import msgspec
 
 from node.traffic.pairs import NEVER, Pair, Time
 from raftstate.model.intention import ENFORCE
-from raftstate.model.observations import Dependencies, ProxyObservations
+from raftstate.model.observations import Dependencies, FailureStreak, ProxyObservations
 from raftstate.model.permissive import PlaintextReport
 from raftstate.model.request_tests import MirrorCounts
 from raftstate.model.wire import Wire
@@ -107,6 +107,13 @@ class DifferingSetting(Wire, frozen=True):
     value: str
 
 
+class DeniedLookups(Wire, frozen=True):
+    """The DNS lookups of one service or node at one agent, whose answers ACLs hide."""
+
+    node: str
+    streak: FailureStreak
+
+
 class Traffic(Wire, frozen=True, dict=True):
     """What the agents report about their proxies and calls."""
 
@@ -116,6 +123,7 @@ class Traffic(Wire, frozen=True, dict=True):
     """The nodes whose agents have not reported recently."""
     egress: tuple[Egress, ...] = ()
     differing_settings: tuple[DifferingSetting, ...] = ()
+    denied_lookups: tuple[DeniedLookups, ...] = ()
 
     @cached_property
     def by_service(self) -> Mapping[str, Sequence[ProxyState]]:

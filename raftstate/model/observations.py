@@ -82,6 +82,11 @@ class FailureStreak(Wire, frozen=True):
         return self.reason, self.status, *place, self.entry, self.succeeded_before
 
     @property
+    def rate(self) -> float:
+        """The failures per second since the streak began."""
+        return self.count / max(self.last - self.since, 1.0)
+
+    @property
     def is_regression(self) -> bool:
         """Whether these calls used to succeed."""
         return self.succeeded_before or self.reason == APP_REGRESSION or bool(self.entry)

@@ -169,11 +169,11 @@ async def test_the_stale_data_banner_does_not_depend_on_the_status_and_stays_in_
         "headers": {"X-Lictor-Reason": "no-leader"},
         "body": "No cluster leader: why",
     }
-    await page.route("**/v1/mesh/status", lambda request: request.fulfill(**no_leader))
+    await page.route("**/v1/mesh/status*", lambda request: request.fulfill(**no_leader))
     await expect(page.get_by_role("alert")).to_have_text(re.compile("may be stale.*no leader: why"))
     await expect(page.get_by_role("alert")).to_be_in_viewport()
     await expect(page.locator(".pulse")).to_have_text("No leader")
-    await page.unroute("**/v1/mesh/status")
+    await page.unroute("**/v1/mesh/status*")
     await expect(page.get_by_role("alert")).to_have_count(0)
 
 
@@ -193,3 +193,18 @@ async def test_a_status_request_does_not_wait_for_a_leader_that_it_loses(
         status = await shop.get("/v1/mesh/status")
     assert (status["Troubles"][0]["Cause"], status["Unverified"]) == ("quorum", "there is no leader")
     assert "the servers have no leader" in status["Troubles"][0]["Text"]
+
+
+async def test_events_outlive_the_page_and_show_when_a_finding_began_and_ended(empty: Node, page: Page) -> None:
+    await register(empty, [instance(name, 1) for name in ("web", "api", "blog")])
+    backend_of(empty).traffic = meshes.traffic([meshes.pair("web", "api", 10.0, 9.0, errors=9.0)])
+    events = page.get_by_role("list", name="Events of findings").get_by_role("listitem")
+    await page.goto("/ui/services/api")
+    await expect(events).to_have_text([re.compile("Problem.*api-1 answered 500.*Began .*, ongoing")])
+    backend_of(empty).traffic = meshes.traffic([])
+    await page.goto("/ui/cluster")
+    await expect(events.filter(has_text="api-1")).to_contain_text(re.compile(r"Began .*, ended \w+ \d+, \d\d:"))
+    async with page.expect_response("**/v1/mesh/status?events"):
+        await page.goto("/ui/services/blog")
+    await expect(page.get_by_role("heading", name="Routing")).to_be_visible()
+    await expect(events).to_have_count(0)

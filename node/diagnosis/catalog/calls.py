@@ -203,6 +203,34 @@ _ALLOW_EGRESS = {
     UNKNOWN_ADDRESS: "start the service's sidecar, or grant the token of {source} service:read on it",
     NO_UPSTREAM: "check that the agent of {source} is running and can reach a server",
 }
+MESH_NAME_UNKNOWN = Code(
+    "mesh-name-unknown", "dns", STOPPED, "{source} keeps looking up {target}, which does not resolve",
+    "{suggestion}correct the name in the app's configuration, or register the service",
+    {"registered": "check the tag, that {name} has a healthy instance, and that the token of {source} may read it"},
+    explained_by=[(WHOLE_SERVICE, UNAVAILABLE)],
+)
+NAME_UNKNOWN = Code(
+    "name-unknown", "dns", WARNING, "{source} keeps looking up {target}, which the host's DNS servers do not know",
+    "correct the name in the app's configuration; a mesh service is NAME.service.consul",
+)
+LOOKUP_FAILED = Code(
+    "lookup-failed", "dns", STOPPED, "{source} cannot resolve {target}: {error}",
+    "check the agent for a name in the mesh, and the servers in the host's /etc/resolv.conf for any other",
+)
+DNS_TOKEN_MISSING = Code(
+    "dns-token-missing", "dns", REFUSED,
+    "DNS lookups of {targets} on {node} get NXDOMAIN, because ACLs are enabled and its agent has no DNS token",
+    "give that agent a DNS token with service:read and node:read; see docs/tasks/acl.md",
+)
+DNS_LOOKUP_DENIED = Code(
+    "dns-lookup-denied", "dns", WARNING,
+    "DNS lookups of {targets} on {node} get NXDOMAIN, because its agent's DNS token may not read them",
+    "to allow them, add this to the token's policy: {rules}",
+)
+EGRESS_FAILED = Code(
+    "egress-failed", "egress", STOPPED, "connections from {source} to {target}, outside the mesh, fail: {error}",
+    "check that the destination is up, its address in the app's configuration, and the firewalls in between",
+)
 EGRESS_BLOCKED = Code(
     "egress-blocked", "egress", REFUSED,
     "connections from {source} to {destinations} were blocked: {reason}", _ALLOW_EGRESS[MESH_ONLY], _ALLOW_EGRESS,

@@ -43,10 +43,16 @@ def severity_of(share: float) -> Severity:
 
 
 def failing_upstreams(evidence: Evidence, service: str, errors_per_s: float) -> tuple[str, ...]:
-    """Return the services to which enough of a service's calls fail to explain its own errors, worst first."""
+    """Return the destinations to which enough of a service's calls fail to explain its own errors, worst first."""
     pairs = sorted(evidence.pairs_from.get(service, ()), key=lambda pair: -pair.failure_rate)
     enough = (pair for pair in pairs if pair.failure_rate and pair.failure_rate >= UPSTREAM_RATIO_MIN * errors_per_s)
-    return tuple(pair.destination for pair in enough if pair.destination != service)
+    targets = (
+        item for item in evidence.failing_targets.get(service, ()) if item.rate >= UPSTREAM_RATIO_MIN * errors_per_s
+    )
+    return (
+        *(pair.destination for pair in enough if pair.destination != service),
+        *(item.destination for item in targets),
+    )
 
 
 def location_of(evidence: Evidence, service: str) -> dict[str, Any]:

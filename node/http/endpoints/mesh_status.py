@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Mapping, Sequence
 
 from aiohttp import web
@@ -10,6 +11,7 @@ from aiohttp import web
 from node.diagnosis.collector import Collector
 from node.diagnosis.collector.mesh import collect_mesh, lost_quorum, with_links
 from node.diagnosis.engine import Diagnosis
+from node.diagnosis.events import EventLog
 from node.diagnosis.findings import FINDING_METRIC, HEALTHY_METRIC, STOPPED
 from node.diagnosis.objects import object_states
 from node.errors import NoLeader
@@ -44,13 +46,16 @@ async def status(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Counts of servers, agents, services and sidecars, and current problems. Works without a leader.
 
     ``?fresh`` waits for current reports from the sidecars, and probes ports. ``?objects`` adds the state
-    of every declared object. ``?format=prometheus`` returns the findings as gauges.
+    of every declared object. ``?events`` adds when each finding began and ended. ``?format=prometheus`` returns
+    the findings as gauges.
     """
     collector = collector_of(ctx)
+    # Events name anything, and what ACLs hide has not ended: other tokens neither read nor write them.
+    log = ctx.home.finding_events.setdefault(ctx.datacenter, EventLog()) if collector.sees_everything else None
     no_leader = await lost_quorum(collector)
     if not no_leader:
         # Poll the quorum meanwhile: if the leader is lost, these reads would wait for an election that may never end.
-        response = asyncio.create_task(_status(collector, request, ""))
+        response = asyncio.create_task(_status(collector, request, "", log))
         try:
             while not no_leader:
                 await asyncio.wait([response], timeout=LEADER_POLL_S)
@@ -61,10 +66,12 @@ async def status(ctx: Context, request: web.Request) -> web.StreamResponse:
                     return response.result()
         finally:
             response.cancel()
-    return await _status(collector, request, no_leader)
+    return await _status(collector, request, no_leader, log)
 
 
-async def _status(collector: Collector, request: web.Request, no_leader: str) -> web.StreamResponse:
+async def _status(
+    collector: Collector, request: web.Request, no_leader: str, log: EventLog | None
+) -> web.StreamResponse:
     wants_fresh = "fresh" in request.query
     if wants_fresh and not no_leader and not collector.view.is_fresh:
         # Old reports are enough to show an outage, but not that there is none.
@@ -74,6 +81,8 @@ async def _status(collector: Collector, request: web.Request, no_leader: str) ->
     evidence, census = await collect_mesh(collector, no_leader, probe=wants_fresh)
     evidence = await with_links(collector, evidence)
     diagnosis, headers = Diagnosis(evidence), filtered_by_acls(census.is_filtered)
+    if log is not None:
+        log.record(diagnosis.problems_and_notes, time.time(), is_complete=not no_leader)
     if request.query.get("format") == "prometheus":
         return web.Response(text=_gauges(diagnosis), headers=headers)
     body = {
@@ -88,6 +97,7 @@ async def _status(collector: Collector, request: web.Request, no_leader: str) ->
         "UnverifiedCalls": diagnosis.unverified_calls,
         "Notes": diagnosis.notes,
         "Objects": list(object_states(diagnosis).values()) if "objects" in request.query else (),
+        "Events": log.events() if log is not None and "events" in request.query else (),
         "Datacenters": evidence.datacenters.rows() if evidence.datacenters is not None else (),
         "Peerings": evidence.peerings.rows(),
         "DefaultIntentionPolicy": "allow" if collector.default_allow else "deny",

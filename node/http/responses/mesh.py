@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import NotRequired, TypedDict
 
 from node.diagnosis.clusters import DatacenterRow, PeeringSummary
+from node.diagnosis.events import FindingEvent
 from node.diagnosis.findings import ObjectState, Problem, Reason, Step
 from raftstate.chain.ingress_paths import IngressPath
 from raftstate.model.observations import Dependencies, FailureStreak, ProxyObservations
@@ -162,6 +163,7 @@ class MeshStatus(TypedDict):
     UnverifiedCalls: list[str]
     Notes: list[str]
     Objects: list[ObjectState]
+    Events: list[FindingEvent]
     Datacenters: list[DatacenterRow]
     Peerings: list[PeeringSummary]
     DefaultIntentionPolicy: str

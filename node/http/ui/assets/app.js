@@ -113,7 +113,7 @@ async function open() {
   };
   title(view ? (view[2] ?? parts.at(-1)) : "Not found");
   scrollTo(0, 0);
-  pollStatus(parts[0] === "mesh" ? 2 : 4);
+  pollStatus(parts[0] === "mesh" ? 2 : 4, ["cluster", "service"].includes(view?.[1]));
   if (hasNavigated) heading.focus({ preventScroll: true }); // the focused element is gone; on first load the browser sets focus
   hasNavigated = true;
   try {

@@ -9,7 +9,7 @@ const LISTED_MAX = 3;
 /** A command ends at punctuation that is not quoted. */
 const COMMAND = /((?:lictor|systemctl) (?:(?<=[ "])'[^']*'|"'"|[^;,()])*)/;
 /** By problem level. */
-const TONES = ["bad", "bad", "warn", "warn"];
+const TONES = ["bad", "bad", "bad", "warn"];
 
 /** Return the cards, or false if there are no problems. `all`: do not truncate the list. */
 export function cards(problems, traffic, select, { all, showAll }) {

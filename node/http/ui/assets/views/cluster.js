@@ -3,6 +3,7 @@ import { datacenterLinks } from "../datacenters/links.js";
 import { peeringLinks } from "../datacenters/peerings.js";
 import { selected as selectedDatacenter, TRAFFIC_DENIED } from "../datacenters/selected.js";
 import { fill, h } from "../dom.js";
+import { findingEvents } from "../mesh/events.js";
 import { badge, health } from "../parts/badge.js";
 import { ago, count, plural } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
@@ -19,6 +20,7 @@ export async function show(page) {
   const leaves = h("section", { class: "card" }, h("h2", {}, "Sidecar certificates"));
   const eventList = h("ol", { class: "events", "aria-live": "polite" });
   const events = h("section", { class: "card" }, h("h2", {}, "Events"), eventList);
+  const findings = findingEvents(page);
   const datacenters = datacenterLinks();
   onStatus(datacenters.update, page.signal);
   const peers = peeringLinks();
@@ -52,7 +54,7 @@ export async function show(page) {
 
   await Promise.all([
     page.follow("/v1/operator/autopilot/state", (state) => {
-      if (!summary.isConnected) fill(page.root, summary, datacenters.element, peers.element, servers, h("div", { class: "cards halves" }, events, h("div", { class: "view" }, roots, leaves)));
+      if (!summary.isConnected) fill(page.root, summary, datacenters.element, peers.element, servers, findings, h("div", { class: "cards halves" }, events, h("div", { class: "view" }, roots, leaves)));
       drawServers(state);
     }, { everyS: 2 }),
     page.follow("/v1/connect/ca/roots", withPrevious((old, now) => {

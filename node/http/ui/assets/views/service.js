@@ -6,6 +6,7 @@ import { fill, h } from "../dom.js";
 import { allowButton } from "../mesh/allow.js";
 import { cards } from "../mesh/cards.js";
 import { chainPicture } from "../mesh/chain.js";
+import { findingEvents } from "../mesh/events.js";
 import { COUNTED_BY_CALLERS, ERROR_LABELS, errorStatus, isRejected, NOT_REPORTED, tone, total, unreportedServices } from "../mesh/figures.js";
 import { badge, health, worst } from "../parts/badge.js";
 import { ago, ms, plural, rate, share, shellQuote } from "../parts/format.js";
@@ -28,6 +29,7 @@ export async function show(page) {
   let problems = [];
   let showsAll = false;
 
+  const concerns = (finding) => [finding.Service, finding.Source, ...finding.Callers].includes(service);
   const summary = h("p", { class: "summary" });
   const findings = h("section", { class: "attention", "aria-label": "Needs attention", hidden: true });
   const instances = instanceTable(page, service, {
@@ -44,7 +46,7 @@ export async function show(page) {
   const chain = h("section", { class: "card" });
 
   page.title(service, h("a", { class: "button", href: `/ui/mesh?${new URLSearchParams({ focus: service, pick: service })}` }, icon("mesh"), "Show in the mesh"));
-  fill(page.root, summary, findings, charts.element, instances.element, h("div", { class: "cards" }, callers, callees, rules), leaving.element, egress, ingress, chain, tap.element);
+  fill(page.root, summary, findings, charts.element, instances.element, h("div", { class: "cards" }, callers, callees, rules), findingEvents(page, concerns), leaving.element, egress, ingress, chain, tap.element);
 
   function draw() {
     const kind = kinds.get(service);
@@ -93,7 +95,7 @@ export async function show(page) {
   onStatus(({ Troubles }) => {
     callsFail = Troubles.some((one) => one.Level === 0 && one.Service === service && one.Callers?.length > 0);
     if (rows) drawHealth(kinds.get(service));
-    problems = Troubles.filter((one) => [one.Service, one.Source, ...one.Callers].includes(service));
+    problems = Troubles.filter(concerns);
     drawFindings();
   }, page.signal);
   await Promise.all([

@@ -1,0 +1,55 @@
+"""The rules for calls that never reach the mesh: failed lookups, and failed connections that leave it."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+from node.diagnosis.catalog import calls as codes
+from node.diagnosis.evidence import Evidence, is_sustained
+from node.diagnosis.findings import Finding
+from node.diagnosis.rules import rule, suggestion
+from raftstate.model import observations
+
+_SERVICE_LABEL = re.compile(r"([^.]+)\.(?:service|virtual|connect)\.")
+_CODES = {
+    observations.UNKNOWN_MESH_NAME: codes.MESH_NAME_UNKNOWN,
+    observations.UNKNOWN_NAME: codes.NAME_UNKNOWN,
+    observations.LOOKUP_FAILED: codes.LOOKUP_FAILED,
+    observations.EGRESS_FAILED: codes.EGRESS_FAILED,
+}
+
+
+@rule
+def failing_targets(evidence: Evidence) -> Iterator[Finding]:
+    """The names that a transparent app cannot resolve, and the addresses outside the mesh that it cannot reach."""
+    for source, streaks in evidence.failing_targets.items():
+        for streak in streaks:
+            if (code := _CODES.get(streak.reason)) is None:
+                continue
+            match = _SERVICE_LABEL.search(streak.destination) if code is codes.MESH_NAME_UNKNOWN else None
+            name = match[1] if match else ""
+            yield code(
+                case="registered" if name in evidence.services else "",
+                # Apps look up optional names all the time, so those do not explain other failures.
+                rate=None if code is codes.NAME_UNKNOWN else streak.rate,
+                source=source,
+                related=(streak.destination, name),
+                target=streak.destination,
+                error=streak.sample,
+                name=name,
+                suggestion=name and suggestion(name, evidence.services),
+            )
+
+
+@rule
+def denied_lookups(evidence: Evidence) -> Iterator[Finding]:
+    """The DNS lookups whose answers ACLs hide, by agent."""
+    grouped: dict[tuple[str, str], list[observations.FailureStreak]] = {}
+    for row in evidence.traffic.denied_lookups:
+        if is_sustained(row.streak):
+            grouped.setdefault((row.node, row.streak.reason), []).append(row.streak)
+    for (node, reason), streaks in grouped.items():
+        code = codes.DNS_TOKEN_MISSING if reason == observations.NO_DNS_TOKEN else codes.DNS_LOOKUP_DENIED
+        rules = " ".join(sorted({streak.sample for streak in streaks}))
+        yield code(node=node, targets=sorted(streak.destination for streak in streaks), rules=rules)
