@@ -9,6 +9,7 @@ import subprocess
 import tempfile
 import threading
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -45,9 +46,10 @@ RETRY_S = 60.0
 
 
 def _command(text: str) -> list[str]:
-    if not (words := shlex.split(text)):
-        raise ValueError("a command is needed")
-    return words
+    with suppress(ValueError):
+        if words := shlex.split(text):
+            return words
+    raise ValueError("a command, quoted as in a shell")
 
 
 def prune(directory: Path, keep: int) -> None:
