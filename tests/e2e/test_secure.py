@@ -26,6 +26,7 @@ from cli.errors import CliError
 from cli.main import main
 from node.ca.key_ring import KeyRing
 from node.errors import NodeError
+from node.host.files import write_private
 from node.join_port.secret import SharedSecret
 from node.protocol.wire import LINK_HELLO, OPERATOR, OperatorRequest, encode
 from node.rpc.client import dial
@@ -82,7 +83,7 @@ class Hosts:
         log = self._stack.enter_context((self.directory / f"{name}.log").open("ab"))
         self.processes[name] = self._stack.enter_context(running(arguments, stdout=log, stderr=log))
 
-    def start(self, node: str, program: list[str]) -> None:
+    def start(self, node: str, program: list[str], **settings: Any) -> None:
         config: dict[str, Any] = {
             "node_name": node,
             "data_dir": str(self.directory / node),
@@ -95,7 +96,7 @@ class Hosts:
         if node in SERVERS:
             config |= {"server": True, "bootstrap_expect": len(SERVERS)}
             config["acl"]["tokens"]["initial_management"] = TOKEN
-        (file := self.directory / f"{node}.json").write_text(json.dumps(config))
+        (file := self.directory / f"{node}.json").write_text(json.dumps(config | settings))
         self.run(node, [*program, "agent", "-config-file", str(file)])
 
     def restart(self, node: str, number: signal.Signals) -> None:
@@ -269,3 +270,8 @@ def test_a_released_cluster_is_secured_under_load(tmp_path: Path, capsys: pytest
         hosts.start("s3", CURRENT)
         holds(lambda: "`encrypt` admits no servers" in (tmp_path / "s3.log").read_text())
         assert not TlsFiles(tmp_path / "s3" / "tls").cluster_key.exists(), "it has not derived the keys again"
+        hosts.stop("s3", signal.SIGKILL)
+        join_token = hosts.api().put("/v1/operator/join-token", {"Role": "server"}).json()["Token"]
+        write_private(tmp_path / "join.token", join_token.encode())
+        hosts.start("s3", CURRENT, bootstrap_expect=0, join_token_file=str(tmp_path / "join.token"))
+        holds(lambda: hosts.api("s3").get("/v1/kv/key", {"raw": "", "stale": ""}).body == b"before")
