@@ -13,6 +13,7 @@ from node.diagnosis.clusters import Datacenters, Peerings
 from node.diagnosis.declared import Declared, Key
 from node.diagnosis.instances import InstanceStatus, instance_status
 from node.diagnosis.routing import Routing
+from node.protocol.key_rpcs import ProtectionStatus
 from node.protocol.reports import RouteTraffic
 from node.traffic.older import Entries
 from node.traffic.pairs import Pair
@@ -102,6 +103,8 @@ class Evidence:
     """The certificates that the servers obtain through ACME."""
     exposed_keys: Sequence[ExposedKey] | None = None
     """None if the token may not read certificates and JWT providers."""
+    protection: ProtectionStatus | None = None
+    """The last backup, and whether keys derive from ``encrypt``. None if the token may not read that."""
     trusted_clusters: frozenset[str] = frozenset()
     """The linked clusters whose mesh roots are stored."""
     datacenters: Datacenters | None = None

@@ -171,6 +171,7 @@ async def test_one_backup_and_the_recovery_file_replace_all_servers(tmp_path: Pa
         assert (await dc.get("/v1/snapshot/status"))["LastBackup"] is None
         assert await lictor(dc, *agent, "-then", f"cp {{}} {offsite}", node="client-1") == 0
         await eventually(lambda: "_lictor/internal/last-backup" in dc.servers["server-1"].nodes.store.kv.rows)
+        assert "the last backup succeeded" in (await dc.get("/v1/mesh/status"))["Notes"][0]
         assert "lictor_backup_age_seconds" in (await dc.request("GET", "/v1/agent/metrics?format=prometheus")).text
         assert await asyncio.to_thread(main, ["snapshot", "inspect", str(offsite)]) == 1
         assert "is encrypted: add -recovery-file" in capsys.readouterr().err

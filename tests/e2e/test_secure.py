@@ -211,6 +211,10 @@ async def admitted_by_encrypt(hosts: Hosts, server: str) -> set[str]:
     return admitted
 
 
+def notes(hosts: Hosts) -> str:
+    return " ".join(hosts.api("s1").get("/v1/mesh/status").json()["Notes"])
+
+
 def test_a_released_cluster_is_secured_under_load(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     old, recovery = command(released(V0_4), "-m", "cli"), tmp_path / "recovery.key"
     before, after = tmp_path / "before.snap", tmp_path / "after.snap"
@@ -236,6 +240,7 @@ def test_a_released_cluster_is_secured_under_load(tmp_path: Path, capsys: pytest
             for node in SERVERS[1:]:  # the client agent and the sidecars stay at 0.4.0
                 hosts.restart(node, signal.SIGTERM)
             assert main([*secure, "-dry-run"]) == 0
+            assert "lictor secure" in notes(hosts)
             assert len(asyncio.run(admitted_by_encrypt(hosts, "s2"))) == 6
             assert (hosts.step(), recovery.exists()) == ("", False)
 
@@ -249,6 +254,7 @@ def test_a_released_cluster_is_secured_under_load(tmp_path: Path, capsys: pytest
         assert (calls.count(False), writer.failures, writer.lost(hosts.api())) == (0, [], [])
         assert token["AccessorID"] in (tmp_path / "secure.log").read_text()
         assert main(secure) == 0
+        assert "lictor secure" not in notes(hosts)
 
         def check_secured() -> None:
             for server in SERVERS:
@@ -271,7 +277,7 @@ def test_a_released_cluster_is_secured_under_load(tmp_path: Path, capsys: pytest
         holds(lambda: "`encrypt` admits no servers" in (tmp_path / "s3.log").read_text())
         assert not TlsFiles(tmp_path / "s3" / "tls").cluster_key.exists(), "it has not derived the keys again"
         hosts.stop("s3", signal.SIGKILL)
-        join_token = hosts.api().put("/v1/operator/join-token", {"Role": "server"}).json()["Token"]
+        join_token = hosts.api("s1").put("/v1/operator/join-token", {"Role": "server", "Name": "s3"}).json()["Token"]
         write_private(tmp_path / "join.token", join_token.encode())
         hosts.start("s3", CURRENT, bootstrap_expect=0, join_token_file=str(tmp_path / "join.token"))
         holds(lambda: hosts.api("s3").get("/v1/kv/key", {"raw": "", "stale": ""}).body == b"before")

@@ -82,6 +82,21 @@ SERVER_REMOVED = Code(
     "server {node} is down and is not a Raft peer, so it does not count toward the quorum",
     f"{_FORCE_LEAVE}; otherwise, {_START}", {"local": f"{_FORCE_LEAVE}; otherwise, {_START_LOCAL}"},
 )
+LAST_BACKUP = Code("last-backup", "backup", NOTE, "the last backup succeeded {age} ago")
+BACKUP_OVERDUE = Code(
+    "backup-overdue", "backup", WARNING,
+    "the last backup succeeded {age} ago, but one is due every {interval}",
+    "on the hosts that take backups: journalctl -u lictor-backup",
+)
+KEYS_FROM_ENCRYPT = Code(
+    "keys-from-encrypt", "keys", NOTE,
+    "every host with the `encrypt` key may be able to decrypt snapshots and join the servers. To change that, see: "
+    "lictor secure -dry-run",
+)
+SECURE_UNFINISHED = Code(
+    "secure-unfinished", "keys", NOTE,
+    "the keys that derive from `encrypt` are being replaced. To follow the progress: lictor secure",
+)
 AGENT_DOWN = Code(
     "agent-down", "agent", WARNING,
     "the agent on {node} is not responding, so its services are marked critical: {output}",

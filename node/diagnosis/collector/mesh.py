@@ -20,6 +20,7 @@ from node.errors import BadRequest, NodeError, NoLeader, NoPath
 from node.federation.api import UP
 from node.protocol.declarations import call_operator
 from node.protocol.external_rpcs import NO_AGENT, ExternalNode, ListExternal
+from node.protocol.key_rpcs import GetProtection, ProtectionStatus
 from node.protocol.operator_rpcs import GetAutopilotHealth, GetFederation
 from node.protocol.peering_rpcs import peer_links
 from node.protocol.replication_rpcs import ReplicationStatus, replication_status
@@ -164,16 +165,23 @@ async def _from_leader(
             await collector.newer_rows(collector.unfiltered, "config.exposed_keys", ExposedKey) if may_read else None
         )
 
-    servers, external, (entries, modified), keys = await asyncio.gather(
+    servers, external, (entries, modified), keys, protection = await asyncio.gather(
         _with_raft_peers(collector, evidence.servers, checks),
         _external_nodes(collector),
         entries_with_indexes(collector.backend),
         exposed_keys(),
+        _protection(collector),
     )
     orders = await certificate_statuses_of(collector.unfiltered, entries) if keys is not None else ()
     entries = without_local_datacenter(entries, collector.datacenter)
     return replace(
-        evidence, servers=servers, entries=entries, modified=modified, exposed_keys=keys, orders=orders
+        evidence,
+        servers=servers,
+        entries=entries,
+        modified=modified,
+        exposed_keys=keys,
+        orders=orders,
+        protection=protection,
     ), external
 
 
@@ -191,6 +199,16 @@ async def _with_raft_peers(collector: Collector, servers: Servers, checks: Itera
     # force-leave removes a server from the catalog, but not from Raft.
     names = (servers.names - former) | {name for name, seconds in silent_s.items() if seconds > LAST_CONTACT_MAX_S}
     return Servers(names, "", silent_s, frozenset(row["Name"] for row in rows if not row["Voter"]), former)
+
+
+async def _protection(collector: Collector) -> ProtectionStatus | None:
+    if not collector.may_read("operator"):
+        return None
+    try:
+        async with asyncio.timeout(TIMEOUT_S):
+            return await call_operator(collector.unfiltered, GetProtection())
+    except (NodeError, TimeoutError):
+        return None
 
 
 async def _external_nodes(collector: Collector) -> list[ExternalNode]:

@@ -19,6 +19,7 @@ from node.protocol.replication_rpcs import BLOCKED, FAILING, ReplicationStatus
 from node.traffic import older
 from raftstate.model import peering
 from raftstate.model.catalog import CRITICAL, NODE_WARNING, SERF_HEALTH
+from raftstate.model.cluster_keys import DONE
 from raftstate.model.clusters import cluster_of
 
 LAST_CONTACT_MAX_S = 3.0
@@ -34,6 +35,23 @@ def gaps(evidence: Evidence) -> Iterator[Finding]:
     """What the collector could not read, or left out."""
     yield from (codes.NOT_VERIFIED(reason=reason) for reason in evidence.gaps)
     yield from (codes.NOT_EXAMINED(reason=reason) for reason in evidence.omitted)
+
+
+@rule
+def protection(evidence: Evidence) -> Iterator[Finding]:
+    """The last backup, which is overdue once a second one is due, and keys that derive from ``encrypt``."""
+    if (status := evidence.protection) is None:
+        return
+    if (backup := status["LastBackup"]) is not None:
+        age_s, interval_s = max(0.0, evidence.now - backup["Time"]), backup["IntervalSeconds"]
+        if interval_s and age_s > 2 * interval_s + RESTART_S:
+            yield codes.BACKUP_OVERDUE(age=duration(age_s), interval=duration(interval_s))
+        else:
+            yield codes.LAST_BACKUP(age=duration(age_s))
+    if status["SecureStep"] not in ("", DONE):
+        yield codes.SECURE_UNFINISHED()
+    elif status["UsesEncrypt"] and not status["SecureStep"]:
+        yield codes.KEYS_FROM_ENCRYPT()
 
 
 @rule
