@@ -160,7 +160,7 @@ class Diagnosis:
             text,
             remedy,
             subject.service,
-            subject.source if len(finding.sources) == 1 else "",
+            subject.source if len(finding.sources) == 1 and _is_about_source(finding) else "",
             subject.node,
             callers,
             round(sum(finding.failing.values()), 3),
@@ -184,3 +184,10 @@ class Diagnosis:
         keys = (key for name in callers for key in evidence.routing.path(name, evidence.upstreams_of(name), service))
         own = [item for item in evidence.streaks if item.source in callers and item.destination == service]
         return evidence.routing.annotate(evidence.routing.by_recency(keys), service, reason, own)
+
+
+def _is_about_source(finding: Finding) -> bool:
+    """Whether the source is rejected or misconfigured, and does not merely suffer from the service's failure."""
+    if finding.cause in ("denied", "limited"):
+        return finding.streak is None
+    return not finding.failing and finding.cause != "left-out"

@@ -227,7 +227,7 @@ class Problem(Wire, frozen=True):
     service: str = ""
     """The service that some or all callers cannot reach."""
     source: str = ""
-    """The service whose calls it is about, if there is only one."""
+    """The service whose calls are rejected, if there is only one."""
     node: str = ""
     callers: tuple[str, ...] = ()
     """Services whose calls fail because of this problem."""

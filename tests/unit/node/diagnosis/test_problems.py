@@ -120,7 +120,7 @@ def test_a_limit_that_rejects_requests_is_reported_with_its_location() -> None:
 def test_a_services_own_errors_are_not_blamed_on_occasional_rejections() -> None:
     pairs = [meshes.pair("web", "api", 10.0, 5.0, errors=9.0), meshes.refused("api", "stats", 0.1)]
     errors, denied = found(pairs)
-    assert (errors.cause, errors.service, errors.level) == ("errors", "api", STOPPED)
+    assert (errors.cause, errors.service, errors.source, errors.level) == ("errors", "api", "", STOPPED)
     assert (
         errors.text
         == "90 % of the calls to api are failing; last error: api-1 answered 500. Calls from web are failing"
