@@ -23,6 +23,7 @@ from node.agent.local import LocalState, worst
 from node.agent.streams.probes import SidecarProbes
 from node.agent.streams.traffic import REPORT_INTERVAL_S, TrafficReports
 from node.backend import Backend
+from node.config.trusted_network import trusts_network
 from node.errors import BadRequest, NodeError, Refused
 from node.protocol.access_settings import AccessDefaults
 from node.protocol.declarations import call_operator
@@ -165,6 +166,7 @@ class MeshReports:
             token_users=tuple(self.token_users()),
             sequence=next(self._sequence),
             denied_lookups=self.denied_lookups.report(time.time()),
+            trusts_network=trusts_network(),
         )
 
     def _sidecars(self) -> list[SidecarState]:

@@ -183,6 +183,8 @@ class AgentTraffic(_Row, frozen=True):
     """Numbers the agent's reports from 1, whichever server gets them; 0 from agents of older releases."""
     denied_lookups: tuple[FailureStreak, ...] = ()
     """The services and nodes that ACLs hide from its DNS server. ``sample`` is the rule that is missing."""
+    trusts_network: bool = False
+    """See `node.config.trusted_network`."""
 
 
 class AgentProbeRequest(_Row, frozen=True):

@@ -12,7 +12,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from node.ca.key_ring import KEY_BYTES
 from node.config.settings import ROLES, name_problem
 from node.errors import PkiError
 from node.tls.pem_files import read_key_pair, trust_file
@@ -86,6 +85,8 @@ class TlsFiles:
 
 def load_cluster_key(path: Path) -> bytes:
     """Read the key ring. Raises PkiError if it is missing, has the wrong size, or is readable by others."""
+    from node.ca.key_ring import KEY_BYTES  # which client agents do not need
+
     require_private_file(path)
     try:
         key = path.read_bytes()

@@ -71,6 +71,7 @@ def traffic_of(reports: Sequence[tuple[str, AgentTraffic]], silent: Iterable[str
             for node, report in reports
             for streak in report.denied_lookups
         ],
+        "TrustingNodes": sorted(node for node, report in reports if report.trusts_network),
         "DifferingSettings": differences(
             {node: report.access_defaults for node, report in reports if report.access_defaults is not None}
         ),

@@ -124,6 +124,8 @@ class Traffic(Wire, frozen=True, dict=True):
     egress: tuple[Egress, ...] = ()
     differing_settings: tuple[DifferingSetting, ...] = ()
     denied_lookups: tuple[DeniedLookups, ...] = ()
+    trusting_nodes: tuple[str, ...] = ()
+    """The nodes whose agents trust the network."""
 
     @cached_property
     def by_service(self) -> Mapping[str, Sequence[ProxyState]]:

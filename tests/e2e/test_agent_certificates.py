@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
+import socket
+import ssl
 import subprocess
 import time
 from collections.abc import Iterator
@@ -35,7 +38,7 @@ needs_consul = pytest.mark.skipif(not CONSUL, reason="CONSUL_PROGRAM names no pr
 pytestmark = [pytest.mark.slow, pytest.mark.external]
 
 MANAGEMENT = "5a0e7f1c-3d2b-4c8e-9f61-7b4a2d9c0e13"
-WAIT_S = 4 * PATIENCE_S
+WAIT_S = 2 * PATIENCE_S
 
 
 class Hosts:
@@ -169,3 +172,30 @@ def test_a_trusted_network_needs_no_secret(hosts: Hosts) -> None:
     hosts.start("client", {}, **{VARIABLE: "1"})
     hosts.wait_for_members("a", "b", "client")
     assert (hosts.directory / "b" / "tls" / "cluster.key").read_bytes() != SharedSecret("").cluster_key
+
+    def warns() -> bool:
+        troubles = hosts.api("a").get("/v1/mesh/status").json()["Troubles"]
+        return any(re.match(f"{VARIABLE} is set on a, b.* client:", item["Text"]) for item in troubles)
+
+    assert wait_until(warns, WAIT_S)
+
+
+@needs_consul
+def test_xds_leaves_its_loopback_address_only_with_tls_and_acls(hosts: Hosts) -> None:
+    grpc, grpc_tls = free_ports(2)
+    hosts.ports["a"] |= {"grpc": grpc, "grpc_tls": grpc_tls}
+    tls, addresses = hosts.tls("server"), {"grpc": "0.0.0.0", "grpc_tls": "0.0.0.0"}
+    acl = {"enabled": True, "default_policy": "deny", "tokens": {"initial_management": MANAGEMENT}}
+    hosts.start("a", {"server": True, "bootstrap": True, "acl": acl, "addresses": addresses} | tls)
+    hosts.wait_for_log("a", "ready: node=a")
+    context = ssl.create_default_context(cafile=tls["ca_file"])
+    context.verify_flags = ssl.VERIFY_DEFAULT  # Consul's certificates do not pass the strict checks
+    context.set_alpn_protocols(["h2"])
+    with (
+        socket.create_connection(("127.0.0.2", grpc_tls)) as plain,
+        context.wrap_socket(plain, server_hostname="server.dc1.consul") as connection,
+    ):
+        assert connection.selected_alpn_protocol() == "h2"
+    socket.create_connection(("127.0.0.1", grpc)).close()
+    with pytest.raises(ConnectionRefusedError):
+        socket.create_connection(("127.0.0.2", grpc))

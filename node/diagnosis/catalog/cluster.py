@@ -119,6 +119,12 @@ CHECKS_NOT_RUN = Code(
     "no agent runs the health checks of {nodes}: {reason}",
     'set external_checks = "on" for an agent in cluster.toml, then on its host: lictor reload',
 )
+NETWORK_TRUSTED = Code(
+    "network-trusted", "network-trusted", WARNING,
+    "LICTOR_TRUST_NETWORK is set on {nodes}: hosts on the network may join without a secret, bootstrap ACLs, and "
+    "use plaintext xDS",
+    "give all agents the same encrypt key, and restart them without the variable: see docs/tasks/joining.md",
+)
 SETTINGS_DIFFER = Code("access-settings-differ", "access-settings", DEGRADED, "on {nodes}, {effect}", "{fix}")
 
 LINK_DOWN = Code(

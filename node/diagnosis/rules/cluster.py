@@ -107,6 +107,13 @@ def differing_settings(evidence: Evidence) -> Iterator[Finding]:
 
 
 @rule
+def trusted_network(evidence: Evidence) -> Iterator[Finding]:
+    """The agents that trust every host on the network."""
+    if names := evidence.traffic.trusting_nodes:
+        yield codes.NETWORK_TRUSTED(nodes=list(names))
+
+
+@rule
 def links(evidence: Evidence) -> Iterator[Finding]:
     """The links from this datacenter to the others, and to those that still run Consul."""
     if (datacenters := evidence.datacenters) is None:

@@ -147,6 +147,8 @@ class MeshTraffic(TypedDict):
     Egress: NotRequired[list[EgressRow]]
     DifferingSettings: NotRequired[list[DifferingSetting]]
     DeniedLookups: NotRequired[list[DeniedLookup]]
+    TrustingNodes: NotRequired[list[str]]
+    """The nodes whose agents run with ``LICTOR_TRUST_NETWORK``."""
 
 
 class MeshStatus(TypedDict):
