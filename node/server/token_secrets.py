@@ -12,10 +12,10 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from node.ca.key_ring import KeyRing
-
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers.aead import AESSIV
+
+    from node.ca.key_ring import KeyRing
 
 log = logging.getLogger("lictor.acl")
 

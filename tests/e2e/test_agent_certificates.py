@@ -32,6 +32,7 @@ from raftstate.model.cluster_keys import NODE_CA_KEY
 from tests.e2e.test_agent_encrypt import KEYS, accepts_writes, agent, has_members
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
+from tests.support.released import released
 
 CONSUL = os.environ.get("CONSUL_PROGRAM", "")
 needs_consul = pytest.mark.skipif(not CONSUL, reason="CONSUL_PROGRAM names no program")
@@ -164,6 +165,20 @@ def test_certificates_and_auto_encrypt_replace_encrypt(hosts: Hosts) -> None:
     hosts.wait_for_log("other-name", "acl.tokens.agent with node:write for its name")
     hosts.give_up("other-name")
     hosts.wait_for_members("a", "b", "certified", "automatic", token=MANAGEMENT)
+
+
+@needs_consul
+@pytest.mark.parametrize("older", ["a", "client"])
+def test_hosts_with_certificates_join_beside_the_previous_release(hosts: Hosts, older: str) -> None:
+    """A cluster that 0.4.0 has bootstrapped is unchanged, and its client agents join a certified one."""
+    roles = {"a": {"server": True, "bootstrap": True}, "b": {"server": True}, "client": {}}
+    for name, config in roles.items():
+        tls = hosts.tls("server" if config else "client")
+        hosts.start(
+            name, config | {"encrypt": KEYS[0]} | tls, **({"PYTHONPATH": str(released())} if name == older else {})
+        )
+    hosts.wait_for_members(*roles)
+    assert (hosts.directory / "b" / "tls" / "join.key").exists() == (older == "client")
 
 
 def test_a_trusted_network_needs_no_secret(hosts: Hosts) -> None:
