@@ -152,6 +152,10 @@ class Evidence:
         """Return the services that a service's sidecars call by name."""
         return {item.service for proxy in self.traffic.proxies_of(source) for item in proxy.needs.upstreams}
 
+    def nodes_of(self, *services: str) -> tuple[str, ...]:
+        """Return the nodes on which these services have proxies."""
+        return tuple(dict.fromkeys(proxy.node for name in services for proxy in self.traffic.proxies_of(name)))
+
     def statuses_of(self, service: str) -> list[InstanceStatus]:
         """Return the instances of a service or a gateway. One without a sidecar is not part of the mesh."""
         endpoints = self.endpoints.get(service, ())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 import socket
 
@@ -11,13 +12,22 @@ from proxy.listeners.socket_store import SocketStore
 from proxy.listeners.sockets import bind
 from proxy.net.acceptor import Acceptor, OnAccept
 from proxy.net.poller import Poller
-from raftstate.model.address import host_port
+from raftstate.model.address import host_port, is_ip
 from raftstate.model.sidecar import SidecarSelf, settings_of
 
 log = logging.getLogger("lictor.proxy")
 
 PREVIOUS_PORT_S = 5.0
 """How long the old port keeps accepting after a move, so that callers have time to learn the new port."""
+
+
+def _is_foreign(host: str) -> bool:
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_DGRAM) as sock:
+            sock.bind((host, 0))
+    except OSError as error:
+        return error.errno == errno.EADDRNOTAVAIL
+    return False
 
 
 class MeshPort:
@@ -33,7 +43,15 @@ class MeshPort:
         self._listener: OnAccept | None = None
         self._previous: Acceptor | None = None
         self._registered: tuple[str, int] | None = None
+        self._host_address = ""
+        """The registered address, if the host has had it. One behind NAT never is the host's."""
         self._closed = False
+
+    def address_error(self) -> str:
+        """Return why callers cannot reach the port at the registered address, as far as this host can tell."""
+        if self._host_address and _is_foreign(self._host_address):
+            return f"its host no longer has the registered address {self._host_address}"
+        return self.error
 
     def assign(self, listener: OnAccept) -> None:
         """Pass connections to ``listener``. Call once, before :meth:`start`."""
@@ -54,6 +72,8 @@ class MeshPort:
         """Move the socket if the registered address has changed."""
         if self._closed or not me.listen_address:
             return
+        if (host := me.public_address) != self._host_address:
+            self._host_address = host if is_ip(host) and not _is_foreign(host) else ""
         bind_port = settings_of(me.config).get("bind_port")
         address = me.listen_address, bind_port if isinstance(bind_port, int) and bind_port else me.public_port
         before, self._registered = self._registered, address

@@ -28,6 +28,7 @@ from proxy.runtime.interception import Interception, QueryAgent
 from proxy.runtime.roles import Roles
 from proxy.telemetry.admin import AdminServer
 from proxy.telemetry.tap import OnCall
+from raftstate.model.observations import ProxyObservations
 from raftstate.model.request_limits import Demand
 from raftstate.model.sidecar import SidecarUpdate
 from raftstate.model.traffic import Tap
@@ -261,6 +262,11 @@ class Proxy:
         if mesh is None:
             return report
         error = "; ".join(filter(None, (mesh.port.error, self._interception.error, report.error)))
+        if address_error := mesh.port.address_error():
+            observed = msgspec.structs.replace(
+                report.observations or ProxyObservations(), address_error=address_error
+            )
+            report = msgspec.structs.replace(report, observations=observed)
         return msgspec.structs.replace(
             report, error=error, mesh_connections=report.mesh_connections + mesh.connection_count
         )

@@ -176,6 +176,8 @@ class ProxyObservations(Wire, frozen=True, omit_defaults=True):
 
     Sent only if the agent sets ``Watch.failing_targets``.
     """
+    address_error: str = ""
+    """Why the mesh listener is not at the registered address."""
 
 
 class UpstreamState(Wire, frozen=True):
@@ -229,10 +231,10 @@ def merged_observations(parts: Iterable[ProxyObservations]) -> ProxyObservations
     unbound: dict[str, str] = {}
     files: dict[str, CertificateFile] = {}
     closed: list[ClosedPort] = []
-    exhausted, relay = ProxyObservations(), None
+    exhausted, relay, address_error = ProxyObservations(), None, ""
     for part in parts:
         exhausted = part if part.resource_error else exhausted
-        relay = relay or part.relay
+        relay, address_error = relay or part.relay, address_error or part.address_error
         closed += part.closed_ports
         unbound |= part.unbound
         files |= {file.path: file for file in part.files}
@@ -248,6 +250,7 @@ def merged_observations(parts: Iterable[ProxyObservations]) -> ProxyObservations
         exhausted.open_files_max,
         relay,
         merged_streaks(targets, TARGETS_MAX),
+        address_error[:ERROR_CHARS],
     )
 
 

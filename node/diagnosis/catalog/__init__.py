@@ -45,7 +45,7 @@ NODE = Relation(
 )
 PROXY = Relation(
     "at the same proxy",
-    lambda subject: [(subject.service, subject.node)],
+    lambda subject: [(subject.service, node) for node in (subject.node, *subject.other_nodes)],
     lambda cause: [(cause.subject.service, cause.subject.node)],
 )
 OBJECT = Relation(

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from node.diagnosis.catalog import ALL_CALLS, CALLS, OBJECT, SERVICE, UPSTREAM, WHOLE_SERVICE
+from node.diagnosis.catalog import ALL_CALLS, CALLS, NODE, OBJECT, SERVICE, UPSTREAM, WHOLE_SERVICE
+from node.diagnosis.catalog.cluster import CLOCK_SKEW
 from node.diagnosis.catalog.configuration import (
     ALLOW,
     BROKEN_GATEWAY,
@@ -24,6 +25,7 @@ from node.diagnosis.catalog.instances import (
     EXTERNAL_UNREACHABLE,
     SIDECAR_UNREACHABLE,
     UNAVAILABLE,
+    WRONG_ADDRESS,
 )
 from node.diagnosis.findings import DEGRADED, NOTE, REFUSED, STOPPED, WARNING, Code
 from raftstate.model.transparent import LOCAL_HOST, MESH_ONLY, NO_UPSTREAM, UNKNOWN_ADDRESS, UNREADABLE
@@ -67,7 +69,11 @@ _BY_OUTAGE = [
     (CALLS, NO_TARGET),
     BY_PEERING,
 ]
-_NO_INSTANCE = [*_BY_OUTAGE, (SERVICE, [SIDECAR_UNREACHABLE, *MISSING_SERVICE, *UNAVAILABLE])]
+_NO_INSTANCE = [
+    *_BY_OUTAGE,
+    (SERVICE, [WRONG_ADDRESS, SIDECAR_UNREACHABLE, *MISSING_SERVICE, *UNAVAILABLE]),
+    (NODE, [CLOCK_SKEW]),
+]
 _BY_INTENTION = (CALLS, [INTENTION_MISSING, INTENTION_DENIES])
 _DENIED = "calls from {callers} to {service} are denied: {reason}"
 
@@ -182,7 +188,7 @@ INSTANCE_EJECTED = Code(
     "instance-ejected", "left-out", WARNING,
     "{instance} {reason}: it is temporarily ejected by {callers}, and calls go to the other instances",
     _WATCH_5XX, _ELSEWHERE | {"path": _CHECK_PATH, "remote-path": _CHECK_PATH + "; also check any mesh gateways"},
-    explained_by=[(SERVICE, [*UNAVAILABLE, APP_HUNG, *_FAILING_CALLS])],
+    explained_by=[(SERVICE, [*UNAVAILABLE, WRONG_ADDRESS, APP_HUNG, *_FAILING_CALLS])],
 )
 INSTANCE_SILENT = Code(
     "instance-unresponsive", "left-out", WARNING, INSTANCE_EJECTED.text, cases=INSTANCE_EJECTED.cases,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from node.diagnosis.catalog import CALLS, CLUSTER, NODE, PROXY, SERVICE, WHOLE_SERVICE
 from node.diagnosis.catalog.cluster import NODE_DOWN, PEERING_TERMINATED
-from node.diagnosis.catalog.instances import BY_EXHAUSTION, ENVOY_REJECTED, UNAVAILABLE
+from node.diagnosis.catalog.instances import BY_EXHAUSTION, ENVOY_REJECTED, UNAVAILABLE, WRONG_ADDRESS
 from node.diagnosis.findings import DEGRADED, FAILING, NOTE, REFUSED, STOPPED, UNKNOWN, WARNING, WORKING, Code
 from raftstate.model.observations import REGRESSION_S
 
@@ -230,7 +230,7 @@ PROXY_ERROR = Code(
     "the sidecar of {instance}: {error}", "check its log on {node}",
     explained_by=[
         (SERVICE, [*UNAVAILABLE, *MISSING_SERVICE, *NO_TARGET]),
-        (PROXY, [UPSTREAM_NOT_LISTENING, LISTENER_NOT_LISTENING, GATEWAY_UNVERIFIED]),
+        (PROXY, [UPSTREAM_NOT_LISTENING, LISTENER_NOT_LISTENING, GATEWAY_UNVERIFIED, WRONG_ADDRESS]),
         (NODE, [*NODE_DOWN, ENVOY_REJECTED, CERTIFICATE_UNUSABLE, CERTIFICATE_EXPIRED]),
     ],
 )

@@ -117,11 +117,19 @@ EXTERNAL_CERTIFICATE_EXPIRES = Code(
     "external-certificate-expires", "outside", WARNING,
     "external service {service} (reported by {gateways}): its certificate expires on {date}", EGRESS_REMEDY,
 )
+WRONG_ADDRESS = Code(
+    "wrong-address", "sidecar", WARNING, "the proxy of {instance} cannot be reached: {error}",
+    "register {id} with an address and a port that are available on {node}; if it has no Address of its own, correct "
+    "the node's address and restart the agent",
+    why="port",
+)
 SIDECAR_UNREACHABLE = Code(
     "sidecar-unreachable", "port", STOPPED,
     "calls from {callers} cannot reach the sidecar of {instances}: {error} from {address}{failover}",
     "allow traffic from {caller_node} to {address}, and check that its host is up",
-    explained_by=[*BY_EXHAUSTION, (NODE, NODE_DOWN), (WHOLE_SERVICE, [*UNAVAILABLE, APP_HUNG])],
+    explained_by=[
+        *BY_EXHAUSTION, (PROXY, [WRONG_ADDRESS]), (NODE, NODE_DOWN), (WHOLE_SERVICE, [*UNAVAILABLE, APP_HUNG]),
+    ],
 )
 ENVOY_REJECTED = Code(
     "envoy-rejected-configuration", "", STOPPED,

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from node.diagnosis.catalog import NODE
+from node.diagnosis.catalog import NODE, PROXY
 from node.diagnosis.catalog.calls import ALLOW_CASES, EXTERNAL_TLS, RAISE_LIMIT, START_APP
 from node.diagnosis.catalog.cluster import CLOCK_SKEW
 from node.diagnosis.catalog.configuration import CHECK_LINK, NOT_LINKED
-from node.diagnosis.catalog.instances import BY_EXHAUSTION, EGRESS_REMEDY
+from node.diagnosis.catalog.instances import BY_EXHAUSTION, EGRESS_REMEDY, WRONG_ADDRESS
 from node.diagnosis.findings import REFUSED, STOPPED, UNVERIFIED, Code
 
 LOCAL_ONLY = "its sidecar or agent runs an older release, which rejects calls between clusters"
@@ -16,6 +16,7 @@ _CREATE = "lictor intentions create -from {caller!q} -to {service!q}"
 _NOT_ACCEPTED = "{instance} does not accept the call: {error}"
 _OPEN_PORT = "allow traffic to {address} from the hosts of {source}, and check that no other process listens there"
 _BY_CLOCK = [(NODE, [CLOCK_SKEW])]
+_BY_PROXY = [*BY_EXHAUSTION, (PROXY, [WRONG_ADDRESS])]
 _AT_LISTENER = "listener {listener} of the gateway {instance}, at {address}: {error}"
 
 # fmt: off
@@ -173,10 +174,10 @@ PROBE_NO_MESH_GATEWAY = Code(
     "start a mesh gateway in each cluster; see docs/tasks/mesh-gateways.md",
 )
 _UNREACHABLE = "the sidecar of {instance} cannot be reached at {address}: {error}"
-PROBE_UNREACHABLE = Code("probe-unreachable", "port", STOPPED, _UNREACHABLE, _OPEN_PORT, explained_by=BY_EXHAUSTION)
+PROBE_UNREACHABLE = Code("probe-unreachable", "port", STOPPED, _UNREACHABLE, _OPEN_PORT, explained_by=_BY_PROXY)
 PROBE_TIMEOUT = Code(
     "probe-timeout", "port", STOPPED, _UNREACHABLE,
-    "check that its process is not stopped or hung; otherwise " + _OPEN_PORT, explained_by=BY_EXHAUSTION,
+    "check that its process is not stopped or hung; otherwise " + _OPEN_PORT, explained_by=_BY_PROXY,
 )
 PROBE_APP_DOWN = Code(
     "probe-app-down", "app", STOPPED, "the application {instance} is not accepting connections: {error}", START_APP

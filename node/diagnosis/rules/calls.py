@@ -155,6 +155,7 @@ def rejection(evidence: Evidence, pair: Pair) -> Finding | None:
         share = rate / (rate + pair.calls_per_second)
         return codes.CIRCUIT_BREAKER(severity_of(share), rate=rate, limit=cause.detail.removeprefix("has "), **args)
     args |= {"reason": detail, "related": tuple(evidence.routing.targets(service))}
+    args["other_nodes"] = evidence.nodes_of(source, service, *args["related"])
     if (share := pair.rejected_share) < 1:
         return codes.CALLS_NOT_ACCEPTED(severity_of(share), rate=rate, share=percent(share), **args)
     if outcome := _failover(evidence, pair):

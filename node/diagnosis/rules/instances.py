@@ -185,6 +185,14 @@ def exhaustion(proxies: Sequence[ProxyState]) -> Finding | None:
 
 
 @rule
+def wrong_addresses(evidence: Evidence) -> Iterator[Finding]:
+    """The proxies that do not listen at their registered address."""
+    for proxy in evidence.traffic.proxies:
+        if error := proxy.observed.address_error:
+            yield codes.WRONG_ADDRESS(error=error, id=proxy.instance, **_of(proxy))
+
+
+@rule
 def unreachable_sidecars(evidence: Evidence) -> Iterator[Finding]:
     """The sidecars that probes did not reach, for example because a firewall drops packets."""
     timed_out = [probe for probe in evidence.path_probes if probe.result.cause == "timeout"]
