@@ -244,6 +244,11 @@ class TokenResolver:
         cached = self._cache.get(secret_hash)
         return cached.principal.accessor_id if cached is not None else ""
 
+    def expiry_of(self, secret_hash: str) -> float:
+        """Return when a token that was resolved recently expires; 0 if it does not, and for any other."""
+        cached = self._cache.get(secret_hash)
+        return (cached.principal.expires_at or 0.0) if cached is not None else 0.0
+
     def last_known(self, secret_hash: str) -> Principal | None:
         """Return the principal as it was last resolved, or as it was saved for a sidecar."""
         if (cached := self._cache.get(secret_hash)) is not None:

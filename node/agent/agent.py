@@ -272,17 +272,20 @@ async def leave_raft(server: str, backend: Backend, deregister: Callable[[], Awa
 
 
 def token_users(agent: LocalAgent, access: AccessControl) -> Iterator[TokenUser]:
-    """Yield what depends on which ACL token on this host, so that a restore can name what it cuts off.
+    """Yield what depends on which ACL token on this host, to name what a restore or an expiry cuts off.
 
     The accessor ID is empty if this process has not resolved the token.
     """
-    services = agent.local.services
+    services, tokens = agent.local.services, access.tokens
     for kind, secret_hash in access.agent_tokens.in_use().items():
-        yield TokenUser("agent", kind, access.tokens.accessor_of(secret_hash))
+        yield TokenUser("agent", kind, tokens.accessor_of(secret_hash), tokens.expiry_of(secret_hash))
     for service_id, service in services.items():
         if (proxy := service.row.proxy) is not None and (accessor_id := agent.sidecar_tokens.accessor_of(service_id)):
             app = services.get(instance := proxy.destination_service_id)
             is_gateway = app is not None and app.row.kind in ALL_GATEWAYS
-            yield TokenUser("gateway" if is_gateway else "sidecar", instance or service_id, accessor_id)
+            kind = "gateway" if is_gateway else "sidecar"
+            expires_at = tokens.expiry_of(agent.sidecar_tokens.hash_of(service_id))
+            yield TokenUser(kind, instance or service_id, accessor_id, expires_at, proxy.destination_service_name)
         elif service.token:
-            yield TokenUser("registration", service_id, access.tokens.accessor_of(lookup_key(service.token)))
+            key, name = lookup_key(service.token), service.row.service
+            yield TokenUser("registration", service_id, tokens.accessor_of(key), tokens.expiry_of(key), name)

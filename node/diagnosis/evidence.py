@@ -105,6 +105,10 @@ class Evidence:
     """None if the token may not read certificates and JWT providers."""
     protection: ProtectionStatus | None = None
     """The last backup, and whether keys derive from ``encrypt``. None if the token may not read that."""
+    root_expires: float | None = None
+    """When the mesh CA's active root certificate expires."""
+    reviewer_expiries: Mapping[str, float] = field(default_factory=dict)
+    """By Kubernetes auth method: when its ``ServiceAccountJWT`` expires."""
     trusted_clusters: frozenset[str] = frozenset()
     """The linked clusters whose mesh roots are stored."""
     datacenters: Datacenters | None = None

@@ -9,6 +9,7 @@ import logging
 import re
 from typing import Any
 
+import jwt
 import msgspec
 from yarl import URL
 
@@ -53,6 +54,15 @@ def api_server_url(host: str) -> URL:
     if url.scheme == "http" and not is_loopback(url.host or ""):
         raise Refused("Host must use https, because tokens are sent to it; http is allowed only on loopback")
     return url
+
+
+def expiry_of(token: str) -> float:
+    """Return a JWT's unverified ``exp`` claim, in seconds since the epoch; 0 if it has no usable one."""
+    try:
+        expires = jwt.decode(token.strip(), options={"verify_signature": False}).get("exp")
+    except jwt.InvalidTokenError:
+        return 0.0
+    return float(expires) if isinstance(expires, int | float) and 0 < expires < 2**33 else 0.0
 
 
 class ApiServer:

@@ -21,7 +21,7 @@ from node.protocol.declarations import (
     Text,
 )
 from node.protocol.wire import command_name
-from raftstate.acl import WRITE
+from raftstate.acl import READ, WRITE
 from raftstate.model.request_limits import Demand, LimitShare
 
 ADD_PEER_TIMEOUT_S = 65.0
@@ -475,6 +475,12 @@ class LoginCallback(OperatorRpc[NewToken], frozen=True):
     state: str
     code: str
     client_nonce: str = ""
+
+
+class GetReviewerExpiries(OperatorRpc[dict[str, float]], frozen=True):
+    """Return when the ``ServiceAccountJWT`` of each auth method expires, if it does, in seconds since the epoch."""
+
+    spec = Spec("acl.reviewer_expiries", Callers.DATACENTERS, Need("acl", READ), Retry.SAFE, reveals=Reveals.NOTHING)
 
 
 class Outcome(TypedDict):

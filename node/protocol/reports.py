@@ -165,6 +165,10 @@ class TokenUser(_Row, frozen=True):
     name: str
     """The instance; for an agent, the kind of token."""
     accessor_id: str
+    expires_at: float = 0.0
+    """When the token expires, in seconds since the epoch; 0 for never."""
+    service: str = ""
+    """The instance's service."""
 
 
 class AgentTraffic(_Row, frozen=True):

@@ -24,6 +24,7 @@ from node.protocol.host_rpcs import ListJoinTokens, RevokeJoinToken, StoreJoinTo
 from node.protocol.operator_rpcs import (
     CreateJoinToken,
     GetFederation,
+    GetReviewerExpiries,
     GetRotationStatus,
     JoinWan,
     Login,
@@ -152,6 +153,7 @@ def make_access(
     core.handlers.add(Logout, logins.logout)
     core.handlers.add(LoginUrl, logins.url)
     core.handlers.add(LoginCallback, logins.callback)
+    core.handlers.add(GetReviewerExpiries, logins.reviewer_expiries)
     requirement = TokenRequirement(lambda: core.nodes.store, apply)
     authorizer = RpcAuthorizer(
         tokens,

@@ -26,9 +26,9 @@ from node.errors import BadRequest, Refused
 from node.login.binding import Bindings, bind, check_rule
 from node.login.checks import check_method
 from node.login.claims import Identity, identity_of
-from node.login.kubernetes import ApiServer
+from node.login.kubernetes import ApiServer, expiry_of
 from node.login.provider import Provider
-from node.protocol.operator_rpcs import Login, LoginCallback, LoginUrl, Logout, NewToken
+from node.protocol.operator_rpcs import GetReviewerExpiries, Login, LoginCallback, LoginUrl, Logout, NewToken
 from node.server.token_secrets import TokenSecrets
 from raftstate.clock import utc_now
 from raftstate.model.acl import Policy, Role, Token
@@ -147,6 +147,12 @@ class Logins:
         with using_token(secret):  # the primary datacenter checks it, if it is global
             (await self._backend.apply(c.DeleteToken(row.accessor_id))).unwrap()
         return True
+
+    async def reviewer_expiries(self, request: GetReviewerExpiries) -> dict[str, float]:
+        """Return when the ``ServiceAccountJWT`` of each auth method expires, if it does."""
+        methods = (await self._backend.query("acl.auth_methods", mode="stale")).decode(list[AuthMethod])
+        reviewers = (method for method in methods if method.type == KUBERNETES)
+        return {method.name: time_s for method in reviewers if (time_s := expiry_of(self._secret_of(method)))}
 
     # -- helpers ---------------------------------------------------------------------------------------------------
 

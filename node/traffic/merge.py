@@ -72,6 +72,18 @@ def traffic_of(reports: Sequence[tuple[str, AgentTraffic]], silent: Iterable[str
             for streak in report.denied_lookups
         ],
         "TrustingNodes": sorted(node for node, report in reports if report.trusts_network),
+        "ExpiringTokens": [
+            {
+                "Node": node,
+                "Kind": user.kind,
+                "Name": user.name,
+                "Service": user.service,
+                "Expires": time_text(user.expires_at),
+            }
+            for node, report in reports
+            for user in report.token_users or ()
+            if user.expires_at
+        ],
         "DifferingSettings": differences(
             {node: report.access_defaults for node, report in reports if report.access_defaults is not None}
         ),

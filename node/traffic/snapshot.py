@@ -114,6 +114,16 @@ class DeniedLookups(Wire, frozen=True):
     streak: FailureStreak
 
 
+class ExpiringToken(Wire, frozen=True):
+    """A use of an ACL token that has an expiration time. `node.protocol.reports.TokenUser` describes the fields."""
+
+    node: str
+    kind: str
+    name: str
+    service: str
+    expires: Time
+
+
 class Traffic(Wire, frozen=True, dict=True):
     """What the agents report about their proxies and calls."""
 
@@ -126,6 +136,7 @@ class Traffic(Wire, frozen=True, dict=True):
     denied_lookups: tuple[DeniedLookups, ...] = ()
     trusting_nodes: tuple[str, ...] = ()
     """The nodes whose agents trust the network."""
+    expiring_tokens: tuple[ExpiringToken, ...] = ()
 
     @cached_property
     def by_service(self) -> Mapping[str, Sequence[ProxyState]]:

@@ -126,6 +126,22 @@ NETWORK_TRUSTED = Code(
     "give all agents the same encrypt key, and restart them without the variable: see docs/tasks/joining.md",
 )
 SETTINGS_DIFFER = Code("access-settings-differ", "access-settings", DEGRADED, "on {nodes}, {effect}", "{fix}")
+TOKEN_EXPIRES = Code(
+    "acl-token-expires", "warning", WARNING, "the ACL token of {user} on {node} expires on {date}",
+    "before then, restart it with a token that lasts longer",
+    {
+        "registration": "before then, register it again with a token that lasts longer",
+        "agent": "before then, on {node}: lictor acl set-agent-token {name!q} SECRET",
+    },
+)
+REVIEWER_EXPIRES = Code(
+    "reviewer-jwt-expires", "token", WARNING,
+    "the ServiceAccountJWT of auth method {name} {expires} on {date}, and logins fail from then on",
+    "replace it with the token of a kubernetes.io/service-account-token Secret, which does not expire",
+)
+ROOT_EXPIRES = Code(
+    "root-expires", "certificate", WARNING, "the mesh CA's root certificate {expires} on {date}", "lictor ca rotate"
+)
 
 LINK_DOWN = Code(
     "link-down", "link-down", STOPPED, _LINK_DOWN,

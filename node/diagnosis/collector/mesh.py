@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
+from datetime import datetime
 
 import msgspec
 
@@ -16,12 +18,12 @@ from node.diagnosis.declared import without_local_datacenter
 from node.diagnosis.evidence import Decision, Evidence, Servers
 from node.diagnosis.rules.cluster import LAST_CONTACT_MAX_S
 from node.diagnosis.rules.streaks import server_errors
-from node.errors import BadRequest, NodeError, NoLeader, NoPath
+from node.errors import BadRequest, NodeError, NoLeader, NoPath, Refused
 from node.federation.api import UP
 from node.protocol.declarations import call_operator
 from node.protocol.external_rpcs import NO_AGENT, ExternalNode, ListExternal
 from node.protocol.key_rpcs import GetProtection, ProtectionStatus
-from node.protocol.operator_rpcs import GetAutopilotHealth, GetFederation
+from node.protocol.operator_rpcs import GetAutopilotHealth, GetFederation, GetReviewerExpiries
 from node.protocol.peering_rpcs import peer_links
 from node.protocol.replication_rpcs import ReplicationStatus, replication_status
 from node.queries.gateways import certificate_statuses_of, entries_with_indexes
@@ -108,6 +110,7 @@ async def collect_mesh(collector: Collector, no_leader: str = "", *, probe: bool
     if no_leader or not collector.sees_everything:
         return replace(evidence, gaps=["there is no leader" if no_leader else RESTRICTED]), census
     evidence = await _declared(collector, await _without_remote_entries(collector, evidence))
+    evidence = await _with_expiries(collector, evidence)
     return (await _with_probes(collector, evidence) if probe else evidence), census
 
 
@@ -320,6 +323,17 @@ async def _declared(collector: Collector, evidence: Evidence) -> Evidence:
         trusted_clusters=frozenset(row.cluster for row in trusted),
         route_traffic=await collector.route_traffic() if server_errors(evidence.streaks) else {},
     )
+
+
+async def _with_expiries(collector: Collector, evidence: Evidence) -> Evidence:
+    """Add when the credentials that the servers hold expire."""
+    roots = (await collector.unfiltered.query("connect.roots", mode="stale")).decode(CARoots).roots
+    root_expires = next((datetime.fromisoformat(root.not_after).timestamp() for root in roots if root.active), None)
+    reviewers: dict[str, float] = {}
+    if collector.may_read("acl"):
+        with suppress(BadRequest, Refused):  # an older server does not know the RPC
+            reviewers = await call_operator(collector.unfiltered, GetReviewerExpiries())
+    return replace(evidence, root_expires=root_expires, reviewer_expiries=reviewers)
 
 
 async def _health(collector: Collector, query: str, names: Sequence[str]) -> Rows:

@@ -6,6 +6,7 @@ A rule reports all that it sees. It never looks at another rule's findings: the 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from datetime import UTC, datetime
 
 from node.diagnosis.evidence import Evidence
 from node.diagnosis.findings import Finding
@@ -13,6 +14,8 @@ from raftstate.model.suggestions import nearest
 
 Rule = Callable[[Evidence], Iterable[Finding]]
 RULES: list[Rule] = []
+EXPIRY_WARNING_S = 7 * 86400.0
+"""How long before a certificate or a token expires to warn about it."""
 
 
 def rule(function: Rule) -> Rule:
@@ -36,6 +39,11 @@ def duration(seconds: float) -> str:
     """Format a duration in its largest sensible unit."""
     whole = int(seconds)
     return f"{whole} s" if whole < 120 else f"{whole // 60} min" if whole < 7200 else f"{whole // 3600} h"
+
+
+def expiry_date(expires: float) -> str:
+    """Format the expiry of a certificate or a token."""
+    return f"{datetime.fromtimestamp(expires, UTC):%Y-%m-%d %H:%M} UTC"
 
 
 def one_line(text: str) -> str:

@@ -9,7 +9,7 @@ from typing import Any
 from node.diagnosis.catalog import cluster as codes
 from node.diagnosis.evidence import Evidence
 from node.diagnosis.findings import DEGRADED, STOPPED, WARNING, Finding
-from node.diagnosis.rules import duration, one_line, rule
+from node.diagnosis.rules import EXPIRY_WARNING_S, duration, expiry_date, one_line, rule
 from node.federation.api import UP
 from node.protocol import access_settings
 from node.protocol.external_rpcs import NO_AGENT
@@ -91,6 +91,28 @@ def hosts(evidence: Evidence) -> Iterator[Finding]:
             yield code(node=check.node, output=one_line(check.output))
     if names := sorted(evidence.unchecked_nodes):
         yield codes.CHECKS_NOT_RUN(node=names[0], nodes=names, reason=NO_AGENT)
+
+
+@rule
+def expiring_credentials(evidence: Evidence) -> Iterator[Finding]:
+    """The tokens in use and the root certificate, if they expire soon. Agents report an expired token themselves."""
+    now = evidence.now
+    for item in evidence.traffic.expiring_tokens:
+        if now < item.expires < now + EXPIRY_WARNING_S:
+            user = f"the agent ({item.name})" if item.kind == "agent" else f"the {item.kind} of {item.name}"
+            yield codes.TOKEN_EXPIRES(
+                case=item.kind,
+                service=item.service,
+                node=item.node,
+                user=user,
+                name=item.name,
+                date=expiry_date(item.expires),
+            )
+    reviewers = [(codes.REVIEWER_EXPIRES, *item) for item in evidence.reviewer_expiries.items()]
+    for code, name, expires in (*reviewers, (codes.ROOT_EXPIRES, "", evidence.root_expires)):
+        if expires is not None and expires < now + EXPIRY_WARNING_S:
+            severity, verb = (WARNING, "expires") if now < expires else (STOPPED, "expired")
+            yield code(severity, name=name, expires=verb, date=expiry_date(expires))
 
 
 @rule

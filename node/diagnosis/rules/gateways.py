@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from datetime import UTC, datetime
 from typing import Any
 
 from node.diagnosis.catalog import configuration as codes
 from node.diagnosis.declared import LISTENER, DeclaredListener, Key, Route, object_id, services_of
 from node.diagnosis.evidence import Evidence
 from node.diagnosis.findings import DEGRADED, STOPPED, WARNING, Finding
-from node.diagnosis.rules import complete_rule, rule, suggestion
+from node.diagnosis.rules import complete_rule, expiry_date, rule, suggestion
 from node.diagnosis.rules.configuration import about, denial
 from node.traffic import older
 from node.traffic.snapshot import ProxyState
@@ -158,11 +157,6 @@ def _route_faults(evidence: Evidence, key: Key, route: Route) -> Iterator[Findin
         yield from filter(
             None, (denial(evidence, gateway, name, " ".join(key), object_id(*key)) for name in services)
         )
-
-
-def expiry_date(expires: float) -> str:
-    """Format a certificate's expiry."""
-    return f"{datetime.fromtimestamp(expires, UTC):%Y-%m-%d %H:%M} UTC"
 
 
 @complete_rule

@@ -12,7 +12,7 @@ from node.diagnosis.declared import SERVICE, object_id
 from node.diagnosis.evidence import Evidence
 from node.diagnosis.findings import DEGRADED, STOPPED, WARNING, Finding, first_of
 from node.diagnosis.instances import NODE_MAINTENANCE, InstanceStatus
-from node.diagnosis.rules import complete_rule, one_line, rule
+from node.diagnosis.rules import EXPIRY_WARNING_S, complete_rule, one_line, rule
 from node.traffic import older
 from node.traffic.merge import time_text
 from node.traffic.snapshot import ProxyState
@@ -24,8 +24,6 @@ from raftstate.model.permissive import merged_callers
 from raftstate.model.redirection import LOOP, MISSING, UNVERIFIED
 from raftstate.model.wording import join_names
 
-EXPIRY_WARNING_S = 7 * 86400.0
-"""How long before an external service's certificate expires to warn about it."""
 DEPENDS_ON_FAILOVER = "Until an instance is reachable, calls depend on the failover targets"
 _NOT_UP_YET = (codes.APP_EXITED, codes.APP_DETACHED, codes.SIDECAR_DOWN, codes.GATEWAY_DOWN, codes.CHECK_FAILING)
 """What an instance looks like while it starts."""

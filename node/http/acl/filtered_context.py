@@ -88,6 +88,12 @@ class FilteredTraffic(MeshView):
             "Egress": [row for row in value.get("Egress", ()) if self._may_read("service", row["Source"])],
             "DeniedLookups": value.get("DeniedLookups", []) if self._reader.can_read_all("service", "node") else [],
             "TrustingNodes": [node for node in value.get("TrustingNodes", ()) if self._may_read("node", node)],
+            "ExpiringTokens": [
+                row
+                for row in value.get("ExpiringTokens", ())
+                if self._may_read("node", row["Node"])
+                and (not row["Service"] or self._may_read("service", row["Service"]))
+            ],
             "DifferingSettings": [
                 row for row in value.get("DifferingSettings", ()) if self._may_read("node", row["Node"])
             ],

@@ -137,6 +137,18 @@ class DeniedLookup(TypedDict):
     Streak: FailureStreak
 
 
+class ExpiringToken(TypedDict):
+    """Something on a node that depends on an ACL token with an expiration time."""
+
+    Node: str
+    Kind: str
+    """``sidecar``, ``gateway``, ``registration`` or ``agent``."""
+    Name: str
+    """The instance; for an agent, the kind of token."""
+    Service: str
+    Expires: str
+
+
 class MeshTraffic(TypedDict):
     """``/v1/mesh/traffic``."""
 
@@ -145,6 +157,7 @@ class MeshTraffic(TypedDict):
     Silent: list[str]
     """The nodes whose agents have not reported recently."""
     Egress: NotRequired[list[EgressRow]]
+    ExpiringTokens: NotRequired[list[ExpiringToken]]
     DifferingSettings: NotRequired[list[DifferingSetting]]
     DeniedLookups: NotRequired[list[DeniedLookup]]
     TrustingNodes: NotRequired[list[str]]

@@ -96,6 +96,10 @@ class SidecarTokens:
         token = self._tokens.get(sidecar_id)
         return token.accessor_id if token is not None else ""
 
+    def hash_of(self, sidecar_id: str) -> str:
+        """Return the hash of the token of a sidecar that is watched."""
+        return self._tokens[sidecar_id].secret_hash
+
     def error(self, sidecar_id: str, hashed: str) -> str:
         """Return why a sidecar's token was rejected, or an empty string if ``hashed`` is not that token's hash."""
         token = self._tokens.get(sidecar_id)
