@@ -1,4 +1,4 @@
-"""A working mesh is broken by random changes: ``lictor status`` names the object, and its advice repairs it."""
+"""A working mesh is broken by random changes: the first finding names the object, and its advice repairs it."""
 
 from __future__ import annotations
 
@@ -61,6 +61,8 @@ def traffic(url: str) -> Iterator[None]:
 class Shop:
     """The service ``shop`` behind the gateway ``edge``, with constant traffic, and the ways to break it."""
 
+    reported_s = REPORTED_S
+
     def __init__(self, lictor: Mesh, stack: ExitStack) -> None:
         self.lictor, self.api, self._stack, self.rng = lictor, lictor.api(), stack, random.Random(SEED)
         self.app_port, self.port, self.tls_port = free_ports(8080, 3)
@@ -109,8 +111,13 @@ class Shop:
         )
 
     def await_problem(self, words: str) -> dict[str, Any]:
-        found = wait_until(lambda: [item for item in self.status()["Troubles"] if words in item["Text"]], REPORTED_S)
-        assert found, (words, self.status())
+        """Wait until the first finding is a problem that contains these words."""
+
+        def first() -> list[dict[str, Any]]:
+            return [item for item in self.status()["Troubles"][:1] if words in item["Text"] and item["Level"] < 3]
+
+        found = wait_until(first, self.reported_s)
+        assert found, (words, self.status()["Troubles"])
         return dict(found[0])
 
     def suffer(self, breakages: list[Callable[[], None]]) -> None:
