@@ -199,6 +199,11 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "external service {{ $labels.service }} (reported by <gateways>): <error>", action: "lictor status shows the details; check the external service, its settings in the terminating-gateway entry, and any -forward-proxy flags; see docs/tasks/egress.md"}
+      - alert: LictorFindingWrongAddress
+        expr: 'lictor_finding{code="wrong-address", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "the proxy of <instance> cannot be reached: <error>", action: "lictor status shows the details; register <id> with an address and a port that are available on {{ $labels.node }}; if it has no Address of its own, correct the node's address and restart the agent"}
       - alert: LictorFindingSidecarUnreachable
         expr: 'lictor_finding{code="sidecar-unreachable", severity="problem"}'
         for: 1m

@@ -186,7 +186,10 @@ class MeshReports:
             starting = self._is_starting(sidecar_id, instance)
             error = problem[:MESSAGE_CHARS_MAX]
             state = SidecarState(name, instance, ready, expires, error, kind=kind, starting=starting)
-            states.append(self._traffic.with_reported_state(sidecar_id, state))
+            state = self._traffic.with_reported_state(sidecar_id, state)
+            if ready and not state.connected and time.time() - self._since < STARTING_S:  # it may yet reconnect
+                state = msgspec.structs.replace(state, starting=True)
+            states.append(state)
         return states
 
     def _is_starting(self, *service_ids: str) -> bool:

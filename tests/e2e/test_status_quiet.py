@@ -8,6 +8,8 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from http.client import HTTPException
 from itertools import count
 
 import pytest
@@ -15,7 +17,7 @@ import pytest
 from cli.demo.stage import wait_until
 from tests.e2e.support_e2e import Mesh, running
 from tests.e2e.test_gateway import get
-from tests.e2e.test_status_verified import SEED, traffic
+from tests.e2e.test_status_verified import SEED
 from tests.support import picky_app
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
@@ -53,6 +55,7 @@ class Operator:
         """The host and the application's port of each instance of ``shop``."""
         self.polls: list[tuple[str, int, str]] = []
         """The operation during which each poll ended, its exit code and its output."""
+        self.failed_calls: list[tuple[str, int]] = []
         self.operation, api, (self.port,) = "", lictor.api(), free_ports(1)
         self.monitored = next(name for name in lictor.supervisor.servers if name != lictor.wait_leader())
         for entry in (
@@ -74,9 +77,16 @@ class Operator:
         lictor.stand("web", "web-1", upstreams="shop", host=1)
         for url in (f"http://127.0.0.1:{self.port}", f"http://{lictor.upstream('web-1', 'SHOP', host=1)}"):
             assert wait_until(lambda url=url: get(f"{url}/cart")[0] == 200, PATIENCE_S)
-            stack.enter_context(traffic(url))
+            stack.enter_context(repeating(partial(self.call, url), 0.1))
         assert wait_until(lambda: api.get("/v1/mesh/status", {"fresh": ""}).json()["Healthy"], PATIENCE_S)
         stack.enter_context(repeating(self.poll, 0.2))
+
+    def call(self, url: str) -> None:
+        status = 0
+        with suppress(OSError, HTTPException):
+            status = get(f"{url}/cart")[0]
+        if status != 200:
+            self.failed_calls.append((self.operation, status))
 
     def poll(self) -> None:
         address = self.lictor.supervisor.http_addr(self.monitored)
@@ -177,6 +187,7 @@ def test_ordinary_operation_never_fails_the_check(lictor: Mesh) -> None:
             operation()
             it.await_polls(2)
         failed = [f"during {name}, exit code {code}:\n{output}" for name, code, output in it.polls if code]
+        assert not it.failed_calls, "the operations are graceful"
         assert not failed, f"{len(failed)} of {len(it.polls)} polls failed:\n" + "\n".join(failed)
         lictor.api().write("DELETE", "/v1/connect/intentions/exact", params={"source": "web", "destination": "shop"})
         assert wait_until(lambda: it.polls[-1][1] == 1, PATIENCE_S), "the monitor does notice a real problem"

@@ -124,7 +124,7 @@ class Callers(Shop):
 
     def unexport(self) -> None:
         self.export("other")
-        self.await_problem("stock@eu.peer")
+        assert "is not exported" in self.await_problem("the upstream stock of web-1")["Text"]
         self.export("stock")
 
     def stop_peer(self) -> None:

@@ -205,8 +205,9 @@ def call_errors(evidence: Evidence, pair: Pair, last: Pair, share: float, which:
         case = "external" if is_external else "protocol" if kind else case
     elif reason == traffic.SERVER_ERROR:
         case = ""
+    is_harmless = code.is_deliberate or (code is codes.APP_NOT_LISTENING and _are_retried(evidence, pair))
     return code(
-        WARNING if code.is_deliberate else severity_of(share),
+        WARNING if is_harmless else severity_of(share),
         rate=pair.error_rate,
         source=pair.source,
         service=service,
@@ -219,6 +220,19 @@ def call_errors(evidence: Evidence, pair: Pair, last: Pair, share: float, which:
         kind=kind,
         name=name,
         **{"case": case} | location_of(evidence, service),
+    )
+
+
+def _are_retried(evidence: Evidence, pair: Pair) -> bool:
+    """Whether other instances serve the calls that one could not deliver, so that the caller sees no failure."""
+    callers, service = evidence.traffic.proxies_of(pair.source), pair.destination
+    if pair.refusal_rate or not callers or len(evidence.traffic.proxies_of(service)) < 2:
+        return False
+    return all(proxy.observations is not None for proxy in callers) and not any(
+        not 0 < item.status < 500 and service in (item.destination, *evidence.routing.targets(item.destination))
+        for proxy in callers
+        for item in proxy.observed.failures
+        if item.destination
     )
 
 

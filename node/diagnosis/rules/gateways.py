@@ -82,7 +82,10 @@ def _listener_faults(evidence: Evidence, listener: DeclaredListener) -> Iterator
             yield codes.LISTENER_BLOCKED(address=probe.address, error=probe.text, **at_proxy)
     if ready and all(proxy.connected is False for proxy in ready):
         reason = "no process is connected to the agent"
-        yield codes.LISTENER_UNVERIFIED(node=ready[0].node, gateway=ready[0].display_name, reason=reason, **args)
+        severity = WARNING if ready[0].starting else DEGRADED
+        yield codes.LISTENER_UNVERIFIED(
+            severity, node=ready[0].node, gateway=ready[0].display_name, reason=reason, **args
+        )
     for node in () if ready else sorted({row.node.node for row in evidence.instances[gateway]}):
         if node in evidence.traffic.silent:
             yield codes.LISTENER_UNVERIFIED(

@@ -1,0 +1,66 @@
+"""``lictor status`` warns before a credential that is in use expires."""
+
+from __future__ import annotations
+
+import time
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import Any
+
+import jwt
+import pytest
+
+from tests.support.diagnosis import diagnose
+from tests.support.federation import Datacenter
+from tests.support.gateways import certificate_for
+from tests.support.linked_mesh import Workload
+from tests.support.peering import clusters
+from tests.support.small_mesh import poll
+
+pytestmark = pytest.mark.slow
+
+DAY_S = 86_400
+
+
+async def findings(cluster: Datacenter) -> list[tuple[str, str, str]]:
+    rows = (await cluster.get("/v1/mesh/status?fresh"))["Troubles"]
+    return sorted((row["Code"], row["Severity"], row["Text"].partition(" expire")[0]) for row in rows)
+
+
+async def test_only_tokens_in_use_are_reported(tmp_path: Path) -> None:
+    async with clusters(tmp_path, us={"acl": True}) as made, AsyncExitStack() as stack:
+        us, management = made["us"], made["us"].token
+        body = {"Policies": [{"Name": "global-management"}], "ExpirationTTL": "1h"}
+        sidecar, agent, _unused = [(await us.put("/v1/acl/token", body))["SecretID"] for _ in range(3)]
+        await Workload(stack, us, "api").start()
+        us.token = sidecar
+        await Workload(stack, us, "web").start()
+        us.token = management
+        await us.put("/v1/agent/token/dns", {"Token": agent})
+        users = ("the agent (dns)", "the registration of web-1", "the sidecar of web-1")
+        expected = [("acl-token-expires", "warning", f"the ACL token of {user} on server-1") for user in users]
+        await poll(lambda: findings(us), lambda found: found == expected)
+        assert (await us.request("GET", "/v1/mesh/traffic", token="anonymous")).json()["ExpiringTokens"] == []
+
+
+async def test_the_jwt_of_a_kubernetes_auth_method(tmp_path: Path) -> None:
+    async with clusters(tmp_path, us={"acl": True}) as made:
+        now, us = int(time.time()), made["us"]
+        claims: dict[str, dict[str, Any]] = {
+            "soon": {"exp": now + 3600}, "past": {"exp": now - 1}, "later": {"exp": now + 30 * DAY_S}, "never": {},
+            "malformed": {"exp": "tomorrow"},
+        }  # fmt: skip
+        for name, payload in claims.items():
+            config = {"Host": "https://127.0.0.1:6443", "CACert": certificate_for("127.0.0.1").certificate}
+            config["ServiceAccountJWT"] = jwt.encode(payload, "k" * 32)
+            await us.put("/v1/acl/auth-method", {"Name": name, "Type": "kubernetes", "Config": config})
+        assert await findings(us) == [
+            ("reviewer-jwt-expires", "problem", "the ServiceAccountJWT of auth method past"),
+            ("reviewer-jwt-expires", "warning", "the ServiceAccountJWT of auth method soon"),
+        ]
+
+
+@pytest.mark.parametrize(("days", "severities"), [(30, []), (3, ["warning"]), (-1, ["problem"])])
+def test_the_root_certificate(days: int, severities: list[str]) -> None:
+    problems = diagnose(root_expires=time.time() + days * DAY_S).problems
+    assert [(item.code, item.severity) for item in problems] == [("root-expires", name) for name in severities]
