@@ -147,7 +147,8 @@ class SidecarState(_Row, frozen=True):
     report_pending: bool = False
     """Whether it reports its calls and failures, but has not sent its first report yet."""
     starting: bool = False
-    """Whether all critical checks of the proxy and its app are new, and have never passed."""
+    """Whether all critical checks of the proxy and its app are new and have never passed, or its agent has just
+    started and waits for it to reconnect."""
 
 
 class EgressTraffic(_Row, frozen=True):

@@ -16,6 +16,7 @@ from node.protocol import operator_rpcs as rpcs
 from node.protocol import reports
 from node.protocol.declarations import RPCS, OperatorRpc, decode_rpc
 from node.protocol.external_rpcs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
+from node.protocol.operator_rpcs import GetReviewerExpiries
 from node.protocol.replication_rpcs import GetReplicationStatus
 from node.reads.store_reads import StoreReads, outcome
 from node.server.acl_writes import decode_write
@@ -75,6 +76,7 @@ class LocalBackend:
             ReportResult: self.external.record_result,
             RemoveInstance: self.external.remove,
             ListExternal: self.external.list_nodes,
+            GetReviewerExpiries: self.logins.reviewer_expiries,
             reports.Report: self.mesh.report,
             reports.GetTraffic: self.mesh.traffic,
             reports.GetObservedCalls: self.mesh.observed_calls,

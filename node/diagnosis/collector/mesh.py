@@ -328,7 +328,8 @@ async def _declared(collector: Collector, evidence: Evidence) -> Evidence:
 async def _with_expiries(collector: Collector, evidence: Evidence) -> Evidence:
     """Add when the credentials that the servers hold expire."""
     roots = (await collector.unfiltered.query("connect.roots", mode="stale")).decode(CARoots).roots
-    root_expires = next((datetime.fromisoformat(root.not_after).timestamp() for root in roots if root.active), None)
+    not_after = next((root.not_after for root in roots if root.active), "")
+    root_expires = datetime.fromisoformat(not_after).timestamp() if not_after else None
     reviewers: dict[str, float] = {}
     if collector.may_read("acl"):
         with suppress(BadRequest, Refused):  # an older server does not know the RPC

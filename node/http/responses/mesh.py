@@ -79,7 +79,8 @@ class SidecarState(TypedDict):
     ReportPending: NotRequired[bool]
     """Whether it has just connected to its agent, and has not sent its first report yet."""
     Starting: NotRequired[bool]
-    """Whether it or its application was registered less than a minute ago, and has not become healthy yet."""
+    """Whether it or its application was registered less than a minute ago, and has not become healthy yet; or its
+    agent has just started, and waits for it to reconnect."""
     CertificateExpires: str
     Trouble: str
     Intentions: str
