@@ -43,6 +43,7 @@ from tests.support.apps import QuietHandler, serving_http
 from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 from tests.support.released import V0_4, command, released
+from tests.support.rpc import eventually
 
 pytestmark = pytest.mark.slow
 
@@ -208,6 +209,8 @@ async def admitted_by_encrypt(hosts: Hosts, server: str) -> set[str]:
         with suppress(NodeError):
             await attempt
             admitted.add(name)
+    transports = list(asyncio.get_running_loop()._transports.values())  # type: ignore[attr-defined]
+    await eventually(lambda: all(item.get_extra_info("socket").fileno() < 0 for item in transports))  # TLS shutdown
     return admitted
 
 
