@@ -15,8 +15,8 @@ from tests.ui.site import chromium, launched, open_shop, site
 
 IMAGES = Path(__file__).parents[2] / "docs" / "images"
 PICTURES = {
-    "ui-mesh": ("/ui/mesh", 610),
-    "ui-service": ("/ui/services/catalog", 800),
+    "ui-mesh": ("/ui/mesh", 690),
+    "ui-service": ("/ui/services/catalog", 900),
     "ui-intentions": ("/ui/intentions", 700),
     "ui-configuration": ("/ui/configuration?kind=service-router&name=catalog", 660),
     "ui-gateway": ("/ui/gateways/edge", 1040),

@@ -1,6 +1,7 @@
 // The mesh's problems as cards: one per cause, worst first, each with a suggested fix.
 import { path } from "../api.js";
 import { h } from "../dom.js";
+import { badge } from "../parts/badge.js";
 import { count } from "../parts/format.js";
 import { allowButton } from "./allow.js";
 import { pairName } from "./panel.js";
@@ -9,7 +10,11 @@ const LISTED_MAX = 3;
 /** A command ends at punctuation that is not quoted. */
 const COMMAND = /((?:lictor|systemctl) (?:(?<=[ "])'[^']*'|"'"|[^;,()])*)/;
 /** By problem level. */
-const TONES = ["bad", "bad", "bad", "warn"];
+const TONES = ["bad", "bad", "bad", "warn", "note"];
+const SEVERITIES = { bad: "Problem", warn: "Warning", note: "Note" };
+
+/** Return a finding's severity as a badge, in its own colour or in `tone`. */
+export const severityBadge = ({ Level }, tone = TONES[Level]) => badge(SEVERITIES[TONES[Level]], tone);
 
 /** Return the cards, or false if there are no problems. `all`: do not truncate the list. */
 export function cards(problems, traffic, select, { all, showAll }) {
@@ -24,7 +29,7 @@ function card(problem, { Pairs }, select) {
   const { Source, Service, Node, Callers, Cause, Level, Text, Remedy } = problem;
   const pair = Source && Pairs.find((one) => one.Source === Source && one.Destination === Service);
   const reason = pair && (Cause === "audited" ? pair.AuditedBy : pair.RefusedBy);
-  const button = pair && Callers.length < 2 && allowButton({ ...pair, RefusedBy: reason });
+  const button = pair && ["denied", "audited"].includes(Cause) && Callers.length < 2 && allowButton({ ...pair, RefusedBy: reason });
   const name = pair
     ? h("button", { class: "link pair", type: "button", onclick: () => select(`${Source}\n${Service}`) }, pairName(pair))
     : Service
@@ -33,7 +38,7 @@ function card(problem, { Pairs }, select) {
   return h(
     "li",
     { class: TONES[Level] ?? "warn" },
-    h("div", {}, name, h("p", {}, Text), !button && Remedy && h("p", { class: "remedy" }, withCommands(Remedy))),
+    h("div", {}, severityBadge(problem), " ", name, h("p", {}, Text), !button && Remedy && h("p", { class: "remedy" }, withCommands(Remedy))),
     button,
   );
 }

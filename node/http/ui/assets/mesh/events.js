@@ -1,11 +1,10 @@
 // When findings began and ended, from `Events` of the mesh status.
 import { fill, h } from "../dom.js";
-import { badge } from "../parts/badge.js";
 import { onStatus } from "../status.js";
+import { severityBadge } from "./cards.js";
 
 /** Two diagnoses that are further apart do not show when something happened between them. */
 const PRECISE_MS = 90000;
-const SEVERITIES = { problem: ["Problem", "bad"], warning: ["Warning", "warn"], note: ["Note", "note"] };
 const CLOCK = new Intl.DateTimeFormat("en", { month: "short", day: "numeric", hour: "2-digit", minute: "2-digit", second: "2-digit", hourCycle: "h23" });
 
 const clock = (time) => h("time", { datetime: time }, CLOCK.format(new Date(time)));
@@ -14,10 +13,9 @@ const clock = (time) => h("time", { datetime: time }, CLOCK.format(new Date(time
 const between = (before, after) => (!before ? ["before ", clock(after)] : new Date(after) - new Date(before) > PRECISE_MS ? ["between ", clock(before), " and ", clock(after)] : clock(after));
 
 function row({ Finding, LastAbsent, Began, LastSeen, Ended }) {
-  const [label, tone] = SEVERITIES[Finding.Severity];
   return h(
     "li", {},
-    badge(label, Ended ? "plain" : tone),
+    severityBadge(Finding, Ended ? "plain" : undefined),
     h("div", {}, h("p", { dir: "auto" }, Finding.Text), h("p", { class: "faint" }, "Began ", between(LastAbsent, Began), Ended ? [", ended ", between(LastSeen, Ended)] : [", ", h("b", {}, "ongoing")])),
   );
 }
