@@ -96,6 +96,10 @@ WRITES: list[tuple[str, str, Any]] = [
     ("PUT", "/v1/connect/ca/rotate", None),
     ("POST", "/v1/agent/connect/authorize", {"Target": "api", "ClientCertURI": LEAF, "ClientCertSerial": "01"}),
     ("POST", "/v1/operator/raft/transfer-leader?id=server-1", None),
+    ("PUT", "/v1/snapshot/status", {"IntervalSeconds": 3600, "Encrypted": False}),
+    ("PUT", "/v1/operator/keys/recovery", {"PublicKey": "CQ" + "A" * 41 + "="}),
+    ("PUT", "/v1/operator/keys/import", {"Keys": "A" * 43 + "="}),
+    ("PUT", "/v1/operator/keys/rotate", None),
 ]  # fmt: skip
 OTHER_STATUSES: list[tuple[str, str, Any, int]] = [
     ("PUT", "/v1/txn", [{"KV": {"Verb": "check-index", "Key": "t", "Index": 1}}], 409),
@@ -124,7 +128,7 @@ READS = [
     "/v1/session/node/server-1", "/v1/event/list", "/v1/discovery/prometheus", "/v1/internal/ui/services",
     "/v1/internal/ui/locks",
     "/v1/internal/ui/service-topology/web", "/v1/operator/raft/configuration", "/v1/operator/autopilot/health",
-    "/v1/operator/federation", "/v1/operator/federation/discarded",
+    "/v1/operator/federation", "/v1/operator/federation/discarded", "/v1/operator/keys", "/v1/snapshot/status",
     "/v1/operator/autopilot/state", "/v1/operator/autopilot/configuration", "/v1/operator/usage",
     "/v1/status/leader", "/v1/status/peers", "/v1/openapi.json", "/v1/mesh/traffic", "/v1/mesh/seen", "/v1/query",
     "/v1/mesh/tokens",
@@ -136,6 +140,7 @@ READS = [
 UNKNOWN = "/v1/session/info/40e4a748-2192-161a-0510-9bf59fe950b5"
 EMPTY = [
     "/v1/imported-services",
+    "/v1/operator/keys/exposed",
     "/v1/operator/federation/discarded",
     "/v1/catalog/gateway-services/g",
     "/v1/health/ingress/web",
@@ -271,6 +276,8 @@ WRITES_ELSEWHERE = {
     ("PUT", "/v1/operator/node-ca/rotate"),
     ("DELETE", "/v1/operator/join-token/{name}"),  # tests/security/test_hosts.py
     ("PUT", "/v1/operator/expel/{node}"),
+    ("PUT", "/v1/operator/keys/retire"),  # after a finished rotation: tests/e2e/test_cluster_keys.py
+    ("PUT", "/v1/operator/keys/secure"),  # tests/e2e/test_secure.py
     ("PUT", "/v1/operator/acme/renew/{name}"),  # needs a CA: tests/hosts/test_acme.py
     ("PUT", "/v1/operator/federation/promote"),  # of several datacenters: tests/e2e/test_replication.py
     ("PUT", "/v1/operator/federation/replicate"),

@@ -101,7 +101,7 @@ async def status(ctx: Context, request: web.Request) -> web.StreamResponse:
 @routes.add("PUT", "/v1/snapshot/status", body=BackupBody)
 async def record(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Record a successful backup, for `lictor status` and the metrics (Lictor extension)."""
-    body = await body_as(ctx, request, BackupBody, optional=True)
+    body = await body_as(ctx, request, BackupBody)
     await call_operator(ctx.unfiltered, RecordBackup(body.interval_seconds, body.encrypted))
     return empty()
 
