@@ -314,6 +314,11 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "listener <listener> of the gateway <gateway> cannot be verified: <reason>", action: "lictor status shows the details; check that the gateway is running on {{ $labels.node }}"}
+      - alert: LictorFindingRouteNotAttached
+        expr: 'lictor_finding{code="route-not-attached", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "<kind> <name> is not attached to the gateway <parent>: <error>", action: "lictor status shows the details; <suggestion>correct the route: lictor config read -kind <kind> -name <name>"}
       - alert: LictorFindingListenerWithoutRoute
         expr: 'lictor_finding{code="listener-without-route", severity="problem"}'
         for: 1m
@@ -329,11 +334,6 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "listener <listener> of the gateway <gateway> was removed while it had steady traffic: connections to port <port> are refused", action: "lictor status shows the details; restore the listener on port <port>; if the change is intended, this is reported for at most 15 minutes"}
-      - alert: LictorFindingRouteNotAttached
-        expr: 'lictor_finding{code="route-not-attached", severity="problem"}'
-        for: 1m
-        labels: {severity: critical}
-        annotations: {summary: "<kind> <name> is not attached to the gateway <parent>: <error>", action: "lictor status shows the details; <suggestion>correct the route: lictor config read -kind <kind> -name <name>"}
       - alert: LictorFindingRouteWithoutListener
         expr: 'lictor_finding{code="route-without-listener", severity="problem"}'
         for: 1m

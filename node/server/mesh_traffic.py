@@ -102,6 +102,8 @@ class MeshTraffic:
         """
         self._node, self._call_server, self._servers, self._agents = node, call_server, servers, agents
         self._reports: dict[str, _LastReport] = {}
+        self._gathered: dict[str, _LastReport] = {}
+        """The recent reports of all servers' agents. They bridge the time in which a stopped server's agents move."""
         self._history = History(time.time())
         self._watched_until = 0.0
         self._waiting: dict[str, asyncio.Event] = {}
@@ -218,7 +220,11 @@ class MeshTraffic:
             # An agent that has changed servers has a report on both; use the newer one.
             if row.node not in latest or row.age_s < latest[row.node].age_s:
                 latest[row.node] = row
+        for node, kept in self._gathered.items():
+            if node not in latest or latest[node].age_s >= STALE_AFTER_S > started_at - kept.at:
+                latest[node] = _Row(node, started_at - kept.at, kept.report)
         recent = {node for node, row in latest.items() if row.age_s < STALE_AFTER_S}
+        self._gathered = {node: _LastReport(started_at - latest[node].age_s, latest[node].report) for node in recent}
         reports = [
             (node, row.report if node in recent else _without_live_data(row.report)) for node, row in latest.items()
         ]

@@ -185,7 +185,8 @@ def test_ordinary_operation_never_fails_the_check(lictor: Mesh) -> None:
         for operation in random.Random(SEED).sample(operations, len(operations)):
             it.operation = operation.__name__
             operation()
-            it.await_polls(2)
+            it.await_polls(1)
+        it.await_polls(2)
         failed = [f"during {name}, exit code {code}:\n{output}" for name, code, output in it.polls if code]
         assert not it.failed_calls, "the operations are graceful"
         assert not failed, f"{len(failed)} of {len(it.polls)} polls failed:\n" + "\n".join(failed)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from node.diagnosis.catalog import CALLS, CLUSTER, NODE, PROXY, SERVICE, WHOLE_SERVICE
+from node.diagnosis.catalog import CALLS, CLUSTER, NODE, OBJECT, PROXY, SERVICE, WHOLE_SERVICE
 from node.diagnosis.catalog.cluster import NODE_DOWN, PEERING_TERMINATED
 from node.diagnosis.catalog.instances import BY_EXHAUSTION, ENVOY_REJECTED, UNAVAILABLE, WRONG_ADDRESS
 from node.diagnosis.findings import DEGRADED, FAILING, NOTE, REFUSED, STOPPED, UNKNOWN, WARNING, WORKING, Code
@@ -129,12 +129,17 @@ LISTENER_UNVERIFIED = Code(
     "check that the gateway is running on {node}", {"silent": "check the agent's log on {node}"},
     explained_by=BY_EXHAUSTION, state=UNKNOWN,
 )
+ROUTE_NOT_ATTACHED = Code(
+    "route-not-attached", "route", STOPPED,
+    "{kind} {name} is not attached to the gateway {parent}: {error}", "{suggestion}correct the route: " + READ_ENTRY,
+    state=FAILING,
+)
 LISTENER_WITHOUT_ROUTE = Code(
     "listener-without-route", "route", DEGRADED,
     _LISTENER + " has no route",
     _WRITE_ROUTE,
     {"hostname": "check that its Hostname, {hostname}, matches those of its routes, or " + _WRITE_ROUTE},
-    state=FAILING,
+    explained_by=[(OBJECT, [ROUTE_NOT_ATTACHED])], state=FAILING,
 )
 PORT_MOVED = Code(
     "listener-moved", "port", STOPPED,
@@ -147,11 +152,6 @@ PORT_REMOVED = Code(
     "listener-removed", "port", STOPPED,
     _LISTENER + " was removed while it had steady traffic: connections to port {port} are refused",
     "restore the listener on port {port}; " + IF_INTENDED,
-)
-ROUTE_NOT_ATTACHED = Code(
-    "route-not-attached", "route", STOPPED,
-    "{kind} {name} is not attached to the gateway {parent}: {error}", "{suggestion}correct the route: " + READ_ENTRY,
-    state=FAILING,
 )
 ROUTE_UNUSED = Code(
     "route-without-listener", "route", DEGRADED,

@@ -99,8 +99,10 @@ def _listener_faults(evidence: Evidence, listener: DeclaredListener) -> Iterator
             any(item.listener == name and item.origin != HANDSHAKE for item in failures),
             listener.spec.hostname,
         )
+        unbound = ((key, parent) for key, route in evidence.declared.routes.items() for parent, _, _ in route.unbound)
         yield codes.LISTENER_WITHOUT_ROUTE(
             STOPPED if has_clients else DEGRADED,
+            needs=tuple(object_id(*key) for key, parent in unbound if parent == gateway),
             case=hostname and "hostname",
             gateway=gateway,
             hostname=hostname,

@@ -72,3 +72,24 @@ async def test_a_malformed_report_is_refused() -> None:
     mesh = MeshTraffic("s1", nobody, lambda: (), lambda: ())
     with pytest.raises(BadRequest, match="malformed parameter"):
         await mesh.report(Report(msgspec.msgpack.encode("no"), "a"))
+
+
+async def test_the_reports_of_a_stopped_server_last_until_they_are_stale(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(mesh_traffic, "CACHE_TTL_S", 0.0)
+    monkeypatch.setattr(mesh_traffic, "COLLECT_TIME_SHARE", float("inf"))
+    other, servers = MeshTraffic("s2", nobody, tuple, tuple), [("s2", "y")]
+
+    async def ask(name: str, address: str, request: bytes, timeout_s: float) -> bytes:
+        return to_msgpack(await other.traffic(GetTraffic(own=True)))
+
+    asker = MeshTraffic("s1", ask, lambda: servers, lambda: ("a",))
+    held = asyncio.ensure_future(other.report(report("a", 1)))
+    await asyncio.sleep(0)
+    assert (await asker.traffic(GetTraffic()))["Silent"] == []
+    servers.clear()
+    assert (await asker.traffic(GetTraffic()))["Silent"] == []
+    monkeypatch.setattr(mesh_traffic, "STALE_AFTER_S", 0.0)
+    assert (await asker.traffic(GetTraffic()))["Silent"] == ["a"]
+    held.cancel()
+    for mesh in (other, asker):
+        await mesh.close()
