@@ -131,3 +131,24 @@ def test_a_deliberate_denial_is_a_problem_once_other_calls_fail_because_of_it() 
     spread = meshes.traffic([denied, meshes.pair("web", "api", 9.0, errors=9.0)], proxies)
     (problem,) = diagnose(spread, **known).problems
     assert (problem.code, problem.level, problem.callers) == ("intention-denies", STOPPED, ("api", "web"))
+
+
+@pytest.mark.parametrize("has_reported", [True, False])
+def test_a_service_is_a_problem_once_its_agent_has_stopped_reporting(has_reported: bool) -> None:
+    traffic = meshes.traffic([], [meshes.sidecar("api", "n1")] * has_reported)
+    assert diagnose(traffic, [app("api", silent=True), sidecar("api")]).is_healthy == has_reported
+
+
+@pytest.mark.parametrize(
+    ("observations", "level"),
+    [
+        ({}, WARNING),
+        ({"Failures": [{"Reason": "app-down", "Status": 503, "Destination": "api", "Count": 1}]}, STOPPED),
+        (None, STOPPED),
+    ],
+)
+def test_refused_connections_are_a_warning_if_the_caller_reports_no_failure(observations: Any, level: int) -> None:
+    pair = meshes.pair("web", "api", 10.0, errors=5.0) | {"FailureReason": "connect-failed"}
+    proxies = [meshes.sidecar("web") | {"Observations": observations}, *(meshes.sidecar("api", n) for n in "ab")]
+    (problem,) = diagnose(meshes.traffic([pair], proxies)).problems
+    assert (problem.code, problem.level) == ("app-not-listening", level)
