@@ -143,7 +143,8 @@ def problem_lines(rows: Sequence[dict[str, Any]]) -> Iterator[tuple[str, str]]:
             if (with_failing_calls if is_live else others) > PROBLEMS_MAX:
                 omitted += 1
                 continue
-        yield f"- {one_line(row['Text'])}", COLOURS[min(row["Level"], len(COLOURS) - 1)]
+        label = "Warning: " if row["Level"] >= WARNING_LEVEL else ""
+        yield f"- {label}{one_line(row['Text'])}", COLOURS[min(row["Level"], len(COLOURS) - 1)]
         if row["Remedy"]:
             yield f"  To fix it: {one_line(row['Remedy'])}", ""
     if omitted:

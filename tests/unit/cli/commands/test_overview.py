@@ -1,4 +1,4 @@
-"""Which problems ``lictor status`` prints if there are too many."""
+"""How ``lictor status`` prints problems, and which if there are too many."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import json
 import pytest
 
 from cli.commands.overview import PROBLEMS_MAX, problem_lines
-from node.diagnosis.findings import DEGRADED, REFUSED, STOPPED, Problem, worst_first
+from node.diagnosis.findings import DEGRADED, REFUSED, STOPPED, WARNING, Problem, worst_first
 from raftstate.model.wire import to_json
 
 
@@ -40,3 +40,7 @@ def test_unused_routes_do_not_hide_failing_calls() -> None:
     denial = Problem("denied", REFUSED, "denied", failing_per_second=4)
     printed = lines([*routes, denial, Problem("port", STOPPED, "calls hang", callers=("web",))])
     assert (printed[0], *printed[PROBLEMS_MAX:]) == ("- calls hang", "- denied", "… and 18 more: lictor ui")
+
+
+def test_a_warning_is_marked() -> None:
+    assert lines([Problem("app", WARNING, "slow"), Problem("app", DEGRADED, "down")]) == ["- down", "- Warning: slow"]
