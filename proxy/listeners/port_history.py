@@ -17,6 +17,8 @@ STEADY_TICKS, STEADY_S = 3, 60.0
 """Traffic is steady if at least ``STEADY_TICKS`` of the last ``STEADY_S`` seconds had any, and it has not stopped."""
 GAP_FACTOR, STOPPED_S_MIN = 3.0, 5.0
 """Traffic has stopped after a pause of ``GAP_FACTOR`` times its average gap, and at least ``STOPPED_S_MIN``."""
+PAST_S = 25.0
+"""For how long the clients of a closed port are assumed to keep failing."""
 
 
 class _Activity:
@@ -85,7 +87,9 @@ class PortHistory:
 
     def closed_ports(self, now: float) -> tuple[ClosedPort, ...]:
         """Return the recently closed ports, including idle ones, which may have had traffic in another worker."""
-        return tuple(item for item, at in self._closed if now - at < REGRESSION_S)
+        return tuple(
+            replace(item, is_past=now - at >= PAST_S) for item, at in self._closed if now - at < REGRESSION_S
+        )
 
     def unused_new_ports(self, now: float) -> set[int]:
         """Return the new ports that no client has used yet."""

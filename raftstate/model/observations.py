@@ -133,6 +133,8 @@ class ClosedPort(Wire, frozen=True):
     """Whether the port had steady traffic until it was closed."""
     new_port_used: bool = False
     """Whether a client has since connected to the new port and sent data."""
+    is_past: bool = False
+    """Whether it was closed so long ago that its clients, which cannot be observed, may have gone."""
 
 
 class ClusterRelay(Wire, frozen=True):
@@ -272,6 +274,7 @@ def merged_closed_ports(reported: Iterable[ClosedPort]) -> tuple[ClosedPort, ...
             item,
             had_traffic=item.had_traffic or other.had_traffic,
             new_port_used=item.new_port_used or other.new_port_used,
+            is_past=item.is_past or other.is_past,
         )
     return tuple(sorted(found.values(), key=lambda item: not item.had_traffic)[:CLOSED_PORTS_MAX])
 

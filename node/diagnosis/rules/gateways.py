@@ -118,6 +118,7 @@ def closed_ports(evidence: Evidence) -> Iterator[Finding]:
             ports = {item.spec.port for item in evidence.declared.listeners.values() if item.gateway[1] == gateway}
             if ports and closed.had_traffic and not closed.new_port_used and closed.port not in ports:
                 yield (codes.PORT_MOVED if closed.new_port else codes.PORT_REMOVED)(
+                    WARNING if closed.is_past else STOPPED,
                     service=gateway,
                     object=object_id(LISTENER, gateway, closed.listener),
                     gateway=gateway,

@@ -42,3 +42,8 @@ def test_an_idle_port_or_one_that_is_still_declared_is_not_reported() -> None:
 
 def test_a_client_at_any_instance_ends_the_problem() -> None:
     assert problems(MOVED, ClosedPort("web", 8443, 8444, new_port_used=True)) == []
+
+
+def test_a_port_that_was_closed_a_while_ago_is_a_warning() -> None:
+    past = ClosedPort("web", 8443, 0, had_traffic=True, is_past=True)
+    assert [problem.severity for problem in (*problems(MOVED), *problems(past))] == ["problem", "warning"]

@@ -79,3 +79,9 @@ def test_a_client_of_any_worker_counts_for_the_new_port() -> None:
     assert idle.unused_new_ports(101) == set()
     merged = merged_closed_ports([*busy.closed_ports(101), *idle.closed_ports(101)])
     assert merged == (ClosedPort("web", 8443, 8444, had_traffic=True, new_port_used=True),)
+
+
+def test_a_closed_port_is_in_the_past_within_30_seconds() -> None:
+    history = history_with_traffic()
+    history.update({}, 100)
+    assert [history.closed_ports(now)[0].is_past for now in (110, 127)] == [False, True]
