@@ -434,6 +434,11 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations: {summary: "<share> of the <which> <when><last_error>", action: "lictor status shows the details; start the application, and check that it listens on the registered port and that no firewall blocks that port: lictor catalog instances {{ $labels.service }}"}
+      - alert: LictorFindingConnectionsRetried
+        expr: 'lictor_finding{code="connections-retried", severity="problem"}'
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "an instance of {{ $labels.service }} is starting or down, so calls are retried on the others: <error>", action: "lictor status shows the details; unless it is starting, start the application, and check that it listens on the registered port and that no firewall blocks that port: lictor catalog instances {{ $labels.service }}"}
       - alert: LictorFindingExternalCallsFailing
         expr: 'lictor_finding{code="external-calls-failing", severity="problem"}'
         for: 1m
@@ -518,7 +523,7 @@ groups:
         expr: 'lictor_finding{code="intention-rejects-requests", severity="problem"}'
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "<calls> are rejected by a proxy, although such requests succeeded before: <evidence>", action: "lictor status shows the details; to allow these calls, add a permission to the intention that applies: lictor intentions match {{ $labels.service }}"}
+        annotations: {summary: "<calls> are rejected by a proxy, although such requests succeeded before: <evidence>", action: "lictor status shows the details; to allow these calls, review the permissions of the intention that applies: lictor intentions match {{ $labels.service }}"}
       - alert: LictorFindingJwtRejectsRequests
         expr: 'lictor_finding{code="jwt-rejects-requests", severity="problem"}'
         for: 1m

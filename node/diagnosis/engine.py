@@ -55,7 +55,9 @@ def trace(findings: Sequence[Finding]) -> dict[Finding, Cause]:
                         index.setdefault((None, key), []).append(finding)
             for key in relation.symptom_keys(symptom.subject):
                 for code in (None,) if codes is None else codes or (symptom.code,):
-                    yield from (Cause(item, relation is UPSTREAM) for item in indexes[relation].get((code, key), ()))
+                    for item in indexes[relation].get((code, key), ()):
+                        if relation.suffices(item, symptom):
+                            yield Cause(item, relation is UPSTREAM)
 
     def root_of(finding: Finding) -> Cause:
         is_upstream = False
@@ -163,7 +165,7 @@ class Diagnosis:
             subject.source if len(finding.sources) == 1 and _is_about_source(finding) else "",
             subject.node,
             callers,
-            round(sum(finding.failing.values()), 3),
+            round(finding.rate, 3),
             subject.object,
             finding.code.id,
             finding.severity.label,
@@ -172,7 +174,7 @@ class Diagnosis:
     def remedy(self, finding: Finding, next_step: str | None = None) -> str:
         """Return a finding's complete remedy. ``next_step`` replaces the advice to run ``lictor why``."""
         code, datacenters = finding.code, self.evidence.datacenters
-        parts = [NO_CAUSE if code.is_vague else "", finding.remedy]
+        parts = [NO_CAUSE if finding.is_vague else "", finding.remedy]
         parts.append(finding.format(code.next_step) if next_step is None else "" if finding.remedy else next_step)
         if code.removes_entry and datacenters is not None and (others := datacenters.sharing()):
             parts.append(f"entries are replicated, so that change also applies in {join_names(others)}")

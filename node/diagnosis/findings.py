@@ -64,7 +64,7 @@ class Subject:
     related: tuple[str, ...] = ()
     """Other services that the same calls need, such as the targets of a router."""
     upstreams: tuple[str, ...] = ()
-    """The services whose failures may have spread to ``service``, the most likely first."""
+    """What ``service`` calls, so that failures there may have spread to it; the most likely first."""
     needs: tuple[str, ...] = ()
     """The IDs of the objects that ``object`` depends on."""
     other_nodes: tuple[str, ...] = ()
@@ -77,6 +77,8 @@ class Relation:
     name: str
     symptom_keys: Callable[[Subject], Iterable[Hashable]]
     cause_keys: Callable[[Finding], Iterable[Hashable]]
+    suffices: Callable[[Finding, Finding], bool] = lambda _cause, _symptom: True
+    """Whether a cause in that place is large enough to explain the symptom."""
 
 
 Explanation = tuple[Relation, Sequence["Code"] | None]
@@ -175,6 +177,16 @@ class Finding:
     def remedy(self) -> str:
         """What to do, often a command."""
         return self.format(self.code.cases.get(self.case, self.code.usual_remedy))
+
+    @property
+    def is_vague(self) -> bool:
+        """Whether it reports failures without naming their cause. A special remedy is for a known cause."""
+        return self.code.is_vague and self.case not in self.code.cases
+
+    @property
+    def rate(self) -> float:
+        """The calls per second that are known to fail because of it."""
+        return sum(self.failing.values())
 
     @property
     def state(self) -> str:

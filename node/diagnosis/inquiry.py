@@ -12,7 +12,7 @@ import msgspec
 from node.diagnosis import ingress
 from node.diagnosis.catalog import paths as codes
 from node.diagnosis.collector import Collector
-from node.diagnosis.collector.mesh import collect_mesh
+from node.diagnosis.collector.mesh import collect_mesh, with_probes
 from node.diagnosis.collector.path import End, PathCollector
 from node.diagnosis.declared import DeclaredListener, object_id
 from node.diagnosis.engine import Diagnosis
@@ -50,7 +50,10 @@ async def explain_calls(
     evidence, _ = await collect_mesh(collector)
     callers = proxies_of(evidence, [caller for caller in path.callers if caller.is_running])
     probes = {} if first else await collector.probe_upstreams(callers, path.destination)
-    return explain(Diagnosis(replace(evidence, upstream_probes=probes)), path)
+    answer = explain(Diagnosis(replace(evidence, upstream_probes=probes)), path)
+    if answer.reason.cause == "errors" and evidence.is_complete:  # the cause may be further upstream
+        return explain(Diagnosis(await with_probes(collector, evidence)), path)
+    return answer
 
 
 @dataclass

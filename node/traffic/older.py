@@ -36,6 +36,7 @@ _WORDING = (
 _REVOKED = "our own identity is revoked: "
 SIDECAR_HUNG, DETACHED, STILL_SERVING, NEEDS_UPGRADE = "hung", "detached", "still-serving", "needs-upgrade"
 UNKNOWN_TO_REMOTE, CLUSTER_REPLACED, NO_JWT_KEYS = "no-link", "other-cluster", "no-keys"
+DENY_PERMISSION = "deny-permission"
 _STATUS_PHRASES = {
     HUNG: SIDECAR_HUNG,
     NOT_ATTACHED: DETACHED,
@@ -44,11 +45,25 @@ _STATUS_PHRASES = {
     NO_LINK: UNKNOWN_TO_REMOTE,
     OTHER_CLUSTER: CLUSTER_REPLACED,
     "keys are unavailable": NO_JWT_KEYS,
+    **dict.fromkeys(("a permission that denies", "a permission denies"), DENY_PERMISSION),
+}
+DENIED = "denied"
+_REJECTION_PHRASES = {
+    " refused: denied: ": DENIED,
+    " refused: app-down: ": "app-down",
+    " has no instance": "no-instance",
+    " has no healthy instance": "unhealthy",
+    " cannot be reached: Connection refused": "refused",
 }
 
 
+def rejection_reason(text: str) -> str:
+    """Return the reason code for a proxy's description of why no instance accepted a call; empty if it is unknown."""
+    return next((code for phrase, code in _REJECTION_PHRASES.items() if phrase in text), "")
+
+
 def reason_of(text: str) -> str:
-    """Return the reason code for a sidecar's check output, or for the error of a listener, a link or a JWT."""
+    """Return the reason code for a sidecar's check output, a denial, or the error of a listener, a link or a JWT."""
     return next((code for phrase, code in _STATUS_PHRASES.items() if phrase in text), "")
 
 

@@ -27,6 +27,8 @@ from raftstate.model.jwt import JwtRequirement
 SideKey = str | tuple[str, str]
 """``*``, a service's name, or (service, instance id)."""
 
+DENIED_BY_PERMISSION = "a permission denies the request"
+
 
 @dataclass(frozen=True, slots=True)
 class Decision:
@@ -340,7 +342,7 @@ def _compile(intention: Intention) -> _Rule:
         l4=decision(False, "denied: its permissions apply only to HTTP requests"),
         permissions=(),
         allowed=decision(True, "a permission allows the request"),
-        denied=decision(False, "a permission denies the request"),
+        denied=decision(False, DENIED_BY_PERMISSION),
         unmatched=decision(False, "no permission covers the request"),
         ambiguous=decision(False, "denied: the request's path is ambiguous", True),
         invalid=decision(False, "denied: the permission is invalid"),

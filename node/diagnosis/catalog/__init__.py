@@ -7,8 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from node.diagnosis.findings import STOPPED, Finding, Relation, Subject
+from node.diagnosis.findings import STOPPED, WARNING, Finding, Relation, Subject
 from raftstate.model.clusters import split_qualified_name
+
+UPSTREAM_RATIO_MIN = 0.5
+"""Unless it has stopped, an upstream explains a service's errors only if this many calls to it fail per error."""
 
 
 def _services(subject: Subject) -> Iterator[str]:
@@ -19,8 +22,23 @@ def _calls(subject: Subject) -> list[tuple[str, str]]:
     return [(subject.source, service) for service in _services(subject)]
 
 
-def _failing_calls(cause: Finding) -> list[tuple[str, str]]:
-    return _calls(cause.subject) if cause.failing else []
+def _upstream_calls(subject: Subject) -> list[tuple[str, str]]:
+    """Return the places on a service's way to its upstreams. An empty name stands for any caller or upstream."""
+    calls = [(source, upstream) for source in (subject.service, "") for upstream in subject.upstreams]
+    return [*calls, (subject.service, "")]
+
+
+def _broken_calls(cause: Finding) -> list[tuple[str, str]]:
+    subject = cause.subject
+    is_at_caller = subject.source and subject.service in ("", subject.source) and not cause.failing
+    return [(subject.source, "")] if is_at_caller else _calls(subject)
+
+
+def _spreads(cause: Finding, symptom: Finding) -> bool:
+    """Any problem spreads, unless the counters show that it is too rare. They show every denial, but no hung call."""
+    if cause.severity > STOPPED and (cause.rate or cause.cause == "denied"):
+        return 0 < cause.rate >= UPSTREAM_RATIO_MIN * symptom.rate
+    return cause.severity < WARNING
 
 
 ANYWHERE = Relation("anywhere", lambda _: [True], lambda _: [True])
@@ -33,11 +51,7 @@ CALLS = Relation("for the same calls", _calls, lambda cause: _calls(cause.subjec
 ALL_CALLS = Relation(
     "if it stops the same calls", _calls, lambda cause: _calls(cause.subject) * (cause.severity == STOPPED)
 )
-UPSTREAM = Relation(
-    "for the calls to an upstream",
-    lambda subject: [(subject.service, upstream) for upstream in subject.upstreams],
-    _failing_calls,
-)
+UPSTREAM = Relation("on the way to an upstream", _upstream_calls, _broken_calls, _spreads)
 NODE = Relation(
     "on the same node",
     lambda subject: filter(None, (subject.node, *subject.other_nodes)),

@@ -42,6 +42,7 @@ ALLOW_CASES = {
     "exact": REPLACE,
     "permissions": "to allow these calls, add a permission to the intention that applies: lictor intentions match "
     "{service!q}",
+    "deny-permission": "if that is not intended, change the permission: lictor intentions match {service!q}",
     "from-peer": "to allow these calls, export {service} to {peer} and run: lictor intentions create {arguments!q}",
     "to-peer": "the operator of peer {peer} must allow {source} from this cluster, in the intentions of {name}",
     "to-datacenter": "to allow these calls: lictor intentions create {arguments!q}",
@@ -62,6 +63,15 @@ _CHECK_LISTENER = (
 )
 _OVERLOADED = "find the clients that hold the connections, or run more instances of the gateway"
 _CHECK_PATH = "check that the host of {instance} and {processes} are up, and that no firewall blocks the path"
+START_PROXY = "nothing listens at that address: start the sidecar or gateway of {service}"
+_STATED = {
+    **{case: ALLOW_CASES[case] for case in ("to-peer", "to-datacenter")},
+    "app-down": "start the application of {service}, and check that it listens on its registered port",
+    "no-instance": "start an instance, or correct the route or its subset's Filter: lictor config chain {service!q}",
+    "unhealthy": "fix the instances of {service}, or their health checks",
+    "refused": START_PROXY,
+}
+"""The remedies for the causes that a caller's proxy states in its error."""
 
 _BY_OUTAGE = [
     *BY_EXHAUSTION,
@@ -124,12 +134,12 @@ CALLS_FAILED_OVER = Code(
 CALLS_NOT_ACCEPTED = Code(
     "calls-not-accepted", "unclear", DEGRADED,
     "{share} of the calls from {source} to {service} are not accepted by an instance: {reason}",
-    explained_by=_NO_INSTANCE, next_step=WHY, is_vague=True,
+    cases=_STATED, explained_by=_NO_INSTANCE, next_step=WHY, is_vague=True,
 )
 NO_INSTANCE_REACHED = Code(
     "no-instance-reached", "unclear", STOPPED,
     "calls from {callers} cannot reach any instance of {service}: {reason}",
-    explained_by=_NO_INSTANCE, next_step=WHY, is_vague=True,
+    cases=_STATED, explained_by=_NO_INSTANCE, next_step=WHY, is_vague=True,
 )
 _REJECTIONS = [CALLS_NOT_ACCEPTED, NO_INSTANCE_REACHED, CIRCUIT_BREAKER]
 
@@ -160,6 +170,11 @@ APP_NOT_LISTENING = Code(
     "app-not-listening", "errors", STOPPED, _ERRORS, START_APP, _ELSEWHERE,
     explained_by=[*_BY_OUTAGE, (SERVICE, [APP_HUNG])],
 )
+CONNECTIONS_RETRIED = Code(
+    "connections-retried", "errors", WARNING,
+    "an instance of {service} is starting or down, so calls are retried on the others: {error}",
+    "unless it is starting, " + START_APP, explained_by=[(SERVICE, [*UNAVAILABLE, APP_HUNG])],
+)
 EXTERNAL_CALLS_FAIL = Code(
     "external-calls-failing", "errors", STOPPED, _ERRORS,
     explained_by=[(SERVICE, [EXTERNAL_UNREACHABLE]), *_APP_FAILS], next_step=WHY,
@@ -188,7 +203,7 @@ INSTANCE_EJECTED = Code(
     "instance-ejected", "left-out", WARNING,
     "{instance} {reason}: it is temporarily ejected by {callers}, and calls go to the other instances",
     _WATCH_5XX, _ELSEWHERE | {"path": _CHECK_PATH, "remote-path": _CHECK_PATH + "; also check any mesh gateways"},
-    explained_by=[(SERVICE, [*UNAVAILABLE, WRONG_ADDRESS, APP_HUNG, *_FAILING_CALLS])],
+    explained_by=[(SERVICE, [*UNAVAILABLE, WRONG_ADDRESS, APP_HUNG, *_FAILING_CALLS, CONNECTIONS_RETRIED])],
 )
 INSTANCE_SILENT = Code(
     "instance-unresponsive", "left-out", WARNING, INSTANCE_EJECTED.text, cases=INSTANCE_EJECTED.cases,
@@ -296,7 +311,8 @@ HANDSHAKES_FAIL = Code(
 _BY_DENIAL = (CALLS, [*_DENIALS, JWT_REJECTED, INTENTION_MISSING, INTENTION_DENIES])
 _PROXY_REJECTS = "{calls} are rejected by a proxy, although such requests succeeded before" + _EVIDENCE
 INTENTION_REJECTS = Code(
-    "intention-rejects-requests", "denied", STOPPED, _PROXY_REJECTS, ALLOW_CASES["permissions"],
+    "intention-rejects-requests", "denied", STOPPED, _PROXY_REJECTS,
+    "to allow these calls, review the permissions of the intention that applies: lictor intentions match {service!q}",
     explained_by=[_BY_DENIAL, *_STREAK],
 )
 JWT_REJECTS = Code(
@@ -333,7 +349,7 @@ _NAMED_STREAKS = [
     HANDSHAKES_FAIL, INTENTION_REJECTS, JWT_REJECTS, FILTER_REJECTS,
 ]
 CALLS_FAIL = Code(
-    "calls-failing", "failures", STOPPED, "{calls} fail" + _EVIDENCE,
+    "calls-failing", "failures", STOPPED, "{calls} fail" + _EVIDENCE, cases=_STATED,
     explained_by=[*_NO_INSTANCE, *_STREAK, (ALL_CALLS, _NAMED_STREAKS)], next_step=WHY, is_vague=True,
 )
 UNROUTED_CALLS_FAIL = Code(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from node.diagnosis.catalog import NODE, PROXY
-from node.diagnosis.catalog.calls import ALLOW_CASES, EXTERNAL_TLS, RAISE_LIMIT, START_APP
+from node.diagnosis.catalog.calls import ALLOW_CASES, EXTERNAL_TLS, RAISE_LIMIT, START_APP, START_PROXY
 from node.diagnosis.catalog.cluster import CLOCK_SKEW
 from node.diagnosis.catalog.configuration import CHECK_LINK, NOT_LINKED
 from node.diagnosis.catalog.instances import BY_EXHAUSTION, EGRESS_REMEDY, WRONG_ADDRESS
@@ -79,6 +79,7 @@ DENIED_BY_PERMISSIONS = Code(
     "denied-by-permissions", "denied", REFUSED,
     "{request} is denied by the permissions of intention {intention}: {reason}",
     "add a permission to it: lictor intentions get {pair!q}",
+    {"deny-permission": "if that is not intended, change the permission: lictor intentions get {pair!q}"},
 )
 JWT_UNSUPPORTED = Code(
     "jwt-unsupported", "denied", REFUSED,
@@ -174,7 +175,10 @@ PROBE_NO_MESH_GATEWAY = Code(
     "start a mesh gateway in each cluster; see docs/tasks/mesh-gateways.md",
 )
 _UNREACHABLE = "the sidecar of {instance} cannot be reached at {address}: {error}"
-PROBE_UNREACHABLE = Code("probe-unreachable", "port", STOPPED, _UNREACHABLE, _OPEN_PORT, explained_by=_BY_PROXY)
+PROBE_UNREACHABLE = Code(
+    "probe-unreachable", "port", STOPPED, _UNREACHABLE, _OPEN_PORT,
+    {"refused": START_PROXY + "; if it is running, " + _OPEN_PORT}, _BY_PROXY,
+)
 PROBE_TIMEOUT = Code(
     "probe-timeout", "port", STOPPED, _UNREACHABLE,
     "check that its process is not stopped or hung; otherwise " + _OPEN_PORT, explained_by=_BY_PROXY,

@@ -111,7 +111,7 @@ async def collect_mesh(collector: Collector, no_leader: str = "", *, probe: bool
         return replace(evidence, gaps=["there is no leader" if no_leader else RESTRICTED]), census
     evidence = await _declared(collector, await _without_remote_entries(collector, evidence))
     evidence = await _with_expiries(collector, evidence)
-    return (await _with_probes(collector, evidence) if probe else evidence), census
+    return (await with_probes(collector, evidence) if probe else evidence), census
 
 
 async def _catalog(collector: Collector, evidence: Evidence) -> tuple[Evidence, Census]:
@@ -348,7 +348,8 @@ async def _health(collector: Collector, query: str, names: Sequence[str]) -> Row
     return by_service
 
 
-async def _with_probes(collector: Collector, evidence: Evidence) -> Evidence:
+async def with_probes(collector: Collector, evidence: Evidence) -> Evidence:
+    """Add the probes of the whole mesh. Only for a token that may see all of it."""
     running = [
         proxy for proxy in evidence.traffic.proxies if proxy.ready and proxy.node not in evidence.traffic.silent
     ]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from node.diagnosis.catalog import calls as codes
@@ -10,6 +10,7 @@ from node.diagnosis.declared import SERVICE, object_id
 from node.diagnosis.evidence import Decision, Evidence
 from node.diagnosis.findings import DEGRADED, REFUSED, STOPPED, WARNING, Finding, Severity
 from node.diagnosis.rules import complete_rule, duration, percent, rule
+from node.diagnosis.rules.configuration import external_gateways
 from node.diagnosis.rules.instances import DEPENDS_ON_FAILOVER
 from node.traffic import older
 from node.traffic.egress import ExternalServices, destination_of
@@ -33,8 +34,6 @@ REPORTED_S = 15.0
 """Maximum delay between a call and its sidecar's report."""
 UNVERIFIED_S = 60.0
 """How long a blocked connection is reported if the entries do not show whether it would still be blocked."""
-UPSTREAM_RATIO_MIN = 0.5
-"""A service's errors may come from an upstream if at least this many calls to the upstream fail per error."""
 
 
 def severity_of(share: float) -> Severity:
@@ -42,17 +41,21 @@ def severity_of(share: float) -> Severity:
     return STOPPED if share >= FAILING_SHARE else DEGRADED
 
 
-def failing_upstreams(evidence: Evidence, service: str, errors_per_s: float) -> tuple[str, ...]:
-    """Return the destinations to which enough of a service's calls fail to explain its own errors, worst first."""
+def upstreams_of(evidence: Evidence, service: str) -> tuple[str, ...]:
+    """Return all that a service calls or is configured to call, starting where the most calls fail."""
     pairs = sorted(evidence.pairs_from.get(service, ()), key=lambda pair: -pair.failure_rate)
-    enough = (pair for pair in pairs if pair.failure_rate and pair.failure_rate >= UPSTREAM_RATIO_MIN * errors_per_s)
-    targets = (
-        item for item in evidence.failing_targets.get(service, ()) if item.rate >= UPSTREAM_RATIO_MIN * errors_per_s
+    names = (
+        *(pair.destination for pair in pairs),
+        *(streak.destination for streak in evidence.failing_targets.get(service, ())),
+        *sorted(evidence.routing.reachable(service, evidence.upstreams_of(service))),
     )
-    return (
-        *(pair.destination for pair in enough if pair.destination != service),
-        *(item.destination for item in targets),
-    )
+    return tuple(name for name in with_gateways(evidence, names) if name != service)
+
+
+def with_gateways(evidence: Evidence, services: Sequence[str]) -> tuple[str, ...]:
+    """Return these services, and the terminating gateways of the external ones."""
+    gateways = (gateway for name in services for gateway in external_gateways(evidence, name))
+    return tuple(dict.fromkeys((*services, *gateways)))
 
 
 def location_of(evidence: Evidence, service: str) -> dict[str, Any]:
@@ -81,6 +84,12 @@ def how_to_allow(source: str, destination: str, decision: Decision | None) -> di
     return {"case": "exact" if flags else ""}
 
 
+def stated_cause(source: str, service: str, error: str) -> dict[str, Any]:
+    """Return the case and the arguments for the cause that a proxy's error states, if it states one."""
+    case = older.rejection_reason(error)
+    return how_to_allow(source, service, None) if case == older.DENIED else {"case": case}
+
+
 def _is_gateway(evidence: Evidence, service: str) -> bool:
     is_running = any(proxy.kind in GATEWAYS for proxy in evidence.traffic.proxies_of(service))
     return is_running or any((kind, service) in evidence.entries for kind in GATEWAYS)
@@ -103,6 +112,7 @@ def denied_calls(evidence: Evidence) -> Iterator[Finding]:
         if pair.refusal[0] != "denied":
             continue
         args |= {"group": f"{service} {pair.refused_by.intention_id or source}", "reason": pair.refused_by.text}
+        args["case"] = older.reason_of(pair.refused_by.text) or args["case"]
         age_s = evidence.now - pair.last_refusal
         if pair.refusal_rate:
             code = codes.CALLS_DENIED_BY_RULE if decision is Decision.DENIED_EXACTLY else codes.CALLS_DENIED
@@ -154,7 +164,8 @@ def rejection(evidence: Evidence, pair: Pair) -> Finding | None:
     if cause.entry:
         share = rate / (rate + pair.calls_per_second)
         return codes.CIRCUIT_BREAKER(severity_of(share), rate=rate, limit=cause.detail.removeprefix("has "), **args)
-    args |= {"reason": detail, "related": tuple(evidence.routing.targets(service))}
+    args |= {"reason": detail, "related": with_gateways(evidence, (service, *evidence.routing.targets(service)))}
+    args |= stated_cause(source, service, detail)
     args["other_nodes"] = evidence.nodes_of(source, service, *args["related"])
     if (share := pair.rejected_share) < 1:
         return codes.CALLS_NOT_ACCEPTED(severity_of(share), rate=rate, share=percent(share), **args)
@@ -205,14 +216,15 @@ def call_errors(evidence: Evidence, pair: Pair, last: Pair, share: float, which:
         case = "external" if is_external else "protocol" if kind else case
     elif reason == traffic.SERVER_ERROR:
         case = ""
-    is_harmless = code.is_deliberate or (code is codes.APP_NOT_LISTENING and _are_retried(evidence, pair))
+    if code is codes.APP_NOT_LISTENING and _are_retried(evidence, pair):
+        return codes.CONNECTIONS_RETRIED(source=pair.source, service=service, error=last.failed_by)
     return code(
-        WARNING if is_harmless else severity_of(share),
+        WARNING if code.is_deliberate else severity_of(share),
         rate=pair.error_rate,
         source=pair.source,
         service=service,
         object=object_id(SERVICE, service),
-        upstreams=failing_upstreams(evidence, service, pair.error_rate),
+        upstreams=upstreams_of(evidence, service),
         share=percent(share),
         which=which,
         when=when,

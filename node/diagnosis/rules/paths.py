@@ -193,7 +193,11 @@ def denial(path: Path) -> Finding:
     if verdict.by_request:
         request = " ".join(path.request or ["the call"])
         return codes.DENIED_BY_PERMISSIONS(
-            request=request, intention=intention, reason=verdict.reason, pair=intention.split(" => ")
+            case=older.reason_of(verdict.reason),
+            request=request,
+            intention=intention,
+            reason=verdict.reason,
+            pair=intention.split(" => "),
         )
     case = "exact" if intention == f"{source} => {service}" else ""
     return codes.DENIED_BY_INTENTION(case=case, intention=intention, caller=source, service=service)
@@ -224,7 +228,8 @@ def _probe_finding(path: Path, callee: InstanceStatus, probe: ProbeResult, note:
     code = overrides.get(probe.cause) or _PROBE_CODES.get(probe.cause, codes.PROBE_FAILED)
     if probe.cause in _CERTIFICATE_CAUSES and path.root_valid_from:
         code = codes.ROOT_NOT_VALID_YET
-    args: dict[str, Any] = {"case": callee.cluster and "remote", "kind": "service-defaults", "name": path.service}
+    case = probe.cause if probe.cause in code.cases else callee.cluster and "remote"
+    args: dict[str, Any] = {"case": case, "kind": "service-defaults", "name": path.service}
     if probe.cause == "denied" and callee.cluster:
         service = callee.service or split_qualified_name(path.service)[0]
         decision = Decision.DENIED_EXACTLY if older.is_exact_denial(probe.text, path.source, service) else None
@@ -264,7 +269,7 @@ def recent_failures(evidence: Evidence, path: Path) -> Iterator[Finding]:
         if not calls:
             calls, errors, when = pair.recent_calls, pair.recent_errors, "failed in the last few minutes"
         if errors >= ERRORS_MIN * calls > 0 and not pair.is_noise(evidence.now):
-            yield call_errors(
-                evidence, pair, pair, errors / calls, f"calls from {path.source} to {pair.destination}", when
-            )
+            which = f"calls from {path.source} to {pair.destination}"
+            if (finding := call_errors(evidence, pair, pair, errors / calls, which, when)).failing:
+                yield finding
     yield from (finding.within("429") for finding in limited)

@@ -16,7 +16,8 @@ from node.diagnosis.declared import LISTENER, SERVICE, UPSTREAM, needs_of, objec
 from node.diagnosis.evidence import APP_REJECTIONS, Evidence
 from node.diagnosis.findings import STOPPED, Code, Finding
 from node.diagnosis.rules import complete_rule, percent, rule
-from node.diagnosis.rules.calls import ERRORS_MIN, failing_upstreams, location_of, severity_of
+from node.diagnosis.rules.calls import ERRORS_MIN, location_of, severity_of, stated_cause, upstreams_of
+from node.diagnosis.rules.configuration import external_gateways
 from proxy.message import local_reply
 from raftstate.chain.kinds.http_route import HTTP_ROUTE
 from raftstate.model.catalog import KIND_API_GATEWAY, KIND_INGRESS_GATEWAY
@@ -160,7 +161,6 @@ def _described(streak: FailureStreak) -> dict[str, Any]:
 
 def _problem(evidence: Evidence, streak: FailureStreak) -> Finding:
     """Describe a streak. Its object is the entry that causes it, or else the place where it occurs."""
-    rate = round(streak.count / max(streak.last - streak.since, 1.0), 3)
     id = object_id(LISTENER if streak.direction == INGRESS else UPSTREAM, streak.source, streak.listener)
     listener = None if streak.destination else evidence.declared.listeners.get(id)
     if streak.entry and streak.entry[0] not in (KIND_API_GATEWAY, "service-defaults"):
@@ -170,10 +170,11 @@ def _problem(evidence: Evidence, streak: FailureStreak) -> Finding:
     code, args = _explain(evidence, streak)
     return code(
         STOPPED if streak.reason == QUEUED else severity_of(streak.count / max(streak.attempts, 1)),
-        rate=rate,
+        rate=round(streak.rate, 3),
         object=id,
         needs=(object_id(*listener.gateway), *listener.needs) if listener else (),
-        upstreams=failing_upstreams(evidence, streak.destination, rate),
+        related=tuple(external_gateways(evidence, streak.destination)),
+        upstreams=upstreams_of(evidence, streak.destination),
         **_described(streak) | args,
     )
 
@@ -215,7 +216,9 @@ def _explain(evidence: Evidence, streak: FailureStreak) -> Explained:
         return codes.NOT_FORWARDABLE, {}
     if is_malformed or streak.origin == HANDSHAKE:
         return codes.HANDSHAKES_FAIL, {"case": reason}
-    return codes.CALLS_FAIL if destination else codes.UNROUTED_CALLS_FAIL, {}
+    if destination:
+        return codes.CALLS_FAIL, stated_cause(streak.source, destination, streak.sample)
+    return codes.UNROUTED_CALLS_FAIL, {}
 
 
 def _cause(streak: FailureStreak) -> str:

@@ -151,4 +151,7 @@ def test_refused_connections_are_a_warning_if_the_caller_reports_no_failure(obse
     pair = meshes.pair("web", "api", 10.0, errors=5.0) | {"FailureReason": "connect-failed"}
     proxies = [meshes.sidecar("web") | {"Observations": observations}, *(meshes.sidecar("api", n) for n in "ab")]
     (problem,) = diagnose(meshes.traffic([pair], proxies)).problems
-    assert (problem.code, problem.level) == ("app-not-listening", level)
+    assert (problem.code, problem.level) == (
+        "connections-retried" if level == WARNING else "app-not-listening",
+        level,
+    )
