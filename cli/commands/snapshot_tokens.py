@@ -32,6 +32,7 @@ _REMEDY = (
 def warn_of_lost_tokens(api: Api, saved: Collection[Token]) -> None:
     """Print the warning, if there is one. Call this before the restore, which can delete the caller's token."""
     from raftstate.model.acl import ANONYMOUS_ID
+    from raftstate.model.hosts import token_owner
 
     try:
         current = msgspec.convert(api.get("/v1/acl/tokens").json(), list[dict[str, Any]])
@@ -42,6 +43,7 @@ def warn_of_lost_tokens(api: Api, saved: Collection[Token]) -> None:
         token["AccessorID"]: token
         for token in current
         if token["AccessorID"] not in accessors
+        and not token_owner(token.get("Description") or "")  # a restore keeps these
         and hashlib.sha256(token.get("SecretID", "").encode()).hexdigest() not in hashes
     }
     if not lost:

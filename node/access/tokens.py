@@ -13,6 +13,7 @@ import hashlib
 import hmac
 import logging
 import math
+import os
 import time
 import uuid
 from collections import OrderedDict
@@ -30,7 +31,10 @@ from node.config.settings import ClusterConfig
 from node.config.trusted_network import trusts_network
 from node.errors import NodeError, PkiError, Refused
 from node.host.files import Unreadable, update_private
+from node.host.host_tokens import MANAGEMENT, token_path
 from node.host.text_files import NotText, read_text
+from node.tls.certificates import host_id_of_file
+from node.tls.contexts import TlsFiles
 from raftstate.acl import (
     ALLOW_ALL,
     DENY,
@@ -44,6 +48,7 @@ from raftstate.acl import (
 )
 from raftstate.metrics import timing
 from raftstate.model.acl import ANONYMOUS_ID, MANAGEMENT_ID, Grants, Token
+from raftstate.model.hosts import accessor_id_for, token_description
 from raftstate.model.reason_codes import TOKEN_NOT_FOUND, TOKEN_UNVERIFIED
 
 log = logging.getLogger("lictor.acl")
@@ -320,15 +325,19 @@ def create_token_resolver(config: ClusterConfig, backend: Backend) -> TokenResol
     )
 
 
-def initial_management_token(config: ClusterConfig, seal: Callable[[str, str], bytes]) -> Token | None:
+def initial_management_token(config: ClusterConfig, node: str, seal: Callable[[str, str], bytes]) -> Token | None:
     """Return the initial management token if the configuration specifies its file. Raises PkiError."""
     if not (config.acl_enabled and config.acl_token_file):
         return None
-    secret, accessor_id = _management_secret(config), str(uuid.uuid4())
+    secret, accessor_id, description = _management_secret(config), str(uuid.uuid4()), "Initial Management Token"
+    files = TlsFiles(Path(config.tls_dir))
+    if Path(config.acl_token_file) == token_path(files.directory.parent, MANAGEMENT):  # it is this host's own token
+        accessor_id = accessor_id_for(host_id_of_file(files.cert(node)), os.urandom(8))
+        description = token_description(node, MANAGEMENT)
     return Token(
         accessor_id,
         hash_secret(secret),
-        description="Initial Management Token",
+        description=description,
         policies=(MANAGEMENT_ID,),
         sealed_secret=seal(accessor_id, secret),
     )

@@ -138,6 +138,7 @@ class Listener:
         accept_raft: RaftAccept | None = None,
         blocked: Callable[[str], bool] = lambda node: False,
         is_banned: Callable[[Peer], bool] = lambda peer: False,
+        is_restore_pending: Callable[[], bool] = lambda: False,
         cluster_id: Callable[[], str] = lambda: "",
         joining: JoinEndpoint | None = None,
         link_endpoint: Callable[[str], LinkEndpoint] | None = None,
@@ -150,6 +151,7 @@ class Listener:
         """
         self._link_endpoint, self._divert = link_endpoint, divert
         self._cluster_id, self._is_banned = cluster_id, is_banned
+        self._is_restore_pending = is_restore_pending
         self.context = context
         """Replaced when the certificate is renewed; applies to new handshakes."""
         self.joining = joining
@@ -449,6 +451,8 @@ class Listener:
         is_rpc = protocol in (ALPN_RPC, ALPN_RPC_PACED)
         if self._blocked(peer.node):
             transport.abort()
+        elif self._is_restore_pending():  # the empty state would tell the peer that its tokens were deleted
+            raise PkiError("this server accepts no hosts until `lictor setup server -restore` has finished")
         elif self._is_banned(peer):
             raise PkiError(f"{peer.node} {BANNED}")
         elif is_rpc and peer.role != SERVER and (reason := self._limit_reached()):

@@ -19,7 +19,9 @@ from node.server.known_nodes import KnownNodes
 from node.tls.contexts import Peer
 from raftstate.clock import utc_now
 from raftstate.errors import RaftError
+from raftstate.model.cluster_keys import DONE
 from raftstate.state import hosts
+from raftstate.state.cluster_keys import key_state
 from raftstate.state.commands import ExpelHost, Unrevoke
 from raftstate.state.table import in_order
 
@@ -72,10 +74,11 @@ class Expulsion:
         raft_id = next((id for id, name in self._nodes.server_names().items() if node in (id, name)), "")
         if raft_id == replica.id:
             raise Refused(f"{node} is the leader: run `lictor operator raft transfer-leader` first", http_status=409)
-        if not (raft_id or node in store.nodes.rows or store.of(hosts.Hosts).named(node)):
+        ids = hosts.ids_with_tokens(store, node)
+        if not (raft_id or ids or node in store.nodes.rows or store.of(hosts.Hosts).named(node)):
             raise Refused(f"there is no node called {node}: see `lictor members`", http_status=404)
         peers = [item.peer for item in self._connections() if item.peer.node in (node, raft_id)]
-        command = ExpelHost(node, tuple(sorted({peer.host_id for peer in peers})))
+        command = ExpelHost(node, tuple(sorted(ids | {peer.host_id for peer in peers})))
         result = (await self._backend.apply(command)).unwrap()
         if raft_id:
             await replica.membership.remove(raft_id)
@@ -114,16 +117,18 @@ class Expulsion:
                 "if it joined with a stateless join token, it can join again until that expires, after at most 168 "
                 "hours. To end all stateless tokens now, run: lictor operator keys rotate"
             )
-        return warnings + list(filter(None, [tokenless_way_back(self._policy())]))
+        is_secured = key_state(self._nodes.store).secure_step == DONE
+        return warnings + list(filter(None, [tokenless_way_back(self._policy(), is_secured=is_secured)]))
 
 
-def tokenless_way_back(policy: JoinPolicy) -> str:
+def tokenless_way_back(policy: JoinPolicy, *, is_secured: bool = False) -> str:
     """Return how a host can join without a join token, and the remedy; empty if it cannot."""
     if not policy.key or policy.refusal(CLIENT, Proof(CLIENT, True)):
         return ""
     new_key = "set a new `encrypt` key from `lictor keygen` on all hosts, and restart the servers"
     if policy.key != PUBLIC_JOIN_KEY:
-        return f"if it has the `encrypt` key, it can join again. Run `lictor secure`, then {new_key}"
+        first = "To prevent that," if is_secured else "Run `lictor secure`, then"
+        return f"if it has the `encrypt` key, it can join again. {first} {new_key}"
     if policy.refusal(CLIENT, Proof("", False)):
         return f"its TLS certificate from the Consul configuration can admit it again. To prevent that, {new_key}"
     return f"any host that reaches the servers can join again. To prevent that, {new_key}"

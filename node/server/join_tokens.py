@@ -24,7 +24,7 @@ from node.server.token_secrets import TokenSecrets
 from node.tls.join_tokens import SECRET_BYTES, JoinToken, stored_token
 from raftstate.model.acl import MANAGEMENT_ID, ServiceIdentity, TemplatedPolicy, Token
 from raftstate.model.cluster_keys import join_token_secret_name
-from raftstate.model.hosts import StoredJoinToken, accessor_id_for
+from raftstate.model.hosts import StoredJoinToken, accessor_id_for, token_description
 from raftstate.model.reason_codes import NOT_ADMITTED
 from raftstate.state import hosts
 from raftstate.state.commands import AddJoinToken, AdmitHost, DeleteJoinToken, KVCas
@@ -129,8 +129,8 @@ class JoinTokens:
         for name, grant in grants.items():
             accessor_id = accessor_id_for(host_id, os.urandom(8))
             sealed = self._secrets.seal(accessor_id, secrets[name])
-            fields: dict[str, Any] = {"description": f"Host {node}: {name}", "local": True, "sealed_secret": sealed}
-            tokens.append(Token(accessor_id, hash_secret(secrets[name]), **fields, **grant))
+            fields: dict[str, Any] = {"description": token_description(node, name), "sealed_secret": sealed}
+            tokens.append(Token(accessor_id, hash_secret(secrets[name]), local=True, **fields, **grant))
         (await self._apply(AdmitHost(host_id, node, row.id, int(time.time()), tuple(tokens)))).unwrap()
         return secrets
 

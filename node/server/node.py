@@ -332,7 +332,7 @@ class ServerNode:
             config.liveness,
             require_agreed_clock=partial(require_agreed_clock, self.replica, self.peers),
             is_secondary=core.is_secondary,
-            first_token=initial_management_token(config, secrets.seal),
+            first_token=initial_management_token(config, self._member.name, secrets.seal),
         )
         orders = components.make_acme_orders(core, self.duties, secrets, keys)
         handlers.add(RenewAcmeCertificate, orders.renew)
@@ -409,6 +409,7 @@ class ServerNode:
             accept_raft=self._accept_raft,
             blocked=self.faults.blocks,
             is_banned=self.expulsion.is_banned,
+            is_restore_pending=self._files.restore_pending.exists,
             cluster_id=lambda: self.replica.cluster_id,
             joining=self._join_endpoint(),
             link_endpoint=self._link_endpoint,

@@ -71,6 +71,11 @@ class TlsFiles:
         return self.directory / "cluster.key"
 
     @property
+    def restore_pending(self) -> Path:
+        """Exists while a new server has a lost cluster's keys, but not yet its state."""
+        return self.directory / "restore-pending"
+
+    @property
     def join_key(self) -> Path:
         """On the servers of a cluster that was bootstrapped with Consul's TLS certificates: a random key that
         protects the node CA and the join tokens, because the cluster key derives from ``encrypt``."""

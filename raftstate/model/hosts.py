@@ -8,6 +8,7 @@ revoked at once, and no list of them is needed.
 from __future__ import annotations
 
 import hashlib
+import re
 import uuid
 
 from raftstate.model.wire import Row
@@ -19,6 +20,7 @@ _MARKER = b"\x4c"
 _SERIAL_BYTES = len(_MARKER) + HOST_ID_BYTES + SERIAL_RANDOM_BYTES
 _PREFIX_CHARS = 3 * (len(_MARKER) + HOST_ID_BYTES)
 ANY_SUFFIX = "*"
+_TOKEN_DESCRIPTION = re.compile(r"Host (.+): (management|dns|service/\S+)")
 
 
 class Host(Row, frozen=True):
@@ -91,3 +93,13 @@ def accessor_id_for(host_id: str, random: bytes) -> str:
 def host_id_in(accessor_id: str) -> str:
     """Return the ID of the host that an ACL token belongs to, if it belongs to one."""
     return accessor_id.replace("-", "")[: 2 * HOST_ID_BYTES]
+
+
+def token_description(node: str, name: str) -> str:
+    """Return the description of one of a host's ACL tokens."""
+    return f"Host {node}: {name}"
+
+
+def token_owner(description: str) -> str:
+    """Return the node that an ACL token was issued to; empty if it is not a host's token."""
+    return match[1] if (match := _TOKEN_DESCRIPTION.fullmatch(description)) else ""

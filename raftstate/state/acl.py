@@ -71,7 +71,7 @@ def upsert(step: Step, command: UpsertToken) -> bool:
     if not cas_matches(command.cas_index, old):
         return False
     _check_token(step.store, token)
-    _store_token(step, token)
+    store_token(step, token)
     return True
 
 
@@ -95,7 +95,8 @@ def _check_token(store: Store, token: Token) -> None:
         raise Refused(CONFLICT, f"the secret is already used by token {owner.accessor_id}: generate a new one")
 
 
-def _store_token(step: Step, token: Token) -> None:
+def store_token(step: Step, token: Token) -> None:
+    """Write a token that has already been validated."""
     tokens = step.store.tokens
     old = tokens.rows.get(token.accessor_id)
     if not token.create_time:  # use the log's time, so that a retried write is identical
@@ -134,7 +135,7 @@ def bootstrap(step: Step, command: BootstrapACL) -> bool:
     if existing is not None and command.reset_index != existing.modify_index:
         return False
     _check_token(step.store, command.token)
-    _store_token(step, command.token)
+    store_token(step, command.token)
     step.put(step.store.acl_bootstrap, Bootstrap(command.token.accessor_id))
     step.touch(*ACL)
     return True

@@ -8,8 +8,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from raftstate.model.acl import Token, expired
-from raftstate.model.hosts import Host, StoredJoinToken, host_id_in, host_pattern
+from raftstate.model.acl import ANONYMOUS_ID, Token, expired
+from raftstate.model.hosts import Host, StoredJoinToken, host_id_in, host_pattern, token_owner
 from raftstate.state import acl, catalog, certificate_authority
 from raftstate.state import commands as c
 from raftstate.state.names import require_name
@@ -199,11 +199,44 @@ def _is_host_id(id: str) -> bool:
 
 
 def keep_hosts(step: Step, replaced: Store) -> None:
-    """Keep the current hosts when a backup is restored, so that it neither readmits nor bans any of them."""
-    current = in_order(replaced.of(Hosts).rows)
+    """Keep the current hosts and their credentials when a backup is restored: it neither readmits nor bans any."""
+    hosts, current = step.store.of(Hosts), in_order(replaced.of(Hosts).rows)
     for host in current:
-        step.put(step.store.of(Hosts), host, BANS)
-    _revoke_credentials(step, (host for host in current if host.expelled_at))
+        step.put(hosts, host, BANS)
+    expelled = [host for host in current if host.expelled_at]
+    _revoke_credentials(step, expelled)
+    for name in sorted({name for host in expelled for name in host.names} - replaced.nodes.rows.keys()):
+        if all(host.expelled_at for host in hosts.named(name)):
+            catalog.deregister_node(step, c.DeregisterNode(name))
+    _keep_acl_tokens(step, replaced)
+    if _trust_domain(step.store) == _trust_domain(replaced):  # a rebuilt cluster needs the backup's
+        join_tokens = step.store.of(JoinTokens)
+        for name in sorted(join_tokens.rows):
+            step.remove(join_tokens, name, JOIN_TOKENS)
+        for row in in_order(replaced.of(JoinTokens).rows):
+            step.put(join_tokens, row, JOIN_TOKENS)
+
+
+def _trust_domain(store: Store) -> str:
+    return config.trust_domain if (config := store.ca_config.rows.get("")) else ""
+
+
+def _keep_acl_tokens(step: Step, replaced: Store) -> None:
+    """Give the hosts to which this cluster has issued ACL tokens exactly those that they have now."""
+    kept = [row for row in in_order(replaced.tokens.rows) if token_owner(row.description)]
+    ids = {host_id_in(row.accessor_id) for row in kept}
+    ids |= {host.id for host in replaced.of(Hosts).rows.values() if host.join_token}
+    hashes = {row.secret_hash for row in kept}
+    for row in in_order(step.store.tokens.rows):
+        if row.accessor_id != ANONYMOUS_ID and (host_id_in(row.accessor_id) in ids or row.secret_hash in hashes):
+            acl.delete(step, c.DeleteToken(row.accessor_id))
+    for row in kept:
+        acl.store_token(step, row)
+
+
+def ids_with_tokens(store: Store, node: str) -> set[str]:
+    """Return the IDs of the hosts that were issued ACL tokens under a name. A first server has no other record."""
+    return {host_id_in(row.accessor_id) for row in store.tokens.rows.values() if token_owner(row.description) == node}
 
 
 def revocations_before(store: Store, time: datetime.datetime) -> list[str]:
