@@ -75,7 +75,7 @@ def rotate(args: Args) -> None:
             progress.step = f"Sealing the secrets again: {left} left"
             time.sleep(POLL_S)
     echo(f"It seals all {status['Keys'][0]['Secrets']} secrets. To delete the old keys: lictor operator keys retire")
-    note("Join tokens without a name have stopped working: create new ones.")
+    note("Stateless join tokens have stopped working. Those in `lictor join-token list` work until you revoke them.")
     if not status["RecoveryKeyID"]:
         note(
             "Warning: neither your copies of cluster.key nor `encrypt` can restore new snapshots. Copy cluster.key "

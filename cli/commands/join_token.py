@@ -10,7 +10,7 @@ from typing import Any
 
 from cli.client import API_FLAGS, Api, quote
 from cli.commands.rows import print_if_json
-from cli.errors import CliError
+from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, whole_number
 from cli.host_defaults import agent_address
 from cli.output import echo, note, print_table
@@ -107,8 +107,18 @@ def list_tokens(args: Args) -> None:
     print_table(columns, rows, empty="No join token is stored.")
 
 
-@commands.add("join-token revoke", *API_FLAGS, arguments="NAME", example="web-pool")
+@commands.add(
+    "join-token revoke",
+    Flag("all", "revoke every stored join token", switch=True),
+    *API_FLAGS,
+    arguments="[NAME]",
+    example="web-pool",
+)
 def revoke(args: Args) -> None:
     """Revoke a stored join token. The hosts that it has admitted stay until you expel them."""
-    Api.of(args).write("DELETE", f"/v1/operator/join-token/{quote(args.positional[0])}")
-    echo(f"Revoked join token: {args.positional[0]}")
+    if args.boolean("all") == bool(args.positional):
+        raise UsageError("lictor join-token revoke: give one of NAME, -all")
+    api = Api.of(args)
+    for name in args.positional or [row["Name"] for row in api.get("/v1/operator/join-tokens").json()]:
+        api.write("DELETE", f"/v1/operator/join-token/{quote(name)}")
+        echo(f"Revoked join token: {name}")

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from cli.client import API_FLAGS, READ_FLAGS, Api
 from cli.commands import cluster_keys, replication
+from cli.commands.removed_hosts import warn_of_remaining_tokens
 from cli.commands.rows import Columns, print_if_json, print_rows
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, go_bool, whole_number
@@ -73,6 +74,7 @@ def remove_peer(args: Args) -> None:
     Api.of(args).write("DELETE", "/v1/operator/raft/peer", params=params)
     (key, value), *_ = params.items()
     echo(f'Removed peer with {key} "{value}"')
+    warn_of_remaining_tokens(Api.of(args), args.text("id"))
 
 
 @commands.add(

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from cli.client import Api
 from cli.commands.snapshot_files import read_snapshot
 from cli.errors import CliError, Rejected, UsageError
+from cli.output import note
 
 if TYPE_CHECKING:
     from node.ca.key_ring import KeyRing
@@ -81,6 +82,7 @@ def import_missing_keys(api: Api, keys: bytes) -> None:
 
     if split_keys(keys).keys() - {key["ID"] for key in api.get(KEYS_PATH).json()["Keys"]}:
         import_keys(api, keys)
+        note("Note: the servers now have the snapshot's old keys. Afterwards, run: lictor operator keys retire")
 
 
 def extract_keys(backup: Path, key: RecoveryKey, directory: Path, token_file: Path | None = None) -> list[Path]:

@@ -77,7 +77,7 @@ def _print_plan(status: Any, path: Path) -> None:
             if id
             else f"- Write the recovery file {path}"
         )
-        echo("- Stop admitting servers and datacenters by `encrypt`; join tokens without a name stop working")
+        echo("- Stop admitting servers and datacenters by `encrypt`; stateless join tokens stop working")
     for name in SECURE_STEPS[SECURE_STEPS.index(step or CLUSTER_KEY) : -1]:
         echo(f"- {_STEPS[name]}")
 

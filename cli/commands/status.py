@@ -20,6 +20,7 @@ from cli.commands.overview import (
     print_peerings,
     status_lines,
 )
+from cli.commands.removed_hosts import warn_of_remaining_tokens
 from cli.commands.rows import Columns, print_if_json, print_rows
 from cli.errors import EXIT_FAILED, EXIT_NO_LEADER, EXIT_USAGE, CliError, Rejected, UsageError
 from cli.flags import Args, Commands, Flag
@@ -255,6 +256,7 @@ def force_leave(args: Args) -> None:
     params = {"prune": ""} if args.boolean("prune") else {}
     Api.of(args).put(f"/v1/agent/force-leave/{quote(name)}", params=params)
     echo(f"Removed from the cluster: {name}")
+    warn_of_remaining_tokens(Api.of(args), name)
 
 
 def _datacenter_of(headers: Message) -> str:

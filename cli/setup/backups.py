@@ -12,9 +12,11 @@ from cli.commands.recovery import ensure_recovery_file, extract_keys, read_recov
 from cli.errors import CliError
 from cli.output import echo, note
 from cli.setup.directory import as_owner
-from cli.setup.units import Supervisor, Systemd, Unit
+from cli.setup.tokens import delete_tokens_of_other_servers
+from cli.setup.units import BACKUP_UNIT, Supervisor, Systemd, Unit
 from node.host.files import write_private
 from node.host.host_tokens import MANAGEMENT, token_path
+from node.tls.contexts import TlsFiles
 
 UNIT_DIRECTORY = Path("/var/lib/lictor-backup")
 
@@ -23,8 +25,19 @@ def keys_in_backup(backup: Path, recovery_file: Path) -> dict[Path, bytes]:
     """Return the files that a new server needs to take over a backup's cluster, relative to its data directory."""
     with tempfile.TemporaryDirectory() as name:
         root = Path(name)
-        files = extract_keys(backup, read_recovery_file(recovery_file), root / "tls", token_path(root, MANAGEMENT))
-        return {path.relative_to(root): path.read_bytes() for path in files}
+        files = extract_keys(backup, read_recovery_file(recovery_file), root / "tls")
+        contents = {path.relative_to(root): path.read_bytes() for path in files}
+    return {_pending_file(Path()): b"", **contents}
+
+
+def _pending_file(directory: Path) -> Path:
+    return TlsFiles(directory / "tls").restore_pending
+
+
+def is_restore_pending(directory: Path) -> bool:
+    """Whether this server was set up to restore a backup, and has not done so yet."""
+    with as_owner(directory):
+        return _pending_file(directory).exists()
 
 
 def install_keys(directory: Path, files: dict[Path, bytes]) -> None:
@@ -34,14 +47,17 @@ def install_keys(directory: Path, files: dict[Path, bytes]) -> None:
 
 
 def restore(api: Api, directory: Path, backup: Path, recovery_file: Path) -> None:
-    """Restore a backup into a new cluster. Does nothing once its setup has been completed."""
-    if recovery_key_of(api):
+    """Restore a backup into a new cluster. Only then does the server accept other hosts."""
+    if not is_restore_pending(directory):
         note("Note: this cluster is already set up, so the backup was not restored. See: lictor snapshot restore")
         return
     agent = ("-http-addr", api.address, "-token-file", str(token_path(directory, MANAGEMENT)))
     files = ("-recovery-file", str(recovery_file), str(backup.absolute()))
     if subprocess.call([*LICTOR, "snapshot", "restore", *agent, "-foreign", *files]):
         raise CliError(f"{backup} was not restored. Fix the cause, and repeat this command")
+    delete_tokens_of_other_servers(api, directory)
+    with as_owner(directory):
+        _pending_file(directory).unlink()
 
 
 def ensure_recovery(api: Api, file: Path) -> None:
@@ -59,5 +75,5 @@ def schedule_backups(api: Api, supervisor: Supervisor, directory: Path) -> None:
     if not isinstance(supervisor, Systemd):
         with as_owner(directory):
             (target := directory / "backups").mkdir(mode=0o700, exist_ok=True)
-    supervisor.start(Unit("lictor-backup", ("snapshot", "agent", "-encrypt", "-local-path", str(target))))
+    supervisor.start(Unit(BACKUP_UNIT, ("snapshot", "agent", "-encrypt", "-local-path", str(target))))
     echo(f"An encrypted backup is saved to {target} every hour. Copy the backups off this host")

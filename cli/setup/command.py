@@ -6,21 +6,30 @@ import asyncio
 import os
 import socket
 import uuid
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 from cli.client import Api
 from cli.commands.files import read_text
 from cli.commands.this_host import interfaces
-from cli.errors import CliError, UsageError
+from cli.errors import CliError, Rejected, UsageError
 from cli.flags import Args, Commands, Flag, port
 from cli.host_defaults import ADDRESS_FILE, DATA_DIR, DATA_DIR_VARIABLE, agent_address
 from cli.output import echo, note
-from cli.setup import backups
+from cli.setup import backups, lockout
 from cli.setup.directory import DATA_DIR_FLAG, as_owner, directory_of
-from cli.setup.tokens import create_host_token, valid_host_token
-from cli.setup.units import AGENT_UNIT, Supervisor, Systemd, Unit, await_ready, configure_agent_unit, supervisor_of
+from cli.setup.services import sidecar_units
+from cli.setup.tokens import create_host_token, replace_management_token, valid_host_token
+from cli.setup.units import (
+    AGENT_UNIT,
+    LockedOut,
+    Supervisor,
+    Systemd,
+    Unit,
+    await_ready,
+    configure_agent_unit,
+    supervisor_of,
+)
 from node.config.file import load_config, parse_config
 from node.config.settings import SERVER, ClusterConfig, NodeConfig
 from node.config.state_ownership import load_config_of
@@ -31,7 +40,6 @@ from node.host.host_tokens import DNS, MANAGEMENT, save_tokens, token_path
 from node.rpc.join import join_cluster, server_addresses
 from node.tls.certificates import ensure_local_pki, require_node
 from node.tls.join_tokens import parse_token
-from raftstate.model.acl import MANAGEMENT_ID
 
 HEADER = "# Written by `lictor setup server`. The sample cluster.toml explains every key."
 RECOVERY_FILE = "lictor-recovery.key"
@@ -74,13 +82,20 @@ def server(args: Args) -> None:
         elif not file.read_text().startswith(HEADER):
             raise CliError(f"{directory} already belongs to a node that `lictor setup server` did not set up")
         config, node = _load(args, directory)
-        if not (directory / "data").exists():  # afterwards, new keys could not read the state
+        is_new = not (directory / "data").exists()
+        if is_new:  # afterwards, new keys could not read the state
             backups.install_keys(directory, restored_keys)
             ensure_local_pki(config)
         if not token_path(directory, MANAGEMENT).exists():
             save_tokens(directory, {MANAGEMENT: str(uuid.uuid4())})
+    if not backup and backups.is_restore_pending(directory):
+        raise CliError(f"a restore into {directory} has not finished: repeat this command with -restore BACKUP")
     supervisor = supervisor_of(directory)
     api = _start_agent(supervisor, directory, node)
+    if is_new:  # a restore keeps this host's token only if the leader has stored it
+        await_ready(
+            supervisor, Unit(AGENT_UNIT), lambda: "" if valid_host_token(api, directory, MANAGEMENT) else "no token"
+        )
     if backup:
         backups.restore(api, directory, backup, recovery_file)
     backups.ensure_recovery(api, recovery_file)
@@ -94,6 +109,7 @@ def server(args: Args) -> None:
     "setup join",
     Flag("token-file", "file with a join token, or - for standard input; needed only the first time", "FILE"),
     Flag("join", "a server's address, if those in the token have changed; may be repeated", "HOST:PORT", many=True),
+    Flag("rejoin", "if the cluster no longer accepts this host, move its state aside and join again", switch=True),
     *_FLAGS,
     example="-token-file join.token",
 )
@@ -108,37 +124,50 @@ def join(args: Args) -> None:
         has_joined = (directory / "cluster.toml").exists()
         if not has_joined:
             _require_empty(directory)
-    if not has_joined:
-        _join(args, directory)
-    with as_owner(directory):
-        _, node = _load(args, directory)
-    if has_joined and args.given("token-file"):
-        note(f"Note: {node.name} has already joined, so the join token was not used")
     supervisor = supervisor_of(directory)
-    _finish(_start_agent(supervisor, directory, node), supervisor, directory, node)
+    if not (has_joined and _resume(args, supervisor, directory)):
+        _join(args, directory, is_rejoin=has_joined)
+        with as_owner(directory):
+            _, node = _load(args, directory)
+        _finish(_start_agent(supervisor, directory, node), supervisor, directory, node)
     if services := sorted(path.name for path in (directory / "tokens").glob("service/*")):
         echo(f"This host may run {', '.join(services)}. To add one: lictor services add {services[0]} -port PORT")
 
 
 @commands.add("setup rotate-token", DATA_DIR_FLAG, example="-data-dir /var/lib/lictor")
 def rotate_token(args: Args) -> None:
-    """Replace this server's management token, and delete the old one. The first server restarts for that."""
+    """Replace this server's management token, and delete its old ones. The first server restarts for that."""
     directory = directory_of(args)
     with as_owner(directory):
         if not (file := token_path(directory, MANAGEMENT)).exists() or not agent_address(directory):
             raise CliError(f"{file} does not exist: run this on a server that `lictor setup` has set up")
         config, node = _load(args, directory)
         api = Api(node.http_endpoint, token=file.read_text().strip())
-    old = [row for row in api.get("/v1/acl/tokens").json() if row.get("SecretID") == api.token]
-    secret = create_host_token(api, directory, MANAGEMENT, {"Policies": [{"ID": MANAGEMENT_ID}]})
-    for row in old:
-        replace(api, token=secret).write("DELETE", f"/v1/acl/token/{row['AccessorID']}")
+    replace_management_token(api, directory)
     if config.acl_token_file:  # the agent accepts the token that it read from this file at its start
         _start_agent(supervisor_of(directory), directory, node, restart=True)
     echo(f"Replaced the management token in {file}")
 
 
-def _join(args: Args, directory: Path) -> None:
+def _resume(args: Args, supervisor: Supervisor, directory: Path) -> bool:
+    """Start a host that has joined. Return False if it is locked out and may join again. Raises CliError."""
+    with as_owner(directory):
+        config, node = _load(args, directory)
+    try:
+        if lockout.is_rejected(config, node, directory):
+            raise LockedOut(lockout.REJECTED)
+        api = _start_agent(supervisor, directory, node, has_joined=True)
+    except LockedOut:
+        if args.boolean("rejoin"):
+            return False
+        raise
+    if args.given("token-file"):
+        note(f"Note: {node.name} has already joined, so the join token was not used")
+    _finish(api, supervisor, directory, node)
+    return True
+
+
+def _join(args: Args, directory: Path, *, is_rejoin: bool) -> None:
     if not args.given("token-file"):
         raise UsageError(
             "lictor setup join: -token-file is missing. Create one on a server: lictor join-token create"
@@ -152,6 +181,8 @@ def _join(args: Args, directory: Path) -> None:
     settings = _ports(args) | ({"advertise_address": args.text("bind")} if args.given("bind") else {})
     if isinstance(supervisor_of(directory), Systemd):  # fail before the token is used
         _configure_unit(directory, _node_name(args))
+    if is_rejoin:
+        lockout.reset(supervisor_of(directory), directory)
     with as_owner(directory):
         asyncio.run(join_cluster(addresses, token, _node_name(args), directory, settings, note))
 
@@ -225,7 +256,9 @@ def _configure_unit(directory: Path, name: str) -> None:
     configure_agent_unit(_agent_arguments(directory, name), _agent_arguments(DATA_DIR, socket.gethostname()))
 
 
-def _start_agent(supervisor: Supervisor, directory: Path, node: NodeConfig, *, restart: bool = False) -> Api:
+def _start_agent(
+    supervisor: Supervisor, directory: Path, node: NodeConfig, *, restart: bool = False, has_joined: bool = False
+) -> Api:
     """Start the agent, and wait until the cluster lists it as alive. Return its API, with the host's best token."""
     with as_owner(directory):
         if agent_address(directory) != node.http_endpoint:
@@ -239,7 +272,12 @@ def _start_agent(supervisor: Supervisor, directory: Path, node: NodeConfig, *, r
     supervisor.start(unit, restart=restart)
 
     def problem() -> str:
-        checks = api.get(f"/v1/health/node/{node.name}").json()
+        try:
+            checks = api.get(f"/v1/health/node/{node.name}").json()
+        except Rejected as error:
+            if has_joined and "ACL not found" in str(error):
+                raise LockedOut(lockout.TOKEN_DELETED) from None
+            raise
         if not any(check["CheckID"] == "serfHealth" and check["Status"] == "passing" for check in checks):
             return "the cluster does not list it as alive"
         is_member = not node.is_server or node.rpc_endpoint in api.get("/v1/status/peers").json()
@@ -267,6 +305,9 @@ def _finish(api: Api, supervisor: Supervisor, directory: Path, node: NodeConfig)
             secret = create_host_token(api, directory, DNS, {"TemplatedPolicies": [{"TemplateName": "builtin/dns"}]})
             api.put("/v1/agent/token/dns", {"Token": secret})
         backups.schedule_backups(api, supervisor, directory)
+    for instance, unit in sidecar_units(directory).items():
+        supervisor.start(unit)
+        echo(f"The sidecar of {instance} is started. Its log: {supervisor.log_of(unit)}")
     if node.is_server and (count := len(api.get("/v1/status/peers").json())) < SERVERS_MIN:
         note(
             f"Warning: the cluster has {count} of the {SERVERS_MIN} servers that it needs to survive the loss of one"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import socket
 from dataclasses import replace
 from pathlib import Path
@@ -64,7 +65,7 @@ def add(args: Args) -> None:
     """Register a service on this host, and start its sidecar with a token for that service alone.
 
     The token comes from the host's join token. For another service, pass a token with acl:write to create one. Repeat
-    the command to change the service.
+    the command to change the service: the flags that you omit keep their values.
     """
     from cli.sidecar.app_checks import app_check
     from cli.sidecar.registered import fetch_registration
@@ -73,12 +74,16 @@ def add(args: Args) -> None:
     instance = args.text("id", name)
     directory, api = _host(args, name, instance)
     api = replace(api, token=_service_token(api, directory, name))
-    sidecar_id, app_port = f"{instance}-sidecar-proxy", args.number("port")
-    upstreams = list(args.value("upstream")) if args.given("upstream") else []
-    before = fetch_registration(api, sidecar_id)
+    sidecar_id, supervisor, unit = f"{instance}-sidecar-proxy", supervisor_of(directory), _unit(directory, instance)
+    app, before = fetch_registration(api, instance) or {}, fetch_registration(api, sidecar_id)
+    app_port = args.number("port") if args.given("port") else app.get("Port") or 0
+    upstreams = list(args.value("upstream")) if args.given("upstream") else _upstreams_of(before)
+    tags = list(args.texts("tag") or app.get("Tags") or ())
     taken = {app_port, *(item["LocalBindPort"] for item in upstreams)}
     sidecar_port = args.number("sidecar-port") or (before["Port"] if before else _free_port(api, taken))
-    definition: dict[str, Any] = {"Name": name, "ID": instance, "Port": app_port, "Tags": list(args.texts("tag"))}
+    held = _listeners(before["Port"], _upstreams_of(before)) if before and not supervisor.failure(unit) else []
+    _require_free(_listeners(sidecar_port, upstreams), app_port, {number for _, number in held})
+    definition: dict[str, Any] = {"Name": name, "ID": instance, "Port": app_port, "Tags": tags}
     definition["Connect"] = {"SidecarService": {"Port": sidecar_port, "Proxy": {"Upstreams": upstreams}}}
     if app_port:
         definition["Check"] = app_check("127.0.0.1", app_port)
@@ -88,9 +93,6 @@ def add(args: Args) -> None:
         is_new_token = bool(api.token) and not (token_file.exists() and token_file.read_text().strip() == api.token)
         save_tokens(directory, {instance_token(instance): api.token} if api.token else {})
     is_changed = is_new_token or _settings(before) != _settings(fetch_registration(api, sidecar_id))
-    environment = {TOKEN_VARIABLE: str(token_file)}
-    unit = Unit(_unit_name(instance), ("connect", "-sidecar-for", instance, "-http-addr", api.address), environment)
-    supervisor = supervisor_of(directory)
     supervisor.start(unit, restart=is_changed)
     await_ready(supervisor, unit, lambda: _sidecar_problem(api, sidecar_id))
     echo(f"Added service {name}. Its sidecar accepts calls on port {sidecar_port}")
@@ -122,6 +124,19 @@ def remove(args: Args) -> None:
     echo(f"Removed service: {instance}")
 
 
+def sidecar_units(directory: Path) -> dict[str, Unit]:
+    """Return the sidecars of the instances that were added on this host, by instance."""
+    with as_owner(directory):
+        instances = sorted(path.name for path in (directory / "tokens").glob("instance/*"))
+    return {instance: _unit(directory, instance) for instance in instances}
+
+
+def _unit(directory: Path, instance: str) -> Unit:
+    environment = {TOKEN_VARIABLE: str(token_path(directory, instance_token(instance)))}
+    arguments = ("connect", "-sidecar-for", instance, "-http-addr", agent_address(directory))
+    return Unit(_unit_name(instance), arguments, environment)
+
+
 def _unit_name(instance: str) -> str:
     return f"lictor-sidecar@{instance}.service" if "." in instance else f"lictor-sidecar@{instance}"
 
@@ -143,15 +158,36 @@ def _service_token(api: Api, directory: Path, service: str) -> str:
         ) from None
 
 
+def _upstreams_of(sidecar: dict[str, Any] | None) -> list[dict[str, Any]]:
+    return list(((sidecar or {}).get("Proxy") or {}).get("Upstreams") or ())
+
+
+def _listeners(sidecar_port: int, upstreams: list[dict[str, Any]]) -> list[tuple[str, int]]:
+    return [("", sidecar_port), *(("127.0.0.1", item["LocalBindPort"]) for item in upstreams)]
+
+
+def _bind_problem(host: str, number: int) -> str:
+    try:
+        socket.create_server((host, number)).close()
+    except OSError as error:
+        return os.strerror(error.errno or 0)
+    return ""
+
+
+def _require_free(listeners: list[tuple[str, int]], app_port: int, held: set[int]) -> None:
+    """Raise CliError unless a sidecar can listen on these addresses. ``held``: the ports that it has now."""
+    numbers = [app_port, *(number for _, number in listeners)]
+    for host, number in listeners:
+        problem = "this service would use it twice" if numbers.count(number) > 1 else ""
+        if problem := problem or ("" if number in held else _bind_problem(host, number)):
+            raise CliError(f"the sidecar cannot use port {number} ({problem}), so nothing was changed")
+
+
 def _free_port(api: Api, taken: set[int]) -> int:
 
     taken = taken | {row["Port"] for row in api.get("/v1/agent/services").json().values()}
     for number in SIDECAR_PORTS:
-        if number not in taken:
-            try:
-                socket.create_server(("", number)).close()
-            except OSError:
-                continue
+        if number not in taken and not _bind_problem("", number):
             return number
     raise CliError("no port from 20000 to 20999 is free for the sidecar: choose one with -sidecar-port")
 
@@ -159,7 +195,7 @@ def _free_port(api: Api, taken: set[int]) -> int:
 def _settings(sidecar: dict[str, Any] | None) -> object:
     """Return the part of a sidecar's registration that it reads only when it starts."""
     proxy = (sidecar or {}).get("Proxy") or {}
-    upstreams = [(item["DestinationName"], item["LocalBindPort"]) for item in proxy.get("Upstreams") or ()]
+    upstreams = [(item["DestinationName"], item["LocalBindPort"]) for item in _upstreams_of(sidecar)]
     return sidecar and (
         sidecar["Port"],
         proxy.get("DestinationServiceName"),

@@ -19,9 +19,16 @@ from cli.host_defaults import DATA_DIR
 from cli.setup.directory import as_owner
 
 DEFAULTS_FILE = Path("/etc/default/lictor")
-AGENT_UNIT = "lictor-agent"
+AGENT_UNIT, BACKUP_UNIT = "lictor-agent", "lictor-backup"
 READY_S, STOP_S, POLL_S = 60.0, 40.0, 0.1
 LOG_LINES = 5
+
+
+class LockedOut(CliError):
+    """The cluster no longer accepts this host, so waiting does not help."""
+
+    def __init__(self, cause: str) -> None:
+        super().__init__(f"{cause}. To join again as a new host, run: lictor setup join -rejoin -token-file FILE")
 
 
 @dataclass(frozen=True)
@@ -155,6 +162,8 @@ def await_ready(supervisor: Supervisor, unit: Unit, problem: Callable[[], str]) 
     while True:
         try:
             text = problem()
+        except LockedOut:
+            raise
         except CliError as error:
             text = str(error)
         if failure := supervisor.failure(unit):

@@ -140,8 +140,12 @@ def test_repeating_the_commands_changes_nothing(mesh: Mesh) -> None:
     before = state()
     server.set_up_server()
     assert "has already joined" in web.join(server.home / "join.token")
-    web.shell(f"lictor services add web -upstream api:{mesh.ports[0]}")
+    web.shell(f"lictor services add web -upstream api:{mesh.ports[0]}; lictor services add web")
+    server.shell("lictor services add api")
+    for flags in (f"-id web2 -sidecar-port {mesh.ports[0]}", f"-upstream api:{mesh.ports[1]}"):
+        assert "nothing was changed" in web.shell(f"lictor services add web {flags}", status=1)
     assert state() == before
+    assert is_allowed(mesh.ports[0])
     assert "already set up with -datacenter dc1" in server.shell("lictor setup server -datacenter dc2", status=2)
     assert "already belongs to a node" in web.shell("lictor setup server", status=1)
 
@@ -149,7 +153,9 @@ def test_repeating_the_commands_changes_nothing(mesh: Mesh) -> None:
 def test_a_host_returns_after_a_reboot_and_a_service_can_change(mesh: Mesh) -> None:
     web, (port,) = mesh.webs[0], free_ports(1)
     web.stop()
-    web.shell(f"lictor setup join; lictor services add web -upstream api:{port}")
+    web.shell("lictor setup join")
+    assert wait_until(lambda: is_listening(mesh.ports[0]) and is_allowed(mesh.ports[0]), PATIENCE_S)
+    web.shell(f"lictor services add web -upstream api:{port}")
     assert wait_until(lambda: is_allowed(port), PATIENCE_S)
     web.shell(f"lictor services add web -upstream api:{mesh.ports[0]}")
     assert wait_until(lambda: is_allowed(mesh.ports[0]), PATIENCE_S)
@@ -191,9 +197,8 @@ def test_expelling_a_host_cuts_it_off_and_spares_the_others(mesh: Mesh) -> None:
     for name in ("dns", "service/web"):
         with pytest.raises(CliError, match="ACL not found"):
             server.api(expelled.token(name)).get("/v1/acl/token/self")
-    expelled.stop()
-    expelled.shell("rm -r lictor")
-    expelled.join(server.home / "join.token")
+    assert "expelled" in expelled.join(server.home / "join.token", status=1)
+    expelled.shell(f"lictor setup join {expelled.flags} -rejoin -token-file {server.home / 'join.token'}")
     expelled.shell(f"lictor services add web -upstream api:{mesh.ports[1]} -sidecar-port {free_ports(1)[0]}")
     assert wait_until(lambda: is_allowed(mesh.ports[1]), PATIENCE_S)
     assert "Removed service: web" in expelled.shell("lictor services remove web")
@@ -206,9 +211,12 @@ def test_a_lost_server_is_rebuilt_from_a_backup_and_the_recovery_file(mesh: Mesh
     assert wait_until(lambda: any(server.directory.glob("backups/*.snap")), PATIENCE_S), "backups are scheduled"
     assert (server.home / "lictor-recovery.key").stat().st_mode & 0o777 == 0o600
     server.shell("lictor kv put kept yes; lictor snapshot save -encrypt backup.snap")
+    lost_token, sidecar_log = server.token("management"), mesh.webs[0].directory / "run/lictor-sidecar@web.log"
     server.stop()
     server.shell("rm -r lictor")
-    server.set_up_server("-restore backup.snap")
+    assert "will stop working" not in server.set_up_server("-restore backup.snap")
+    with pytest.raises(CliError, match="ACL not found"):
+        server.api(lost_token).get("/v1/acl/token/self")
     assert server.shell("lictor kv get kept") == "yes\n"
     server.shell("lictor kv put kept changed")
     assert "was not restored" in server.set_up_server("-restore backup.snap")
@@ -216,16 +224,29 @@ def test_a_lost_server_is_rebuilt_from_a_backup_and_the_recovery_file(mesh: Mesh
     server.shell(f"lictor services add restored -sidecar-port {free_ports(1)[0]}")
     for host in (server, mesh.webs[0]):
         assert wait_until(partial(resolves, host, "restored.service.consul"), PATIENCE_S)
+    assert "was deleted" not in sidecar_log.read_text()
+
+
+def test_a_host_whose_token_is_gone_is_told_to_rejoin(mesh: Mesh) -> None:
+    host, api = mesh.webs[1], mesh.server.api(mesh.server.token("management"))
+    accessor_id = mesh.server.api(host.token("dns")).get("/v1/acl/token/self").json()["AccessorID"]
+    api.write("DELETE", f"/v1/acl/token/{accessor_id}")
+    host.stop()
+    assert "no longer exists" in host.join(mesh.server.home / "join.token", status=1)
 
 
 def test_a_leaked_join_token_is_revoked(mesh: Mesh) -> None:
+    mesh.server.shell("lictor snapshot save before.snap")
     assert "web-pool" in follow(mesh.server, "A join token has leaked")
+    mesh.server.shell("lictor snapshot restore before.snap")
     assert "was revoked" in mesh.spare.join(mesh.server.home / "join.token", status=1)
 
 
 def test_a_leaked_management_token_is_replaced(mesh: Mesh) -> None:
     old = mesh.server.token("management")
+    mesh.server.shell("lictor snapshot save leaked.snap")
     follow(mesh.server, "A management token has leaked")
+    assert "will stop working" not in mesh.server.shell("lictor snapshot restore leaked.snap")
     mesh.server.shell("lictor kv put key value")
     for host in (mesh.server, mesh.webs[0]):
         with pytest.raises(CliError, match="ACL not found"):
@@ -240,8 +261,18 @@ def test_leaked_keys_are_replaced(mesh: Mesh) -> None:
         return [*files, server.api().get("/v1/connect/ca/roots").json()["ActiveRootID"]]
 
     old, old_key = secrets(), (server.directory / "tls/cluster.key").read_bytes()
+    server.shell("lictor join-token create -services api >leaked.token")
     follow(server, "A server, the cluster key or the recovery file has leaked")
+    assert "was revoked" in mesh.spare.join(server.home / "leaked.token", status=1)
     assert old_key not in (server.directory / "tls/cluster.key").read_bytes()
     assert wait_until(lambda: all(map(operator.ne, secrets(), old)), PATIENCE_S)
     server.shell("lictor snapshot inspect -recovery-file new-recovery.key new-backup.snap")
     server.shell("! lictor snapshot inspect -recovery-file lictor-recovery.key new-backup.snap")
+
+
+def test_removing_a_host_warns_of_its_tokens_until_it_is_expelled(mesh: Mesh) -> None:
+    server, web = mesh.server, mesh.webs[0]
+    web.stop()
+    assert "lictor expel web-1" in server.shell("lictor force-leave web-1")
+    server.shell("lictor expel web-1; lictor snapshot restore -recovery-file new-recovery.key new-backup.snap")
+    assert "web-1" not in server.shell("lictor members; lictor acl token list")

@@ -1,0 +1,20 @@
+"""The warning of the commands that remove a node but let it return."""
+
+from __future__ import annotations
+
+from cli.client import Api
+from cli.errors import CliError
+from cli.output import note, one_line
+
+
+def warn_of_remaining_tokens(api: Api, node: str) -> None:
+    """Warn if a removed node still has ACL tokens. Without a name, warn if the removed server may have some."""
+    from raftstate.model.hosts import token_owner
+
+    try:
+        owners = {token_owner(row.get("Description") or "") for row in api.get("/v1/acl/tokens").json()} - {""}
+    except CliError:
+        return  # ACLs are disabled, or the caller may not list tokens
+    if node in owners or (owners and not node):
+        name = one_line(node) or "NODE"
+        note(f"Warning: its ACL tokens are still valid. If it is gone for good, run: lictor expel {name}")
