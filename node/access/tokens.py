@@ -33,8 +33,6 @@ from node.errors import NodeError, PkiError, Refused
 from node.host.files import Unreadable, update_private
 from node.host.host_tokens import MANAGEMENT, token_path
 from node.host.text_files import NotText, read_text
-from node.tls.certificates import host_id_of_file
-from node.tls.contexts import TlsFiles
 from raftstate.acl import (
     ALLOW_ALL,
     DENY,
@@ -325,14 +323,17 @@ def create_token_resolver(config: ClusterConfig, backend: Backend) -> TokenResol
     )
 
 
-def initial_management_token(config: ClusterConfig, node: str, seal: Callable[[str, str], bytes]) -> Token | None:
+def initial_management_token(
+    config: ClusterConfig, host_id: str, node: str, seal: Callable[[str, str], bytes]
+) -> Token | None:
     """Return the initial management token if the configuration specifies its file. Raises PkiError."""
     if not (config.acl_enabled and config.acl_token_file):
         return None
     secret, accessor_id, description = _management_secret(config), str(uuid.uuid4()), "Initial Management Token"
-    files = TlsFiles(Path(config.tls_dir))
-    if Path(config.acl_token_file) == token_path(files.directory.parent, MANAGEMENT):  # it is this host's own token
-        accessor_id = accessor_id_for(host_id_of_file(files.cert(node)), os.urandom(8))
+    if Path(config.acl_token_file) == token_path(
+        Path(config.tls_dir).parent, MANAGEMENT
+    ):  # it is this host's own token
+        accessor_id = accessor_id_for(host_id, os.urandom(8))
         description = token_description(node, MANAGEMENT)
     return Token(
         accessor_id,

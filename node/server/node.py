@@ -332,7 +332,9 @@ class ServerNode:
             config.liveness,
             require_agreed_clock=partial(require_agreed_clock, self.replica, self.peers),
             is_secondary=core.is_secondary,
-            first_token=initial_management_token(config, self._member.name, secrets.seal),
+            first_token=initial_management_token(
+                config, host_id_of_file(self._files.cert(self._member.name)), self._member.name, secrets.seal
+            ),
         )
         orders = components.make_acme_orders(core, self.duties, secrets, keys)
         handlers.add(RenewAcmeCertificate, orders.renew)

@@ -245,7 +245,13 @@ def test_a_leaked_join_token_is_revoked(mesh: Mesh) -> None:
 def test_a_leaked_management_token_is_replaced(mesh: Mesh) -> None:
     old = mesh.server.token("management")
     mesh.server.shell("lictor snapshot save leaked.snap")
+    api = mesh.server.api(old)
+    accessor_id = api.get("/v1/acl/token/self").json()["AccessorID"][:-12] + "0" * 12
+    grant = {"Description": "Host server-1: management", "Policies": [{"Name": "global-management"}]}
+    leftover = api.put("/v1/acl/token", {"AccessorID": accessor_id, **grant}).json()["SecretID"]
     follow(mesh.server, "A management token has leaked")
+    with pytest.raises(CliError, match="ACL not found"):
+        mesh.server.api(leftover).get("/v1/acl/token/self")
     assert "will stop working" not in mesh.server.shell("lictor snapshot restore leaked.snap")
     mesh.server.shell("lictor kv put key value")
     for host in (mesh.server, mesh.webs[0]):

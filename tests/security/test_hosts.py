@@ -41,9 +41,10 @@ from node.server.node import ServerNode
 from node.tls.certificates import create_csr, install
 from node.tls.contexts import ALPN_RPC, TlsFiles, client_context
 from node.tls.join_tokens import JoinToken, parse_token
+from raftstate.model.acl import Token
 from raftstate.model.catalog import Node, ServiceInstance
-from raftstate.model.hosts import host_id_of, serial_for
-from raftstate.state.commands import CatalogRegister
+from raftstate.model.hosts import accessor_id_for, host_id_of, serial_for
+from raftstate.state.commands import CatalogRegister, UpsertToken
 from raftstate.state.levels import level_of
 from tests.support.cluster import Cluster, cluster
 from tests.support.rpc import eventually
@@ -289,6 +290,13 @@ async def test_a_server_accepts_no_host_while_its_restore_is_pending(tmp_path: P
         assert not await is_accepted(leader, files, "web")
         pending.unlink()
         assert await is_accepted(leader, files, "web")
+
+
+async def test_a_host_that_is_known_only_by_its_tokens_can_be_expelled(tmp_path: Path) -> None:
+    async with secured(tmp_path) as (_, leader):
+        token = Token(accessor_id_for("ab" * 8, bytes(8)), "0" * 64, description="Host first: management")
+        (await leader.backend.apply(UpsertToken(token))).unwrap()
+        assert (await call_operator(leader.backend, Expel("first")))["Tokens"] == 1
 
 
 async def test_a_revocation_is_dropped_long_after_its_certificates_expired(
