@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
+import subprocess
+import sys
 import time
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -10,6 +13,8 @@ from typing import Any
 import jwt
 import pytest
 
+from node.ca import signing
+from tests.support.advice import commands_in
 from tests.support.diagnosis import diagnose
 from tests.support.federation import Datacenter
 from tests.support.gateways import certificate_for
@@ -27,6 +32,19 @@ async def findings(cluster: Datacenter) -> list[tuple[str, str, str]]:
     return sorted((row["Code"], row["Severity"], row["Text"].partition(" expire")[0]) for row in rows)
 
 
+async def advised(cluster: Datacenter) -> list[list[str]]:
+    rows = (await cluster.get("/v1/mesh/status?fresh"))["Troubles"]
+    return [words for row in rows for words in commands_in(row["Remedy"])]
+
+
+async def run(cluster: Datacenter, *words: str) -> None:
+    environment = {
+        "CONSUL_HTTP_ADDR": cluster.config.node("server-1").http_endpoint,
+        "CONSUL_HTTP_TOKEN": cluster.token,
+    }
+    await asyncio.to_thread(subprocess.run, [sys.executable, "-m", "cli", *words], env=environment, check=True)
+
+
 async def test_only_tokens_in_use_are_reported(tmp_path: Path) -> None:
     async with clusters(tmp_path, us={"acl": True}) as made, AsyncExitStack() as stack:
         us, management = made["us"], made["us"].token
@@ -41,6 +59,20 @@ async def test_only_tokens_in_use_are_reported(tmp_path: Path) -> None:
         expected = [("acl-token-expires", "warning", f"the ACL token of {user} on server-1") for user in users]
         await poll(lambda: findings(us), lambda found: found == expected)
         assert (await us.request("GET", "/v1/mesh/traffic", token="anonymous")).json()["ExpiringTokens"] == []
+
+        assert await advised(us) == [["acl", "set-agent-token", "dns", "SECRET"]]
+        await run(us, "acl", "set-agent-token", "dns", management)
+        await poll(lambda: findings(us), lambda found: found == expected[1:])
+
+
+async def test_a_rotation_replaces_a_root_that_expires(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(signing, "ROOT_DAYS", 5)
+    async with clusters(tmp_path, us={}) as made:
+        us = made["us"]
+        await poll(lambda: advised(us), lambda found: found == [["ca", "rotate"]])
+        monkeypatch.undo()
+        await run(us, "ca", "rotate")
+        await poll(lambda: findings(us), lambda found: found == [])
 
 
 async def test_the_jwt_of_a_kubernetes_auth_method(tmp_path: Path) -> None:

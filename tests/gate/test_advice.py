@@ -17,6 +17,8 @@ from tests.support.advice import ROOT, SOURCES, Advice, advice_in, advice_in_sou
 IN_OTHER_FILES = {
     Advice("cluster.KEYS_FROM_ENCRYPT", "secure"): "tests/e2e/test_secure.py",
     Advice("cluster.SECURE_UNFINISHED", "secure"): "tests/e2e/test_secure.py",
+    Advice("cluster.ROOT_EXPIRES", "ca rotate"): "tests/e2e/test_expiry_warnings.py",
+    Advice("cluster.TOKEN_EXPIRES", "acl set-agent-token"): "tests/e2e/test_expiry_warnings.py",
     Advice("certificate_status.remedy_for", "acme renew"): "tests/hosts/test_acme.py",
     Advice("instances.APP_EXITED", "cluster start"): "tests/e2e/test_cluster_from_file.py",
     Advice("paths.ROOT_NOT_VALID_YET", "ca rotate"): "tests/e2e/test_future_root.py",
