@@ -16,12 +16,14 @@ from cli.client import API_FLAGS, Api
 from cli.connection import setting
 from cli.errors import EXIT_FAILED, EXIT_NO_AGENT, CliError, NoAgent, NoLeader, Rejected, UsageError
 from cli.flags import Args, Commands, Flag
+from cli.host_defaults import default_token_file
 from cli.output import Styled, echo, one_line, print_json
 from node.config.settings import ANY_ADDRESS, ClusterConfig, NodeConfig
 from node.config.state_ownership import load_config_of
 from node.version import LICTOR_VERSION
 from raftstate.clock import utc_now
 from raftstate.model.address import LOOPBACK
+from raftstate.model.reason_codes import PERMISSION_DENIED
 
 _STYLES = {OK: "green", WARNING: "yellow", FAILED: "red", SKIPPED: "dim"}
 DNS_TIMEOUT_S = 3.0
@@ -105,10 +107,13 @@ def _run_checks(api: Api, config: ClusterConfig | None, node: NodeConfig | None)
     except CliError as error:
         agent_self = None
         text = str(error)
+        status = FAILED
         if isinstance(error, Rejected) and error.status == 403:
+            if error.reason == PERMISSION_DENIED and _is_host_token(api):  # a client has no better one
+                status = SKIPPED
             is_running = node is not None and _is_api_of(api, node)
             text = f"the agent at {api.address} is running, but the remaining checks need a token: {error}"
-        yield Finding("agent", FAILED, text, "pass a token with agent:read: -token-file FILE")
+        yield Finding("agent", status, text, "pass a token with agent:read: -token-file FILE")
     is_local = agent_self is None or _is_local(api)
     if is_local:
         yield host.open_files(agent_self["DebugConfig"].get("OpenFilesMax") if agent_self is not None else None)
@@ -126,6 +131,12 @@ def _run_checks(api: Api, config: ClusterConfig | None, node: NodeConfig | None)
             address = node.dns_address if node is not None else LOOPBACK
             has_acls = agent_self["DebugConfig"].get("ACLsEnabled", False)
             yield check_dns(port, ANY_ADDRESS.get(address, address), has_acls=has_acls)
+
+
+def _is_host_token(api: Api) -> bool:
+    """Whether the token is the one that this host's commands use by default."""
+    file = default_token_file(api.address)
+    return bool(file) and Path(file).read_text().strip() == api.token
 
 
 def _is_local(api: Api) -> bool:

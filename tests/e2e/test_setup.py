@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from cli.check.finding import SKIPPED
 from cli.cluster.processes import LICTOR
 from cli.demo.stage import wait_until
 from cli.errors import CliError, Rejected
@@ -98,6 +99,11 @@ def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mesh]:
 
 def test_dns_works_on_every_host(mesh: Mesh) -> None:
     assert all(resolves(host, "api.service.consul") for host in (mesh.server, *mesh.webs))
+
+
+def test_check_on_a_client_skips_what_its_token_may_not_read(mesh: Mesh) -> None:
+    report = json.loads(mesh.webs[0].shell("lictor check -json || true"))
+    assert [row["Status"] for row in report["Findings"] if row["Name"] == "agent"] == [SKIPPED]
 
 
 def test_a_host_has_only_the_rights_of_its_services(mesh: Mesh) -> None:
