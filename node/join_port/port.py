@@ -12,6 +12,7 @@ import contextlib
 import hmac
 import logging
 import os
+import socket
 import struct
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol
@@ -129,20 +130,31 @@ class JoinPort:
 
     async def is_reachable(self, address: str) -> bool:
         """Whether an agent that shares the secret responds at ``HOST`` or ``HOST:PORT``."""
-        return await self._greet(*split_address(address, self.local.join_port)) is not None
+        return bool(await self._greet_host(*split_address(address, self.local.join_port)))
 
     async def _greet_all(self, addresses: Sequence[str]) -> list[Greeting]:
         targets = dict.fromkeys(split_address(address, self.local.join_port) for address in addresses)
         targets |= dict.fromkeys((agent.address, agent.join_port) for agent in self.known.values() if agent.server)
         targets.pop((self.local.address, self.local.join_port), None)
-        responses = await asyncio.gather(*(self._greet(*target) for target in targets))
+        by_host = await asyncio.gather(*(self._greet_host(*target) for target in targets))
         return [
-            response for response in responses if response is not None and response.sender.node != self.local.node
+            response for responses in by_host for response in responses if response.sender.node != self.local.node
         ]
 
-    async def _greet(self, host: str, port: int) -> Greeting | None:
+    async def _greet_host(self, host: str, port: int) -> list[Greeting]:
+        """Greet every address of a host. One name often stands for all servers, as with replicas in Compose."""
         if self.loopback_only and not is_loopback(host):
-            return None
+            return []
+        try:
+            async with asyncio.timeout(TIMEOUT_S):
+                infos = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        except (OSError, ValueError) as error:
+            log.debug("join: %s does not resolve: %s", host, error)
+            return []
+        addresses = dict.fromkeys(str(address[0]) for *_, address in infos)
+        return list(filter(None, await asyncio.gather(*(self._greet(address, port) for address in addresses))))
+
+    async def _greet(self, host: str, port: int) -> Greeting | None:
         try:
             async with asyncio.timeout(TIMEOUT_S):
                 reader, writer = await asyncio.open_connection(host, port)
