@@ -16,6 +16,7 @@ ADAPTED_FIELDS = {
     "docker_container_id": "the check runs `docker exec`, so the agent needs that program",
     "shell": "it has no effect, because args is run without a shell",
     "http, tcp, udp, grpc, args, h2ping": "of several in one check, only the first in this order is used",
+    "socket_path": "the service is registered without it. It is an error for a service in the mesh",
     "proxy.expose.port": "it has no effect: set listener_port on each path",
 }
 """Fields that Consul accepts in files, and the warning with which each is adapted."""
@@ -40,11 +41,13 @@ def from_file(row: Mapping[str, Any], kind: type[ServiceDefinition | CheckDefini
     return (_service if kind is ServiceDefinition else _check)(body, token), token
 
 
-def _service(body: dict[str, Any], token: str) -> dict[str, Any]:
+def _service(body: dict[str, Any], token: str, *, is_sidecar: bool = False) -> dict[str, Any]:
     """Adapt a service, its checks and its sidecar."""
     body = _without_token(body, token)
     if _get(body, "kind") == "typical":
         _pop(body, "kind")
+    if not (is_sidecar or any(_get(body, name) for name in ("kind", "connect"))) and _pop(body, "socket_path"):
+        _warn("socket_path")
     for key, value in body.items():
         if _is(key, "check") and isinstance(value, dict):
             body[key] = _check(value, token)
@@ -52,7 +55,7 @@ def _service(body: dict[str, Any], token: str) -> dict[str, Any]:
             body[key] = [_check(item, token) if isinstance(item, dict) else item for item in value]
         elif _is(key, "connect") and isinstance(sidecar := _get(value, "sidecar_service"), dict):
             others = {name: item for name, item in value.items() if not _is(name, "sidecar_service")}
-            body[key] = others | {"sidecar_service": _service(sidecar, token)}
+            body[key] = others | {"sidecar_service": _service(sidecar, token, is_sidecar=True)}
     if _pop(_get(_get(body, "proxy"), "expose"), "port"):
         _warn("proxy.expose.port")
     return body

@@ -140,10 +140,8 @@ class CheckDefinition(Wire, frozen=True):
         return ""
 
     def _target_problem(self) -> str:
-        failure, malformed = self._unusable_target(), self._malformed_address()
-        if failure and not malformed and warn_if_lenient(f"{failure}. The check will always fail"):
-            return ""
-        return failure or malformed
+        failure = self._unusable_target() or self._malformed_address()
+        return "" if failure and warn_if_lenient(f"{failure}. The check will always fail") else failure
 
     def problem(self, *, scripts_enabled: bool) -> str:
         """Return why this check cannot be run, or an empty string."""

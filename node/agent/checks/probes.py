@@ -63,9 +63,9 @@ def http_probe(definition: CheckDefinition, resolve: Resolve = all_addresses) ->
 
 def tcp_probe(definition: CheckDefinition, resolve: Resolve = all_addresses) -> Probe:
     """Test whether the port accepts connections. With TLS, also complete a handshake."""
-    host, port = split_host_port(definition.tcp)
 
     async def probe() -> CheckResult:
+        host, port = split_host_port(definition.tcp)
         if definition.tcp_use_tls:
             async with open_connection(resolve, host, port, tls_context(definition), definition.tls_server_name):
                 pass
@@ -86,9 +86,9 @@ that the check does not time out on a busy host.
 
 def udp_probe(definition: CheckDefinition, resolve: Resolve = all_addresses) -> Probe:
     """Send a datagram; only an ICMP error fails the check."""
-    host, port = split_host_port(definition.udp)
 
     async def probe() -> CheckResult:
+        host, port = split_host_port(definition.udp)
         loop = asyncio.get_running_loop()
         with await connect_udp((await resolve(host))[0], port, SOCKET_FACTORY.get()) as sock:
             await loop.sock_sendall(sock, b"lictor health check")

@@ -188,6 +188,12 @@ async def test_a_grpc_check_without_a_port_is_accepted_and_fails() -> None:
         assert (verdict.status, "is not HOST:PORT" in verdict.output) == (CRITICAL, True)
 
 
+@pytest.mark.parametrize("kind", ["tcp", "udp", "h2ping"])
+async def test_a_check_with_a_malformed_address_fails_when_it_runs(kind: str) -> None:
+    verdict = await once(CheckDefinition(**{kind: "localhost"}, interval=1))
+    assert (verdict.status, "is not HOST:PORT" in verdict.output) == (CRITICAL, True)
+
+
 def test_grpc_messages() -> None:
     assert pack_request("") == b"\x00\x00\x00\x00\x00"
     assert pack_request("ab") == b"\x00\x00\x00\x00\x04\x0a\x02ab"

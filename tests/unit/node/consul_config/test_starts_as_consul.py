@@ -45,6 +45,8 @@ def service(text: str) -> str:
         ("limits { kv_max_value_size = 104857600 }", "limited to 8 MiB"),
         ('client_addr = "127.0.0.1 ::1" ports { https = 8501 grpc = -1 }', "HTTPS is served on a single address"),
         (service('check { ttl = "1s" status = "failing" }'), "counts as critical"),
+        (service('check { tcp = "localhost" interval = "1s" }'), "is not HOST:PORT. The check will always fail"),
+        ('service { name = "web" socket_path = "/run/web" }', "registered without it"),
         (service('check { ttl = "1s" token = "other" }'), "registered with that service's token"),
         (service('connect { sidecar_service { token = "other" } }'), "registered with that service's token"),
         (service("connect { sidecar_service { proxy { expose { port = 1 } } } }"), "proxy.expose.port"),
@@ -71,7 +73,7 @@ def test_settings_are_adapted_as_consul_reads_them() -> None:
     [
         ({"http_config": {"block_endpoints": ["/v1/kv"]}}, "http_config.block_endpoints: is not supported"),
         ({"auto_config": {"enabled": True}}, "auto_config.enabled: is not supported"),
-        ({"service": {"name": "web", "socket_path": "/run/web"}}, "SocketPath is not supported"),
+        ({"service": {"name": "a", "socket_path": "/a", "connect": {"sidecar_service": {}}}}, "SocketPath is not"),
     ],
 )
 def test_a_setting_that_protects_or_routes_is_rejected(config: dict[str, Any], problem: str) -> None:
