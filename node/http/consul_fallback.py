@@ -42,7 +42,9 @@ _LICTOR_ONLY = (
 async def forward(ctx: Context, fallback: ConsulFallback, request: web.Request, datacenter: str) -> web.Response:
     """Return Consul's response. Raises NoPath if Consul does not know the datacenter either."""
     token = request_token(request)
-    if not token and (rejection := cross_site_error(request.method, request.headers, ctx.options.allowed_hosts)):
+    if not token and (
+        rejection := cross_site_error(request.method, request.headers, ctx.options.allowed_hosts, tls=request.secure)
+    ):
         raise HttpError(403, rejection)
     datacenter = await fallback.find(datacenter)
     _require_forwardable(request, datacenter)

@@ -57,7 +57,9 @@ class OtherDatacenters:
         for key in (REQUEST_CONTEXT, PRINCIPAL, PERMISSIONS, COMMAND_AUTHORIZED):
             request.pop(key, None)  # set if the datacenter was only found in the body
         if ctx.enforcer is None:
-            if rejection := cross_site_error(request.method, request.headers, ctx.options.allowed_hosts):
+            if rejection := cross_site_error(
+                request.method, request.headers, ctx.options.allowed_hosts, tls=request.secure
+            ):
                 raise HttpError(403, rejection)
             return await route.handler(ctx, request)
         try:

@@ -96,7 +96,7 @@ async def _handle(request: web.Request, handler: Next) -> web.StreamResponse:
         rejection = (
             ""
             if ctx.access is not None
-            else cross_site_error(request.method, request.headers, ctx.options.allowed_hosts)
+            else cross_site_error(request.method, request.headers, ctx.options.allowed_hosts, tls=request.secure)
         )
         if rejection:
             return plain_text(403, rejection, reason="cross-site")
@@ -180,13 +180,16 @@ def node_error(error: NodeError) -> web.Response:
     return plain_text(status, text, headers, reason=error.reason)
 
 
-def cross_site_error(method: str, headers: Mapping[str, str], allowed: frozenset[str]) -> str:
+def cross_site_error(method: str, headers: Mapping[str, str], allowed: frozenset[str], *, tls: bool = False) -> str:
     """Return why a request is rejected as possibly forged by a web page, or an empty string.
 
     A cross-origin page can make a browser send requests to loopback; the Origin header reveals that. A name that the
-    page's owner controls may resolve to 127.0.0.1 (DNS rebinding); the Host header reveals that.
+    page's owner controls may resolve to 127.0.0.1 (DNS rebinding); the Host header reveals that. Over ``tls``, any
+    name is accepted, because the browser has checked it against the certificate.
     """
     host = _hostname(headers.get("Host", ""))
+    if tls:
+        allowed |= {host.rstrip(".").lower()}
     if host and not _is_trusted_host(host, allowed):
         return (
             f"Host {host!r} is not an allowed hostname for this API; use its IP address, or add the name to "

@@ -53,7 +53,11 @@ def create_acl_middleware(ctx: Context, control: AccessControl, routes: Mapping[
         if route is None or access is None:
             raise HttpError(403, f"Permission denied: {_NO_ACCESS_RULE}")
         secret = request_token(request)
-        if not secret and (rejection := cross_site_error(request.method, request.headers, ctx.options.allowed_hosts)):
+        if not secret and (
+            rejection := cross_site_error(
+                request.method, request.headers, ctx.options.allowed_hosts, tls=request.secure
+            )
+        ):
             # Without a token the request could come from a web page.
             raise HttpError(403, rejection)
         caller_token.set(control.secret_for(secret))  # for this request's task: the servers check the token too

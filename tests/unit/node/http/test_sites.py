@@ -57,6 +57,10 @@ async def test_plain_http_a_unix_socket_and_https_are_served_at_once(tmp_path: P
             trust = ssl.create_default_context(cafile=str(files.ca))
             async with http.get(f"https://localhost:{tls}{path}", ssl=trust) as answer:
                 assert answer.status == 200
+            for origin, status in (("https://c", 200), ("https://evil.example", 403)):  # c is only in the certificate
+                headers, url = {"Host": "c", "Origin": origin}, f"https://localhost:{tls}/v1/agent/service/register"
+                async with http.put(url, json={"Name": "web"}, headers=headers, ssl=trust) as answer:
+                    assert answer.status == status
         socket = tmp_path / "api.sock"
         assert stat.S_IMODE(socket.stat().st_mode) == 0o660
         async with aiohttp.ClientSession(connector=aiohttp.UnixConnector(str(socket))) as http:
