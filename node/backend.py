@@ -216,8 +216,13 @@ class Backend(Reads, Protocol):
         The stream never ends; close the generator (``aclosing``) to stop.
         """
 
-    async def sign_leaf(self, csr_pem: str, *, service: str, instance: str = "") -> str:
-        """Return the leaf certificate chain as PEM. Raises Refused, naming the violated rule."""
+    async def sign_leaf(
+        self, csr_pem: str, *, service: str, instance: str = "", api_names: tuple[str, ...] = ()
+    ) -> str:
+        """Return the leaf certificate chain as PEM. Raises Refused, naming the violated rule.
+
+        With ``api_names``, it is for this agent's API under these names instead of for a service.
+        """
 
     def snapshot_save(self) -> AsyncIterator[bytes]:
         """Yield a snapshot of the cluster's state, taken on the leader, in its checksummed file form."""

@@ -18,7 +18,7 @@ from cryptography import x509
 
 from node.backend import Applied
 from node.ca.key_ring import KeyRing
-from node.ca.policy import LeafRequest, authorize, clamp_ttl_s, parse_csr
+from node.ca.policy import LeafRequest, authorize, authorize_api, clamp_ttl_s, parse_csr
 from node.ca.sealing import seal, unseal
 from node.ca.signing import Signer, create_root, cross_sign, new_key, rfc3339, sign_leaf
 from node.errors import NoLeader, Refused
@@ -247,6 +247,13 @@ class MeshCa:
         log.info("ca: signed a leaf for %s/%s on %s at %s", service, instance or "-", node, rfc3339(now))
         _SIGNED.labels().add()
         return leaf + self._intermediates(roots.roots)
+
+    def sign_api(self, csr_pem: str, names: tuple[str, ...], node: str, host_id: str) -> str:
+        """Like `sign`, for the HTTPS and xDS listeners of an agent with ``auto_encrypt``."""
+        signer, plan = self._active_signer(), authorize_api(parse_csr(csr_pem), names)
+        leaf = sign_leaf(plan, signer, now=utc_now(), ttl_s=self.leaf_ttl_s(), serial=new_serial(host_id))
+        log.info("ca: signed a certificate for the API of %s, as %s", node, ", ".join(plan.hosts))
+        return leaf + self._intermediates(self._roots().roots)
 
     def _hosts_of(self, gateway: str) -> tuple[str, ...]:
         """Return the hostnames of a gateway whose ``ingress-gateway`` entry enables TLS.

@@ -6,6 +6,7 @@ their host).
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from dataclasses import dataclass
 
@@ -16,11 +17,14 @@ from cryptography.x509.oid import NameOID
 
 from node.config.settings import LEAF_TTL_S_MAX, LEAF_TTL_S_MIN
 from node.errors import Refused
+from raftstate.model.address import is_ip
 from raftstate.model.certificates import Revocation
 from raftstate.model.identity import InvalidSpiffeId, SpiffeId
 
 CSR_BYTES_MAX = 16 * 1024
 NAME_BYTES_MAX = 255
+API_NAMES_MAX = 64
+_DNS_NAME = re.compile(r"(\*\.)?[A-Za-z0-9_.-]{1,253}")
 
 
 class LeafRejected(Refused):
@@ -46,7 +50,8 @@ class LeafPlan:
     """The content of a leaf. Only the key comes from the CSR."""
 
     public_key: ec.EllipticCurvePublicKey
-    spiffe_id: SpiffeId
+    spiffe_id: SpiffeId | None
+    """None for an agent's API, whose certificate is no identity in the mesh."""
     instance: str
     hosts: tuple[str, ...] = ()
     """The names that ingress clients use for a gateway: host names, wildcards, IP addresses."""
@@ -89,6 +94,16 @@ def authorize(
     _check_san(csr, expected)
     _check_subject(csr, request)
     return LeafPlan(key, expected, request.instance)
+
+
+def authorize_api(csr: x509.CertificateSigningRequest, names: tuple[str, ...]) -> LeafPlan:
+    """Return the content of a certificate for an agent's HTTPS and xDS. Raises LeafRejected."""
+    if len(names) > API_NAMES_MAX:
+        raise LeafRejected(f"an agent's certificate can have at most {API_NAMES_MAX} names")
+    for name in names:
+        if not (is_ip(name) or _DNS_NAME.fullmatch(name)):
+            raise LeafRejected(f"{name[:80]!r} is neither a DNS name nor an IP address")
+    return LeafPlan(verified_public_key(csr), None, "", tuple(dict.fromkeys(names)))
 
 
 def _check_name(kind: str, name: str) -> None:

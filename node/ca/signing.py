@@ -111,20 +111,20 @@ def cross_sign(new_root: CARoot, old: Signer, trust_domain: str, now: datetime.d
 
 def sign_leaf(plan: LeafPlan, signer: Signer, *, now: datetime.datetime, ttl_s: float, serial: int) -> str:
     """Return a leaf in PEM. It expires no later than its root."""
-    names = [x509.NameAttribute(NameOID.COMMON_NAME, plan.spiffe_id.service[:64])]
+    identity = plan.spiffe_id
+    names = [x509.NameAttribute(NameOID.COMMON_NAME, identity.service[:64] if identity else "Lictor agent")]
     if plan.instance:
         names.append(x509.NameAttribute(NameOID.USER_ID, plan.instance))
-    uri = x509.UniformResourceIdentifier(plan.spiffe_id.uri())
+    uris = [x509.UniformResourceIdentifier(identity.uri())] if identity else []
+    usages = [*([ExtendedKeyUsageOID.CLIENT_AUTH] if identity else []), ExtendedKeyUsageOID.SERVER_AUTH]
     hosts = [x509.IPAddress(ip_address(host)) if is_ip(host) else x509.DNSName(host) for host in plan.hosts]
     ttl = datetime.timedelta(seconds=ttl_s)
     not_before = now - min(SKEW, ttl / 4)
     validity = not_before, min(not_before + ttl, signer.certificate.not_valid_after_utc)
     certificate = (
         certificate_builder(x509.Name(names), signer.certificate.subject, plan.public_key, validity, serial, ca=False)
-        .add_extension(
-            x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH]), critical=False
-        )
-        .add_extension(x509.SubjectAlternativeName([uri, *hosts]), critical=False)
+        .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
+        .add_extension(x509.SubjectAlternativeName([*uris, *hosts]), critical=False)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(plan.public_key), critical=False)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.key.public_key()), critical=False)
         .sign(signer.key, hashes.SHA256())

@@ -341,9 +341,11 @@ class RpcBackend:
         if self._remote is not None:
             await self._remote.close()
 
-    async def sign_leaf(self, csr_pem: str, *, service: str, instance: str = "") -> str:
+    async def sign_leaf(
+        self, csr_pem: str, *, service: str, instance: str = "", api_names: tuple[str, ...] = ()
+    ) -> str:
         """See Backend.sign_leaf."""
-        body = encode(SignRequest(csr_pem, service, instance, token=self._token()))
+        body = encode(SignRequest(csr_pem, service, instance, token=self._token(), api_names=api_names))
         response = await self._retry(
             lambda connection, remaining_s: connection.call(wire.SIGN, body, remaining_s),
             SIGN_TIMEOUT_S,

@@ -190,6 +190,10 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     https_key_file: File = ""
     https_client_ca_file: File = ""
     """The CA that verifies client certificates for the HTTPS API. If empty, clients need no certificate."""
+    auto_encrypt: bool = False
+    """On a client agent: whether it gets `https_cert_file` from the mesh CA. On a server: whether it allows that."""
+    auto_encrypt_names: tuple[str, ...] = ()
+    """The DNS names and IP addresses of that certificate, in addition to the loopback ones."""
     dns_address: Address = "127.0.0.1"
     dns_port: int = 8600
     dns_more_addresses: Addresses = ()
@@ -220,6 +224,11 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def is_server(self) -> bool:
         return self.role == SERVER
+
+    @property
+    def requests_api_certificate(self) -> bool:
+        """Whether the mesh CA issues this node's certificate for HTTPS and xDS."""
+        return self.auto_encrypt and not self.is_server
 
     @property
     def is_local(self) -> bool:

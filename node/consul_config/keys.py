@@ -69,7 +69,7 @@ _READ = """
     tls.defaults.ca_path:str tls.defaults.verify_server_hostname:bool tls.internal_rpc.ca_file:str
     tls.internal_rpc.ca_path:str tls.internal_rpc.cert_file:str tls.internal_rpc.key_file:str
     tls.internal_rpc.verify_incoming:bool tls.internal_rpc.verify_server_hostname:bool
-    auto_encrypt.tls:bool auto_encrypt.allow_tls:bool
+    auto_encrypt.tls:bool auto_encrypt.allow_tls:bool auto_encrypt.dns_san:list auto_encrypt.ip_san:list
     connect.ca_config.cluster_id:str
     retry_join_wan:list start_join_wan:list retry_interval_wan:duration retry_max_wan:int ports.serf_wan:int
     advertise_addr_wan:str advertise_addr_wan_ipv4:str advertise_addr_wan_ipv6:str federation.dialable:bool
@@ -123,9 +123,7 @@ RULES: dict[Handling, dict[str, str]] = {
             tls.grpc.tls_min_version:str={_TLS_1_2} tls.grpc.tls_cipher_suites:str
             tls.defaults.tls_ecdh_curves:str tls.https.tls_ecdh_curves:str tls.grpc.tls_ecdh_curves:str
         """,
-        "a client agent serves HTTPS and xDS over TLS only with cert_file and key_file": """
-            auto_encrypt.dns_san:list auto_encrypt.ip_san:list tls.grpc.use_auto_cert:bool
-        """,
+        "xDS over TLS is served only on ports.grpc_tls": "tls.grpc.use_auto_cert:bool",
         "the service mesh and its CA are always enabled": "connect.enabled:bool=true",
         "the mesh uses the built-in CA, with a root certificate of its own": """
             connect.ca_provider:str="","consul" connect.ca_config.private_key:str connect.ca_config.root_cert:str

@@ -353,13 +353,28 @@ class _Translation:
             return ""
         return resolved[0]
 
+    def _auto_encrypt(self) -> bool:
+        """Read ``auto_encrypt``; return whether the mesh CA issues the certificate for HTTPS and xDS."""
+        parsed, key = self._parsed, "auto_encrypt.allow_tls" if self._server else "auto_encrypt.tls"
+        needs_one = (self._port("https", 0) or self._port("grpc_tls", 0)) and not parsed.tls_key("cert_file")
+        if parsed.boolean(key) and (self._server or needs_one):
+            self._set("node.auto_encrypt", key, True)
+        if self._server or not (needs_one and parsed.boolean(key)):
+            return False
+        self._set("node.auto_encrypt_names", key, parsed.rows("auto_encrypt.dns_san", "auto_encrypt.ip_san"))
+        for name in ("cert_file", "key_file"):
+            self._set(f"node.https_{name}", key, "tls/auto-encrypt.pem")
+        return True
+
     def _https(self) -> bool:
         """Read the HTTPS settings; return whether the node CA must issue the certificate."""
         port = self._port("https", 0)
-        issued_by_node_ca = not self._parsed.tls_key("cert_file") and not self._parsed.tls_key("key_file")
+        issued_by_node_ca = not (
+            self._auto_encrypt() or self._parsed.tls_key("cert_file") or self._parsed.tls_key("key_file")
+        )
         if port and issued_by_node_ca and not self._server:
             self._warnings.append(
-                f"HTTPS is not served at port {port}: set tls.https.cert_file and tls.https.key_file"
+                f"HTTPS is not served at port {port}: set tls.https.cert_file and key_file, or auto_encrypt.tls"
             )
             port = 0
         if not port:

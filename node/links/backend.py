@@ -212,7 +212,9 @@ class RemoteBackend:
         )
         return msgspec.msgpack.decode(response)
 
-    async def sign_leaf(self, csr_pem: str, *, service: str, instance: str = "") -> str:
+    async def sign_leaf(
+        self, csr_pem: str, *, service: str, instance: str = "", api_names: tuple[str, ...] = ()
+    ) -> str:
         """See Backend.sign_leaf. Always raises Refused."""
         raise Refused(f"datacenter {self.datacenter} signs certificates only for its own nodes", http_status=403)
 

@@ -98,6 +98,8 @@ class SignRequest(_Body, frozen=True):
     token: str | None = None
     host_id: str = ""
     """The host ID in that node's certificate. The server that receives the request sets it."""
+    api_names: tuple[str, ...] = ()
+    """If set, the certificate is for the node's HTTPS and xDS under these names, and not for a service."""
 
 
 class OperatorRequest(_Body, frozen=True):

@@ -196,9 +196,11 @@ class ServerBackend:
 
     # -- the leader's other work -----------------------------------------------------------------------------------
 
-    async def sign_leaf(self, csr_pem: str, *, service: str, instance: str = "") -> str:
+    async def sign_leaf(
+        self, csr_pem: str, *, service: str, instance: str = "", api_names: tuple[str, ...] = ()
+    ) -> str:
         """See Backend.sign_leaf."""
-        request = SignRequest(csr_pem, service, instance, self.node, host_id=self.host_id)
+        request = SignRequest(csr_pem, service, instance, self.node, host_id=self.host_id, api_names=api_names)
         body = await self.sign_raw(request, forwarded=False)
         return body.decode()
 
@@ -209,6 +211,10 @@ class ServerBackend:
             await self.replica.reads.barrier("default", remaining_s)
             await self._await_registration(request)
             await self._record_host(request)
+            if request.api_names:
+                return self.authority.sign_api(
+                    request.csr_pem, request.api_names, request.node, request.host_id
+                ).encode()
             chain = self.authority.sign(
                 request.csr_pem,
                 service=request.service,

@@ -369,6 +369,7 @@ class ServerNode:
             clock=clock,
             defaults=access_defaults(config, is_server=True),
             checks_version=self.external.version,
+            auto_encrypt=node.auto_encrypt,
             is_overloaded=lambda: self.listener.is_overloaded,
             is_banned=self.expulsion.is_banned,
         )

@@ -84,6 +84,7 @@ class ServerRpc:
         checks_version: Callable[[str], str],
         is_overloaded: Callable[[], bool],
         is_banned: Callable[[Peer], bool],
+        auto_encrypt: bool = False,
     ) -> None:
         """``access``: authorizes the calls of client agents; None if ACLs are disabled.
 
@@ -93,7 +94,7 @@ class ServerRpc:
         self._backend, self._handlers, self._duties, self._reports = backend, handlers, duties, reports
         self._access, self._clock, self._defaults = access, clock, defaults
         self._checks_version, self._is_overloaded = checks_version, is_overloaded
-        self._is_banned = is_banned
+        self._is_banned, self._auto_encrypt = is_banned, auto_encrypt
         self._pending_heartbeats: set[str] = set()
         self._has_heartbeats = asyncio.Event()
         self._reply, self._packed_reply, self._reply_until = HeartbeatReply(False, 2**31 - 1, ()), b"", 0.0
@@ -232,7 +233,10 @@ class ServerRpc:
         request = decode(call.body, SignRequest)
         if call.peer.role == SERVER:
             return await self._backend.sign_raw(request, forwarded=True)
-        if self._access is not None:
+        if request.api_names:
+            if not self._auto_encrypt:
+                raise Refused("the servers do not set auto_encrypt.allow_tls", http_status=403)
+        elif self._access is not None:
             await self._access.sign(call.peer.node, request.token, request.service, request.instance)
         request = msgspec.structs.replace(request, node=call.peer.node, host_id=call.peer.host_id)
         return await self._backend.sign_raw(request, forwarded=False)

@@ -38,7 +38,7 @@ from node.http.listen_addresses import serve_containers, start_sites
 from node.protocol.access_settings import access_defaults
 from node.queries.server_names import SERVER_SERVICE
 from node.tasks import Tasks
-from node.tls.https import grpc_context, grpc_key_pair, https_context, https_key_pair
+from node.tls.https import grpc_context, grpc_key_pair, has_certificate, https_context, https_key_pair
 from node.tls.node_warnings import NodeWarnings
 from node.version import LICTOR_VERSION
 from node.xds.envoy_health_checks import HealthChecks
@@ -158,6 +158,12 @@ class HostServices:
         await self._serve_http(backend, agent, self.access)
         await self._serve_dns(backend, agent, self.access)
         await self._serve_xds(agent, self.access)
+        if node.requests_api_certificate:
+            module = await asyncio.to_thread(importlib.import_module, "node.startup.auto_encrypt")
+            uses_it = (self._https, self._grpc_tls if node.grpc_tls_cert_file == node.https_cert_file else None)
+            self._tasks.spawn(
+                module.renew_certificate(node, backend, agent.leaves.roots, list(filter(None, uses_it)))
+            )
 
     def _follow_servers_acl_policy(self, tokens: TokenResolver) -> None:
         """On a client agent, allow by default only as long as the servers do."""
@@ -275,7 +281,7 @@ class HostServices:
         pairs = [
             (await asyncio.to_thread(read, node), context)
             for read, context in ((https_key_pair, self._https), (grpc_key_pair, self._grpc_tls))
-            if context is not None
+            if context is not None and await asyncio.to_thread(has_certificate, node)
         ]
         for pair, context in pairs:
             pair.load_into(context)

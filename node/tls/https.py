@@ -36,12 +36,18 @@ class AlertingTls(ssl.SSLObject):
             raise ssl.SSLWantReadError from None
 
 
+def has_certificate(node: NodeConfig) -> bool:
+    """False until a node has received its first certificate from the mesh CA. Handshakes fail until then."""
+    return not node.requests_api_certificate or os.path.exists(node.https_cert_file)
+
+
 def https_context(node: NodeConfig) -> ssl.SSLContext:
     """Return the API's TLS context. Raises PkiError."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.sslobject_class = AlertingTls
     context.minimum_version = ssl.TLSVersion.TLSv1_2  # for older Consul clients
-    https_key_pair(node).load_into(context)
+    if has_certificate(node):
+        https_key_pair(node).load_into(context)
     if node.https_client_ca_file:
         try:
             trust_file(context, node.https_client_ca_file)
@@ -56,7 +62,8 @@ def grpc_context(node: NodeConfig) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.set_alpn_protocols(["h2"])
-    grpc_key_pair(node).load_into(context)
+    if has_certificate(node):
+        grpc_key_pair(node).load_into(context)
     return context
 
 

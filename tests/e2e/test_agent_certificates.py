@@ -19,6 +19,7 @@ import pytest
 
 from cli.client import Api
 from cli.demo.stage import wait_until
+from cli.main import main
 from node.ca.key_ring import KeyRing
 from node.config.trusted_network import VARIABLE
 from node.errors import PkiError
@@ -165,6 +166,34 @@ def test_certificates_and_auto_encrypt_replace_encrypt(hosts: Hosts) -> None:
     hosts.wait_for_log("other-name", "acl.tokens.agent with node:write for its name")
     hosts.give_up("other-name")
     hosts.wait_for_members("a", "b", "certified", "automatic", token=MANAGEMENT)
+
+
+@pytest.mark.parametrize("allowed", [True, False])
+def test_auto_encrypt_gives_a_client_agent_its_certificate_for_https(hosts: Hosts, allowed: bool) -> None:
+    hosts.start("a", {"server": True, "bootstrap": True, "encrypt": KEYS[0], "auto_encrypt": {"allow_tls": allowed}})
+    (port,) = free_ports(1)
+    hosts.ports["b"]["https"] = port
+    hosts.start("b", {"encrypt": KEYS[0], "auto_encrypt": {"tls": True, "dns_san": ["b.example"]}})
+    hosts.wait_for_members("a", "b")
+    if not allowed:
+        hosts.wait_for_log("b", "the servers do not set auto_encrypt.allow_tls")
+        return
+
+    def names() -> list[str]:
+        """Return the names in b's certificate, if the active root has signed it."""
+        roots = hosts.api("a").get("/v1/connect/ca/roots").json()["Roots"]
+        trust = ssl.create_default_context(cadata=next(root["RootCert"] for root in roots if root["Active"]))
+        try:
+            with trust.wrap_socket(socket.create_connection(("127.0.0.1", port)), server_hostname="b.example") as tls:
+                certificate: Any = tls.getpeercert()
+        except OSError:
+            return []
+        return [name for _, name in certificate["subjectAltName"]]
+
+    assert wait_until(lambda: bool(names()), WAIT_S)
+    assert names() == ["localhost", "127.0.0.1", "0:0:0:0:0:0:0:1", "b.example"]  # and no identity in the mesh
+    assert main(["ca", "rotate", "-http-addr", hosts.api("a").address]) == 0
+    assert wait_until(lambda: bool(names()), WAIT_S)
 
 
 @needs_consul

@@ -114,7 +114,9 @@ class SigningBackend(LocalBackend):
             self.applied.append(command)
         return begun
 
-    async def sign_leaf(self, csr_pem: str, *, service: str, instance: str = "") -> str:
+    async def sign_leaf(
+        self, csr_pem: str, *, service: str, instance: str = "", api_names: tuple[str, ...] = ()
+    ) -> str:
         if self.away is not None:
             raise self.away
         return self.ca.sign(csr_pem, service, instance)

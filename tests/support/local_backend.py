@@ -155,7 +155,9 @@ class LocalBackend:
         """Follow a query's rows."""
         return self.reads.subscribe(name, params)
 
-    async def sign_leaf(self, csr_pem: str, *, service: str, instance: str = "") -> str:
+    async def sign_leaf(
+        self, csr_pem: str, *, service: str, instance: str = "", api_names: tuple[str, ...] = ()
+    ) -> str:
         """Not supported by this backend."""
         raise Refused("no certificate authority in this process", http_status=501)
 

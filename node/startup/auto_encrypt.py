@@ -1,0 +1,69 @@
+"""The certificate with which an ``auto_encrypt`` client agent serves HTTPS and xDS.
+
+As in Consul, the mesh CA signs it. The key and the chain share one file, so that they are replaced together.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import ssl
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.serialization import Encoding
+
+from node.backend import Backend
+from node.ca.signing import new_key
+from node.config.settings import NodeConfig
+from node.errors import NodeError, Refused
+from node.host.files import write_private
+from node.host.x509 import key_pem
+from node.proxycfg.leaf import RENEWAL_FRACTION, RETRY_MAX_S, RETRY_MIN_S
+from node.tls.pem_files import KeyPair
+from raftstate.backoff import Backoff
+from raftstate.model.certificates import CARoots
+
+log = logging.getLogger("lictor.node")
+
+LOCAL_NAMES = ("localhost", "127.0.0.1", "::1")
+POLL_S = 1.0
+
+
+async def renew_certificate(
+    node: NodeConfig, backend: Backend, roots: Callable[[], CARoots | None], contexts: Sequence[ssl.SSLContext]
+) -> None:
+    """Get a certificate now, before it expires and when the root changes, and have the contexts present it."""
+
+    def active_root() -> str:
+        current = roots()
+        return next((root.root_cert for root in current.roots if root.active), "") if current else ""
+
+    backoff = Backoff(RETRY_MIN_S, RETRY_MAX_S)
+    while True:
+        root = active_root()
+        try:
+            pair = await _request(backend, (*LOCAL_NAMES, *node.auto_encrypt_names))
+            for context in contexts:
+                pair.load_into(context)
+            await asyncio.to_thread(write_private, Path(node.https_cert_file), pair.key + pair.certificate)
+        except (NodeError, OSError) as error:
+            level = logging.ERROR if isinstance(error, Refused) else logging.WARNING
+            log.log(level, "auto_encrypt: cannot renew the certificate for HTTPS and xDS: %s", error)
+            await asyncio.sleep(backoff.next_s())
+            continue
+        backoff.reset()
+        lifetime_s = x509.load_pem_x509_certificate(pair.certificate).not_valid_after_utc.timestamp() - time.time()
+        renew_at = time.time() + max(lifetime_s * RENEWAL_FRACTION, RETRY_MAX_S)
+        while time.time() < renew_at and active_root() == root:  # noqa: ASYNC110 - the wall clock has no event
+            await asyncio.sleep(POLL_S)
+
+
+async def _request(backend: Backend, names: tuple[str, ...]) -> KeyPair:
+    key = new_key()
+    csr = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([])).sign(key, hashes.SHA256())
+    chain = await backend.sign_leaf(csr.public_bytes(Encoding.PEM).decode(), service="", api_names=names)
+    return KeyPair(chain.encode(), key_pem(key))
