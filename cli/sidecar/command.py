@@ -302,6 +302,12 @@ def env(args: Args) -> None:
     Flag("listen", "address of the mTLS listener (default: the first free port from 20000)", "HOST:PORT"),
     Flag("upstream", "listen on localhost:PORT for calls to SERVICE; may be repeated", "SERVICE:PORT", many=True),
     Flag("sidecar-for", "run this instance's registered sidecar, instead of using the flags above", "ID"),
+    Flag("proxy-id", "the same, by the sidecar's own ID, which must end in -sidecar-proxy", "ID"),
+    Flag("register", "register the proxy (always done)", switch=True),
+    Flag("register-id", "with -service: use the instance SERVICE-SUFFIX, to run several on one agent", "SUFFIX"),
+    Flag("log-level", "debug and trace enable debug logging; other levels have no effect", "LEVEL"),
+    Flag("log-json", "only prints a warning", switch=True),
+    Flag("pprof-addr", "only prints a warning", "HOST:PORT"),
     *API_FLAGS,
     example="-service web -upstream db:5432",
 )

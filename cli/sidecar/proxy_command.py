@@ -11,14 +11,18 @@ from typing import Any
 from cli.client import API_FLAGS, Api, quote
 from cli.errors import CliError, UsageError
 from cli.flags import Args, port
+from cli.output import note
 from cli.sidecar.registered import fetch_registration
 from cli.sidecar.startup import RetryingApi
 from raftstate.model.address import LOOPBACK
+from raftstate.model.catalog import SIDECAR_SUFFIX
 
 
 def entry_from_flags(args: Args) -> dict[str, Any]:
     """Return the entry of a ``proxy.json`` that the flags describe. Raises :class:`UsageError`."""
     entry: dict[str, Any] = {"name": args.text("service")}
+    if args.given("register-id"):
+        entry["id"] = f"{entry['name']}-{args.text('register-id')}"
     if args.given("service-addr"):
         entry["app_address"], entry["port"] = _address("service-addr", args.text("service-addr"))
     if args.given("listen"):
@@ -48,23 +52,37 @@ def _upstream(text: str) -> dict[str, Any]:
     return {"name": name, "bind_address": host, "bind_port": number}
 
 
+def _instance_of(proxy_id: str) -> str:
+    """Return the instance that a sidecar's ID names; empty without an ID."""
+    if proxy_id and not proxy_id.endswith(SIDECAR_SUFFIX):
+        raise UsageError(f"lictor connect proxy: -proxy-id must end in {SIDECAR_SUFFIX}; register a sidecar_service")
+    return proxy_id.removesuffix(SIDECAR_SUFFIX)
+
+
 def proxy(connect: Callable[[Args], int], args: Args) -> int:
     """Run the sidecar of a service. If the service is not registered, register it while the sidecar runs."""
-    proxy_flags = ("service", "service-addr", "listen", "upstream")
+    proxy_flags = ("service", "service-addr", "listen", "upstream", "register-id")
     shared = {flag.name: args.value(flag.name) for flag in API_FLAGS if args.given(flag.name)}
-    if args.given("sidecar-for"):
+    for flag in filter(args.given, ("log-json", "pprof-addr")):
+        note(f"Warning: -{flag} has no effect")
+    if args.text("log-level").lower() in ("debug", "trace"):
+        shared["verbose"] = True
+    if instance := args.text("sidecar-for") or _instance_of(args.text("proxy-id")):
         if conflicting := [flag for flag in proxy_flags if args.given(flag)]:
             raise UsageError(
                 f"lictor connect proxy: -{conflicting[0]} cannot be used with -sidecar-for, which reads it from the "
                 "registration"
             )
-        return connect(Args({**shared, "sidecar-for": args.text("sidecar-for")}, [], []))
+        return connect(Args({**shared, "sidecar-for": instance}, [], []))
     if not args.given("service"):
         raise UsageError("lictor connect proxy: give -service NAME or -sidecar-for ID")
     api, entry = Api.of(args), entry_from_flags(args)
-    registration = fetch_registration(RetryingApi.from_args(api, args), entry["name"])
+    instance = entry.get("id", entry["name"])
+    registration = fetch_registration(RetryingApi.from_args(api, args), instance)
     if registration is not None:
         entry.setdefault("port", registration["Port"])
+        if registration.get("Address") and not (entry["port"] or args.given("listen")):
+            entry["public_address"] = LOOPBACK  # it only makes calls, perhaps from another host than the instance's
     with tempfile.NamedTemporaryFile("w", prefix="lictor-proxy-", suffix=".json") as file:
         file.write(json.dumps({"services": [entry]}))
         file.flush()
@@ -73,4 +91,4 @@ def proxy(connect: Callable[[Args], int], args: Args) -> int:
         finally:
             if registration is None:
                 with suppress(CliError):
-                    api.put(f"/v1/agent/service/deregister/{quote(entry['name'])}")
+                    api.put(f"/v1/agent/service/deregister/{quote(instance)}")

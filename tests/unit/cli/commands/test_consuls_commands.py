@@ -13,7 +13,7 @@ from cli.commands.snapshot import prune
 from cli.errors import UsageError
 from cli.flags import Args, parse
 from cli.main import TOP_LEVEL_COMMANDS, load, main
-from cli.sidecar.proxy_command import entry_from_flags
+from cli.sidecar.proxy_command import entry_from_flags, proxy
 from cli.unsupported import COMMANDS
 from tests.support.fake_agent import agent
 
@@ -130,3 +130,27 @@ def test_the_flags_of_consuls_proxy_describe_a_sidecar() -> None:
     }
     with pytest.raises(UsageError, match="-upstream must be"):
         entry_from_flags(typed("-service", "web", "-upstream", "db"))
+
+
+def test_consuls_proxy_selects_its_instance_and_log_level() -> None:
+    assert entry_from_flags(typed("-service", "web", "-register", "-register-id", "2"))["id"] == "web-2"
+    runs: list[Args] = []
+    proxy(lambda args: runs.append(args) or 0, typed("-proxy-id", "web-sidecar-proxy", "-log-level", "DEBUG"))
+    assert (runs[0].text("sidecar-for"), runs[0].boolean("verbose")) == ("web", True)
+    with pytest.raises(UsageError, match="must end in -sidecar-proxy"):
+        proxy(lambda args: 0, typed("-proxy-id", "web-proxy"))
+
+
+@pytest.mark.parametrize(("port", "address"), [(0, "127.0.0.1"), (80, None)])
+def test_a_proxy_that_only_makes_calls_does_not_need_its_instances_address(
+    port: int, address: str | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    registration = {"Address": "192.0.2.1", "Port": port}
+    monkeypatch.setattr("cli.sidecar.proxy_command.fetch_registration", lambda api, instance: registration)
+
+    def connect(args: Args) -> int:
+        (entry,) = json.loads(Path(args.text("proxy")).read_text())["services"]
+        assert entry.get("public_address") == address
+        return 7
+
+    assert proxy(connect, typed("-service", "web", "-upstream", "db:5432")) == 7
