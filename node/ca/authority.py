@@ -250,7 +250,7 @@ class MeshCa:
 
     def sign_api(self, csr_pem: str, names: tuple[str, ...], node: str, host_id: str) -> str:
         """Like `sign`, for the HTTPS and xDS listeners of an agent with ``auto_encrypt``."""
-        signer, plan = self._active_signer(), authorize_api(parse_csr(csr_pem), names)
+        signer, plan = self._active_signer(), authorize_api(parse_csr(csr_pem), names, self._datacenter)
         leaf = sign_leaf(plan, signer, now=utc_now(), ttl_s=self.leaf_ttl_s(), serial=new_serial(host_id))
         log.info("ca: signed a certificate for the API of %s, as %s", node, ", ".join(plan.hosts))
         return leaf + self._intermediates(self._roots().roots)

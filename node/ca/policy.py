@@ -96,13 +96,15 @@ def authorize(
     return LeafPlan(key, expected, request.instance)
 
 
-def authorize_api(csr: x509.CertificateSigningRequest, names: tuple[str, ...]) -> LeafPlan:
+def authorize_api(csr: x509.CertificateSigningRequest, names: tuple[str, ...], datacenter: str) -> LeafPlan:
     """Return the content of a certificate for an agent's HTTPS and xDS. Raises LeafRejected."""
     if len(names) > API_NAMES_MAX:
         raise LeafRejected(f"an agent's certificate can have at most {API_NAMES_MAX} names")
     for name in names:
         if not (is_ip(name) or _DNS_NAME.fullmatch(name)):
             raise LeafRejected(f"{name[:80]!r} is neither a DNS name nor an IP address")
+        if name.lower().startswith((f"server.{datacenter.lower()}.", f"*.{datacenter.lower()}.")):
+            raise LeafRejected(f"{name!r} would identify a server: remove it from auto_encrypt.dns_san")
     return LeafPlan(verified_public_key(csr), None, "", tuple(dict.fromkeys(names)))
 
 

@@ -18,7 +18,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from node.ca.key_ring import KeyRing, SealError
-from node.ca.policy import LeafPlan, LeafRejected, LeafRequest, authorize, clamp_ttl_s, parse_csr
+from node.ca.policy import LeafPlan, LeafRejected, LeafRequest, authorize, authorize_api, clamp_ttl_s, parse_csr
 from node.ca.sealing import seal, unseal
 from node.ca.signing import Signer, SigningError, create_root, cross_sign, new_key, sign_leaf
 from node.host.x509 import key_pem
@@ -283,3 +283,12 @@ def test_a_leaf_is_valid_on_hosts_whose_clocks_are_five_minutes_off(ttl_s: float
     leaf = leaf_of(make_signer(), ttl_s)
     assert (NOW - leaf.not_valid_before_utc).total_seconds() == skew_s
     assert (leaf.not_valid_after_utc - NOW).total_seconds() == ttl_s - skew_s
+
+
+@pytest.mark.parametrize("name", ["server.dc1.consul", "SERVER.DC1.example", "*.dc1.consul"])
+def test_an_agents_api_certificate_cannot_name_a_server(name: str) -> None:
+    builder = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([]))
+    request = builder.sign(ec.generate_private_key(ec.SECP256R1()), hashes.SHA256())
+    assert authorize_api(request, ("client.dc1.consul", "*.example.com"), "dc1").spiffe_id is None
+    with pytest.raises(LeafRejected, match="would identify a server"):
+        authorize_api(request, ("localhost", name), "dc1")
