@@ -109,8 +109,9 @@ async def collect_mesh(collector: Collector, no_leader: str = "", *, probe: bool
             raise
     if no_leader or not collector.sees_everything:
         return replace(evidence, gaps=["there is no leader" if no_leader else RESTRICTED]), census
-    evidence = await _declared(collector, await _without_remote_entries(collector, evidence))
-    evidence = await _with_expiries(collector, evidence)
+    evidence = await _without_remote_entries(collector, evidence)
+    evidence, (root, reviewers) = await asyncio.gather(_declared(collector, evidence), _expiries(collector))
+    evidence = replace(evidence, root_expires=root, reviewer_expiries=reviewers)
     return (await with_probes(collector, evidence) if probe else evidence), census
 
 
@@ -325,8 +326,8 @@ async def _declared(collector: Collector, evidence: Evidence) -> Evidence:
     )
 
 
-async def _with_expiries(collector: Collector, evidence: Evidence) -> Evidence:
-    """Add when the credentials that the servers hold expire."""
+async def _expiries(collector: Collector) -> tuple[float | None, dict[str, float]]:
+    """Return when the mesh CA's root expires, and each auth method's reviewer JWT."""
     roots = (await collector.unfiltered.query("connect.roots", mode="stale")).decode(CARoots).roots
     not_after = next((root.not_after for root in roots if root.active), "")
     root_expires = datetime.fromisoformat(not_after).timestamp() if not_after else None
@@ -334,7 +335,7 @@ async def _with_expiries(collector: Collector, evidence: Evidence) -> Evidence:
     if collector.may_read("acl"):
         with suppress(BadRequest, Refused):  # an older server does not know the RPC
             reviewers = await call_operator(collector.unfiltered, GetReviewerExpiries())
-    return replace(evidence, root_expires=root_expires, reviewer_expiries=reviewers)
+    return root_expires, reviewers
 
 
 async def _health(collector: Collector, query: str, names: Sequence[str]) -> Rows:
