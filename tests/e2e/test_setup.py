@@ -63,7 +63,10 @@ def resolves(host: SetUpHost, name: str) -> bool:
     with socket.socket(type=socket.SOCK_DGRAM) as client:
         client.settimeout(PATIENCE_S)
         client.sendto(b"\0\1\1\0\0\1" + bytes(6) + labels + b"\0\0\1\0\1", ("127.0.0.1", host.dns_port))
-        return client.recv(512)[6:8] != b"\0\0"
+        try:
+            return client.recv(512)[6:8] != b"\0\0"
+        except TimeoutError:  # the agent is still starting
+            return False
 
 
 @dataclass

@@ -17,7 +17,7 @@ from node.access.reading import Reader
 from node.agent.agent import LocalAgent
 from node.backend import Backend, Reads
 from node.diagnosis.evidence import ListenerKey, PathProbe
-from node.errors import BadRequest, NodeError, Refused
+from node.errors import NodeError, Refused, Unsupported
 from node.protocol.declarations import call_operator
 from node.protocol.reports import AgentProbeReply, AgentProbeRequest, GetRouteTraffic, Probe, RouteTraffic
 from node.traffic.snapshot import ProxyState, Traffic, decode_traffic
@@ -74,7 +74,7 @@ class Collector:
         """Return the rows of a query; none if the servers run a release that does not have it."""
         try:
             return (await backend.query(query, params, mode="stale")).decode(list[kind])  # type: ignore[valid-type]
-        except BadRequest:
+        except Unsupported:
             return []
 
     async def linked_trust(self) -> list[LinkedTrust]:
@@ -91,7 +91,7 @@ class Collector:
         """Return the traffic of the routes of one gateway, or of all."""
         try:
             reply = await call_operator(self.unfiltered, GetRouteTraffic(gateway))
-        except (BadRequest, Refused):  # an older server does not know the RPC
+        except (Unsupported, Refused):  # an older server does not know the RPC
             return {}
         return msgspec.convert(reply, dict[str, list[RouteTraffic]])
 
@@ -101,7 +101,7 @@ class Collector:
             return await self.agent.mesh_reports.run_probes(request)
         try:
             return msgspec.convert(await call_operator(backend, Probe(to_msgpack(request))), AgentProbeReply).results
-        except BadRequest:
+        except Unsupported:
             return ()
 
     async def probe(self, request: AgentProbeRequest, timeout_s: float = LISTENER_PROBE_S) -> tuple[ProbeResult, ...]:

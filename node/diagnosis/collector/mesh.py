@@ -18,7 +18,7 @@ from node.diagnosis.declared import without_local_datacenter
 from node.diagnosis.evidence import Decision, Evidence, Servers
 from node.diagnosis.rules.cluster import LAST_CONTACT_MAX_S
 from node.diagnosis.rules.streaks import server_errors
-from node.errors import BadRequest, NodeError, NoLeader, NoPath, Refused
+from node.errors import NodeError, NoLeader, NoPath, Refused, Unsupported
 from node.federation.api import UP
 from node.protocol.declarations import call_operator
 from node.protocol.external_rpcs import NO_AGENT, ExternalNode, ListExternal
@@ -333,7 +333,7 @@ async def _expiries(collector: Collector) -> tuple[float | None, dict[str, float
     root_expires = datetime.fromisoformat(not_after).timestamp() if not_after else None
     reviewers: dict[str, float] = {}
     if collector.may_read("acl"):
-        with suppress(BadRequest, Refused):  # an older server does not know the RPC
+        with suppress(Unsupported, Refused):  # an older server does not know the RPC
             reviewers = await call_operator(collector.unfiltered, GetReviewerExpiries())
     return root_expires, reviewers
 
@@ -428,7 +428,7 @@ async def _datacenters(collector: Collector, *, has_leader: bool) -> tuple[Datac
     """
     try:
         federation = await call_operator(collector.unfiltered, GetFederation())
-    except BadRequest:
+    except Unsupported:
         return None, []
     if not has_leader:
         return Datacenters(federation), []
