@@ -63,7 +63,7 @@ class Hosts:
         self.running[name].enter_context(agent(self.directory / name, f"-config-file={file}", **variables))
 
     def api(self, name: str, token: str = "") -> Api:
-        return Api(f"127.0.0.1:{self.ports[name]['http']}", token=token, wait_s=2.0)
+        return Api(f"127.0.0.1:{self.ports[name]['http']}", token=token, wait_s=WAIT_S)
 
     def wait_for_log(self, name: str, text: str) -> None:
         log = self.directory / f"{name}.log"

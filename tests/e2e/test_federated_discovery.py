@@ -162,7 +162,7 @@ async def test_a_cluster_cannot_give_a_joining_host_a_command(
 
     monkeypatch.setattr("node.server.node_certificates.join_settings", with_command)
     async with federation(tmp_path, datacenters=1) as fed:
-        key = (await fed["dc1"].leader()).federation.local.ring.active
+        key = (await fed["dc1"].leader()).federation.local.token_key()
         address = "127.0.0.1", fed["dc1"].config.node("server-1").rpc_port
         with pytest.raises(NodeError, match="only this host's own configuration"):
             await join(address, create_token(key, "server", int(time.time()) + 600), "new")

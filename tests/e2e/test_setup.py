@@ -61,7 +61,7 @@ def is_allowed(port: int) -> bool:
 def resolves(host: SetUpHost, name: str) -> bool:
     labels = b"".join(bytes([len(label)]) + label.encode() for label in name.split("."))
     with socket.socket(type=socket.SOCK_DGRAM) as client:
-        client.settimeout(PATIENCE_S)
+        client.settimeout(1.0)
         client.sendto(b"\0\1\1\0\0\1" + bytes(6) + labels + b"\0\0\1\0\1", ("127.0.0.1", host.dns_port))
         try:
             return client.recv(512)[6:8] != b"\0\0"
