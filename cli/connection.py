@@ -257,10 +257,16 @@ def resolve_token(args: Args) -> str:
     return _validate_token(token, f"the token in {path}") if token else ""
 
 
+GATEWAY_NAME = "gateway name"
+"""The key in `Args` under which ``lictor gateway`` passes the name whose token it prefers."""
+
+
 def _token_file(args: Args) -> str:
     if args.given("token"):  # an empty token is a request to be anonymous
         return setting(args, "token-file")
-    return setting(args, "token-file") or default_token_file(setting(args, "http-addr"))
+    return setting(args, "token-file") or default_token_file(
+        setting(args, "http-addr"), instance=args.text("sidecar-for"), gateway=args.text(GATEWAY_NAME)
+    )
 
 
 def token_source(args: Args) -> str:

@@ -23,17 +23,20 @@ def agent_address(directory: Path | None = None) -> str:
         return ""
 
 
-def default_token_file(address: str) -> str:
+def default_token_file(address: str, *, instance: str = "", gateway: str = "") -> str:
     """Return the token file for a command that was given no token; empty for none.
 
-    A proxy's unit names its own file, which may not exist. The host's tokens are sent only to the host's agent.
+    A proxy's unit names its own file, which may not exist. The host's tokens are sent only to the host's agent. The
+    command that runs an instance's sidecar or a gateway prefers that proxy's token.
     """
     if TOKEN_VARIABLE in os.environ:
         candidates = [os.environ[TOKEN_VARIABLE]]
     elif (own := agent_address()) and address.removeprefix("http://") in ("", own):
-        from node.host.host_tokens import DNS, MANAGEMENT, token_path
+        from node.host import host_tokens as tokens
 
-        candidates = [str(token_path(data_dir(), name)) for name in (MANAGEMENT, DNS)]
+        proxies = ((tokens.instance_token, instance), (tokens.service_token, gateway))
+        names = [token_of(name) for token_of, name in proxies if not tokens.file_name_problem(name)]
+        candidates = [str(tokens.token_path(data_dir(), name)) for name in (*names, tokens.MANAGEMENT, tokens.DNS)]
     else:
         return ""
     return next((path for path in candidates if os.access(path, os.R_OK)), "")

@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Any, NamedTuple
 
 from cli.client import API_FLAGS, Api, quote
+from cli.connection import GATEWAY_NAME
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, port
 from cli.output import echo, note
@@ -81,6 +82,7 @@ def gateway(args: Args) -> int:
     if kind_flag and kind_flag not in _KINDS:
         raise UsageError(f"lictor gateway: -kind {kind_flag}: must be one of {', '.join(_KINDS)}")
     address = Address(args.text("address"), args.number("port"), args.text("bind-address"))
+    args = args.with_defaults({GATEWAY_NAME: name})
     return run_gateway(args, name, args.text("id") or name, address, kind=_KINDS.get(kind_flag, ""))
 
 

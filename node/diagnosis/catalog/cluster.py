@@ -86,7 +86,7 @@ LAST_BACKUP = Code("last-backup", "backup", NOTE, "the last backup succeeded {ag
 BACKUP_OVERDUE = Code(
     "backup-overdue", "backup", WARNING,
     "the last backup succeeded {age} ago, but one is due every {interval}",
-    "on the hosts that take backups: journalctl -u lictor-backup",
+    "on the hosts that take backups: journalctl -u lictor-backup; without systemd, the log is in /var/lib/lictor/run",
 )
 KEYS_FROM_ENCRYPT = Code(
     "keys-from-encrypt", "keys", NOTE,
