@@ -13,16 +13,19 @@ from msgspec.structs import replace
 
 from node.diagnosis.catalog import calls as codes
 from node.diagnosis.declared import LISTENER, SERVICE, UPSTREAM, needs_of, object_id
-from node.diagnosis.evidence import APP_REJECTIONS, Evidence
+from node.diagnosis.evidence import APP_REJECTIONS, Decision, Evidence
 from node.diagnosis.findings import STOPPED, Code, Finding
 from node.diagnosis.rules import complete_rule, percent, rule
-from node.diagnosis.rules.calls import ERRORS_MIN, location_of, severity_of, stated_cause, upstreams_of
+from node.diagnosis.rules.calls import ERRORS_MIN, how_to_allow, location_of, severity_of, stated_cause, upstreams_of
 from node.diagnosis.rules.configuration import external_gateways
+from node.traffic import older
 from proxy.message import local_reply
 from raftstate.chain.kinds.http_route import HTTP_ROUTE
 from raftstate.model.catalog import KIND_API_GATEWAY, KIND_INGRESS_GATEWAY
-from raftstate.model.clusters import split_qualified_name
+from raftstate.model.clusters import peer_of, split_qualified_name
 from raftstate.model.endpoints import endpoint_of, first_segment
+from raftstate.model.identity import Identity
+from raftstate.model.intention import DENY
 from raftstate.model.observations import (
     ABANDONED,
     APP_CLIENT_ERROR,
@@ -79,7 +82,9 @@ def streak_findings(evidence: Evidence) -> Iterator[Finding]:
             continue  # a part of the regression, recorded before the proxy detected it
         streak = _attributed_to_envoy(evidence, reported)
         is_client_error = streak.direction == INGRESS or streak.reason == APP_CLIENT_ERROR
-        if _is_problem(evidence, streak):
+        if denial := _remote_denial(evidence, streak):
+            yield denial
+        elif _is_problem(evidence, streak):
             yield _problem(evidence, streak)
         elif streak.reason in _NOTED or (is_client_error and 2 * streak.count > streak.attempts):
             yield codes.CLIENT_ERRORS(outcome=_NOTED.get(streak.reason, "are rejected"), **_described(streak))
@@ -95,6 +100,28 @@ def _attributed_to_envoy(evidence: Evidence, streak: FailureStreak) -> FailureSt
                 reason = local_reply.INTENTION_DENIED
                 return replace(streak, reason=reason.code, origin=reason.origin, sample=sample, succeeded_before=True)
     return streak
+
+
+def _remote_denial(evidence: Evidence, streak: FailureStreak) -> Finding | None:
+    """Describe calls that a sidecar in another cluster denies. Here, only their caller reports them."""
+    source, service = streak.source, streak.destination
+    name, cluster = split_qualified_name(service)
+    is_denied = streak.reason == local_reply.INTENTION_DENIED.code
+    if not cluster or not (is_denied or older.rejection_reason(streak.sample) == older.DENIED):
+        return None
+    # Datacenters share their intentions, but peers do not.
+    row = None if peer_of(cluster) else evidence.policy.decide(Identity(service=source), name, "").intention
+    is_exact = older.is_exact_denial(streak.sample, source, name) or (
+        row is not None and (row.source_name, row.destination_name, row.action) == (source, name, DENY)
+    )
+    return (codes.CALLS_DENIED_BY_RULE if is_exact else codes.CALLS_DENIED)(
+        rate=round(streak.rate, 3),
+        streak=streak,
+        source=source,
+        service=service,
+        reason=streak.sample,
+        **how_to_allow(source, service, Decision.DENIED_EXACTLY if is_exact else None),
+    )
 
 
 def _is_problem(evidence: Evidence, streak: FailureStreak) -> bool:

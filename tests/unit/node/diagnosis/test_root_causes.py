@@ -122,3 +122,25 @@ def test_retried_connections_are_not_failed_calls() -> None:
     assert warning.text.startswith("an instance of api is starting or down")
     assert (warning.failing_per_second, diagnosis.is_healthy) == (0, True)
     assert explain(diagnosis, "web", "api").cause == NOTHING
+
+
+@pytest.mark.parametrize(
+    ("destination", "intentions", "code", "advice"),
+    [
+        ("far@dc2", [], "calls-denied", "create -datacenter dc2 front far"),
+        ("far@dc2", [Intention("*", "far", action="deny")], "calls-denied", "create -datacenter dc2 front far"),
+        ("far@dc2", [Intention("front", "far", action="deny")], "calls-denied-by-rule", "-replace -datacenter dc2"),
+        ("far@eu.peer", [Intention("front", "far", action="deny")], "calls-denied", "the operator of peer eu"),
+    ],
+)
+def test_the_caller_reports_a_denial_in_another_cluster(
+    destination: str, intentions: list[Intention], code: str, advice: str
+) -> None:
+    http = {"Reason": "intention-denied", "Origin": "denied", "Status": 403, "Sample": "GET /: denied"}
+    tcp = {"Reason": "exhausted", "Origin": "connection", "Sample": "far-1 refused: denied: by an intention"}
+    for streak in (http, tcp):
+        diagnosis = diagnose(meshes.traffic([], [caller("front", destination, **streak)]), intentions=intentions)
+        (problem,) = diagnosis.problems
+        assert (problem.code, diagnosis.is_healthy) == (code, code == "calls-denied-by-rule")
+        assert problem.text.startswith(f"calls from front to {destination} are denied")
+        assert advice in problem.remedy
