@@ -91,10 +91,11 @@ def _on_path(diagnosis: Diagnosis, path: Path) -> Iterator[Finding]:
         is_affected = any(item and _is_between(path, item) and _concerns(path, item) for item in streaks)
         reported = [item for item in reported if (_concerns(path, item.streak) if item.streak else is_affected)]
     yield from (item for item in reported if item.streak and item.streak.entry)
-    yield from rules.recent_failures(evidence, path)
+    yield from rules.current_failures(evidence, path)
     yield from reported
     yield from at_gateway(diagnosis, path.source, {id for route in path.ingress for id in objects_on(route)})
     yield from _between(diagnosis, path.source, {route.auth_service for route in path.ingress} - {""})
+    yield from rules.past_failures(evidence, path)
 
 
 def _between(diagnosis: Diagnosis, source: str, services: Container[str]) -> Iterator[Finding]:

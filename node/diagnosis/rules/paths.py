@@ -18,6 +18,7 @@ from node.diagnosis.rules.calls import ERRORS_MIN, RECENT_S, call_errors, how_to
 from node.diagnosis.rules.configuration import envoy_rejection, unusable_upstream
 from node.diagnosis.rules.instances import cannot_call, exhaustion, unhealthy, wrong_redirection
 from node.traffic import older
+from node.traffic.pairs import Pair
 from node.traffic.snapshot import ProxyState
 from raftstate.model.clusters import describe_cluster, qualified_name, split_qualified_name
 from raftstate.model.identity import Identity
@@ -247,13 +248,9 @@ def _probe_finding(path: Path, callee: InstanceStatus, probe: ProbeResult, note:
     )
 
 
-def recent_failures(evidence: Evidence, path: Path) -> Iterator[Finding]:
-    """Yield the failures of real calls in the last few seconds or, without any calls, in the last few minutes."""
-    pairs = [
-        pair
-        for pair in evidence.pairs_from.get(path.source, ())
-        if pair.destination in (path.routed_to or [path.destination])
-    ]
+def current_failures(evidence: Evidence, path: Path) -> Iterator[Finding]:
+    """Yield the failures of real calls in the last few seconds."""
+    pairs = _pairs(evidence, path)
     limited: list[Finding] = []
     for pair in pairs:
         code, cause = pair.refusal
@@ -265,11 +262,26 @@ def recent_failures(evidence: Evidence, path: Path) -> Iterator[Finding]:
         elif code == "limited" and pair.refusal_rate:
             limited += filter(None, [rejection(evidence, pair)])
     for pair in pairs:
-        calls, errors, when = pair.calls_per_second, pair.error_rate, "are failing"
-        if not calls:
-            calls, errors, when = pair.recent_calls, pair.recent_errors, "failed in the last few minutes"
-        if errors >= ERRORS_MIN * calls > 0 and not pair.is_noise(evidence.now):
-            which = f"calls from {path.source} to {pair.destination}"
-            if (finding := call_errors(evidence, pair, pair, errors / calls, which, when)).failing:
-                yield finding
+        yield from _errors(evidence, pair, pair.calls_per_second, pair.error_rate, "are failing")
     yield from (finding.within("429") for finding in limited)
+
+
+def past_failures(evidence: Evidence, path: Path) -> Iterator[Finding]:
+    """Yield the failures in the last few minutes, where no call was admitted in the last few seconds."""
+    for pair in _pairs(evidence, path):
+        if not pair.calls_per_second:
+            yield from _errors(
+                evidence, pair, pair.recent_calls, pair.recent_errors, "failed in the last few minutes"
+            )
+
+
+def _pairs(evidence: Evidence, path: Path) -> list[Pair]:
+    destinations = path.routed_to or [path.destination]
+    return [pair for pair in evidence.pairs_from.get(path.source, ()) if pair.destination in destinations]
+
+
+def _errors(evidence: Evidence, pair: Pair, calls: float, errors: float, when: str) -> Iterator[Finding]:
+    if errors >= ERRORS_MIN * calls > 0 and not pair.is_noise(evidence.now):
+        which = f"calls from {pair.source} to {pair.destination}"
+        if (finding := call_errors(evidence, pair, pair, errors / calls, which, when)).failing:
+            yield finding

@@ -144,3 +144,13 @@ def test_the_caller_reports_a_denial_in_another_cluster(
         assert (problem.code, diagnosis.is_healthy) == (code, code == "calls-denied-by-rule")
         assert problem.text.startswith(f"calls from front to {destination} are denied")
         assert advice in problem.remedy
+
+
+def test_what_fails_now_outranks_past_failures() -> None:
+    past = {"RecentCalls": 100, "RecentErrors": 6, "FailureReason": "server-error"}
+    limited = meshes.refused("web", "api", 1.0) | {"RefusedBy": {"Reason": "limited", "Text": "too many"}}
+    for pair, code in ((meshes.pair("web", "api", 0.0), "app-errors"), (limited, "rate-limited")):
+        assert explain(diagnose(meshes.traffic([pair | past])), "web", "api").code == code
+    proxy = caller("web", "api", Reason="bad-request", Origin="malformed", Status=400)
+    diagnosis = diagnose(meshes.traffic([meshes.pair("web", "api", 0.0) | past], [proxy]))
+    assert explain(diagnosis, "web", "api").code == "not-http"
