@@ -26,7 +26,8 @@ from raftstate.model.clusters import split_qualified_name
 from raftstate.model.wording import join_names
 
 NOTES_MAX = 20
-NO_CAUSE = "the evidence does not show the cause"
+NO_CAUSE = "fix the cause if the error names one"
+"""Starts the remedy of a vague finding. It quotes a proxy's error, which may state a cause that no rule knows."""
 
 
 class Cause(NamedTuple):

@@ -385,10 +385,10 @@ def _unreachable(destination: str, **evidence: Any) -> tuple[str, str]:
 
 
 @pytest.mark.parametrize("destination", ["api", "a; b"])
-def test_why_does_not_advise_itself_and_admits_that_it_found_no_cause(destination: str) -> None:
+def test_why_does_not_advise_itself_and_does_not_deny_a_stated_cause(destination: str) -> None:
     of_status, of_why = _unreachable(destination)
-    assert of_status == f"the evidence does not show the cause; lictor why web {shlex.quote(destination)}"
-    assert of_why == f"the evidence does not show the cause; {why.PATH_REMEDY}"
+    assert of_status == f"fix the cause if the error names one; lictor why web {shlex.quote(destination)}"
+    assert of_why == f"fix the cause if the error names one; {why.PATH_REMEDY}"
 
 
 def test_a_name_does_not_change_which_advice_why_omits() -> None:
