@@ -84,8 +84,8 @@ def _about(instance: InstanceStatus, service: str) -> dict[str, Any]:
 def unavailable_instances(evidence: Evidence) -> Iterator[Finding]:
     """The services and gateways with instances that are down.
 
-    This is only a warning while other instances serve, while the instances start, or while their agent may be
-    restarting. Failing calls raise it.
+    This is only a warning while other instances serve, while the instances start, or while the agent of a gateway
+    or of a service that nobody looks up may be restarting. Failing calls raise it.
     """
     reporting_nodes = {proxy.node for proxy in evidence.traffic.proxies}
     for service, rows in evidence.instances.items():
@@ -117,7 +117,7 @@ def unavailable_instances(evidence: Evidence) -> Iterator[Finding]:
             yield replace(finding, severity=WARNING).within(
                 f"{len(down)} of {len(statuses)} instances of {name} are {state}"
             )
-        elif first.agent and first.key in reported:  # its agent's last report is recent, and proxies outlive agents
+        elif first.agent and first.key in reported and (kind or not has_port):  # proxies outlive their agents
             yield replace(finding, severity=WARNING)
         elif kind and first.agent:  # it may still be serving
             yield configuration.GATEWAY_UNVERIFIED(object=finding.subject.object, **_about(first, service))

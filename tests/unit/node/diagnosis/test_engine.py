@@ -134,9 +134,13 @@ def test_a_deliberate_denial_is_a_problem_once_other_calls_fail_because_of_it() 
 
 
 @pytest.mark.parametrize("has_reported", [True, False])
-def test_a_service_is_a_problem_once_its_agent_has_stopped_reporting(has_reported: bool) -> None:
+def test_a_service_is_a_problem_once_its_only_node_is_critical(has_reported: bool) -> None:
+    """Lookups fail at once. A service without a port only makes calls, which its sidecar continues to serve."""
     traffic = meshes.traffic([], [meshes.sidecar("api", "n1")] * has_reported)
-    assert diagnose(traffic, [app("api", silent=True), sidecar("api")]).is_healthy == has_reported
+    rows = [app("api", silent=True), sidecar("api")]
+    assert not diagnose(traffic, rows).is_healthy
+    assert diagnose(traffic, [*rows, app("api", "n2"), sidecar("api", "n2")]).is_healthy
+    assert diagnose(traffic, [app("api", silent=True, port=0), sidecar("api")]).is_healthy == has_reported
 
 
 @pytest.mark.parametrize(
