@@ -91,7 +91,7 @@ class Evidence:
     services: frozenset[str] = frozenset()
     """The names in the catalog."""
     instances: Mapping[str, Sequence[InstanceHealth]] = field(default_factory=dict)
-    """The instances of each gateway, each service with a critical check, and each needed one without a sidecar."""
+    """The instances of each gateway, each unhealthy or refusing service, and each needed one without a sidecar."""
     endpoints: Mapping[str, Sequence[InstanceHealth]] = field(default_factory=dict)
     """The sidecars or terminating gateways of the same services."""
     unchecked_nodes: Sequence[str] = ()

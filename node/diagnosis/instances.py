@@ -82,6 +82,8 @@ class InstanceStatus(Wire, frozen=True):
     """The flags with which its sidecar puts the app in a network namespace."""
     linked_to: tuple[str, ...] = ()
     """With ``lacks_gateway``: the terminating gateways whose entries list its service."""
+    differing_ports: tuple[int, ...] = ()
+    """The port that its sidecar connects to and its registered port, if they differ."""
 
     @property
     def display_name(self) -> str:
@@ -120,6 +122,7 @@ def instance_status(
         check for check in critical if check.check_id.startswith((NODE_MAINTENANCE, SERVICE_MAINTENANCE))
     ]
     failing = next((check for check in critical if check.check_id != SERF_HEALTH), None)
+    dialed = next((row.service.proxy.local_service_port for row in sidecars if row.service.proxy is not None), 0)
     return InstanceStatus(
         service.id,
         node,
@@ -134,6 +137,7 @@ def instance_status(
         external=external,
         uses_envoy=uses_envoy(service, sidecars),
         namespace=tuple(namespace_flags(sidecars)),
+        differing_ports=(dialed, service.port) if dialed and service.port not in (0, dialed) else (),
     )
 
 

@@ -36,6 +36,10 @@ START_APP = (
     "start the application, and check that it listens on the registered port and that no firewall blocks that port: "
     "lictor catalog instances {service!q}"
 )
+OTHER_PORT = {
+    "other-port": "the sidecar of {id} connects to port {dialed} (LocalServicePort), not to the registered port "
+    "{registered}: start the application on port {dialed}, or correct LocalServicePort in its registration"
+}
 EXTERNAL_TLS = "if it expects TLS, set its CAFile and SNI; otherwise " + EGRESS_REMEDY
 ALLOW_CASES = {
     "": ALLOW,
@@ -63,7 +67,10 @@ _CHECK_LISTENER = (
 )
 _OVERLOADED = "find the clients that hold the connections, or run more instances of the gateway"
 _CHECK_PATH = "check that the host of {instance} and {processes} are up, and that no firewall blocks the path"
-START_PROXY = "nothing listens at that address: start the sidecar or gateway of {service}"
+START_PROXY = (
+    "nothing listens at that address: start the sidecar or gateway of {service}, or correct the address that it "
+    "registers (for a mesh gateway, -address or -wan-address)"
+)
 _STATED = {
     **{case: ALLOW_CASES[case] for case in ("to-peer", "to-datacenter")},
     "app-down": "start the application of {service}, and check that it listens on its registered port",
@@ -167,7 +174,7 @@ _APP_FAILS = [
     (CALLS, [TIMEOUT, STREAM_CUT, AUTH_UNAVAILABLE, CIRCUIT_BREAKER]),
 ]
 APP_NOT_LISTENING = Code(
-    "app-not-listening", "errors", STOPPED, _ERRORS, START_APP, _ELSEWHERE,
+    "app-not-listening", "errors", STOPPED, _ERRORS, START_APP, _ELSEWHERE | OTHER_PORT,
     explained_by=[*_BY_OUTAGE, (SERVICE, [APP_HUNG])],
 )
 CONNECTIONS_RETRIED = Code(

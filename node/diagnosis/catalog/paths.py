@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from node.diagnosis.catalog import NODE, PROXY
-from node.diagnosis.catalog.calls import ALLOW_CASES, EXTERNAL_TLS, RAISE_LIMIT, START_APP, START_PROXY
+from node.diagnosis.catalog.calls import ALLOW_CASES, EXTERNAL_TLS, OTHER_PORT, RAISE_LIMIT, START_APP, START_PROXY
 from node.diagnosis.catalog.cluster import CLOCK_SKEW
 from node.diagnosis.catalog.configuration import CHECK_LINK, NOT_LINKED
 from node.diagnosis.catalog.instances import BY_EXHAUSTION, EGRESS_REMEDY, WRONG_ADDRESS
@@ -184,7 +184,8 @@ PROBE_TIMEOUT = Code(
     "check that its process is not stopped or hung; otherwise " + _OPEN_PORT, explained_by=_BY_PROXY,
 )
 PROBE_APP_DOWN = Code(
-    "probe-app-down", "app", STOPPED, "the application {instance} is not accepting connections: {error}", START_APP
+    "probe-app-down", "app", STOPPED, "the application {instance} is not accepting connections: {error}", START_APP,
+    OTHER_PORT,
 )
 PROBE_APP_INVALID = Code(
     "probe-invalid-response", "app", STOPPED,

@@ -52,6 +52,7 @@ from raftstate.model.identity import Identity
 from raftstate.model.intention import DENY, Intention
 from raftstate.model.peering import Peering
 from raftstate.model.sidecar import PROBE_TARGETS_MAX
+from raftstate.model.traffic import CONNECT_FAILED
 from raftstate.model.wording import join_names
 
 TIMEOUT_S, REPLICATION_TIMEOUT_S = 1.5, 3.0
@@ -129,7 +130,7 @@ async def _catalog(collector: Collector, evidence: Evidence) -> tuple[Evidence, 
     checks, names = critical.decode(list[Check]), frozenset(services.raw)
     servers = Servers(frozenset(row.node for row in server_rows.decode(list[CatalogService])), no_leader)
     (instances, endpoints), decisions, (evidence, external) = await asyncio.gather(
-        _unhealthy_services(collector, checks),
+        _unhealthy_services(collector, checks, traffic.pairs),
         _decisions(collector, traffic.pairs),
         _from_leader(collector, replace(evidence, servers=servers), checks),
     )
@@ -227,9 +228,13 @@ async def _external_nodes(collector: Collector) -> list[ExternalNode]:
 Rows = dict[str, list[InstanceHealth]]
 
 
-async def _unhealthy_services(collector: Collector, checks: Sequence[Check]) -> tuple[Rows, Rows]:
-    """Return the instances and the sidecars of each service that has a critical instance or a critical sidecar."""
+async def _unhealthy_services(
+    collector: Collector, checks: Sequence[Check], pairs: Iterable[Pair]
+) -> tuple[Rows, Rows]:
+    """Return the instances and the sidecars of each service that has a critical check or refuses connections."""
     names = {check.service_name for check in checks if check.service_name}
+    refusing = {pair.destination for pair in pairs if pair.error_rate and pair.failure == CONNECT_FAILED}
+    names |= {name + suffix for name in refusing for suffix in ("", SIDECAR_SUFFIX)}
     for node in [check.node for check in checks if check.check_id == SERF_HEALTH][:FAILED_NODES_MAX]:
         result = await collector.backend.query("catalog.node", {"node": node}, mode="stale")
         if result.raw is not None:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 from node.diagnosis.catalog import calls as codes
 from node.diagnosis.declared import SERVICE, object_id
 from node.diagnosis.evidence import Decision, Evidence
 from node.diagnosis.findings import DEGRADED, REFUSED, STOPPED, WARNING, Finding, Severity
+from node.diagnosis.instances import InstanceStatus
 from node.diagnosis.rules import complete_rule, duration, percent, rule
 from node.diagnosis.rules.configuration import external_gateways
 from node.diagnosis.rules.instances import DEPENDS_ON_FAILOVER
@@ -64,6 +65,14 @@ def location_of(evidence: Evidence, service: str) -> dict[str, Any]:
     if cluster:
         return {"case": "remote", "remote_name": name, "place": describe_cluster(cluster)}
     return {"case": "envoy"} if evidence.traffic.uses_envoy(service) else {}
+
+
+def other_port(instances: Iterable[InstanceStatus]) -> dict[str, Any]:
+    """Return the case and the arguments for the first instance whose sidecar does not use its registered port."""
+    for item in instances:
+        if ports := item.differing_ports:
+            return {"case": "other-port", "id": item.id, "dialed": ports[0], "registered": ports[1]}
+    return {}
 
 
 def how_to_allow(source: str, destination: str, decision: Decision | None) -> dict[str, Any]:
@@ -218,6 +227,7 @@ def call_errors(evidence: Evidence, pair: Pair, last: Pair, share: float, which:
         case = ""
     if code is codes.APP_NOT_LISTENING and _are_retried(evidence, pair):
         return codes.CONNECTIONS_RETRIED(source=pair.source, service=service, error=last.failed_by)
+    ports = other_port(evidence.statuses_of(service)) if code is codes.APP_NOT_LISTENING else {}
     return code(
         WARNING if code.is_deliberate else severity_of(share),
         rate=pair.error_rate,
@@ -231,7 +241,7 @@ def call_errors(evidence: Evidence, pair: Pair, last: Pair, share: float, which:
         last_error=last.failed_by and f"; last error: {last.failed_by}",
         kind=kind,
         name=name,
-        **{"case": case} | location_of(evidence, service),
+        **{"case": case} | location_of(evidence, service) | ports,
     )
 
 

@@ -14,7 +14,7 @@ from node.diagnosis.findings import Finding, first_of
 from node.diagnosis.instances import InstanceStatus
 from node.diagnosis.path import Path
 from node.diagnosis.rules import suggestion
-from node.diagnosis.rules.calls import ERRORS_MIN, RECENT_S, call_errors, how_to_allow, rejection
+from node.diagnosis.rules.calls import ERRORS_MIN, RECENT_S, call_errors, how_to_allow, other_port, rejection
 from node.diagnosis.rules.configuration import envoy_rejection, unusable_upstream
 from node.diagnosis.rules.instances import cannot_call, exhaustion, unhealthy, wrong_redirection
 from node.traffic import older
@@ -231,6 +231,8 @@ def _probe_finding(path: Path, callee: InstanceStatus, probe: ProbeResult, note:
         code = codes.ROOT_NOT_VALID_YET
     case = probe.cause if probe.cause in code.cases else callee.cluster and "remote"
     args: dict[str, Any] = {"case": case, "kind": "service-defaults", "name": path.service}
+    if code is codes.PROBE_APP_DOWN:
+        args |= other_port([callee])
     if probe.cause == "denied" and callee.cluster:
         service = callee.service or split_qualified_name(path.service)[0]
         decision = Decision.DENIED_EXACTLY if older.is_exact_denial(probe.text, path.source, service) else None

@@ -14,7 +14,7 @@ from node.diagnosis.findings import NOTHING, Reason
 from node.diagnosis.path import Path, Verdict
 from proxy.authz import Request, compile_policy
 from proxy.authz.reasons import refusal_of
-from raftstate.model.catalog import KIND_TERMINATING_GATEWAY
+from raftstate.model.catalog import KIND_TERMINATING_GATEWAY, ServiceProxy
 from raftstate.model.identity import Identity
 from raftstate.model.intention import HTTPMatch, Intention, Permission
 from raftstate.model.sidecar import ProbeResult
@@ -154,3 +154,19 @@ def test_what_fails_now_outranks_past_failures() -> None:
     proxy = caller("web", "api", Reason="bad-request", Origin="malformed", Status=400)
     diagnosis = diagnose(meshes.traffic([meshes.pair("web", "api", 0.0) | past], [proxy]))
     assert explain(diagnosis, "web", "api").code == "not-http"
+
+
+@pytest.mark.parametrize("dialed", [9020, 9002])
+def test_a_local_service_port_that_differs_is_named(dialed: int) -> None:
+    row = sidecar("api")
+    row = replace(row, service=replace(row.service, proxy=ServiceProxy("api", "api-1", local_service_port=dialed)))
+    pair = meshes.pair("web", "api", 9.0, errors=9.0) | {"FailureReason": "connect-failed"}
+    diagnosis = diagnose(meshes.traffic([pair]), [app("api", port=9002), row])
+    callee = replace(diagnosis.evidence.statuses_of("api")[0], probe=ProbeResult("app-down", "Connection refused"))
+    for remedy in (diagnosis.problems[0].remedy, explain(diagnose(), "web", "api", callees=(callee,)).remedy):
+        assert ("port 9020 (LocalServicePort), not to the registered port 9002" in remedy) == (dialed == 9020)
+
+
+def test_a_refused_address_may_be_wrong() -> None:
+    error = "mesh gateway: 127.0.0.1:8444 cannot be reached: Connection refused"
+    assert "-wan-address" in diagnose(meshes.traffic([unreached("front", "far@dc2", error)])).problems[0].remedy
