@@ -14,6 +14,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+import proxy.net.light_aiohttp  # noqa: F401 - before the other modules import aiohttp
 from cli.client import Api, quote
 from cli.errors import CliError, Rejected
 from cli.sidecar.agent_stream import agent_endpoint, open_stream, run_check
