@@ -1,4 +1,4 @@
-"""The rule of ``lictor why``: what stands in the way of the calls on one path, from the caller to the application."""
+"""The rule of ``lictor why``: what blocks the calls on one path, from the caller to the application."""
 
 from __future__ import annotations
 
