@@ -35,7 +35,9 @@ async def test_the_demo_shows_a_denied_caller_and_lets_the_user_allow_it(browser
         page = await context.new_page()
         await page.goto(address)
         needs = page.get_by_role("region", name="Needs attention")
-        await expect(needs).to_contain_text("No intention covers calls from echo-guest to echo-server")
+        await expect(needs).to_contain_text(
+            "calls from echo-guest to echo-server are denied: no intention allows them"
+        )
         await needs.get_by_role("button", name="Allow echo-guest to call echo-server").click()
         await expect(needs).not_to_contain_text("echo-guest")
         graph = page.get_by_role("group", name="Services and their calls")
