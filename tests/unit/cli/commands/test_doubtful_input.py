@@ -53,8 +53,16 @@ async def test_a_mistake_in_one_service_does_not_stop_the_agent(
         assert "web" in node.agent.local.services
 
 
-def test_a_check_that_cannot_be_built_stops_the_agent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert not started_with(tmp_path, '"check": {"tcp": "tcp://no-port", "interval": "1h"}', monkeypatch)
+async def test_a_malformed_check_address_does_not_stop_the_agent(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (started,) = started_with(tmp_path, '"check": {"tcp": "tcp://no-port", "interval": "1h"}', monkeypatch)
+    assert ["The check will always fail" in one for one in started.warnings] == [True]
+    async with serving(tmp_path / "data") as node:
+        configured = ConfiguredAgent(node.agent, node.backend, None)
+        await configured.apply(started)
+        await configured.close()
+        assert node.agent.local.health("web")[0] == "critical"
 
 
 def test_validate_skips_an_empty_file_in_a_directory(tmp_path: Path, capsys: Any) -> None:
