@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import subprocess
+import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -31,15 +32,16 @@ def _mount_namespace() -> Iterator[int]:
 def built_images(base: Path, packages: Path, directory: Path) -> Iterator[Podman]:
     """Yield Podman with storage of its own, and both images. The packages take the place of the build stage."""
     need("crun", "podman")
-    with _mount_namespace() as pid:
-        yield from _built_images(["nsenter", f"--target={pid}", "--mount", "podman"], base, packages, directory)
+    # Podman rejects a runroot of more than 50 characters, which pytest's directories can exceed.
+    with tempfile.TemporaryDirectory(dir="/tmp") as runroot, _mount_namespace() as pid:
+        command = ["nsenter", f"--target={pid}", "--mount", "podman", f"--runroot={runroot}"]
+        yield from _built_images(command, base, packages, directory)
 
 
 def _built_images(command: list[str], base: Path, packages: Path, directory: Path) -> Iterator[Podman]:
     (directory / "containers.conf").write_text(PODMAN_SETTINGS["containers.conf"])
     environment = os.environ | {"CONTAINERS_CONF": str(directory / "containers.conf")}
     command += ["--storage-driver=overlay", f"--root={directory}/root", f"--tmpdir={directory}/tmp"]
-    command += [f"--runroot={directory}/run"]
 
     def run(*arguments: str) -> str:
         done = subprocess.run([*command, *arguments], check=False, env=environment, capture_output=True, text=True)
