@@ -175,7 +175,7 @@ def _with_reports(diagnosis: Diagnosis, path: Path) -> Path:
         )
         for callee in path.callees
     )
-    # An upstream with another name may lead to another cluster.
+    # An upstream with another name may route to another cluster.
     is_redirected = path.is_remote and any(
         item.service == path.destination for proxy in callers for item in proxy.needs.upstreams
     )

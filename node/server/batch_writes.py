@@ -29,7 +29,7 @@ _NODE_CA_BYTES = NODE_CA_KEY.encode()
 
 
 def writes_node_ca(encoded: bytes | msgspec.Raw) -> bool:
-    """Whether a command names the node CA's KV key. Whoever has any key of the ring could seal a CA of their own."""
+    """Whether a command names the node CA's KV key. Any key of the ring could seal a forged CA."""
     if _NODE_CA_BYTES not in bytes(encoded):
         return False
     try:
