@@ -28,7 +28,7 @@ _SECTIONS: dict[tuple[Handling, ...], str] = {
     ): "## Ignored with a warning\n\nThere is no warning if the value matches the behavior.",
     ("not needed",): "## Not needed\n\nThe agent lists these keys at startup.",
 }
-_REJECTED_FIELDS = ("OSService", "SocketPath", "Ports", "LocalServiceSocketPath", "LocalBindSocketPath", "Namespace")
+_REJECTED_FIELDS = ("OSService", "SocketPath", "LocalServiceSocketPath", "LocalBindSocketPath", "Namespace")
 
 
 def consul_page() -> str:

@@ -23,10 +23,13 @@ from raftstate.model.catalog import (
     Check,
     ServiceInstance,
     Weights,
+    service_ports_problem,
+    with_default_ports,
 )
 from raftstate.model.clean import Address, Name, TaggedAddress, bare_host
 from raftstate.model.durations import format_duration
 from raftstate.model.input_warnings import warn, warn_if_lenient
+from raftstate.model.ports import Ports, default_port
 from raftstate.model.transparent import REGISTERED_ADDRESS, extra_address_problem
 from raftstate.model.wire import Wire, from_fields_of
 
@@ -217,6 +220,7 @@ class ServiceDefinition(Wire, frozen=True):
     proxy: ProxyDefinition | None = None
     connect: ConnectDefinition | None = None
     locality: dict[str, str] = {}
+    ports: Ports = msgspec.UNSET
 
     def service_id(self) -> str:
         """Return the instance's ID, which defaults to its name."""
@@ -229,7 +233,7 @@ class ServiceDefinition(Wire, frozen=True):
             version = ipaddress.ip_address(self.address).version
         except ValueError:
             return addresses
-        address = {"Address": self.address, "Port": self.port}
+        address = {"Address": self.address, "Port": self.port or default_port(self.ports)}
         return {f"lan_ipv{version}": address, f"wan_ipv{version}": address} | addresses
 
     def to_row(self, node: str, datacenter: str = "") -> ServiceInstance:
@@ -244,7 +248,7 @@ class ServiceDefinition(Wire, frozen=True):
                     for upstream in proxy.upstreams
                 ),
             )
-        return from_fields_of(
+        row = from_fields_of(
             ServiceInstance,
             self,
             node=node,
@@ -255,6 +259,7 @@ class ServiceDefinition(Wire, frozen=True):
             proxy=proxy.to_row(datacenter) if proxy is not None else None,
             connect_native=bool(self.connect and self.connect.native),
         )
+        return with_default_ports(row)
 
     def given_checks(self) -> tuple[CheckDefinition, ...]:
         """Return the checks as given. An empty ``Check`` is ignored, as in Consul."""
@@ -283,6 +288,8 @@ class ServiceDefinition(Wire, frozen=True):
             return "Invalid Weights: passing must be at least 1 and warning at least 0"
         if not 0 <= self.port <= 65535:
             return f"Invalid port {self.port}: it must be between 0 and 65535"
+        if problem := service_ports_problem(self.kind, self.ports, self.port):
+            return problem
         if problem := _meta_problem(self.meta, self.kind):
             return f"Invalid Service Meta: {problem}"
         if self.address in ("0.0.0.0", "::", "[::]"):
@@ -310,6 +317,8 @@ class ServiceDefinition(Wire, frozen=True):
         sidecar = self.connect.sidecar_service if self.connect is not None else None
         if sidecar is not None:
             if sidecar.proxy is not None and (problem := sidecar.proxy.problem()):
+                return problem
+            if problem := service_ports_problem(KIND_CONNECT_PROXY, sidecar.ports, sidecar.port):
                 return problem
             if sidecar.id:
                 return "sidecar service cannot specify an ID as this is managed by the agent"
@@ -345,7 +354,10 @@ def sidecar_of(service: ServiceDefinition, port: int, node_address: str) -> Serv
         destination_service_name=service.name,
         destination_service_id=service_id,
         local_service_address=proxy.local_service_address or "127.0.0.1",
-        local_service_port=proxy.local_service_port or service.port,
+        local_service_port=proxy.local_service_port
+        or default_port(proxy.local_service_ports)
+        or service.port
+        or default_port(service.ports),
     )
     address, port = sidecar.address or bare_host(service.address) or "", sidecar.port or port
     checks = sidecar.given_checks()

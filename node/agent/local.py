@@ -106,18 +106,18 @@ class LocalState:
         """Add or replace a service; the caller adds its checks afterwards."""
         service_id = definition.service_id()
         if (before := self.services.get(service_id)) is not None:
-            self.ports[before.row.port] -= 1
+            self.ports.subtract(before.row.port_numbers)
         self.services[service_id] = LocalService(
             definition, definition.to_row(self.node, self._datacenter), token, origin
         )
-        self.ports[definition.port] += 1
+        self.ports.update(self.services[service_id].row.port_numbers)
         self.changed(("service", service_id))
 
     def drop_service(self, service_id: str) -> LocalService | None:
         """Remove a service; the caller removes its checks first."""
         dropped = self.services.pop(service_id, None)
         if dropped is not None:
-            self.ports[dropped.row.port] -= 1
+            self.ports.subtract(dropped.row.port_numbers)
             self.changed(("service", service_id))
         return dropped
 

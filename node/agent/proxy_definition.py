@@ -70,7 +70,7 @@ class ProxyDefinition(ServiceProxy, frozen=True):
             problem = f"MeshGateway.Mode {invalid[:80]!r} must be none, local or remote"
             if not warn_if_lenient(f"{problem}. It is ignored"):
                 return problem
-        if problem := self._upstream_problem():
+        if problem := self._upstream_problem() or self.ports_problem():
             return problem
         problem = self.expose.problem()
         return f"Proxy.Expose: {problem}" if problem else ""

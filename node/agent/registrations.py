@@ -31,6 +31,7 @@ from node.host.free_ports import is_free
 from node.queries.server_names import SERVER_SERVICE
 from raftstate.model.catalog import CRITICAL, SIDECAR_SUFFIX, STATUSES, Weights
 from raftstate.model.peering import PEERING_PORT_KEY
+from raftstate.model.ports import default_port
 
 log = logging.getLogger("lictor.agent")
 
@@ -130,7 +131,7 @@ class Registrations:
         origin: SidecarOrigin | None = None
         if sidecar is None:
             # A sidecar that has registered itself inherits tags and metadata, because subsets filter on them.
-            port = before.service.port if before is not None else 0
+            port = before.service.port or default_port(before.service.ports) if before is not None else 0
             sidecar_update, replace_checks = self._streams.definitions.updated_sidecar(service_id, port), False
             if sidecar_update is None:
                 return

@@ -236,7 +236,7 @@ class Zone:
         instances = await directory.instances(service, name.tag, connect=name.lookup == CONNECT)
         if not instances and name.tag_may_be_protocol:  # no instance is tagged "udp"
             instances = await directory.instances(service, "", connect=name.lookup == CONNECT)
-        return instances
+        return instances.on_port(name.port) if name.port else instances
 
     async def _addresses(self, question: _Question, instances: Instances, ttl_s: int) -> None:
         reply, limit = question.reply, self._settings.udp_answers_max if question.limit_answers else -1

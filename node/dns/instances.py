@@ -18,6 +18,7 @@ from node.queries.prepared_queries import NOWHERE
 from node.queries.wan_addresses import translate_instance
 from raftstate.model.catalog import PASSING, WARNING, InstanceHealth
 from raftstate.model.clean import bare_host
+from raftstate.model.ports import ServicePort
 
 _HOST_LABELS = re.compile(r"[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63}){0,8}")
 
@@ -42,6 +43,7 @@ class Target(NamedTuple):
     """Its ID; for a sidecar, the ID of the instance behind it."""
     speaks_mtls: bool = False
     """Whether it is a proxy or a native instance."""
+    ports: tuple[ServicePort, ...] = ()
 
 
 def address_of(host: str) -> Address | None:
@@ -98,6 +100,7 @@ def target_of(
         row.node.node,
         row.service.id if row.service.proxy is None else row.service.proxy.destination_service_id,
         row.service.proxy is not None or row.service.connect_native,
+        row.service.ports or (),
     )
 
 
@@ -151,6 +154,16 @@ class Instances:
         self._endpoints, self._hosts = _by_distance(endpoints.values()), _by_distance(hosts.values())
         self.all_have_ip = all(target.address.kind != QTYPE.CNAME for target in hosts.values())
         """Whether every instance has an IP address rather than a host name."""
+        self._by_port: dict[str, Instances] = {}
+
+    def on_port(self, name: str) -> Instances:
+        """Return the instances that have a port of this name, with its number."""
+        found = self._by_port.get(name) or Instances(
+            target._replace(port=item.port) for target in self.all for item in target.ports if item.name == name
+        )
+        if found:
+            self._by_port[name] = found
+        return found
 
     def __bool__(self) -> bool:
         return bool(self._endpoints)

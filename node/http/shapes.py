@@ -70,7 +70,17 @@ def node_shape(node: Node) -> NodeRow:
 
 def proxy_shape(proxy: ServiceProxy) -> ProxyRow:
     """The Proxy part of a service."""
-    upstreams = tuple([from_fields_of(UpstreamRow, upstream, mesh_gateway=_NO_MODE) for upstream in proxy.upstreams])
+    upstreams = tuple(
+        [
+            from_fields_of(
+                UpstreamRow,
+                item,
+                mesh_gateway=_NO_MODE,
+                destination_port=item.destination_port_name or item.destination_port,
+            )
+            for item in proxy.upstreams
+        ]
+    )
     return from_fields_of(ProxyRow, proxy, upstreams=upstreams, **_EMPTY_FIELDS)
 
 
@@ -93,6 +103,7 @@ def service_shape(row: ServiceInstance) -> ServiceRow:
         tagged_addresses=row.tagged_addresses,
         kind=row.kind,
         locality=row.locality,
+        ports=row.ports,
     )
 
 

@@ -70,7 +70,7 @@ UNSUPPORTED_FIELDS: dict[str, str] = {
     "ProxyHTTP": "set HTTP",
     "ProxyGRPC": "set GRPC",
     "SocketPath": "set Address and Port",
-    "Ports": "register one service for each port",
+    "Ports": "set it on the service",
     "LocalServiceSocketPath": "set LocalServiceAddress and LocalServicePort",
     "LocalBindSocketPath": "set LocalBindAddress and LocalBindPort",
     "LocalBindSocketMode": "set LocalBindAddress and LocalBindPort",
@@ -191,6 +191,7 @@ def _fields(kind: type) -> dict[str, tuple[str, Any, bool]]:
 
     A struct may define class variables: ``aliases`` for other spellings of its fields, ``internal`` for fields that
     users may not set, and ``misplaced_fields`` for fields that users put there by mistake, with advice for each.
+    ``text_fields`` maps a numeric field to the field that takes its value if that is a name.
     """
     hints = get_type_hints(kind, include_extras=True)
     fields = {
@@ -251,10 +252,12 @@ def _normalize_value(value: Any, metadata: tuple[Any, ...]) -> Any:
 def _conform_struct(
     value: dict[Any, Any], kind: type[msgspec.Struct], depth: int, problems: list[str]
 ) -> dict[str, Any]:
-    fields = _fields(kind)
+    fields, text_fields = _fields(kind), getattr(kind, "text_fields", {})
     result: dict[str, Any] = {}
     for key, item in value.items():
         entry = fields.get(_fold(str(key)))
+        if entry is not None and isinstance(item, str) and entry[0] in text_fields and not item.isdecimal():
+            entry, item = fields[_fold(text_fields[entry[0]])], item or None
         if entry is None:
             if _fold(str(key)) in getattr(kind, "internal", ()) and is_neutral(item):
                 continue  # Lictor's own programs send complete structs

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from raftstate.model.clean import Address, Host, Name
 from raftstate.model.clusters import cluster_of
+from raftstate.model.ports import Ports, default_port, port_name_problem, ports_problem
 from raftstate.model.transparent import TransparentProxy
 from raftstate.model.wire import Row, Wire
 
@@ -85,8 +86,11 @@ class Upstream(Wire, frozen=True):
     config: dict[str, Any] = {}
     datacenter: str = ""
     destination_peer: str = ""
+    destination_port_name: str | UnsetType = UNSET
+    """The named port to call, instead of the default one."""
 
-    field_levels: ClassVar[Mapping[str, int]] = {"datacenter": 2, "destination_peer": 2}
+    field_levels: ClassVar[Mapping[str, int]] = {"datacenter": 2, "destination_peer": 2, "destination_port_name": 3}
+    text_fields: ClassVar[Mapping[str, str]] = {"DestinationPort": "DestinationPortName"}
 
     def cluster(self, local: str) -> str:
         """Return the destination's cluster. ``local`` is the sidecar's datacenter."""
@@ -105,11 +109,14 @@ class Upstream(Wire, frozen=True):
 
 
 def with_distinct_labels(upstreams: Sequence[Upstream]) -> list[Upstream]:
-    """Rename upstreams to the same service in several clusters: ``api`` in ``dc2`` becomes ``api-dc2``."""
+    """Rename upstreams to several ports or clusters of one service: to ``api-grpc``, or ``api-dc2``."""
     counts = Counter(upstream.label for upstream in upstreams)
     return [
-        replace(item, upstream_name=f"{item.label}-{suffix}")
-        if counts[item.label] > 1 and (suffix := item.destination_peer or item.datacenter)
+        replace(item, upstream_name="-".join((item.label, *suffixes)))
+        if counts[item.label] > 1
+        and (
+            suffixes := [*filter(None, (item.destination_port_name or "", item.destination_peer or item.datacenter))]
+        )
         else item
         for item in upstreams
     ]
@@ -126,8 +133,21 @@ class ServiceProxy(Wire, frozen=True):
     config: dict[str, Any] = {}
     upstreams: tuple[Upstream, ...] = ()
     transparent_proxy: TransparentProxy | UnsetType = UNSET
+    local_service_ports: Ports = UNSET
+    """The app's named ports. The default one is also in ``local_service_port``."""
 
-    field_levels: ClassVar[Mapping[str, int]] = {"transparent_proxy": 2}
+    field_levels: ClassVar[Mapping[str, int]] = {"transparent_proxy": 2, "local_service_ports": 3}
+
+    def ports_problem(self) -> str:
+        """Return why the named ports of the app or of an upstream are invalid, or ``""``."""
+        for upstream in self.upstreams:
+            if (name := upstream.destination_port_name) is not UNSET:
+                if upstream.destination_port or not upstream.destination_name:
+                    return f"upstream {upstream.label[:80]!r}: a port name needs DestinationName, and no port number"
+                if problem := port_name_problem(name):
+                    return f"upstream {upstream.label[:80]!r}: {problem}"
+        problem = ports_problem(self.local_service_ports, self.local_service_port)
+        return problem and f"Invalid Proxy.LocalServicePorts: {problem}"
 
     @property
     def transparent(self) -> TransparentProxy:
@@ -153,6 +173,34 @@ class ServiceInstance(Row, frozen=True):
     proxy: ServiceProxy | None = None
     connect_native: bool = False
     locality: dict[str, str] = {}
+    ports: Ports = UNSET
+    """The named ports. The default one is also in ``port``; see `with_default_ports`."""
+
+    field_levels: ClassVar[Mapping[str, int]] = {"ports": 3}
+
+    @property
+    def port_numbers(self) -> list[int]:
+        """The numbers of the named ports, or else ``port``."""
+        return [item.port for item in self.ports] if self.ports else [self.port]
+
+
+def service_ports_problem(kind: str, ports: Ports, port: int) -> str:
+    """Return why a service of this kind cannot have these ``Ports`` and this ``Port``, or ``""``."""
+    if ports and kind != KIND_TYPICAL:
+        return f"Invalid Ports: a service of kind {kind[:80]} has one Port; set Ports on the service behind it"
+    problem = ports_problem(ports, port)
+    return problem and f"Invalid Ports: {problem}"
+
+
+def with_default_ports(row: ServiceInstance) -> ServiceInstance:
+    """Return a row as it is stored: with its default port in the field for a single port, and no empty lists."""
+    proxy = row.proxy
+    if proxy is not None and (ports := proxy.local_service_ports) is not UNSET:
+        port = proxy.local_service_port or default_port(ports)
+        row = replace(row, proxy=replace(proxy, local_service_port=port, local_service_ports=ports or UNSET))
+    if row.ports is not UNSET:
+        row = replace(row, port=row.port or default_port(row.ports), ports=row.ports or UNSET)
+    return row
 
 
 def serves_gateway(service: ServiceInstance, instance_kind: str, instance_name: str) -> bool:
@@ -214,6 +262,7 @@ class CatalogService(Row, frozen=True):
     service_proxy: ServiceProxy | None = None
     service_connect: dict[str, Any] = {}
     service_locality: dict[str, str] = {}
+    service_ports: Ports = UNSET
 
 
 _NATIVE = {"Native": True}
@@ -241,6 +290,7 @@ def to_catalog_service(node: Node, row: ServiceInstance) -> CatalogService:
         service_proxy=row.proxy,
         service_connect=_NATIVE if row.connect_native else {},
         service_locality=row.locality,
+        service_ports=row.ports,
         create_index=row.create_index,
         modify_index=row.modify_index,
     )

@@ -31,6 +31,8 @@ class DnsName(NamedTuple):
     """See `raftstate.model.clusters`."""
     tag_may_be_protocol: bool = False
     """The name has the form ``_NAME._udp``."""
+    port: str = ""
+    """The name of a port, from ``NAME.service.PORT.port``."""
 
     @property
     def key(self) -> str:
@@ -59,6 +61,11 @@ def parse_name(labels: Sequence[str], datacenter: str, *, srv: bool = False) -> 
             return DnsName(VIRTUAL, ".".join(name), cluster=cluster_of(peer=peer))
         case [*name, "virtual", peer, "peer"] if name:
             return DnsName(VIRTUAL, ".".join(name), cluster=cluster_of(peer=peer))
+    for position in range(len(labels) - 3, 0, -1):  # a port may be named like a lookup type too
+        if labels[position] == SERVICE and "port" in labels[position + 2 :: 2]:
+            at = position + 1 + 2 * labels[position + 2 :: 2].index("port")
+            if (cluster := _cluster([*labels[position + 1 : at], *labels[at + 2 :]], datacenter)) is not None:
+                return _named(SERVICE, labels[:position], cluster)._replace(port=labels[at])
     for position in range(len(labels) - 1, 0, -1):
         if labels[position] in LOOKUPS and (cluster := _cluster(labels[position + 1 :], datacenter)) is not None:
             return _named(labels[position], labels[:position], cluster)

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from raftstate.model.catalog import CRITICAL, STATUSES, Check, InstanceHealth, ServiceProxy, Weights
 from raftstate.model.clean import bare_host
 from raftstate.model.mesh_gateway import MeshGateway
+from raftstate.model.ports import ports_problem
 
 NAME_CHARS_MAX, ADDRESS_CHARS_MAX = 1024, 255
 WEIGHT_MAX = 65535
@@ -25,7 +26,12 @@ def exported_instance(row: InstanceHealth) -> InstanceHealth:
     if proxy is not None:
         protocol = proxy.config.get("protocol")
         config = {"protocol": protocol} if isinstance(protocol, str) else {}
-        proxy = ServiceProxy(proxy.destination_service_name, proxy.destination_service_id, config=config)
+        proxy = ServiceProxy(
+            proxy.destination_service_name,
+            proxy.destination_service_id,
+            config=config,
+            local_service_ports=proxy.local_service_ports,
+        )
     service = replace(
         service,
         node=row.node.node,
@@ -87,6 +93,8 @@ def is_valid_instance(row: InstanceHealth) -> bool:
         and all(map(is_printable_name, names))
         and all(map(_is_host, (node.address, service.address, *node.tagged_addresses.values())))
         and _is_port(service.port)
+        and not ports_problem(service.ports)
+        and not (service.proxy is not None and ports_problem(service.proxy.local_service_ports))
     )
 
 

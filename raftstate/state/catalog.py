@@ -21,6 +21,8 @@ from raftstate.model.catalog import (
     Node,
     ServiceInstance,
     same_except_version,
+    service_ports_problem,
+    with_default_ports,
 )
 from raftstate.state import sessions
 from raftstate.state.catalog_tables import INSTANCE_LIST, destination_of
@@ -206,6 +208,9 @@ def _validated_service(service: ServiceInstance) -> ServiceInstance:
         raise Refused(INVALID, f"port of service {service.id!r} must be between 0 and 65535, not {service.port}")
     if service.kind not in KINDS:
         raise Refused(INVALID, f"service {service.id!r} has the unknown kind {service.kind!r}")
+    problem = service_ports_problem(service.kind, service.ports, service.port)
+    if problem := problem or (service.proxy.ports_problem() if service.proxy is not None else ""):
+        raise Refused(INVALID, f"service {service.id!r}: {problem}")
     if len(service.tags) > TAGS_MAX:
         raise InvalidField(TOO_MANY_TAGS, id=service.id, count=len(service.tags), limit=TAGS_MAX)
     for tag in service.tags:
@@ -222,7 +227,7 @@ def _validated_service(service: ServiceInstance) -> ServiceInstance:
         require_service_name(service.proxy.destination_service_name, "Proxy.DestinationServiceName")
         if service.connect_native:
             raise Refused(INVALID, f"proxy {service.id!r} cannot be Connect native as well")
-    return service
+    return with_default_ports(service)
 
 
 def _listed_tags(step: Step, names: Iterable[str]) -> list[frozenset[str] | None]:

@@ -12,7 +12,7 @@ from node.http.body import IndexedBody
 from node.http.context import Context
 from node.http.errors import BadRequest, OtherDatacenter, require_datacenter
 from node.http.ids import uuid_of
-from raftstate.model.catalog import STATUSES, Check, Node, ServiceInstance, Weights
+from raftstate.model.catalog import STATUSES, Check, Node, ServiceInstance, Weights, with_default_ports
 from raftstate.model.clean import Address, Name, TaggedAddress
 from raftstate.model.durations import format_duration, input_duration_s
 from raftstate.model.input_warnings import warn
@@ -47,7 +47,7 @@ class ServiceBody(ServiceInstance, frozen=True, kw_only=True):
         require_datacenter(self.datacenter, ctx.datacenter)
         if self.node not in ("", node):
             raise BadRequest(f"Service.Node is {self.node[:80]!r}, but the registration is for node {node[:80]!r}")
-        return from_fields_of(
+        row = from_fields_of(
             ServiceInstance,
             self,
             node=node,
@@ -56,6 +56,7 @@ class ServiceBody(ServiceInstance, frozen=True, kw_only=True):
             weights=self.weights if self.weights != _NO_WEIGHTS else Weights(),
             connect_native=self.connect_native or (self.connect is not None and self.connect.native),
         )
+        return with_default_ports(row)
 
 
 _NO_SERVICE = ServiceBody()

@@ -13,6 +13,7 @@ from node.http.responses.common import ResponseBody
 from raftstate.model.catalog import CatalogService, Check, Node, Weights
 from raftstate.model.expose import ExposedPath
 from raftstate.model.mesh_gateway import MeshGatewayConfig
+from raftstate.model.ports import Ports
 from raftstate.model.transparent import TransparentProxy
 from raftstate.model.wire import Wire
 
@@ -38,7 +39,8 @@ class UpstreamRow(ResponseBody, frozen=True, kw_only=True):
     config: dict[str, Any] = {}
     mesh_gateway: MeshGatewayConfig
     upstream_name: str = ""
-    destination_port: int = 0
+    destination_port: int | str = 0
+    """The name of a port, or the number by which the service is looked up."""
 
 
 class ExposeRow(ResponseBody, frozen=True, kw_only=True):
@@ -61,6 +63,7 @@ class ProxyRow(ResponseBody, frozen=True, kw_only=True):
     config: dict[str, Any] = {}
     upstreams: tuple[UpstreamRow, ...] = ()
     transparent_proxy: TransparentProxy | UnsetType = UNSET
+    local_service_ports: Ports = UNSET
 
 
 class ConnectRow(ResponseBody, frozen=True, kw_only=True):
@@ -80,6 +83,7 @@ class _Service(ResponseBody, frozen=True, kw_only=True):
     tagged_addresses: dict[str, Any] = {}
     kind: str = ""
     locality: dict[str, str] = {}
+    ports: Ports = UNSET
 
 
 class ServiceRow(_Service, frozen=True, kw_only=True):

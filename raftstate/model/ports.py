@@ -1,0 +1,68 @@
+"""The named ports of a service, with the fields of Consul's multi-port services."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+from msgspec import UNSET, UnsetType
+
+from raftstate.model.wire import Wire
+
+PORTS_MAX = 256
+_NAME = re.compile(r"(?!\d+$)[a-z0-9][a-z0-9_-]{0,62}")
+
+
+class ServicePort(Wire, frozen=True):
+    """One port of a service instance."""
+
+    name: str = ""
+    port: int = 0
+    default: bool = False
+    """Whether it gets the calls that name no port."""
+    virtual_port: int | UnsetType = UNSET
+    """Another number at which transparent callers may dial it, such as the port of a Kubernetes Service."""
+
+
+Ports = tuple[ServicePort, ...] | UnsetType
+"""Unset rather than empty in a row, so that a row without ports is encoded as older releases encode it."""
+
+
+def default_port(ports: Ports) -> int:
+    """Return the number of the default port; 0 if there are no named ports."""
+    return next((item.port for item in ports or () if item.default), 0)
+
+
+def port_name_problem(name: str) -> str:
+    """Return why a port cannot have this name, or ``""``."""
+    if _NAME.fullmatch(name):
+        return ""
+    return f"the port name {name[:80]!r} must have 1 to 63 lower-case letters, digits, - or _, and not be a number"
+
+
+def port_names_problem(names: Sequence[str]) -> str:
+    """Return why a list of port names is invalid, or ``""``."""
+    if len(names) > PORTS_MAX:
+        return f"there are {len(names)} ports, and the limit is {PORTS_MAX}"
+    repeated = (f"the port name {name!r} is used twice" for name in names if names.count(name) > 1)
+    return next(filter(None, map(port_name_problem, names)), "") or next(repeated, "")
+
+
+def ports_problem(ports: Ports, single_port: int = 0) -> str:
+    """Return why ports are invalid, or ``""``. ``single_port`` is the ``Port`` that was given with them, if any."""
+    if not ports:
+        return ""
+    if problem := port_names_problem([item.name for item in ports]):
+        return problem
+    for item in ports:
+        for number in (item.port, item.virtual_port or item.port):
+            if not 1 <= number <= 65535:
+                return f"port {item.name!r} must be from 1 to 65535, not {number}"
+    for numbers in ([item.port for item in ports], [item.virtual_port for item in ports if item.virtual_port]):
+        if repeated := next((number for number in numbers if numbers.count(number) > 1), 0):
+            return f"port {repeated} has two names"
+    if sum(item.default for item in ports) != 1:
+        return "exactly one port must have Default = true"
+    if single_port not in (0, default_port(ports)):
+        return f"the default port is {default_port(ports)}, but the single port is set to {single_port}: remove that"
+    return ""
