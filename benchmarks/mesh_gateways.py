@@ -28,8 +28,8 @@ from benchmarks import data_plane_report, traffic
 from benchmarks.cpu_time import cpu_s
 from benchmarks.data_plane import HTTP, TCP, Target, caption, free_port, running, wait_for_response
 from raftstate.model.address import LOOPBACK
-from raftstate.model.clusters import LinkedTrust
 from raftstate.model.intention import HTTPMatch, Intention, Permission
+from raftstate.model.linked_trust import LinkedTrust
 from raftstate.model.mesh_gateway import (
     LOCAL,
     GatewayCluster,

@@ -9,6 +9,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 PACKAGES = ("raftstate", "proxy", "node", "cli")
+COMPILED_PACKAGES = ("proxy",)
 ROOT = Path(__file__).resolve().parents[1]
 REBUILD = "python setup.py build_ext --inplace"
 
@@ -43,7 +44,7 @@ def _libraries(root: Path) -> Iterator[Path]:
     """Yield the compiled modules. Every command runs this, so it uses ``os.walk``, which is three times as fast as
     ``rglob``.
     """
-    for package in PACKAGES:
+    for package in COMPILED_PACKAGES:
         for folder, folders, files in os.walk(root / package):
             folders[:] = [name for name in folders if name != "__pycache__"]
             yield from (Path(folder, name) for name in files if name.endswith(EXTENSION_SUFFIXES[0]))

@@ -55,7 +55,8 @@ def _fetch(words: list[str]) -> list[str]:
 
 def _processes(directory: str) -> list[str]:
     """Return the names by which ``lictor cluster`` selects the processes in a directory."""
-    from cli.cluster.layout import DEFAULT_DIR, Layout
+    from cli.cluster import DEFAULT_DIR
+    from cli.cluster.layout import Layout
 
     layout = Layout(Path(directory or DEFAULT_DIR))
     if datacenters := layout.datacenters:

@@ -5,6 +5,8 @@ Only the module of that command is imported, so that ``lictor version`` starts q
 
 from __future__ import annotations
 
+import atexit
+import gc
 import importlib
 import os
 import re
@@ -13,6 +15,7 @@ import traceback
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+from cli.cluster import DEFAULT_DIR
 from cli.compiled import stale_warning
 from cli.errors import EXIT_CODES, EXIT_FAILED, EXIT_USAGE, CliError, NoAgent, Rejected, UsageError
 from cli.flags import (
@@ -62,7 +65,7 @@ TOP_LEVEL_COMMANDS = {
     "acme": ("cli.commands.acme", "Order a gateway's ACME certificate now"),
     "catalog": ("cli.commands.catalog", "List nodes, services, instances and datacenters"),
     "health": ("cli.commands.health", "Show the health of a service's instances, or all health checks"),
-    "members": ("cli.commands.status", "List the cluster's members"),
+    "members": ("cli.commands.members", "List the cluster's members"),
     "rtt": ("cli.commands.rtt", "Estimate the round-trip time between two nodes"),
     "status": ("cli.commands.status", "Show the status of servers, agents, services and calls, worst problems first"),
     "sidecars": ("cli.commands.status", "List the sidecars on all hosts, unhealthy ones first"),
@@ -93,9 +96,9 @@ TOP_LEVEL_COMMANDS = {
     "logs": ("cli.commands.monitor", "Show the log of the agent, a sidecar or a gateway"),
     "monitor": ("cli.commands.monitor", "Stream the agent's log"),
     "debug": ("cli.commands.debug", "Collect an agent's debugging information into an archive"),
-    "join": ("cli.commands.status", "Join the agent to a cluster"),
-    "leave": ("cli.commands.status", "Gracefully leave the cluster and shut the agent down"),
-    "force-leave": ("cli.commands.status", "Remove a failed node from the cluster"),
+    "join": ("cli.commands.members", "Join the agent to a cluster"),
+    "leave": ("cli.commands.members", "Gracefully leave the cluster and shut the agent down"),
+    "force-leave": ("cli.commands.members", "Remove a failed node from the cluster"),
     "cluster": (
         "cli.cluster.commands",
         "Run a local cluster and inject faults. NODE is a name, a name prefix, or the word leader",
@@ -291,12 +294,23 @@ def _run_command(command: Command, args: Args) -> int:
         raise
 
 
+def _spare_collections() -> None:
+    """Keep the garbage collector from visiting modules over and over while they load, and again at exit.
+
+    Agents and proxies set their own thresholds once they run.
+    """
+    gc.set_threshold(200_000)
+    atexit.register(gc.freeze)
+
+
 def main(argv: Sequence[str] | None = None) -> int:
     """Entry point: run the command line, report an error, return the exit code."""
     prepare_streams()
     if (stale := stale_warning()) is not None:
         note(f"Warning: {stale}")
-    argv = sys.argv[1:] if argv is None else argv
+    if argv is None:
+        argv = sys.argv[1:]
+        _spare_collections()
     try:
         with WarningsTo(warning_printer()):
             code = run(argv)
@@ -304,7 +318,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         return code
     except CliError as error:
         note(f"Error: {error}")
-        if isinstance(error, NoAgent):
+        if isinstance(error, NoAgent) and os.path.isdir(DEFAULT_DIR):
             from cli.cluster.supervisor import running_node_hint
 
             if text := running_node_hint(str(error)):

@@ -8,9 +8,9 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import asdict, replace
 from pathlib import Path
 
-from cli.cluster import datacenter_commands
+from cli.cluster import DEFAULT_DIR, datacenter_commands
 from cli.cluster.datacenters import Datacenters, Target, full_name, remove_all
-from cli.cluster.layout import DEFAULT_DIR, Layout, Plan, write_plan
+from cli.cluster.layout import Layout, Plan, write_plan
 from cli.cluster.mesh import Mesh, WorkloadStatus
 from cli.cluster.ports import PortsInUse, free_offset, port_offset, require_free_ports
 from cli.cluster.processes import DEAD, PAUSED, forget_children, stop_all

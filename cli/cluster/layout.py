@@ -15,7 +15,6 @@ from cli.errors import CliError, UsageError
 if TYPE_CHECKING:
     from node.config.settings import ClusterConfig
 
-DEFAULT_DIR = "lictor-data"
 HOST = "127.0.0.1"
 HTTP_PORT, DNS_PORT, RPC_PORT = 8500, 8600, 8300
 MORE_CLIENTS_PORT = 8700

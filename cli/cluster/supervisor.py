@@ -15,7 +15,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from cli.client import Api
-from cli.cluster.layout import DEFAULT_DIR, Layout
+from cli.cluster import DEFAULT_DIR
+from cli.cluster.layout import Layout
 from cli.cluster.ports import require_free_ports
 from cli.cluster.processes import DEAD, LICTOR, PAUSED, RUNNING, Process, descendants, kill_all, spawn, stop_all
 from cli.errors import CliError, NoAgent, Rejected, UsageError

@@ -9,7 +9,7 @@ from cli.commands.rows import Columns, print_rows
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag
 from cli.output import echo
-from raftstate.chain.kinds.exported_services import ROUTING_FIELD
+from raftstate.model.peering import ROUTING_FIELD
 
 ENTRY_PATH = "/v1/config/exported-services/default"
 ATTEMPTS = 5

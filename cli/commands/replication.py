@@ -9,8 +9,6 @@ from cli.commands.rows import Columns, print_if_json, print_rows
 from cli.errors import CliError, Rejected
 from cli.flags import Args, Commands, Flag
 from cli.output import echo, note, one_line, print_table
-from node.diagnosis.catalog.cluster import UNBLOCK
-from node.diagnosis.rules.cluster import blocked_replication
 from node.protocol.replication_rpcs import BLOCKED, FAILING, ReplicationStatus
 from raftstate.model.reason_codes import PROMOTION_PENDING
 
@@ -69,6 +67,9 @@ def _print_replication(datacenter: str, replication: ReplicationStatus) -> None:
 
 def _conflicts(datacenter: str, replication: ReplicationStatus) -> str:
     """Return the objects that block replication, and the ways to unblock it."""
+    from node.diagnosis.catalog.cluster import UNBLOCK
+    from node.diagnosis.rules.cluster import blocked_replication  # loads every rule
+
     names = [one_line(name) for name in replication["Conflicts"]]
     if omitted := replication["ConflictCount"] - len(names):
         names.append(f"and {omitted} more")

@@ -14,7 +14,6 @@ from cli.errors import UsageError
 from cli.flags import Args, Commands, Flag
 from cli.output import Styled, echo, one_line, print_table
 from node.diagnosis.findings import CAUSES, NOTHING
-from raftstate.chain.certificate_status import remedy_for
 from raftstate.model.catalog import GATEWAYS
 
 _CODES = textwrap.fill(
@@ -141,6 +140,8 @@ def _explain_certificate(api: Api, name: str, *, only_failed: bool) -> int | Non
     for condition in entry.get("Status", {}).get("Conditions", ()):
         text = one_line(f"the certificate {name}: {condition['Message']}")
         if condition["Reason"] == "OrderFailed":
+            from raftstate.chain.certificate_status import remedy_for  # loads every kind of entry
+
             echo(Styled(text, "red"))
             echo(f"To fix it: {remedy_for(name, entry, condition['Message'])}")
             return CAUSES["certificate"]

@@ -13,11 +13,12 @@ from typing import Any
 from cli.commands.apply_rows import Row, imported_intention, parse_rows
 from cli.errors import UsageError
 from node.queries.external_checks import EXTERNAL_NODE, NODE_HEALTH, is_runnable, is_set
-from raftstate.chain.kinds.exported_services import EXPORTED_SERVICES, ROUTING_FIELD
+from raftstate.chain.kinds.exported_services import EXPORTED_SERVICES
 from raftstate.model.acl import ANONYMOUS_ID
 from raftstate.model.auth_method import TYPES as AUTH_METHOD_TYPES
 from raftstate.model.equality import is_identical
 from raftstate.model.intention import peer_reference
+from raftstate.model.peering import ROUTING_FIELD
 
 TOKEN, QUERY, NODE = "token", "prepared query", "external node"
 METHOD, RULE = "auth method", "binding rule"

@@ -8,7 +8,7 @@ from cli.client import API_FLAGS, Api, quote
 from cli.errors import CliError
 from cli.flags import Args, Commands, Flag, port
 from cli.output import echo
-from raftstate.chain.kinds.ingress_gateway import INGRESS_GATEWAY
+from raftstate.model.catalog import KIND_INGRESS_GATEWAY
 
 commands = Commands()
 
@@ -28,9 +28,9 @@ def expose(args: Args) -> None:
     api = Api.of(args)
     service, gateway, number = args.text("service"), args.text("ingress-gateway"), args.number("port")
     protocol = (args.text("protocol") or "tcp").lower()
-    response = api.get(f"/v1/config/{INGRESS_GATEWAY.name}/{quote(gateway)}", allow_404=True)
+    response = api.get(f"/v1/config/{KIND_INGRESS_GATEWAY}/{quote(gateway)}", allow_404=True)
     entry: dict[str, Any] = (
-        {"Kind": INGRESS_GATEWAY.name, "Name": gateway} if response.status == 404 else response.json()
+        {"Kind": KIND_INGRESS_GATEWAY, "Name": gateway} if response.status == 404 else response.json()
     )
     listeners: list[dict[str, Any]] = entry.setdefault("Listeners", [])
     listener = next((item for item in listeners if item["Port"] == number), None)
@@ -42,7 +42,7 @@ def expose(args: Args) -> None:
     service_entry = {"Name": service, "Hosts": args.texts("host")}
     listener["Services"] = [*(item for item in listener["Services"] if item["Name"] != service), service_entry]
     if not api.put("/v1/config", entry, {"cas": str(entry.get("ModifyIndex", 0))}).json():
-        raise CliError(f"{INGRESS_GATEWAY.name} {gateway} was changed concurrently: try again")
+        raise CliError(f"{KIND_INGRESS_GATEWAY} {gateway} was changed concurrently: try again")
     echo(f'Successfully updated config entry for ingress service "{gateway}"')
     pair = {"source": gateway, "destination": service}
     existing = api.get("/v1/connect/intentions/exact", pair, allow_404=True)

@@ -16,10 +16,10 @@ from node.access.readable import Rule, by_field, needs
 from node.protocol.declarations import Callers
 from raftstate.model.catalog import Check, InstanceHealth, Node, ServiceInstance
 from raftstate.model.certificates import CARoots, Revocation
-from raftstate.model.clusters import LinkedTrust
 from raftstate.model.external import GatewayLink
 from raftstate.model.gateway_trust import TrustRow
 from raftstate.model.intention import Intention
+from raftstate.model.linked_trust import LinkedTrust
 from raftstate.model.mesh_gateway import GatewayCluster, MeshGateway
 from raftstate.model.plan import Plan
 from raftstate.model.transparent import MeshService

@@ -17,7 +17,8 @@ from node.proxycfg.listed_instances import instances_query, remote_endpoints
 from node.proxycfg.traffic import endpoints_of
 from raftstate.model.address import host_port
 from raftstate.model.catalog import InstanceHealth
-from raftstate.model.clusters import LinkedTrust, split_service_key
+from raftstate.model.clusters import split_service_key
+from raftstate.model.linked_trust import LinkedTrust
 from raftstate.model.plan import Target
 from raftstate.model.sidecar import PROBE_TARGETS_MAX, Endpoint, ProbeResult, SidecarUpstream
 

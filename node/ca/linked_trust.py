@@ -21,7 +21,8 @@ from node.backend import Backend, backend_of
 from node.errors import NodeError, Refused
 from node.tasks import Tasks, wait_for_event
 from raftstate.errors import RaftError
-from raftstate.model.clusters import LinkedTrust, MeshTrust, describe_cluster, peer_of
+from raftstate.model.clusters import describe_cluster, peer_of
+from raftstate.model.linked_trust import LinkedTrust, MeshTrust
 from raftstate.model.wire import from_fields_of, to_msgpack
 from raftstate.replica.replica import Replica
 from raftstate.state.certificate_authority import ROOTS_MAX

@@ -20,7 +20,8 @@ from node.http.context import REQUEST_CONTEXT, Context, Route
 from node.http.errors import HttpError
 from node.http.middleware import cross_site_error
 from node.http.permit import COMMAND_AUTHORIZED, PERMISSIONS, PRINCIPAL
-from raftstate.model.link import Link, is_link_name
+from raftstate.model.clusters import is_link_name
+from raftstate.model.link import Link
 from raftstate.model.reason_codes import TOKEN_UNVERIFIED
 
 LOCAL_PATHS = ("/v1/agent/", "/v1/event/list", "/v1/catalog/datacenters", "/v1/coordinate/datacenters", "/v1/openapi")

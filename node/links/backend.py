@@ -60,8 +60,7 @@ from node.reads.views import Rows, difference, rows_of
 from node.rpc import transfer
 from node.rpc.client import ClientConnection
 from node.tasks import Tasks
-from raftstate.model.clusters import cluster_of, peer_of
-from raftstate.model.link import is_link_name
+from raftstate.model.clusters import cluster_of, is_link_name, peer_of
 from raftstate.model.peering import peer_name_problem
 from raftstate.model.wire import to_msgpack
 

@@ -45,11 +45,12 @@ from raftstate.model.catalog import (
     Upstream,
 )
 from raftstate.model.certificates import CARoots, Revocation
-from raftstate.model.clusters import LinkedTrust, describe_cluster, peer_of
+from raftstate.model.clusters import describe_cluster, peer_of
 from raftstate.model.expose import Expose
 from raftstate.model.identity import Identity
 from raftstate.model.intention import Intention, by_precedence
 from raftstate.model.jwt import JwtRequirement
+from raftstate.model.linked_trust import LinkedTrust
 from raftstate.model.mesh_gateway import RegisteredModes
 from raftstate.model.sidecar import (
     Endpoint,

@@ -21,9 +21,10 @@ from node.xds.redirection import EnvoyRedirection
 from node.xds.snapshot import Snapshot
 from proxy.authz import Decision, JwtVerifier, Policy, Request, compile_policy, refusal_of
 from raftstate.model.caller_name import cluster_domain
-from raftstate.model.clusters import LinkedTrust, peer_of
+from raftstate.model.clusters import peer_of
 from raftstate.model.identity import Identity, InvalidSpiffeId, SpiffeId
 from raftstate.model.intention import ENFORCE
+from raftstate.model.linked_trust import LinkedTrust
 from raftstate.model.mesh_gateway import cluster_label
 from raftstate.model.traffic import CALLERS_MAX, CallerCounts, Refusal, SidecarTraffic
 

@@ -12,9 +12,9 @@ from node.xds.hostnames import Lookups, with_ip_addresses
 from node.xds.mesh_gateways import through_gateways
 from node.xds.types import UPSTREAM
 from raftstate.model.certificates import Leaf, Revocation
-from raftstate.model.clusters import LinkedTrust
 from raftstate.model.intention import AUDIT, ENFORCE, Intention
 from raftstate.model.jwt import SidecarJwtProvider
+from raftstate.model.linked_trust import LinkedTrust
 from raftstate.model.mesh_gateway import cluster_label
 from raftstate.model.sidecar import CallerTrust, SidecarSelf, SidecarUpdate, SidecarUpstream
 from raftstate.model.transparent import TransparentConfig

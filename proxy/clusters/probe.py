@@ -27,7 +27,7 @@ from proxy.net.happy_eyeballs import ATTEMPT_DELAY_S, dial, interleave, race
 from proxy.net.tcp import numeric_address, resolve
 from raftstate.model.address import host_port
 from raftstate.model.certificates import Leaf
-from raftstate.model.clusters import LinkedTrust
+from raftstate.model.linked_trust import LinkedTrust
 from raftstate.model.mesh_gateway import GatewayPath, HostPort
 from raftstate.model.sidecar import (
     CONNECTION_CAUSES,

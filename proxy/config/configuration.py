@@ -19,9 +19,9 @@ from proxy.identity.peer import Revoked
 from proxy.limits.rate_limiter import RequestLimiter
 from proxy.message.headers import folded
 from raftstate.model.certificates import Leaf, Revocation
-from raftstate.model.clusters import LinkedTrust
 from raftstate.model.external import ExternalService
 from raftstate.model.intention import ENFORCE, Intention
+from raftstate.model.linked_trust import LinkedTrust
 from raftstate.model.request_limits import LimitShare, RequestLimits
 from raftstate.model.request_tests import RequestTests
 from raftstate.model.sidecar import CallerTrust, SidecarSelf, SidecarUpdate, SidecarUpstream

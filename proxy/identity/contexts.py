@@ -28,8 +28,9 @@ from proxy.identity.trust_domains import TrustDomains
 from proxy.mux import ALPN_VERSIONS
 from proxy.net.memory_file import memory_file
 from raftstate.model.certificates import Leaf
-from raftstate.model.clusters import LinkedTrust, describe_cluster
+from raftstate.model.clusters import describe_cluster
 from raftstate.model.identity import Identity
+from raftstate.model.linked_trust import LinkedTrust
 
 _CLIENT_ALPN: Final = {
     (True, False): ALPN_VERSIONS,

@@ -14,8 +14,9 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from proxy.identity.peer import TrustBundle
-from raftstate.model.clusters import LinkedTrust, describe_cluster, peer_of
+from raftstate.model.clusters import describe_cluster, peer_of
 from raftstate.model.identity import Identity
+from raftstate.model.linked_trust import LinkedTrust
 
 log = logging.getLogger("lictor.proxy")
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -19,6 +18,8 @@ def memory_file(data: bytes) -> Iterator[str]:
         finally:
             os.close(descriptor)
         return
+    import tempfile  # slow to import, and Linux does not need it
+
     with tempfile.TemporaryDirectory() as directory:  # 0700, and mkstemp makes 0600
         descriptor, path = tempfile.mkstemp(dir=directory)
         with os.fdopen(descriptor, "wb") as file:

@@ -1,4 +1,4 @@
-"""How the mesh refers to other clusters, and what it trusts of them.
+"""How the mesh refers to other clusters.
 
 A *cluster* is a string: empty for the local cluster, ``dc2`` for a federated datacenter, and ``peer:eu`` for a peer.
 Neither kind of name can contain a colon, and both are in lower case.
@@ -6,10 +6,9 @@ Neither kind of name can contain a colon, and both are in lower case.
 
 from __future__ import annotations
 
-from raftstate.model.certificates import Revocation
-from raftstate.model.link import is_link_name
-from raftstate.model.wire import Row, Wire
+import re
 
+_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}")
 _PEER = "peer:"
 _PEER_SUFFIX = ".peer"
 _SEPARATOR = "\x00"
@@ -21,6 +20,11 @@ def cluster_of(datacenter: str = "", peer: str = "", local: str = "") -> str:
         return _PEER + peer.lower()
     name = datacenter.lower()
     return "" if name == local.lower() else name
+
+
+def is_link_name(name: str) -> bool:
+    """Whether a datacenter with this name can be federated."""
+    return _NAME.fullmatch(name) is not None
 
 
 def cluster_name_problem(name: str) -> str:
@@ -77,32 +81,3 @@ def split_service_key(key: str) -> tuple[str, str]:
     """Return the service and the cluster of a `service_key`."""
     cluster, _, service = key.rpartition(_SEPARATOR)
     return service, cluster
-
-
-class MeshTrust(Wire, frozen=True):
-    """What a cluster publishes to the clusters that it is linked to."""
-
-    trust_domain: str
-    roots: tuple[str, ...]
-    """In PEM format, the active root first."""
-    revocations: tuple[Revocation, ...] = ()
-    acknowledged_root: str = ""
-    """The fingerprint of the reader's active root, as this cluster has stored it."""
-    exported_services: tuple[str, ...] = ()
-    """For a peer: the names of the services that it may call."""
-
-
-class LinkedTrust(Row, frozen=True):
-    """The stored `MeshTrust` of a linked cluster. Its roots and revocations apply only to its own identities."""
-
-    cluster: str
-    trust_domain: str
-    datacenter: str
-    roots: tuple[str, ...]
-    revocations: tuple[Revocation, ...] = ()
-    link_id: str = ""
-    """The datacenter's cluster ID, or the peering's ID. A later link with the same name does not inherit this row."""
-    acknowledged_root: str = ""
-    """The fingerprint of the newest local root that the other cluster is known to trust."""
-    exported_services: tuple[str, ...] = ()
-    """The services that a peer exports to this cluster. Each has a virtual address. Not sent to proxies."""

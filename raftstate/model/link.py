@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import re
 
+from raftstate.model.clusters import is_link_name
 from raftstate.model.wire import Row, Wire
 
 LINKS_MAX = 256
 SERVERS_MAX = 32
 NODE_CA_CHARS_MAX = 32 * 1024
 
-_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}")
 _CLUSTER_ID = re.compile(r"[A-Za-z0-9-]{1,64}")
 _SERVER_NAME = re.compile(r"[A-Za-z0-9_.-]{1,200}")
 _ADDRESS = re.compile(r"(?:[A-Za-z0-9_.-]{1,253}|\[[0-9A-Fa-f:.]{2,45}\]):([0-9]{1,5})")
@@ -46,11 +46,6 @@ class Link(Row, frozen=True):
     def key(self) -> str:
         """The row's key. Datacenter names are case-insensitive."""
         return self.name.lower()
-
-
-def is_link_name(name: str) -> bool:
-    """Whether a datacenter with this name can be federated."""
-    return _NAME.fullmatch(name) is not None
 
 
 def is_server_address(text: str) -> bool:

@@ -6,9 +6,12 @@ import re
 from collections.abc import Mapping
 from typing import ClassVar
 
-from raftstate.model.link import SERVERS_MAX, is_link_name, is_server_address
+from raftstate.model.clusters import is_link_name
+from raftstate.model.link import SERVERS_MAX, is_server_address
 from raftstate.model.wire import Row, Wire
 
+ROUTING_FIELD = "ApplyResolverAndSplitter"
+"""The field of an exported service that applies its resolver and splitter to the peers' calls."""
 PENDING, ESTABLISHING, ACTIVE, FAILING, TERMINATED = "PENDING", "ESTABLISHING", "ACTIVE", "FAILING", "TERMINATED"
 """Consul's states. `FAILING` is never stored: it is reported for an active peering whose link is down."""
 PEERING_PORT_KEY = "grpc_tls_port"

@@ -19,11 +19,12 @@ import msgspec
 
 from raftstate.model.acme import AcmeChallenge
 from raftstate.model.certificates import Leaf, Revocation
-from raftstate.model.clusters import LinkedTrust, qualified_name
+from raftstate.model.clusters import qualified_name
 from raftstate.model.expose import ExposedPath
 from raftstate.model.external import ExternalService, ExternalState
 from raftstate.model.intention import Intention
 from raftstate.model.jwt import SidecarJwtProvider
+from raftstate.model.linked_trust import LinkedTrust
 from raftstate.model.mesh_gateway import GatewayCluster, GatewayPath, Route
 from raftstate.model.normalization import RequestNormalization
 from raftstate.model.plan import GatewayRoute, Node, Plan, ResolverNode, Target

@@ -18,12 +18,12 @@ from raftstate.model.autopilot import AutopilotConfig
 from raftstate.model.catalog import Check, Node, ServiceInstance
 from raftstate.model.certificates import CARoot
 from raftstate.model.cluster_keys import KeyState
-from raftstate.model.clusters import LinkedTrust
 from raftstate.model.hosts import StoredJoinToken
 from raftstate.model.intention import Intention
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.kv import Session
 from raftstate.model.link import Link
+from raftstate.model.linked_trust import LinkedTrust
 from raftstate.model.peering import Peering
 from raftstate.model.prepared_query import PreparedQuery
 from raftstate.model.replication import ObjectChange, ReplicationState

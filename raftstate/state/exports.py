@@ -9,10 +9,10 @@ from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
 from raftstate.chain.compiler import RESOLVER, ROUTER, SPLITTER, Lookup, compile_plan
-from raftstate.chain.kinds.exported_services import EXPORTED_SERVICES, NAME, ROUTING_FIELD, WILDCARD
+from raftstate.chain.kinds.exported_services import EXPORTED_SERVICES, NAME, WILDCARD
 from raftstate.chain.schema import BadEntry
 from raftstate.model.catalog import KIND_TYPICAL
-from raftstate.model.peering import ExportedSplit, ExportedTarget
+from raftstate.model.peering import ROUTING_FIELD, ExportedSplit, ExportedTarget
 from raftstate.model.plan import ResolverNode, Split, SplitterNode
 from raftstate.state.changes import WatchKey
 from raftstate.state.peerings import PEERINGS, Peerings

@@ -11,8 +11,9 @@ from msgspec.structs import replace
 from raftstate.chain.kinds.proxy_defaults import PROXY_DEFAULTS
 from raftstate.chain.kinds.service_defaults import SERVICE_DEFAULTS
 from raftstate.model.catalog import InstanceHealth
-from raftstate.model.clusters import MeshTrust, cluster_of
+from raftstate.model.clusters import cluster_of
 from raftstate.model.exported_instance import exported_instance
+from raftstate.model.linked_trust import MeshTrust
 from raftstate.model.mesh_gateway import MeshGateway
 from raftstate.model.peering import ExportedService
 from raftstate.state import catalog_queries

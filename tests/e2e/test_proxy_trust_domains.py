@@ -9,8 +9,8 @@ import pytest
 from msgspec.structs import replace
 
 from raftstate.model.certificates import Leaf, Revocation
-from raftstate.model.clusters import LinkedTrust
 from raftstate.model.intention import ALLOW, AUDIT, Intention
+from raftstate.model.linked_trust import LinkedTrust
 from raftstate.model.sidecar import CallerTrust, TrustedGateway
 from tests.support import resuming
 from tests.support.certs import TRUST_DOMAIN, TestCA

@@ -18,10 +18,10 @@ from raftstate.model.catalog import (
     ServiceProxy,
 )
 from raftstate.model.certificates import CARoot
-from raftstate.model.clusters import LinkedTrust
 from raftstate.model.intention import Intention
 from raftstate.model.kv import ServiceCheck, Session
 from raftstate.model.levels import LEVEL
+from raftstate.model.linked_trust import LinkedTrust
 from raftstate.model.peering import ACTIVE, PeerDescription, Peering
 from raftstate.model.prepared_query import PreparedQuery, QueryTemplate, ServiceQuery
 from raftstate.state import commands as c

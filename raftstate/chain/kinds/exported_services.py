@@ -7,11 +7,10 @@ from typing import ClassVar
 
 from raftstate.chain.kinds.definition import EditorHelp, Kind
 from raftstate.chain.schema import Entry, NamespacedSchema, Problems, Schema, count_problems
-from raftstate.model.peering import peer_name_problem
+from raftstate.model.peering import ROUTING_FIELD, peer_name_problem
 
 NAME = "default"
 WILDCARD = "*"
-ROUTING_FIELD = "ApplyResolverAndSplitter"
 
 
 class Consumer(Schema, frozen=True):

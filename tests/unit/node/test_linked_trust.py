@@ -5,8 +5,8 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from node.ca.linked_trust import roots_problem
-from raftstate.model.clusters import LinkedTrust
 from raftstate.model.link import Link
+from raftstate.model.linked_trust import LinkedTrust
 from raftstate.model.peering import ACTIVE, PeerDescription, Peering
 from raftstate.state import commands as c
 from tests.support.certs import TestCA

@@ -6,8 +6,8 @@ from node.xds import rbac, types
 from node.xds.remote_callers import RemoteCallers, snapshots_for_callers
 from node.xds.resources import resources
 from node.xds.snapshot import Snapshot
-from raftstate.model.clusters import LinkedTrust
 from raftstate.model.intention import AUDIT, Intention
+from raftstate.model.linked_trust import LinkedTrust
 from tests.support.xds import make_snapshot
 
 LINKED = (LinkedTrust("dc2", "two.consul", "dc2", ("DC2",)), LinkedTrust("peer:eu", "eu.consul", "dc1", ("EU",)))
