@@ -25,11 +25,11 @@ from raftstate.chain.kinds.certificates import FILE_SYSTEM_CERTIFICATE, INLINE_C
 from raftstate.chain.kinds.exported_services import EXPORTED_SERVICES
 from raftstate.chain.kinds.service_resolver import SERVICE_RESOLVER, remote_references
 from raftstate.chain.kinds.terminating_gateway import TERMINATING_GATEWAY
-from raftstate.chain.listener_name import is_listener
 from raftstate.chain.references import providers_of, references_of_entry
 from raftstate.model import pem
 from raftstate.model.catalog import ALL_GATEWAYS, GATEWAYS, KIND_MESH_GATEWAY, SIDECAR_SUFFIX
 from raftstate.model.clusters import split_qualified_name
+from raftstate.model.listener_name import is_listener
 from raftstate.model.observations import CertificateFile, UpstreamState
 
 SERVICE, LISTENER, UPSTREAM = "service", "listener", "upstream"

@@ -30,7 +30,7 @@ from raftstate.chain.certificate_status import CertificateStatus, referenced_cer
 from raftstate.chain.ingress_paths import IngressPath
 from raftstate.chain.kinds.http_route import HTTP_ROUTE
 from raftstate.chain.kinds.jwt_provider import JWT_PROVIDER
-from raftstate.chain.listener_name import listener_service
+from raftstate.model.listener_name import listener_service
 from raftstate.model.plan import Plan
 from raftstate.model.sidecar import PROBE_TARGETS_MAX
 

@@ -15,9 +15,9 @@ from node.reads.live_views import View, ViewSet
 from raftstate.chain.ingress import CONSUL_DOMAIN, INGRESS, certificate_hosts, ingress_names, listeners_of
 from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE, HTTP_01, HTTP_PORT, AcmeEntry, challenge_for
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, GatewayEntry, Listener
-from raftstate.chain.listener_name import ACME_LISTENER, listener_service
 from raftstate.model.acme import AcmeChallenge
 from raftstate.model.catalog import Upstream
+from raftstate.model.listener_name import ACME_LISTENER, listener_service
 from raftstate.model.sidecar import GatewayListener, ListenerCertificate, ListenerTls, settings_of
 from raftstate.model.sidecar_changes import certificates_of
 

@@ -8,8 +8,8 @@ from functools import partial
 from msgspec.structs import replace
 
 from node.reads.live_views import View, ViewSet
-from raftstate.chain.listener_name import is_listener
 from raftstate.model.clusters import peer_of
+from raftstate.model.listener_name import is_listener
 from raftstate.model.peering import ExportedService
 from raftstate.model.plan import (
     HTTP_PROTOCOLS,

@@ -15,10 +15,10 @@ import msgspec
 from node.backend import ViewEvent
 from node.proxycfg.listed_instances import endpoints_in, instances_by_key, instances_query, registered_protocol
 from node.reads.live_views import View, ViewSet
-from raftstate.chain.listener_name import is_listener
 from raftstate.model.clusters import describe_service, peer_of, service_key, split_service_key
 from raftstate.model.filter import BadFilter
 from raftstate.model.keyed_changes import changed_items, with_items
+from raftstate.model.listener_name import is_listener
 from raftstate.model.plan import Target
 from raftstate.model.sidecar import (
     FORMER_ENDPOINTS_MAX,

@@ -24,12 +24,12 @@ from node.reads.live_views import View, ViewSet
 from proxy.authz import compile_policy
 from raftstate.chain.compiler import plain_plan
 from raftstate.chain.flat_plan import flat_plan
-from raftstate.chain.listener_name import is_listener
 from raftstate.model.catalog import CatalogService, ServiceInstance, Upstream
 from raftstate.model.clusters import peer_of, service_key
 from raftstate.model.identity import Identity
 from raftstate.model.intention import Intention
 from raftstate.model.keyed_changes import changed_items, with_items
+from raftstate.model.listener_name import is_listener
 from raftstate.model.mesh_gateway import RegisteredModes
 from raftstate.model.plan import ROW_PREFIXES, TABLES, Plan
 from raftstate.model.sidecar import Endpoint, GatewayListener, SidecarUpstream

@@ -11,9 +11,9 @@ from raftstate.chain.gateway_status import Entries, services_behind
 from raftstate.chain.ingress import INGRESS, wildcard_ports
 from raftstate.chain.ingress_paths import IngressPath, gateways, ingress_paths
 from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
-from raftstate.chain.listener_name import is_listener, listener_service
 from raftstate.model.acme import AcmeCertificate
 from raftstate.model.catalog import GATEWAYS, SIDECAR_SUFFIX
+from raftstate.model.listener_name import is_listener, listener_service
 from raftstate.model.plan import Plan
 
 

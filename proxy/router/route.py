@@ -13,7 +13,7 @@ from proxy.clusters.balancer import Balancer, Instance, Key
 from proxy.http.cors import CorsPolicy
 from proxy.http.route import HeaderEdit, PrefixRewrite, RouteSettings
 from proxy.message.head import CALLER_RETRIES
-from raftstate.chain.listener_name import is_listener
+from raftstate.model.listener_name import is_listener
 from raftstate.model.plan import Backend, HeaderChange, ResolverNode, Route
 from raftstate.model.route_filters import PathModifier, RouteFilters
 

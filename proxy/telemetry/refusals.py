@@ -9,7 +9,7 @@ from __future__ import annotations
 import msgspec
 
 from proxy.message.local_reply import RATE_LIMIT, LocalReply
-from raftstate.chain.listener_name import is_listener
+from raftstate.model.listener_name import is_listener
 from raftstate.model.plan import Plan
 from raftstate.model.sidecar import SidecarSelf, SidecarUpstream
 from raftstate.model.traffic import CALLERS_MAX, NO_CAUSE, CallerCounts, Refusal, RefusalCause

@@ -9,8 +9,8 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from proxy.telemetry.access_log import Entry, IngressInfo, LineClock
-from raftstate.chain.listener_name import is_listener
 from raftstate.model.grpc import GRPC_STATUSES
+from raftstate.model.listener_name import is_listener
 from raftstate.model.traffic import Tap, TappedCall, matches
 
 CALLS_PER_S = 200

@@ -16,8 +16,8 @@ from proxy.telemetry.listener_changes import ListenerChanges
 from proxy.telemetry.metrics import Metrics, PairStats
 from proxy.telemetry.refusals import LocalRejections
 from proxy.telemetry.served_traffic import ServedTraffic
-from raftstate.chain.listener_name import is_listener
 from raftstate.model import observations
+from raftstate.model.listener_name import is_listener
 from raftstate.model.plan import HTTP_PROTOCOLS
 from raftstate.model.sidecar import SidecarSelf, SidecarUpstream
 from raftstate.model.traffic import CallerCounts

@@ -31,11 +31,11 @@ from raftstate.chain.kinds.service_resolver import (
 )
 from raftstate.chain.kinds.service_router import SERVICE_ROUTER, Destination, RouterEntry, RouteSchema
 from raftstate.chain.kinds.service_splitter import SERVICE_SPLITTER, SplitterEntry
-from raftstate.chain.listener_name import is_listener
 from raftstate.chain.schema import BadEntry, NamespacedSchema
 from raftstate.model import plan as model
 from raftstate.model.clusters import cluster_of, describe_cluster, peer_of
 from raftstate.model.durations import parse_duration_s
+from raftstate.model.listener_name import is_listener
 from raftstate.model.plan import Balancing, HashPolicy, HeaderChange, Match, Plan, Route, Split, Target, target_id
 from raftstate.model.sidecar import settings_of
 

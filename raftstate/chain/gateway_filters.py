@@ -7,11 +7,11 @@ import re
 import msgspec
 
 from raftstate.chain.http_validation import header_change_problems
-from raftstate.chain.listener_name import is_listener
 from raftstate.chain.schema import Duration, Problems, Schema, count_problems
 from raftstate.model.address import is_network
 from raftstate.model.durations import parse_duration_s
 from raftstate.model.gateway_filters import ClientAddresses, Compression, ForwardAuth
+from raftstate.model.listener_name import is_listener
 from raftstate.model.plan import HeaderChange
 
 AUTH_TIMEOUT_S = 5.0

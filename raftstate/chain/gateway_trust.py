@@ -25,12 +25,12 @@ from raftstate.chain.kinds.http_route import HTTP_ROUTE, HttpRouteEntry
 from raftstate.chain.kinds.ingress_gateway import IngressEntry
 from raftstate.chain.kinds.jwt_provider import JWT_PROVIDER
 from raftstate.chain.kinds.tcp_route import TCP_ROUTE
-from raftstate.chain.listener_name import is_listener, listener_service
 from raftstate.chain.listener_plan import CHAIN_KINDS, ServicePlans, Source, tcp_plan
 from raftstate.chain.schema import BadEntry
 from raftstate.model.gateway_trust import TrustRow
 from raftstate.model.jwt import JwtForwarding, JwtRequirement, provider_names
 from raftstate.model.keyed_changes import changed_items
+from raftstate.model.listener_name import is_listener, listener_service
 from raftstate.model.sidecar import TrustedGateway
 
 _KINDS = (API_GATEWAY.name, INGRESS, HTTP_ROUTE.name, TCP_ROUTE.name, JWT_PROVIDER.name, *CHAIN_KINDS)

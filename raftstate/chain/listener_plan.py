@@ -19,10 +19,10 @@ from raftstate.chain.ingress import INGRESS, exposed_services, is_tcp_listener
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, Listener
 from raftstate.chain.kinds.http_route import HTTP_ROUTE, HttpRouteEntry
 from raftstate.chain.kinds.ingress_gateway import IngressListener
-from raftstate.chain.listener_name import ACME_LISTENER, is_listener
 from raftstate.chain.schema import BadEntry
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.keyed_changes import changed_items, with_items
+from raftstate.model.listener_name import ACME_LISTENER, is_listener
 from raftstate.model.plan import GatewayRoute, GatewayRule, Plan
 
 _NO_JWT, _DEFAULT_JWT, _OVERRIDE_JWT = range(3)

@@ -20,9 +20,9 @@ from raftstate.chain.compiler import NESTING_MAX, Budget, OverBudget, compile_pl
 from raftstate.chain.gateway_routes import Entry
 from raftstate.chain.ingress import INGRESS
 from raftstate.chain.kinds.api_gateway import API_GATEWAY
-from raftstate.chain.listener_name import listener_service
 from raftstate.chain.listener_plan import ListenerCompiler
 from raftstate.chain.schema import BadEntry
+from raftstate.model.listener_name import listener_service
 from raftstate.model.plan import GatewayRoute, HeaderChange, Node, Plan, ResolverNode, RouterNode, SplitterNode
 from raftstate.model.wire import to_msgpack
 

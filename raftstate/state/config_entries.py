@@ -13,9 +13,9 @@ from raftstate.chain.affected import Changes, Entries
 from raftstate.chain.checks import body_fields
 from raftstate.chain.flat_plan import flat_plan
 from raftstate.chain.kinds import kinds_at
-from raftstate.chain.listener_name import is_listener
 from raftstate.model.catalog import KIND_TYPICAL
 from raftstate.model.levels import LEVEL
+from raftstate.model.listener_name import is_listener
 from raftstate.model.plan import Plan
 from raftstate.state import service_intentions
 from raftstate.state.changes import WatchKey

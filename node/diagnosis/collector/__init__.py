@@ -22,9 +22,9 @@ from node.protocol.declarations import call_operator
 from node.protocol.reports import AgentProbeReply, AgentProbeRequest, GetRouteTraffic, Probe, RouteTraffic
 from node.traffic.snapshot import ProxyState, Traffic, decode_traffic
 from node.traffic.view import MeshView
-from raftstate.chain.listener_name import is_listener
 from raftstate.model.intention import Intention
 from raftstate.model.linked_trust import LinkedTrust
+from raftstate.model.listener_name import is_listener
 from raftstate.model.sidecar import ProbeResult
 from raftstate.model.wire import to_msgpack
 

@@ -23,8 +23,8 @@ from node.proxycfg.cache import files
 from node.proxycfg.cache.saved_view import ViewFile
 from node.proxycfg.upstream_feed import NOT_CACHED
 from node.server.gateway_keys import GatewayKeys
-from raftstate.chain.listener_name import listener_service
 from raftstate.model.acme import AcmeCertificate, certificate_key_name
+from raftstate.model.listener_name import listener_service
 from raftstate.model.sidecar import ListenerCertificate
 from raftstate.state import commands
 from tests.support.gateways import certificate_for

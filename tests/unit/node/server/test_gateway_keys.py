@@ -25,9 +25,9 @@ from node.tls.contexts import load_cluster_key
 from raftstate.chain.kinds.acme_certificate import AcmeEntry
 from raftstate.chain.kinds.api_gateway import CertificateRef, GatewayEntry, Listener, ListenerTls
 from raftstate.chain.kinds.certificates import SEALED
-from raftstate.chain.listener_name import ACME_LISTENER
 from raftstate.model.acme import AcmeCertificate, AcmeChallenge, certificate_key_name
 from raftstate.model.catalog import Node, ServiceInstance
+from raftstate.model.listener_name import ACME_LISTENER
 from raftstate.model.sidecar import ClientValidation, ListenerCertificate
 from raftstate.state.commands import CatalogRegister, SetAcmeCertificate, SetConfigEntry
 from tests.support.certs import TestCA
