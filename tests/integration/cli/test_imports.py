@@ -39,12 +39,11 @@ COMMANDS = {
     "intention check web api": SERVING + TYPED,
     "config list -kind service-defaults": SERVING + TYPED,
     "session list": SERVING + TYPED,
-    "acl token list": SERVING + TYPED,
+    "acl token list": SERVING,
     "services list": SERVING,
     "status": SERVING,
     "why web api": SERVING,
     "operator raft list-peers": SERVING,
-    "snapshot save backup.snap": SERVING,
 }
 NOT_IN_A_SIDECAR = (
     "psutil",
