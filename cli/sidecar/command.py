@@ -240,7 +240,7 @@ def _connect(args: Args) -> int:
 
     from cli.sidecar.plan import SidecarPlan
     from cli.sidecar.ports import sidecar_ports
-    from cli.sidecar.run import run_sidecar
+    from cli.sidecar.process import run_sidecar
 
     app, node_address = _fetch_instance(api, instance)
     host = args.text("public-addr") or entry.public_address or str(app.get("Address") or "")

@@ -145,8 +145,8 @@ def run_gateway(
     """
     from cli.sidecar.plan import SidecarPlan
     from cli.sidecar.ports import PortChoice, registered_ports
+    from cli.sidecar.process import run_sidecar
     from cli.sidecar.public_address import PublicAddress, public_address
-    from cli.sidecar.run import run_sidecar
 
     api = RetryingApi.from_args(Api.of(args), args)
     serving = serving_options(args, "lictor gateway")

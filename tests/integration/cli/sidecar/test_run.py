@@ -21,8 +21,8 @@ from cli.cluster.ports import free_ports
 from cli.errors import CliError, Rejected
 from cli.sidecar import run
 from cli.sidecar.plan import FIRST_SELF_UPSTREAM_PORT, SidecarPlan
+from cli.sidecar.process import SidecarProcess
 from cli.sidecar.public_address import PublicAddress, public_address
-from cli.sidecar.run import Runner
 from cli.sidecar.upstreams import UpstreamSpec, environment, parse_upstreams
 from proxy.roles.options import BoundPorts
 from proxy.roles.report import ProxyReport
@@ -135,12 +135,12 @@ async def test_the_child_gets_the_variables_after_the_sidecar_is_ready(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     async with scripted() as agent:
-        runner = Runner(
+        process = SidecarProcess(
             _plan("sh", "-c", "echo CHILD $USER_DB_ADDR $USER_DB_PORT; exit 7", upstreams="user-db=postgres:5432"),
             Api(agent.address),
         )
         async with asyncio.timeout(20):
-            assert await runner.run() == 7
+            assert await process.run() == 7
         port = agent.definition["Proxy"]["Upstreams"][0]["LocalBindPort"]
     printed = capfd.readouterr().out
     assert f"CHILD 127.0.0.1:{port} {port}" in printed
@@ -153,13 +153,13 @@ async def test_the_child_gets_the_variables_after_the_sidecar_is_ready(
 async def test_a_gateway_prints_its_listening_ports(capfd: pytest.CaptureFixture[str]) -> None:
     plan = dataclasses.replace(_plan("true"), gateway="api-gateway")
     async with scripted() as agent:
-        await Runner(plan, Api(agent.address)).run()
+        await SidecarProcess(plan, Api(agent.address)).run()
         assert "write an api-gateway entry named web" in capfd.readouterr().out
         (port,) = free_ports(8080, 1)
         agent.listeners = (
             SidecarUpstream("plain", "/web/plain", "127.0.0.1", port, "http", listener=GatewayListener()),
         )
-        await Runner(plan, Api(agent.address)).run()
+        await SidecarProcess(plan, Api(agent.address)).run()
     printed = capfd.readouterr().out
     assert "Gateway web (web-1) is ready" in printed
     assert f"listener plain: http on port {port}, 0 instances behind it" in printed
@@ -177,7 +177,9 @@ async def test_signals_go_to_the_child(tmp_path: Path) -> None:
     started = tmp_path / "started"
     program = f"import time, pathlib; pathlib.Path({str(started)!r}).touch(); time.sleep(60)"
     async with scripted() as agent:
-        running = asyncio.ensure_future(Runner(_plan(sys.executable, "-c", program), Api(agent.address)).run())
+        running = asyncio.ensure_future(
+            SidecarProcess(_plan(sys.executable, "-c", program), Api(agent.address)).run()
+        )
         async with asyncio.timeout(20):
             while not started.exists():  # noqa: ASYNC110 - another process makes it
                 await asyncio.sleep(0.01)
@@ -194,8 +196,8 @@ async def test_traffic_moves_to_other_instances_before_the_app_is_signalled(tmp_
     async with scripted() as agent, mesh:
         mesh.ca = agent.ca
         agent.on_drain = signalled.exists
-        runner = Runner(_plan("sh", "-c", program, port=9), Api(agent.address))
-        running = asyncio.ensure_future(runner.run())
+        process = SidecarProcess(_plan("sh", "-c", program, port=9), Api(agent.address))
+        running = asyncio.ensure_future(process.run())
         async with asyncio.timeout(PATIENCE_S):
             while not started.exists():  # noqa: ASYNC110 - another process makes it
                 await asyncio.sleep(0.01)
@@ -213,7 +215,7 @@ async def test_a_second_signal_reaches_the_app_at_once(tmp_path: Path, monkeypat
     started = tmp_path / "started"
     async with scripted() as agent:
         running = asyncio.ensure_future(
-            Runner(_plan("sh", "-c", f"touch {started}; exec sleep 300"), Api(agent.address)).run()
+            SidecarProcess(_plan("sh", "-c", f"touch {started}; exec sleep 300"), Api(agent.address)).run()
         )
         async with asyncio.timeout(PATIENCE_S):
             while not started.exists():  # noqa: ASYNC110 - another process makes it
@@ -236,15 +238,15 @@ async def test_a_signal_during_child_startup_reaches_the_child(monkeypatch: pyte
     monkeypatch.setattr(asyncio, "create_subprocess_exec", slow)
     async with scripted() as agent:
         async with asyncio.timeout(20):
-            assert await Runner(_plan("sleep", "60"), Api(agent.address)).run() == 128 + signal.SIGHUP
+            assert await SidecarProcess(_plan("sleep", "60"), Api(agent.address)).run() == 128 + signal.SIGHUP
 
 
 async def test_a_signal_ends_a_sidecar_without_a_child() -> None:
     async with scripted() as agent:
-        runner = Runner(_plan(port=9), Api(agent.address))
-        running = asyncio.ensure_future(runner.run())
+        process = SidecarProcess(_plan(port=9), Api(agent.address))
+        running = asyncio.ensure_future(process.run())
         async with asyncio.timeout(20):
-            await runner.ready.wait()
+            await process.runner.ready.wait()
             os.kill(os.getpid(), signal.SIGTERM)
             assert await running == 0
     assert agent.deregistered == ["web-1-sidecar-proxy"]
@@ -255,12 +257,12 @@ async def test_a_multi_worker_sidecar_waits_for_all_workers_and_leaves_none_behi
     capfd: pytest.CaptureFixture[str],
 ) -> None:
     async with scripted() as agent:
-        runner = Runner(SidecarPlan("web", "web-1", 9, workers=2), Api(agent.address))
-        running = asyncio.ensure_future(runner.run())
+        process = SidecarProcess(SidecarPlan("web", "web-1", 9, workers=2), Api(agent.address))
+        running = asyncio.ensure_future(process.run())
         async with asyncio.timeout(60):
-            await runner.ready.wait()
-            assert isinstance(runner.sidecar, WorkerGroup)
-            pids = runner.sidecar.pool.pids
+            await process.runner.ready.wait()
+            assert isinstance(process.runner.sidecar, WorkerGroup)
+            pids = process.runner.sidecar.pool.pids
             os.kill(os.getpid(), signal.SIGTERM)
             assert await running == 0
     assert len(pids) == 2
@@ -273,7 +275,7 @@ async def test_an_instance_registered_for_an_app_is_deregistered_when_it_exits()
     async with scripted() as agent:
         plan = dataclasses.replace(_plan("true"), deregister_app=True)
         async with asyncio.timeout(PATIENCE_S):
-            assert await Runner(plan, Api(agent.address)).run() == 0
+            assert await SidecarProcess(plan, Api(agent.address)).run() == 0
     assert agent.deregistered == ["web-1"]
 
 
@@ -281,14 +283,14 @@ async def test_a_second_sidecar_leaves_the_first_ones_registration_alone() -> No
     async with scripted() as agent:
         agent.refuse = "web-1 has a sidecar: pid 42"
         with pytest.raises(Rejected, match="pid 42"):
-            await Runner(_plan(), Api(agent.address)).run()
+            await SidecarProcess(_plan(), Api(agent.address)).run()
     assert agent.deregistered == []
 
 
 async def test_a_missing_program_is_one_error_and_the_sidecar_exits() -> None:
     async with scripted() as agent:
         with pytest.raises(CliError, match="cannot run /nowhere/app"):
-            await Runner(_plan("/nowhere/app"), Api(agent.address)).run()
+            await SidecarProcess(_plan("/nowhere/app"), Api(agent.address)).run()
     assert agent.deregistered == ["web-1-sidecar-proxy"]
 
 
@@ -297,7 +299,7 @@ async def test_a_port_in_use_is_one_error_before_anything_is_registered() -> Non
         taken = int(agent.address.rpartition(":")[2])
         plan = SidecarPlan("web", "web-1", 0, public=PublicAddress(port=taken))
         with pytest.raises(CliError, match=f"127.0.0.1:{taken}"):
-            await Runner(plan, Api(agent.address)).run()
+            await SidecarProcess(plan, Api(agent.address)).run()
     assert agent.definition == {}
 
 

@@ -14,7 +14,7 @@ import pytest
 from cli.client import Api
 from cli.errors import CliError, Rejected
 from cli.main import main
-from cli.sidecar import envoy, envoy_run, run
+from cli.sidecar import envoy, envoy_run, process, run
 from cli.sidecar.plan import SidecarPlan
 from cli.sidecar.ports import PUBLIC, UPSTREAM, AutoPortSockets, PortChoice
 from cli.sidecar.startup import RetryingApi, Startup, fetch_startup
@@ -93,7 +93,7 @@ async def plan_of(node: Node, monkeypatch: pytest.MonkeyPatch, *words: str) -> S
         plans.append(plan)
         return 0
 
-    monkeypatch.setattr(run, "run_sidecar", note)
+    monkeypatch.setattr(process, "run_sidecar", note)
     assert await asyncio.to_thread(main, [*words, "-http-addr", node.url]) == 0
     return plans[0]
 
@@ -176,8 +176,8 @@ async def test_a_process_that_cannot_serve_does_not_take_over(lacks: str, monkey
             if lacks == "configuration":
                 monkeypatch.setattr(run, "CONFIGURATION_TIMEOUT_S", 0.1)
                 monkeypatch.setattr(agent, "update", lambda: SidecarUpdate(version=1))
-            runner = run.Runner(plan, Api(agent.address), predecessor=Predecessor(str(os.getpid()), new))
+            sidecar = process.SidecarProcess(plan, Api(agent.address), predecessor=Predecessor(str(os.getpid()), new))
             with pytest.raises(CliError, match=r"site\.pem" if lacks == "file" else "no complete configuration"):
-                await runner.run()
+                await sidecar.run()
             assert not agent.deregistered
         assert b"ready" not in old.recv(100)
