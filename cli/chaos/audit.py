@@ -18,6 +18,10 @@ AUDIT_TIMEOUT_S = 20.0
 _RETRY_S = 0.1
 
 
+class Unavailable(Exception):
+    """A server served no consistent read, although the faults have ended. The message is its last error."""
+
+
 @dataclass(frozen=True)
 class Contents:
     """What consistent reads at one server returned."""
@@ -48,20 +52,19 @@ def misplaced(contents: Contents, recorder: Recorder, datacenter: str) -> list[s
 async def audit(node: str, address: str, datacenter: str, recorder: Recorder, seed: int) -> Contents:
     """Read a server's data without ``?dc=``, and add the final value of each key to the history.
 
-    Raises :class:`TimeoutError` if the server serves no consistent read.
+    Raises :class:`Unavailable`.
     """
     deadline = time.monotonic() + AUDIT_TIMEOUT_S
     async with aiohttp.ClientSession(f"http://{address}", timeout=aiohttp.ClientTimeout(total=5)) as http:
         while True:
-            invoked_s = recorder.now_s()
-            contents = await _read(http, key_prefix(seed))
-            is_late = time.monotonic() > deadline
-            if contents and (is_late or not datacenter or recorder.intentions <= contents.intentions):
-                break
-            if is_late:
-                raise TimeoutError(
-                    f"{address} served no consistent read within {AUDIT_TIMEOUT_S:g} s after the faults ended"
-                )
+            invoked_s, is_late = recorder.now_s(), time.monotonic() > deadline
+            try:
+                contents = await _read(http, key_prefix(seed))
+                if is_late or not datacenter or recorder.intentions <= contents.intentions:
+                    break
+            except Unavailable:
+                if is_late:
+                    raise
             await asyncio.sleep(_RETRY_S)
     returned_s = recorder.now_s()
     recorder.operations += [
@@ -74,20 +77,21 @@ async def audit(node: str, address: str, datacenter: str, recorder: Recorder, se
     return contents
 
 
-async def _read(http: aiohttp.ClientSession, prefix: str) -> Contents | None:
+async def _read(http: aiohttp.ClientSession, prefix: str) -> Contents:
     async def get(path: str) -> Any:
-        async with http.get(path) as response:
-            if response.status == 404:
-                return []
-            response.raise_for_status()
-            return await response.json()
+        try:
+            async with http.get(path) as response:
+                if response.status == 404:
+                    return []
+                if not response.ok:
+                    raise Unavailable(f"GET {path}: {response.status} {(await response.text()).strip()}")
+                return await response.json()
+        except (aiohttp.ClientError, TimeoutError) as error:
+            raise Unavailable(f"GET {path}: {str(error) or 'no response'}") from None
 
-    try:
-        services = await get("/v1/catalog/services?consistent")
-        intentions = await get("/v1/connect/intentions?consistent")
-        keys = await get(f"/v1/kv/{prefix}?recurse&consistent")
-    except (aiohttp.ClientError, TimeoutError):
-        return None
+    services = await get("/v1/catalog/services?consistent")
+    intentions = await get("/v1/connect/intentions?consistent")
+    keys = await get(f"/v1/kv/{prefix}?recurse&consistent")
     return Contents(
         set(services),
         {(row["SourceName"], row["DestinationName"]) for row in intentions},

@@ -107,6 +107,7 @@ def lines(report: Report) -> list[str]:
     out += [f"VIOLATION  {text}" for text in report.session_violations]
     out += [f"LOST       {text}" for text in report.lost]
     out += [f"MISPLACED  {text}" for text in report.misplaced]
+    out += [f"DOWN       {text}" for text in report.unavailable]
     out.append(
         "Passed: every key is linearizable, nothing acknowledged was lost."
         if report.passed

@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from cli.chaos.audit import audit, lost, misplaced
+from cli.chaos.audit import Unavailable, audit, lost, misplaced
 from cli.chaos.history import Fault, History, LeaderSpan
 from cli.chaos.linearizability import Verdict, check, session_violations
 from cli.chaos.system_faults import SmallDisks, clock_skew_prefix
@@ -38,8 +38,8 @@ class Options(msgspec.Struct, frozen=True):
 
 
 class Report(msgspec.Struct, frozen=True):
-    """The result of a run. It passed when nothing was lost or misplaced, every key is linearizable and no client's
-    reads went backwards.
+    """The result of a run. It passed when every server recovered, nothing was lost or misplaced, every key is
+    linearizable and no client's reads went backwards.
     """
 
     history: History
@@ -50,13 +50,15 @@ class Report(msgspec.Struct, frozen=True):
     """Acknowledged registrations and intentions that were missing after the run."""
     misplaced: list[str]
     """Registrations that were found in another datacenter than the one they were sent to."""
+    unavailable: list[str]
+    """The servers that did not recover, each with its last error and the end of its log."""
     errors: dict[str, int]
     acknowledged: int
     """The number of acknowledged registrations and intentions."""
 
     @property
     def passed(self) -> bool:
-        return not (self.lost or self.misplaced or self.session_violations) and all(
+        return not (self.lost or self.misplaced or self.unavailable or self.session_violations) and all(
             v.linearizable for v in self.verdicts
         )
 
@@ -201,9 +203,14 @@ async def run(topology: Topology, options: Options, log: Callable[[str], None]) 
         await asyncio.gather(*watchers, return_exceptions=True)
     missing: list[str] = []
     extra: list[str] = []
+    unavailable: list[str] = []
     for datacenter, cluster in clusters.items():
-        for node in qualified(cluster.servers, datacenter):
-            contents = await audit(node, addresses[node], datacenter, recorder, options.seed)
+        for name, node in zip(cluster.servers, qualified(cluster.servers, datacenter), strict=True):
+            try:
+                contents = await audit(node, addresses[node], datacenter, recorder, options.seed)
+            except Unavailable as error:
+                unavailable.append(f"{node} ({cluster.state(name)}): {error}. Its log:\n{cluster.log_tail(name)}")
+                continue
             missing += [f"{item}, queried at {node}" for item in lost(contents, recorder, datacenter)]
             extra += [f"{item}, queried at {node}" for item in misplaced(contents, recorder, datacenter)]
     history = History(options.seed, recorder.now_s(), recorder.operations, faults.injected, spans, stopped_s)
@@ -214,6 +221,7 @@ async def run(topology: Topology, options: Options, log: Callable[[str], None]) 
         session_violations=session_violations(history.operations),
         lost=missing,
         misplaced=extra,
+        unavailable=unavailable,
         errors=recorder.errors,
         acknowledged=len(recorder.services) + len(recorder.intentions),
     )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import datetime
 import json
 import subprocess
@@ -10,6 +11,10 @@ from pathlib import Path
 
 import pytest
 
+from cli.chaos import audit, report
+from cli.chaos.runner import Options, run
+from cli.chaos.topology import Topology
+from tests.chaos.support_chaos import server_processes
 from tests.support.ports import cluster_offset
 
 FAULTS = "kill,pause,partition,one-way,kill-all"
@@ -34,3 +39,16 @@ def test_client_history_under_faults_is_linearizable(tmp_path: Path) -> None:
     assert modes == {"default", "consistent", "stale"}
     assert len({span["term"] for span in history["leaders"] if span["leader"]}) >= 2
     assert (tmp_path / "out" / "timeline.svg").read_text().startswith("<svg")
+
+
+def test_a_server_that_does_not_recover_fails_the_run_by_name(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(audit, "AUDIT_TIMEOUT_S", 0.0)
+    with server_processes(tmp_path, servers=1) as cluster:
+        cluster.kill("server-1")
+        result = asyncio.run(run(Topology(cluster.layout), Options(1, 0.1), print))
+    assert not result.passed
+    (line,) = [line for line in report.lines(result) if line.startswith("DOWN")]
+    assert "server-1 (dead): GET /v1/catalog/services?consistent: Cannot connect" in line
+    assert "became leader" in line

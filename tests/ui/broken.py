@@ -22,6 +22,7 @@ from typing import Any, NamedTuple
 from cli.client import Api
 from cli.sidecar.run import Runner, SidecarPlan
 from cli.sidecar.upstreams import parse_upstreams
+from node.server.leader_route import DOWN_AFTER_S
 from tests.support.cluster import Cluster, cluster
 from tests.support.http_api import Node, serving
 from tests.support.promises import PATIENCE_S
@@ -389,6 +390,8 @@ class Way(NamedTuple):
     """Words of the cause."""
     remedy: str
     """Words of what to do."""
+    begins_s: float = 0.0
+    """How long the fault must last before it counts as this cause."""
 
 
 TO_API = "/v1/connect/intentions/exact?source=web&destination=api"
@@ -423,7 +426,7 @@ WAYS = [
     Way("host-is-silent", rows(**ALIVE, Output="no heartbeat"), "host-5 is not responding", "lictor cluster up"),
     Way("server-ends", servers_end("server-3"), "server server-3 is down", "lictor cluster up"),
     Way("quorum-is-lost", servers_end("server-2", "server-3"), "2 of 3 servers are down: server-2, server-3",
-        "lictor cluster up"),
+        "lictor cluster up", DOWN_AFTER_S),
 ]  # fmt: skip
 
 

@@ -70,7 +70,7 @@ async def test_the_cause_comes_first(shown: Stage, page: Page, capsys: pytest.Ca
         since = Since()
         first = page.locator("[role=alert]:not([hidden]), .alerts li").first
         await expect(first).to_contain_text(way.cause, ignore_case=True, timeout=PATIENCE_S * 1000)
-        since.took(TOLD_S, f"{way.name} on the page")
+        since.took(way.begins_s + TOLD_S, f"{way.name} on the page")
         cure = re.compile(f"{re.escape(way.remedy)}|Allow web to call api", re.IGNORECASE)  # the latter is a button
         await expect(first).to_contain_text(cure)
         _, cause, remedy, *_ = await status(shown, capsys)
