@@ -31,6 +31,7 @@ from raftstate.chain.kinds.api_gateway import API_GATEWAY, GatewayEntry, Listene
 from raftstate.errors import RaftError
 from raftstate.model.acme import AcmeAccount, AcmeCertificate, AcmeChallenge, certificate_key_name
 from raftstate.model.times import format_time
+from raftstate.replica.watch import Watches
 from raftstate.state.acme_certificates import AcmeAccounts, AcmeCertificates
 from raftstate.state.commands import Command, DeleteAcmeCertificate, SetAcmeAccount, SetAcmeCertificate
 from raftstate.state.setting_tables import ConfigEntry
@@ -95,10 +96,11 @@ class CertificateOrders:
         self._usable: dict[str, tuple[int, bool]] = {}
         """Whether each stored certificate can be served, with the ModifyIndex at which that was checked."""
 
-    async def run(self) -> None:
+    async def run(self, watches: Watches) -> None:
         """Order certificates as they become due, until cancelled."""
         try:
             while True:
+                await watches.until(self._is_in_use)
                 await asyncio.sleep(POLL_S)
                 entries = (
                     self._store().config_entries.by_kind.get(ACME_CERTIFICATE.name, {}) if self._is_leader() else {}
@@ -108,6 +110,11 @@ class CertificateOrders:
                     await self._reconcile(entries, time.time())
         finally:
             await self._tasks.close()
+
+    def _is_in_use(self) -> bool:
+        store = self._store()
+        entries = store.config_entries.by_kind.get(ACME_CERTIFICATE.name)
+        return bool(entries or store.of(AcmeCertificates).rows or self._in_flight)
 
     async def renew(self, request: RenewAcmeCertificate) -> AcmeRenewal:
         """Mark a certificate as due now, so that this or the next leader orders it. Raises NodeError, RaftError."""

@@ -138,6 +138,7 @@ class LeafManager:
         self._entries: dict[Key, LeafEntry] = {}
         self._unused_s: dict[Key, float] = {}
         """For each leaf that may have a file: how long it has been unused while the cluster had a leader."""
+        self.root_changes = Observable()
         self._views = ViewSet(views, self._roots_changed)
         self._roots: View
         """Set by `start`."""
@@ -206,6 +207,7 @@ class LeafManager:
         return entry.leaf if entry is not None else None
 
     def _roots_changed(self) -> None:
+        self.root_changes.notify()
         for entry in self._entries.values():
             entry.due.set()
 

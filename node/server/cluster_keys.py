@@ -104,6 +104,7 @@ class ClusterKeys:
     async def run(self, has_caught_up: Callable[[], bool]) -> None:
         """Keep the servers' files, the sealed secrets and the escrow consistent with the state. Runs forever."""
         for tick in itertools.count():
+            await self._replica.watches.until(lambda: self.state is not NO_STATE)
             await asyncio.sleep(CHECK_INTERVAL_S)
             if self.state is NO_STATE or self.state.active not in self.ring.keys or not has_caught_up():
                 continue

@@ -133,6 +133,8 @@ class FeatureLevel:
                     await self._raise_level()
                 except (NodeError, RaftError) as error:
                     log.debug("server: the feature level stays at %d: %s", self.current, error)
+            if last_level == LEVEL:
+                await self._replica.watches.until(lambda: self.current != LEVEL)
             await asyncio.sleep(CHECK_INTERVAL_S * random.uniform(0.5, 1.5))
 
     async def reach(self, request: RaiseFeatureLevel) -> int:

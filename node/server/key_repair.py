@@ -20,6 +20,7 @@ from raftstate.chain import key_material
 from raftstate.chain.kinds.certificates import CERTIFICATE_FIELD, INLINE_CERTIFICATE
 from raftstate.model.exposed_key import INTENTION, ExposedKey
 from raftstate.model.intention import Intention
+from raftstate.replica.watch import Watches
 from raftstate.state import commands as c
 from raftstate.state import exposed_keys
 from raftstate.state.levels import level_of
@@ -44,12 +45,17 @@ class KeyRepair:
         self._scanned: tuple[int, int] | None = None
         """The store's identity and feature level when its intentions were last found to hold no key."""
 
-    async def run(self, is_current: Callable[[], bool]) -> None:
+    async def run(self, watches: Watches, is_current: Callable[[], bool]) -> None:
         """Run repairs as needed, forever. ``is_current``: whether this server has caught up with a leader."""
         while True:
+            await watches.until(self._may_need_repair)
             await asyncio.sleep(CHECK_INTERVAL_S)
             if is_current() and not await self.repair():
                 await asyncio.sleep(RETRY_INTERVAL_S)
+
+    def _may_need_repair(self) -> bool:
+        store = self._store()
+        return bool(store.config_entries.sanitized) or self._scanned != (id(store), level_of(store))
 
     async def repair(self) -> bool:
         """Repair everything once; return whether all of it succeeded."""

@@ -380,14 +380,15 @@ class ServerNode:
         self.replication = components.make_replication(
             core, self.federation, self.duties, Sealing(secrets, keys), tokens
         )
+        repair = KeyRepair(lambda: self.nodes.store, self.backend.apply, keys)
         return [
             partial(apply_leaf_ttl, authority, config.leaf_ttl_s, node.data_dir),
             partial(periodic.keep_address_current, self._member, self.replica, handlers),
-            orders.run,
+            partial(orders.run, self.replica.watches),
             partial(self.keys.run, self._has_caught_up),
             partial(securing.run, lambda: self.duties.leading),
             self.expulsion.close_banned,
-            partial(KeyRepair(lambda: self.nodes.store, self.backend.apply, keys).run, self._has_caught_up),
+            partial(repair.run, self.replica.watches, self._has_caught_up),
         ]
 
     def _record_own_heartbeat(self, own_id: str) -> None:

@@ -78,6 +78,9 @@ class Securing:
         steps = {CLUSTER_KEY: self._replace_key, NODE_CA: self._replace_node_ca, MESH_CA: self._replace_mesh_ca}
         logged = ""
         while True:
+            if self._keys.state.secure_step not in steps:
+                self._waits_for = []
+                await self._replica.watches.until(lambda: self._keys.state.secure_step in steps)
             await asyncio.sleep(CHECK_INTERVAL_S)
             state = self._keys.state
             if state.secure_step not in steps or not is_leading():

@@ -9,7 +9,7 @@ import asyncio
 import logging
 import ssl
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
 from cryptography import x509
@@ -22,25 +22,28 @@ from node.config.settings import NodeConfig
 from node.errors import NodeError, Refused
 from node.host.files import write_private
 from node.host.x509 import key_pem
-from node.proxycfg.leaf import RENEWAL_FRACTION, RETRY_MAX_S, RETRY_MIN_S
+from node.proxycfg.leaf import RENEWAL_FRACTION, RETRY_MAX_S, RETRY_MIN_S, LeafManager
 from node.tls.pem_files import KeyPair
 from raftstate.backoff import Backoff
-from raftstate.model.certificates import CARoots
 
 log = logging.getLogger("lictor.node")
 
 LOCAL_NAMES = ("localhost", "127.0.0.1", "::1")
-POLL_S = 1.0
+CLOCK_CHECK_S = 60.0
+"""How often the wall clock is read while waiting, since it may jump."""
 
 
 async def renew_certificate(
-    node: NodeConfig, backend: Backend, roots: Callable[[], CARoots | None], contexts: Sequence[ssl.SSLContext]
+    node: NodeConfig, backend: Backend, leaves: LeafManager, contexts: Sequence[ssl.SSLContext]
 ) -> None:
     """Get a certificate now, before it expires and when the root changes, and have the contexts present it."""
 
     def active_root() -> str:
-        current = roots()
+        current = leaves.roots()
         return next((root.root_cert for root in current.roots if root.active), "") if current else ""
+
+    def root_changed() -> bool:
+        return active_root() != root
 
     backoff = Backoff(RETRY_MIN_S, RETRY_MAX_S)
     while True:
@@ -58,8 +61,8 @@ async def renew_certificate(
         backoff.reset()
         lifetime_s = x509.load_pem_x509_certificate(pair.certificate).not_valid_after_utc.timestamp() - time.time()
         renew_at = time.time() + max(lifetime_s * RENEWAL_FRACTION, RETRY_MAX_S)
-        while time.time() < renew_at and active_root() == root:  # noqa: ASYNC110 - the wall clock has no event
-            await asyncio.sleep(POLL_S)
+        while (remaining_s := renew_at - time.time()) > 0 and not root_changed():
+            await leaves.root_changes.until(root_changed, min(remaining_s, CLOCK_CHECK_S))
 
 
 async def _request(backend: Backend, names: tuple[str, ...]) -> KeyPair:

@@ -161,9 +161,7 @@ class HostServices:
         if node.requests_api_certificate:
             module = await asyncio.to_thread(importlib.import_module, "node.startup.auto_encrypt")
             uses_it = (self._https, self._grpc_tls if node.grpc_tls_cert_file == node.https_cert_file else None)
-            self._tasks.spawn(
-                module.renew_certificate(node, backend, agent.leaves.roots, list(filter(None, uses_it)))
-            )
+            self._tasks.spawn(module.renew_certificate(node, backend, agent.leaves, list(filter(None, uses_it))))
 
     def _follow_servers_acl_policy(self, tokens: TokenResolver) -> None:
         """On a client agent, allow by default only as long as the servers do."""

@@ -45,6 +45,9 @@ __all__ = ["Member", "Members", "Outbox", "RaftConfig", "RaftCore"]
 
 TransferDone = Callable[[TransferFailed | None], None]
 
+LONE_LEADER_PAUSE_S = 0.3
+"""How much longer the only server sleeps between ticks. Its journal needs two of them to notice that it is idle."""
+
 
 class RaftCore(SnapshotTransfer):
     """The Raft state of one server.
@@ -124,6 +127,8 @@ class RaftCore(SnapshotTransfer):
         """When `tick` must next be called, by this core's clock."""
         if not self.is_leader:
             return self._deadline
+        if not self._progress:  # nobody to send heartbeats to
+            return self._heartbeat_at + LONE_LEADER_PAUSE_S
         return self._heartbeat_at if self._notice_at is None else min(self._heartbeat_at, self._notice_at)
 
     def _last_quorum_contact(self, now: float) -> float:

@@ -18,6 +18,8 @@ if TYPE_CHECKING:
     from raftstate.state.changes import WatchKey
 
 Waiter = asyncio.Future[bool]
+CONDITION_DELAY_S = 0.1
+"""How long after a command the conditions of `Watches.until` are checked, so that a burst costs one check."""
 
 
 class Watches:
@@ -27,6 +29,8 @@ class Watches:
         self._listeners: dict[WatchKey, set[Callable[[], None]]] = {}
         self._prefix_lengths: dict[int, int] = {}
         """How many distinct prefixes of each length are watched."""
+        self._conditions: dict[Waiter, Callable[[], object]] = {}
+        self._is_check_scheduled = False
 
     def __len__(self) -> int:
         """The number of watched keys."""
@@ -34,6 +38,9 @@ class Watches:
 
     def notify(self, touched: Iterable[WatchKey]) -> None:
         """Wake the watchers of the keys that a command changed."""
+        if self._conditions and not self._is_check_scheduled:
+            self._is_check_scheduled = True
+            asyncio.get_running_loop().call_later(CONDITION_DELAY_S, self._check_conditions)
         listeners = self._listeners
         if not listeners:
             return
@@ -48,6 +55,7 @@ class Watches:
 
     def notify_all(self) -> None:
         """Wake all watchers; call it after the state was replaced by a snapshot."""
+        self.notify(())
         for key in tuple(self._listeners):
             self._wake(key)
 
@@ -91,6 +99,26 @@ class Watches:
             if timer is not None:
                 timer.cancel()
             stop()
+
+    async def until(self, condition: Callable[[], object]) -> None:
+        """Wait until a cheap condition on the state is true, whichever command makes it so. Safe to cancel.
+
+        It is for background jobs that rarely have work: they need no timer while the state does not change.
+        """
+        if condition():
+            return
+        waiter: Waiter = asyncio.get_running_loop().create_future()
+        self._conditions[waiter] = condition
+        try:
+            await waiter
+        finally:
+            del self._conditions[waiter]
+
+    def _check_conditions(self) -> None:
+        self._is_check_scheduled = False
+        for waiter, condition in self._conditions.items():
+            if condition():
+                _resolve(waiter, True)
 
     async def wait(
         self,

@@ -7,6 +7,7 @@ from typing import Any
 from raftstate.model.catalog import Check, Node, ServiceInstance, ServiceProxy
 from raftstate.model.kv import KVEntry
 from raftstate.model.levels import LEVEL
+from raftstate.replica.watch import Watches
 from raftstate.state import commands as c
 from raftstate.state.envelope import Envelope, encode_envelope
 from raftstate.state.families import run_query
@@ -29,13 +30,16 @@ class Log:
         """``level`` is the cluster's initial feature level."""
         self.machine = StateMachine()
         at_level(self.machine, level)
+        self.watches = Watches()
         self.index = 0
         self.second = 0
 
     def apply(self, command: c.Command, request_id: str = "") -> Applied:
         self.index += 1
         at = f"2026-01-01T{self.second // 3600:02}:{self.second // 60 % 60:02}:{self.second % 60:02}Z"
-        return self.machine.apply(self.index, encode_envelope(Envelope(request_id, at, command)))
+        applied = self.machine.apply(self.index, encode_envelope(Envelope(request_id, at, command)))
+        self.watches.notify(applied.touched)
+        return applied
 
     def do(self, command: c.Command) -> Any:
         """Apply a command that must not be refused; return its value."""

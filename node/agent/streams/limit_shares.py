@@ -28,15 +28,19 @@ class LimitShares:
 
     def __init__(self, connected: ConnectedSidecars) -> None:
         self._connected = connected
+        self._in_use = asyncio.Event()
 
     def record_ack(self, sidecar: ConnectedSidecar, ack: SidecarAck) -> None:
         """Add up the demand that an acknowledgement carries."""
         if ack.demands:
             sidecar.demands = merge_demands(sidecar.demands, ack.demands)
+        if not self._in_use.is_set() and limit_ids(sidecar.feed.sent.limits):
+            self._in_use.set()
 
     async def run(self, backend: Backend, node: str) -> None:
         """Report demand and distribute shares until cancelled."""
         while True:
+            await self._in_use.wait()
             delay_s = REPORT_INTERVAL_S
             if demands := self._collect():
                 try:
@@ -49,6 +53,8 @@ class LimitShares:
                 else:
                     self._distribute(msgspec.convert(response["shares"], Shares))
                     delay_s = response["every_s"]
+            else:
+                self._in_use.clear()
             await asyncio.sleep(delay_s)
 
     def _collect(self) -> dict[str, ProxyDemands]:

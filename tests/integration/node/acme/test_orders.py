@@ -83,7 +83,7 @@ class Leader:
 
         store = self.log.machine.store
         made = CertificateOrders(lambda: store, lambda: True, write, secrets, lambda name, key: key, "", dns_hook)
-        task = asyncio.create_task(made.run())
+        task = asyncio.create_task(made.run(self.log.watches))
         try:
             yield made
         finally:

@@ -132,3 +132,19 @@ def test_a_listener_is_called_for_each_touch_until_it_stops() -> None:
     assert len(watches) == 0
     watches.notify([("kv", "a/b"), ("service", "web")])
     assert len(calls) == 7
+
+
+@pytest.mark.parametrize("by_snapshot", [False, True])
+async def test_a_condition_is_checked_once_after_a_burst_of_changes(by_snapshot: bool) -> None:
+    watches, state, seen = Watches(), [0], []
+
+    def is_due() -> bool:
+        seen.append(state[0])
+        return state[0] > 0
+
+    job = asyncio.create_task(watches.until(is_due))
+    await asyncio.sleep(0)
+    for state[0] in range(1, 101):
+        watches.notify_all() if by_snapshot else watches.notify(())
+    await job
+    assert seen == [0, 100]
