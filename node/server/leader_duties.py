@@ -20,7 +20,7 @@ from node.protocol.wire import ApplyReply, ApplyRequest, decode
 from node.server.autopilot import DEFAULTS, removable
 from node.server.backend import ServerBackend
 from node.server.known_nodes import server_names_in
-from node.server.liveness import ALIVE_OUTPUT, DEAD_OUTPUT, Deadlines, GracePeriod, MonitoredNodes
+from node.server.liveness import ALIVE_OUTPUT, DEAD_OUTPUT, Deadlines, FailureDetector, MonitoredNodes
 from node.tasks import Tasks
 from raftstate.clock import utc_now
 from raftstate.errors import RaftError
@@ -42,7 +42,6 @@ _SESSIONS_EXPIRED = counter(
 )
 
 TICK_S = 0.25
-STALL_S = 1.0
 SLOW_TICK_S = 60.0
 CLEANUP_TICK_S = 1.0
 PROPOSE_TIMEOUT_S = 10.0
@@ -74,8 +73,7 @@ class LeaderDuties:
         self._backend, self._replica, self._authority, self._liveness = backend, replica, authority, liveness
         self._first_token, self._require_agreed_clock = first_token, require_agreed_clock
         self.node_ttl_s = liveness.node_ttl_s
-        self._nodes = Deadlines(liveness.node_ttl_s)
-        self._grace_period = GracePeriod(liveness.node_ttl_s)
+        self._detector = FailureDetector(liveness.node_ttl_s)
         self.session_deadlines = Deadlines(0.0)
         self._monitored = MonitoredNodes()
         self._dead_since: dict[str, float] = {}
@@ -86,7 +84,6 @@ class LeaderDuties:
         self._wake = asyncio.Event()
         self._status_pending: set[str] = set()
         self.leading = False
-        self._ticked_at = 0.0
         replica.on_leader(lambda leader: self._wake.set())
 
     def start(self) -> None:
@@ -106,14 +103,14 @@ class LeaderDuties:
         now = asyncio.get_running_loop().time()
         checks = self._store.checks.rows
         for node in nodes:
-            self._nodes.renew(node, now)
+            self._detector.record_heartbeat(node, now)
             check = checks.get((node, SERF_HEALTH))
             if check is not None and check.status != PASSING:
                 self._set_status(node, PASSING, ALIVE_OUTPUT)
 
     def record_overload(self) -> None:
         """Record that a server is overloaded: agents with missing heartbeats may be waiting to connect to it."""
-        self._grace_period.record_overload(asyncio.get_running_loop().time())
+        self._detector.record_overload(asyncio.get_running_loop().time())
 
     def _set_status(self, node: str, status: str, output: str) -> None:
         if node not in self._status_pending:
@@ -175,26 +172,18 @@ class LeaderDuties:
         now = asyncio.get_running_loop().time()
         self._monitored.invalidate()
         self._monitored.refresh(self._store, now)
-        self._nodes.reset(self._monitored.alive, now)
-        self._ticked_at = now
+        self._detector.start(self._monitored.alive, now)
         self.session_deadlines.reset((), now)
         self._dead_since.clear()
         self._servers.clear()
         self.leading = True
-        log.info("became leader; monitoring %d agents", len(self._nodes))
+        log.info("became leader; monitoring %d agents", len(self._monitored.alive))
 
     def _tick(self, now: float) -> None:
         monitored = self._monitored
         if monitored.refresh(self._store, now):
-            self._nodes.sync(monitored.alive, now)
-        if now - self._ticked_at > STALL_S:
-            # This process was paused, so heartbeats from that time are still unread in the sockets.
-            self._nodes.reset(monitored.alive, now)
-        self._ticked_at = now
-        for node in self._nodes.expired(now):
-            if self._grace_period.is_active(now):
-                self._nodes.renew(node, now)
-                continue
+            self._detector.sync(monitored.alive, now)
+        for node in self._detector.failed(monitored.alive, now):
             self._set_status(node, CRITICAL, DEAD_OUTPUT)
             monitored.invalidate()  # if the status write fails, the node gets a full deadline again
         self._reap_nodes(monitored.critical, now)

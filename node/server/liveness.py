@@ -22,6 +22,7 @@ HEARTBEATS_PER_TTL = 2.5
 """The minimum number of heartbeats per TTL, so that one can be lost."""
 PAUSE_FACTOR, PAUSE_S_MAX = 200, 1.0
 """The pause between reads: a multiple of the last read's duration (so reads use 0.5% of a core), and its maximum."""
+STALL_S = 1.0
 
 
 def heartbeat_interval_s(agents: int, servers: int, ttl_s: float) -> float:
@@ -107,6 +108,44 @@ class Deadlines:
                 del self._due[name]
                 expired.append(name)
         return expired
+
+
+class FailureDetector:
+    """The leader's decision which agents have failed."""
+
+    def __init__(self, ttl_s: float) -> None:
+        self._deadlines, self._overload = Deadlines(ttl_s), GracePeriod(ttl_s)
+        self._checked_at = 0.0
+
+    def start(self, nodes: Iterable[str], now: float) -> None:
+        """Begin to monitor these nodes, as a new leader."""
+        self._deadlines.reset(nodes, now)
+        self._checked_at = now
+
+    def sync(self, nodes: set[str], now: float) -> None:
+        """Monitor exactly these nodes."""
+        self._deadlines.sync(nodes, now)
+
+    def record_heartbeat(self, node: str, now: float) -> None:
+        """Record a node's heartbeat."""
+        self._deadlines.renew(node, now)
+
+    def record_overload(self, now: float) -> None:
+        """Record that a server is overloaded: agents with missing heartbeats may be waiting to connect to it."""
+        self._overload.record_overload(now)
+
+    def failed(self, alive: Iterable[str], now: float) -> list[str]:
+        """Return the nodes that have failed since the last call. Call it several times a second."""
+        if now - self._checked_at > STALL_S:
+            # This process was paused, so heartbeats from that time are still unread in the sockets.
+            self._deadlines.reset(alive, now)
+        self._checked_at = now
+        expired = self._deadlines.expired(now)
+        if not self._overload.is_active(now):
+            return expired
+        for node in expired:
+            self._deadlines.renew(node, now)
+        return []
 
 
 class MonitoredNodes:
