@@ -96,6 +96,8 @@ class ServerLink:
         self._reported_contact_ms = 0
         self._responded = False
         """Whether the server has responded on this connection."""
+        self._timed_out = False
+        """Whether this connection was given up because a heartbeat got no response."""
         self._last_response_at = asyncio.get_running_loop().time()
 
     @property
@@ -225,7 +227,7 @@ class ServerLink:
             # The heartbeat goes first, because its reply has the ACL policy for the requests that are waiting.
             heartbeat_task = self._tasks.spawn(self._heartbeat_loop(connection))
             self._connected.set()
-            self._responded = False
+            self._responded = self._timed_out = False
             if not rejections:
                 log.info("rpc: connected to server %s", connection.peer.node)
             if not connection.closed:
@@ -238,6 +240,9 @@ class ServerLink:
             if self._responded:
                 rejections = 0
                 log.info("rpc: lost the connection to server %s; connecting to another", connection.peer.node)
+                continue
+            if self._timed_out:  # the server is busy, and this agent's deadline is running
+                await asyncio.sleep(overloaded.delay_s(0))
                 continue
             # With TLS 1.3, a server rejects a certificate only after the client has completed its handshake.
             rejections += 1
@@ -337,6 +342,7 @@ class ServerLink:
             except NodeError as error:
                 if isinstance(error, TimedOut) and self._last_read_at(connection) > sent_at:
                     continue  # a transfer has delayed the response; the server needs the next heartbeat anyway
+                self._timed_out = isinstance(error, TimedOut)
                 self.replace(connection, str(error))
                 return
             if reply.cluster_id != self._cluster_id:

@@ -1,7 +1,8 @@
 """Node failure detection: finds agents that missed their deadline. The current time is passed in.
 
 An agent sends a heartbeat to any server, which forwards it to the leader; only the leader keeps deadlines. A new
-leader gives every agent a full deadline once, so that an election does not mark nodes as failed.
+leader gives every agent a full deadline once, so that an election does not mark nodes as failed. Deadlines are
+extended while a server is overloaded, and while agents that were lost together are coming back.
 """
 
 from __future__ import annotations
@@ -99,6 +100,10 @@ class Deadlines:
         """Stop tracking a name."""
         self._due.pop(name, None)
 
+    def due_before(self, time_s: float) -> set[str]:
+        """Return the names whose deadline is earlier. It visits all names."""
+        return {name for name, due in self._due.items() if due < time_s}
+
     def expired(self, now: float) -> list[str]:
         """Return the names whose deadline has passed, each once; a later heartbeat resumes tracking."""
         expired = []
@@ -110,16 +115,74 @@ class Deadlines:
         return expired
 
 
+MISSING_MIN = 16
+"""How many agents must be late at once for a mass reconnection."""
+LATE_TTLS = 0.6
+"""An agent is late after this share of its TTL without a heartbeat, which is more than any heartbeat interval."""
+RETURN_GAP_TTLS = 2.0
+"""A mass reconnection is over when no agent has returned for this many TTLs."""
+RECONNECTION_S_MAX = 600.0
+
+
+class MassReconnection:
+    """The time in which many agents are looking for a server, as after a restart of the servers.
+
+    It begins when many agents are late just after an election or an overload, and lasts while they keep returning.
+    Only agents can cause or prolong it, so it needs no bound as short as that of `GracePeriod`.
+    """
+
+    def __init__(self, ttl_s: float) -> None:
+        self._ttl_s = ttl_s
+        self._missing: set[str] = set()
+        self._expected_until = self._since = self._until = float("-inf")
+
+    def expect(self, now: float) -> None:
+        """Record an event that may have disconnected agents."""
+        self._expected_until = now + self._ttl_s
+
+    def observe(self, deadlines: Deadlines, now: float) -> None:
+        """Look for agents that are late."""
+        if self._is_settled(now):
+            self._missing.clear()
+        if now < self._expected_until:
+            late = deadlines.due_before(now + (1 - LATE_TTLS) * self._ttl_s) - self._missing
+            if len(late) >= MISSING_MIN:
+                self._missing |= late
+                self._prolong(now)
+
+    def record_heartbeat(self, node: str, now: float) -> None:
+        """Record a node's heartbeat."""
+        if node in self._missing:
+            self._missing.remove(node)
+            self._prolong(now)
+
+    def is_active(self, now: float) -> bool:
+        """Whether an agent that missed its deadline gets an extension."""
+        return now < self._until
+
+    def _is_settled(self, now: float) -> bool:
+        """Whether every deadline that was extended has passed."""
+        return now >= self._until + self._ttl_s
+
+    def _prolong(self, now: float) -> None:
+        if self._is_settled(now):
+            self._since = now
+        if now - self._since <= RECONNECTION_S_MAX:
+            self._until = now + RETURN_GAP_TTLS * self._ttl_s
+
+
 class FailureDetector:
     """The leader's decision which agents have failed."""
 
     def __init__(self, ttl_s: float) -> None:
         self._deadlines, self._overload = Deadlines(ttl_s), GracePeriod(ttl_s)
+        self._reconnection = MassReconnection(ttl_s)
         self._checked_at = 0.0
 
     def start(self, nodes: Iterable[str], now: float) -> None:
         """Begin to monitor these nodes, as a new leader."""
         self._deadlines.reset(nodes, now)
+        self._reconnection.expect(now)
         self._checked_at = now
 
     def sync(self, nodes: set[str], now: float) -> None:
@@ -129,10 +192,12 @@ class FailureDetector:
     def record_heartbeat(self, node: str, now: float) -> None:
         """Record a node's heartbeat."""
         self._deadlines.renew(node, now)
+        self._reconnection.record_heartbeat(node, now)
 
     def record_overload(self, now: float) -> None:
         """Record that a server is overloaded: agents with missing heartbeats may be waiting to connect to it."""
         self._overload.record_overload(now)
+        self._reconnection.expect(now)
 
     def failed(self, alive: Iterable[str], now: float) -> list[str]:
         """Return the nodes that have failed since the last call. Call it several times a second."""
@@ -140,8 +205,9 @@ class FailureDetector:
             # This process was paused, so heartbeats from that time are still unread in the sockets.
             self._deadlines.reset(alive, now)
         self._checked_at = now
+        self._reconnection.observe(self._deadlines, now)
         expired = self._deadlines.expired(now)
-        if not self._overload.is_active(now):
+        if not self._overload.is_active(now) and not self._reconnection.is_active(now):
             return expired
         for node in expired:
             self._deadlines.renew(node, now)

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from node.client import server_link
 from node.client.backend import RpcBackend
 from node.client.known_servers import KnownServers
 from node.client.server_link import ServerLink
@@ -98,6 +99,31 @@ async def test_a_server_is_replaced_only_when_it_stops_sending(
         await ServerLink._heartbeat_loop(link, connection)
         assert connection.closed
     assert heartbeats == 4
+
+
+async def test_a_busy_server_is_not_mistaken_for_one_that_rejects_the_agent(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    """The backoff after rejections grows beyond the agent's deadline."""
+    attempts = 0
+
+    async def unanswered_heartbeat(self: ServerLink, connection: object) -> None:
+        nonlocal attempts
+        attempts += 1
+        raise TimedOut
+
+    monkeypatch.setattr(ServerLink, "_heartbeat", unanswered_heartbeat)
+    monkeypatch.setattr(ServerLink, "_last_read_at", lambda self, connection: 0.0)
+    monkeypatch.setattr(server_link, "OVERLOADED_S_MIN", 0.01)
+    async with rpc_ends(tmp_path, Methods()) as ends:
+        servers = KnownServers({"server-1": f"127.0.0.1:{ends.port}"})
+        link = ServerLink(servers, client_context(ends.files, "client-1", ALPN_RPC), "dc1", Liveness())
+        link.start()
+        try:
+            await eventually(lambda: attempts > server_link.REJECTIONS_BEFORE_WARNING)
+        finally:
+            await link.stop()
+    assert "reject this node" not in caplog.text
 
 
 @pytest.mark.parametrize("old_server", [False, True])
